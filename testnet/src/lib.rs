@@ -3,6 +3,7 @@
 //! Tests and benchmarks use [`Testnet`]; the program `krake-testnet` is a thin layer over it.
 
 pub mod client;
+pub mod day;
 pub mod embedded;
 pub mod kube;
 pub mod ports;

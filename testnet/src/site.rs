@@ -104,7 +104,23 @@ pub fn node_config(
         ("kubeconfig".to_owned(), text(directory.kubeconfig(name))),
     ]);
     set("backends", Value::Array(vec![Value::Table(backend)]))?;
-    set("metrics", Value::try_from(&profile.metrics)?)?;
+    let mut fixed = profile.metrics.clone();
+    if let Some(played) = state.day.as_ref().and_then(|day| day.metrics.get(name)) {
+        fixed.retain(|metric, _| !played.contains(metric));
+        let query = |metric: &String| (metric.clone(), format!("$['{metric}']").into());
+        let source = Table::from_iter([
+            ("name".to_owned(), Value::from("day")),
+            ("type".to_owned(), Value::from("file")),
+            ("path".to_owned(), text(directory.meters(name))),
+            ("interval".to_owned(), Value::from("1s")),
+            (
+                "metrics".to_owned(),
+                Value::Table(played.iter().map(query).collect()),
+            ),
+        ]);
+        set("metric_sources", Value::Array(vec![Value::Table(source)]))?;
+    }
+    set("metrics", Value::try_from(fixed)?)?;
     set("federation.name", "testnet".into())?;
     set("federation.shards", i64::from(state.shards).into())?;
     set("testnet.fault_injection", true.into())?;

@@ -4,6 +4,7 @@
 //! DIR/state.json        processes with pids and start times, and active faults
 //! DIR/lock              held while state.json is changed
 //! DIR/krakectl.toml     context `testnet` for krakectl
+//! DIR/day.json, day.log the day that is played, and where applications ran in each hour
 //! DIR/sites/NAME/       node.toml, node.log, api.kubeconfig, data/ (of the node), cluster/
 //! ```
 
@@ -16,6 +17,7 @@ use anyhow::{Context, bail};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
+use crate::day::Playing;
 use crate::process::{ProcessId, write_private};
 use crate::profile::Profile;
 
@@ -131,6 +133,9 @@ pub struct State {
     pub sites: Vec<SiteState>,
     /// The process that starts the testnet, or keeps it in the foreground.
     pub holder: Option<ProcessId>,
+    /// The day that is played, if there is one.
+    #[serde(default)]
+    pub day: Option<Playing>,
 }
 
 impl State {
@@ -148,6 +153,7 @@ impl State {
             settings,
             sites,
             holder: None,
+            day: None,
         }
     }
 
@@ -191,7 +197,11 @@ impl State {
 
     /// All processes that are alive.
     pub fn alive(&self) -> Vec<ProcessId> {
-        self.sites.iter().flat_map(SiteState::alive).collect()
+        let player = self.day.as_ref().and_then(|day| day.player);
+        let sites = self.sites.iter().flat_map(SiteState::alive);
+        sites
+            .chain(player.filter(|player| player.is_alive()))
+            .collect()
     }
 }
 
@@ -291,6 +301,21 @@ impl Directory {
     /// The kubeconfig for a site's cluster.
     pub fn kubeconfig(&self, site: &str) -> PathBuf {
         self.cluster(site).join("kubeconfig")
+    }
+
+    /// The file from which a site reads the values of the day.
+    pub fn meters(&self, site: &str) -> PathBuf {
+        self.site(site).join("meters.json")
+    }
+
+    /// The day that is played.
+    pub fn day(&self) -> PathBuf {
+        self.path.join("day.json")
+    }
+
+    /// The log of the process that plays the day.
+    pub fn day_log(&self) -> PathBuf {
+        self.path.join("day.log")
     }
 
     /// The context file for krakectl.

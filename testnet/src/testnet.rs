@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use self::prepare::prepare;
 use crate::client::NodeClient;
+use crate::day::{Day, Table};
 use crate::process::{self, ProcessId};
 use crate::profile::{Profile, SITES_MAX, profiles};
 use crate::programs::{Programs, ensure_programs};
@@ -49,6 +50,8 @@ pub struct UpOptions {
     pub settings: BTreeMap<String, String>,
     /// Deploy the demo application, and wait until it is ready.
     pub demo: bool,
+    /// Values of metrics over a day, and the time in which they are played.
+    pub day: Option<(Table, Duration)>,
     /// Receives progress reports.
     pub progress: Progress,
 }
@@ -63,6 +66,7 @@ impl UpOptions {
             shards: None,
             settings: BTreeMap::new(),
             demo: false,
+            day: None,
             progress: Progress::default(),
         }
     }
@@ -125,7 +129,16 @@ impl Testnet {
         let started = Instant::now();
         let programs = ensure_programs(&options.progress).await?;
         let built_in = started.elapsed();
-        let state = directory.claim(|before| prepare(&directory, before, &options))?;
+        let mut day = None;
+        let state = directory.claim(|before| {
+            let mut state = prepare(&directory, before, &options)?;
+            if let Some((table, length)) = &options.day {
+                let sites: Vec<&Profile> = state.sites.iter().map(|site| &site.profile).collect();
+                day = Some(Day::new(table, &sites, *length)?);
+            }
+            state.day = day.as_ref().map(Day::playing);
+            Ok(state)
+        })?;
         let testnet = Self {
             directory: directory.clone(),
             starter: Starter {
@@ -139,7 +152,7 @@ impl Testnet {
             ends_with_us: true,
             built_in,
         };
-        testnet.bring_up(&state, &options).await
+        testnet.bring_up(&state, &options, day.as_ref()).await
     }
 
     /// Opens the running testnet in a directory. It continues after this value is dropped.

@@ -154,3 +154,26 @@ fn latency_is_that_from_where_the_users_are() {
         text.contains("`latency > 1`: latency is 0").then_some(())
     });
 }
+
+#[test]
+fn an_application_follows_the_day_of_the_testnet() {
+    let scratch = tempfile::tempdir().unwrap();
+    let file = scratch.path().join("day.csv");
+    let day = "hour,site,carbon\n0,dresden,10\n0,SE,900\n12,dresden,900\n12,SE,10\n";
+    std::fs::write(&file, day).unwrap();
+    let file = file.display().to_string();
+    let day = ["--day", &file, "--day-length", "4s"];
+    let soon = ["--set", "defaults.hold_for=1s"];
+    let net = Testnet::up(&[&["--sites", "2", "--demo"], &day[..], &soon].concat());
+    let node = &net.sites()[0];
+    wait_for("the shop has moved", SOON * 2, || {
+        (site_of(node, "shop")? == "stockholm").then_some(())
+    });
+    let why = succeeded(&net.krakectl(&["why", "shop"]));
+    assert!(why.contains("carbon 10 (day,"), "{why}");
+    let log = std::fs::read_to_string(net.directory().join("day.log")).unwrap();
+    assert!(
+        log.starts_with("00:00  shop at dresden (carbon 10)"),
+        "{log}"
+    );
+}

@@ -10,3 +10,4 @@ mod manifest;
 
 pub use cli::main;
 pub use client::Client;
+pub use manifest::decode as decode_text;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use krake_testnet::embedded;
@@ -12,6 +13,7 @@ use super::output::Output;
 const AFTER_HELP: &str = "\
 Examples:
   krake-testnet up --demo                       five sites and an app; Ctrl-C stops all
+  krake-testnet up --demo --day                 the app follows a day of carbon and prices
   krake-testnet up --sites 3 --detach           three sites in the background
   krake-testnet chaos metric stockholm carbon=900
   krake-testnet chaos partition lisbon,paris:dresden,stockholm,warsaw
@@ -72,6 +74,9 @@ pub enum Command {
     /// Run the embedded Kubernetes of one site in the foreground
     #[command(hide = true)]
     EmbeddedCluster(embedded::Options),
+    /// Play the day of a running testnet
+    #[command(hide = true)]
+    PlayDay,
 }
 
 /// Arguments of `up`.
@@ -83,6 +88,13 @@ pub struct UpArguments {
     /// Deploy the example application, and show where it runs and why
     #[arg(long)]
     pub demo: bool,
+    /// Play a day of carbon intensity and prices: the built-in one, or a CSV file with the columns
+    /// hour, site and one for each metric, as in examples/day.csv
+    #[arg(long, value_name = "CSV")]
+    pub day: Option<Option<PathBuf>>,
+    /// Time in which the day is played
+    #[arg(long, value_name = "TIME", default_value = "5m", requires = "day", value_parser = day_length)]
+    pub day_length: Duration,
     /// Exit when the federation is up, and let it run in the background
     #[arg(long)]
     pub detach: bool,
@@ -224,6 +236,12 @@ impl FromStr for MetricChange {
             value: number,
         })
     }
+}
+
+fn day_length(text: &str) -> Result<Duration, String> {
+    let length = humantime::parse_duration(text).ok();
+    let length = length.filter(|length| (1..=24 * 60 * 60).contains(&length.as_secs()));
+    length.ok_or_else(|| "write a time from 1s to 24h, such as 5m".to_owned())
 }
 
 fn setting(text: &str) -> Result<(String, String), String> {

@@ -50,6 +50,7 @@ async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
     match arguments.command {
         Command::EmbeddedCluster(_) => bail!("handled above"),
         Command::Up(options) => return up::up(directory, options).await,
+        Command::PlayDay => krake_testnet::day::play(&directory, print).await?,
         Command::Status { output } => status::status(&directory, output).await?,
         Command::Down { purge } => return down(&directory, purge).await,
         Command::Logs(options) => logs::logs(&directory, &options).await?,

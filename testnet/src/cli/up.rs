@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use anyhow::Context as _;
+use krake_testnet::day::{Table, WINTER};
 use krake_testnet::state::{Directory, State, Wish};
 use krake_testnet::{Testnet, UpOptions};
 use serde_json::{Value, json};
@@ -48,7 +50,9 @@ impl Signals {
 /// Starts the testnet, shows it and, without --detach, stays until it is stopped.
 pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::new()?;
+    let day = arguments.day.map(|file| read_day(file.as_deref()));
     let mut options = UpOptions {
+        day: day.transpose()?.map(|day| (day, arguments.day_length)),
         kube: arguments.kube,
         shards: arguments.shards,
         settings: arguments.settings.into_iter().collect(),
@@ -87,6 +91,13 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         show(&testnet, &state, arguments.demo, arguments.detach).await;
         let time = started.elapsed().saturating_sub(testnet.built_in());
         print(&format!("Up in {:.1} s.", time.as_secs_f32()));
+        if state.day.is_some() {
+            let length = humantime::format_duration(arguments.day_length);
+            let log = short(&directory.day_log());
+            print(&format!(
+                "\nThe day begins, and takes {length}. Its log is {log}."
+            ));
+        }
     }
     if arguments.detach {
         testnet.detach()?;
@@ -106,7 +117,18 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reports processes that end unexpectedly, until Ctrl-C or `krake-testnet down`.
+/// Reads the user's day, or the built-in one.
+fn read_day(file: Option<&Path>) -> anyhow::Result<Table> {
+    let Some(file) = file else {
+        return Table::read(WINTER.as_bytes());
+    };
+    let read = std::fs::read(file).map_err(anyhow::Error::from);
+    read.and_then(|bytes| Table::read(&bytes))
+        .with_context(|| format!("cannot play the day in {}", file.display()))
+}
+
+/// Reports the hours of the day and processes that end unexpectedly, until Ctrl-C or `krake-testnet
+/// down`.
 async fn stay(
     testnet: &Testnet,
     directory: &Directory,
@@ -114,6 +136,7 @@ async fn stay(
 ) -> anyhow::Result<()> {
     let words = Words::new(testnet, directory);
     let mut told = BTreeSet::new();
+    let mut hours_told = 0;
     let mut look = tokio::time::interval(LOOK);
     loop {
         tokio::select! {
@@ -128,6 +151,14 @@ async fn stay(
         };
         if state.sites.iter().all(|site| site.wish == Wish::Stopped) {
             return Ok(());
+        }
+        if state.day.is_some() {
+            let log = std::fs::read_to_string(directory.day_log()).unwrap_or_default();
+            let hours = log.split_inclusive('\n').skip(hours_told);
+            for hour in hours.filter_map(|line| line.strip_suffix('\n')) {
+                notice(hour);
+                hours_told += 1;
+            }
         }
         for death in testnet.unexpected_deaths()? {
             if told.insert((death.process.pid, death.process.start_ticks)) {

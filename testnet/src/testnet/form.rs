@@ -9,7 +9,8 @@ use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 
 use super::{CONTEXT, DEMO, Testnet, UpOptions, is_ready};
-use crate::process::{LOOK, look_among};
+use crate::day::Day;
+use crate::process::{LOOK, look_among, spawn_detached};
 use crate::progress::Step;
 use crate::site::READY_PER_SITE;
 use crate::state::{KubeKind, SiteState, State};
@@ -56,12 +57,16 @@ impl Testnet {
         mut self,
         state: &State,
         options: &UpOptions,
+        day: Option<&Day>,
     ) -> anyhow::Result<Self> {
         if state.kube == KubeKind::Real {
             self.starter.assets = Some(crate::kube::assets(&self.progress).await?);
         }
         for site in &state.sites {
             self.starter.write_files(site, state)?;
+        }
+        if let Some(day) = day {
+            day.prepare(&self.directory)?;
         }
         self.write_contexts(state)?;
         self.start_sites(state).await?;
@@ -77,7 +82,21 @@ impl Testnet {
         if options.demo {
             self.deploy_demo().await?;
         }
+        if day.is_some() {
+            self.start_day()?;
+        }
         Ok(self)
+    }
+
+    fn start_day(&self) -> anyhow::Result<()> {
+        let directory = &self.directory;
+        let place = format!("--dir={}", directory.path().display());
+        let (program, arguments) = (&self.programs().testnet, ["play-day".to_owned(), place]);
+        let player = spawn_detached(program, &arguments, &[], &directory.day_log())?;
+        directory.update(|state| {
+            state.day.get_or_insert_default().player = Some(player);
+            Ok(())
+        })
     }
 
     fn write_contexts(&self, state: &State) -> anyhow::Result<()> {

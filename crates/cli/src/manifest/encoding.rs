@@ -5,7 +5,7 @@
 ///
 /// # Errors
 /// Why the bytes are neither.
-pub(super) fn decode(bytes: Vec<u8>) -> Result<String, String> {
+pub fn decode(bytes: Vec<u8>) -> Result<String, String> {
     let wide = match bytes[..] {
         [0xff, 0xfe, ..] => Some((&bytes[2..], false)),
         [0xfe, 0xff, ..] => Some((&bytes[2..], true)),

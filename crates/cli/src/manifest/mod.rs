@@ -10,6 +10,7 @@ mod scalar;
 mod wrap;
 pub mod yaml;
 
+pub use encoding::decode;
 pub use load::Document;
 pub use names::unresolved;
 pub use wrap::Wrap;

@@ -497,6 +497,33 @@ mod tests {
     }
 
     #[test]
+    fn each_comparison_holds_below_at_or_above_its_value() {
+        for (comparison, expected) in [
+            (Comparison::Equal, [false, true, false]),
+            (Comparison::NotEqual, [true, false, true]),
+            (Comparison::Greater, [false, false, true]),
+            (Comparison::GreaterOrEqual, [false, true, true]),
+            (Comparison::Less, [true, false, false]),
+            (Comparison::LessOrEqual, [true, true, false]),
+        ] {
+            let holds = [1.0, 2.0, 3.0].map(|value| comparison.holds(value, 2.0));
+            assert_eq!(holds, expected, "{comparison:?}");
+        }
+        error("carbon < inf");
+    }
+
+    #[test]
+    fn every_part_of_a_label_is_checked() {
+        assert!(check_key("a.b/c-d").is_ok() && check_value("a.b").is_ok());
+        for key in ["-a/b", "a/b-", "a!b"] {
+            assert!(
+                check_key(key).is_err() && check_value(key).is_err(),
+                "{key}"
+            );
+        }
+    }
+
+    #[test]
     fn every_spelling_of_the_grammar_is_read() {
         for text in [
             "location=DE",

@@ -892,3 +892,58 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_cluster_is_silent_only_if_it_may_still_run_something() {
+    let silent = |unhealthy: Option<&str>, runs_nothing| {
+        let mut site = site("de", 100.0);
+        (site.unhealthy, site.runs_nothing) = (unhealthy.map(Into::into), runs_nothing);
+        site.is_silent()
+    };
+    assert!(silent(Some("no answer"), false));
+    assert!(!silent(Some("no machines"), true) && !silent(None, false));
+}
+
+#[test]
+fn an_appraisal_has_the_score_of_the_decision() {
+    let mut problem = problem(vec![site("de", 100.0), site("no", 300.0)]);
+    problem.policy.stickiness = 0.0;
+    problem.current = Some(target("de"));
+    let scores = |problem: &Problem| {
+        let candidates = decide(problem).record.candidates;
+        let decided: Vec<f64> = candidates.iter().map(|one| one.score.unwrap()).collect();
+        for (appraised, decided) in appraise(problem).iter().zip(&decided) {
+            assert!(
+                (appraised.value - decided).abs() < 1e-3,
+                "{appraised:?} {decided}"
+            );
+        }
+        decided
+    };
+    problem.policy.weights = BTreeMap::from([("carbon".into(), 2.0), ("price".into(), 3.0)]);
+    let fresh = scores(&problem);
+    problem.sites[0].old_metrics = std::mem::take(&mut problem.sites[0].metrics);
+    assert_eq!(scores(&problem), fresh, "old values count where it runs");
+
+    problem.policy.weights = BTreeMap::from([("load".into(), 2.0)]);
+    for site in &mut problem.sites {
+        site.metrics.insert("load".into(), 0.5);
+    }
+    let [here, there] = scores(&problem)[..] else {
+        panic!()
+    };
+    assert!(here > there, "its own share is added elsewhere");
+    problem.sites[1].site_cpu_millis = 0;
+    assert_eq!(scores(&problem), [here, here]);
+
+    problem.policy.weights = BTreeMap::from([("load".into(), 0.0)]);
+    problem.policy.strategy = ScoreStrategy::Krake;
+    assert_eq!(scores(&problem), [0.0, 0.0]);
+}
+
+#[test]
+fn a_site_that_lacks_several_resources_is_only_full() {
+    let mut problem = problem(vec![site("de", 100.0)]);
+    problem.sites[0].free = Resources::ZERO;
+    assert_eq!(appraise(&problem)[0].entry, Entry::Full);
+}

@@ -251,9 +251,11 @@ impl Residents {
         self.known.insert(uid, resident);
     }
 
-    /// Forgets the copies that no longer run at the site.
-    pub fn retain(&mut self, runs_here: impl Fn(&AppUid) -> bool) {
+    /// Forgets the copies that no longer run at the site. Returns whether there were any.
+    pub fn retain(&mut self, runs_here: impl Fn(&AppUid) -> bool) -> bool {
+        let before = self.known.len();
         self.known.retain(|uid, _| runs_here(uid));
+        self.known.len() < before
     }
 
     /// Keeps copies out of other exchanges until a deadline.

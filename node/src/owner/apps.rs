@@ -108,10 +108,16 @@ impl OwnedApps {
         self.look_where(|memory| {
             let is_meant = excluded || !memory.excluded;
             if is_meant {
+                memory.wake();
                 memory.next_look = Timestamp::default();
             }
             is_meant
         });
+    }
+
+    /// Queues a new decision about the applications that doze, because a site has changed.
+    pub(super) fn wake(&mut self) {
+        self.look_where(Memory::wake);
     }
 
     /// Forgets why these sites did not take applications, because their records have changed.

@@ -43,6 +43,8 @@ const SITES: &str = "sites/";
 const DEFINITIONS: [&str; 2] = ["metrics/", "placementdefaults/"];
 /// How often the owner checks which members are silent.
 const SILENCE_INTERVAL: Duration = Duration::from_millis(500);
+/// The least time between two searches for applications that doze.
+const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The owner of the applications in the shards that this node leads. Cheap to clone.
 #[derive(Clone)]
@@ -90,9 +92,11 @@ impl Owner {
     pub fn start(&self, reports: mpsc::Receiver<CopyReport>) {
         tokio::spawn(self.clone().follow_catalog());
         tokio::spawn(self.clone().follow_leadership());
-        tokio::spawn(self.clone().follow_view());
+        let stirred = Arc::new(Notify::new());
+        tokio::spawn(self.clone().wake_when(Arc::clone(&stirred)));
+        tokio::spawn(self.clone().follow_view(Arc::clone(&stirred)));
         tokio::spawn(self.clone().follow_reports(reports));
-        tokio::spawn(self.clone().follow_silence());
+        tokio::spawn(self.clone().follow_silence(stirred));
         tokio::spawn(self.clone().follow_trades());
         tokio::spawn(self.clone().dispatch());
     }
@@ -220,11 +224,13 @@ impl Owner {
         }
     }
 
-    async fn follow_view(self) {
+    async fn follow_view(self, stirred: Arc<Notify>) {
         let mut view = self.inner.federation.network.view();
         let mut news = News::new(Instant::now());
         loop {
-            news.take(view.borrow_and_update().values().map(|seen| &seen.report));
+            if news.take(view.borrow_and_update().values().map(|seen| &seen.report)) {
+                stirred.notify_one();
+            }
             let due = news.due(Instant::now(), self.owned());
             if !due.room.is_empty() {
                 let has_room = |at: &Target| due.room.contains(&(at.node, at.backend.clone()));
@@ -241,7 +247,7 @@ impl Owner {
         }
     }
 
-    async fn follow_silence(self) {
+    async fn follow_silence(self, stirred: Arc<Notify>) {
         let mut interval = tokio::time::interval(SILENCE_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut silence = Silence::default();
@@ -255,7 +261,16 @@ impl Owner {
             let changed = &silent | &back;
             if !changed.is_empty() {
                 self.change(|owned| owned.look_at_copies(&changed));
+                stirred.notify_one();
             }
+        }
+    }
+
+    async fn wake_when(self, stirred: Arc<Notify>) {
+        loop {
+            stirred.notified().await;
+            self.change(OwnedApps::wake);
+            tokio::time::sleep(WAKE_INTERVAL).await;
         }
     }
 

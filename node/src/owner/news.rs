@@ -14,6 +14,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// time.
 const INTERVAL_OF_APP: Duration = Duration::from_millis(1);
 
+/// A smaller change of a site's latency from one report to the next is noise, in milliseconds.
+const LATENCY_NOISE: f64 = 5.0;
+
 /// A site's backend.
 pub(super) type BackendKey = (NodeId, String);
 
@@ -56,14 +59,16 @@ impl News {
         }
     }
 
-    /// Takes the newest report of each site.
-    pub(super) fn take<'a>(&mut self, newest: impl Iterator<Item = &'a Arc<SiteReport>>) {
+    /// Takes the newest report of each site. Returns whether one [`stirs`] applications at rest.
+    pub(super) fn take<'a>(&mut self, newest: impl Iterator<Item = &'a Arc<SiteReport>>) -> bool {
+        let mut stirred = false;
         let mut before = std::mem::take(&mut self.reports);
         for new in newest {
             match before.remove(&new.node) {
                 Some(old) if old.freshness() == new.freshness() => {}
                 Some(old) => {
                     self.changed |= matters(&old, new);
+                    stirred |= stirs(&old, new);
                     self.backends |= !old.backends.keys().eq(new.backends.keys());
                     let more = more_room(&old, new);
                     self.room.extend(more.map(|name| (new.node, name.clone())));
@@ -74,6 +79,7 @@ impl News {
         }
         // The sites that remain have no report any more.
         self.changed |= !before.is_empty();
+        stirred
     }
 
     /// Takes what is due at a node that owns this number of applications. News about room concern
@@ -115,6 +121,15 @@ fn matters(old: &SiteReport, new: &SiteReport) -> bool {
         health.collect::<BTreeMap<_, _>>()
     };
     metrics(old) != metrics(new) || health(old) != health(new) || old.read_only != new.read_only
+}
+
+/// Whether two reports differ in something that the next regular decision considers.
+fn stirs(old: &SiteReport, new: &SiteReport) -> bool {
+    let [before, now] = [old, new].map(|one| one.metrics.get("latency").copied().unwrap_or(0.0));
+    (old.boot, &old.backends, &old.rooms, &old.prices)
+        != (new.boot, &new.backends, &new.rooms, &new.prices)
+        || old.metrics.get("load") != new.metrics.get("load")
+        || (before - now).abs() > LATENCY_NOISE
 }
 
 /// The backends with more room than before: in total, on their largest machine, or of another
@@ -188,6 +203,15 @@ mod tests {
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
         })
+    }
+
+    #[test]
+    fn less_room_stirs_applications_at_rest_and_the_same_report_again_does_not() {
+        let mut news = News::new(Instant::now());
+        let reports = [(1, 100), (2, 100), (3, 50), (4, 50)];
+        let stirred =
+            reports.map(|(at, free)| news.take([&report(1, at, 5.0, 0.1, free)].into_iter()));
+        assert_eq!(stirred, [false, false, true, false]);
     }
 
     fn all() -> Due {

@@ -286,6 +286,13 @@ impl Ledger {
         self.state.lock().book.entries.get(uid).cloned()
     }
 
+    /// Whether an application is assigned to a backend.
+    pub fn runs(&self, uid: &AppUid, backend: &str) -> bool {
+        let state = self.state.lock();
+        let assigned = state.book.entries.get(uid);
+        assigned.is_some_and(|one| !one.delete && one.backend == backend)
+    }
+
     /// The assignments of the applications that have, or had, this name.
     pub fn of(&self, app: &AppKey) -> Vec<Assignment> {
         self.state.lock().book.of(app).cloned().collect()

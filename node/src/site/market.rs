@@ -67,9 +67,7 @@ impl Market {
 
     /// Forgets the copies that no longer run here.
     pub fn retain(&mut self, runs_here: impl Fn(&AppUid) -> bool) {
-        let before = self.residents.clone();
-        self.residents.retain(runs_here);
-        self.changes += u64::from(before != self.residents);
+        self.changes += u64::from(self.residents.retain(runs_here));
     }
 
     /// Keeps the copies that are about to leave out of other exchanges.

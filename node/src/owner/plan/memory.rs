@@ -28,6 +28,12 @@ pub(super) const HOLD_MS: i64 = 10_000;
 /// The same after the site could not keep it.
 const HOLD_AGAIN_MS: i64 = 2_000;
 
+/// After this many decisions that found it at the best site while no site changed, an application
+/// dozes: its decisions become rare until [`Memory::wake`].
+const DOZES_AFTER: u8 = 3;
+/// The time between the decisions of a dozing application, in its usual intervals and at most.
+const DOZE: (i64, i64) = (12, 300_000);
+
 /// What the owner remembers about an application between steps. It is lost with leadership, and
 /// rebuilt from reports. There may be very many of these, so rare fields are boxed.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +67,8 @@ pub struct Memory {
     pub broken: Option<(Target, Vec<String>)>,
     /// When the next decision is due.
     pub next_look: Timestamp,
+    /// How many decisions in a row have found it at the best site, while no site changed.
+    pub(super) rested: u8,
     /// The decision that is shown while no site fits, without weights, kinds and terms.
     pub unplaceable: Option<Box<DecisionRecord>>,
     /// The generation that waits for a site, and since when.
@@ -191,6 +199,24 @@ impl Memory {
             self.next_look = Timestamp::default();
         }
         waits
+    }
+
+    /// The time until the next decision, given the usual one.
+    pub(super) fn pause(&self, interval: Duration) -> i64 {
+        let usual = interval.as_millis() as i64;
+        match self.rested >= DOZES_AFTER {
+            true => (usual * DOZE.0).min(DOZE.1).max(usual),
+            false => usual,
+        }
+    }
+
+    /// Notes that a site has changed. Returns whether the application dozed, and needs a decision.
+    pub fn wake(&mut self) -> bool {
+        let dozed = std::mem::take(&mut self.rested) >= DOZES_AFTER;
+        if dozed {
+            self.next_look = Timestamp::default();
+        }
+        dozed
     }
 
     /// Forgets what speaks against these sites, because their records have changed.

@@ -32,8 +32,16 @@ pub(super) fn plan_placement(
         .and_then(|a| a.copy(CopyRole::Active))
         .map(|c| c.target.clone());
     let problem = problem_for(app, memory, world, current, trigger);
-    memory.next_look = now.plus_millis(app.policy.reschedule_interval.as_millis() as i64);
-    let step = if rests(app, &problem) {
+    let rests = rests(app, &problem);
+    // No news tell of the end of a refusal, or of the way to the places in `near`.
+    let is_calm = rests && memory.refusals.is_empty() && app.policy.near.is_empty();
+    memory.rested = if is_calm {
+        memory.rested.saturating_add(1)
+    } else {
+        0
+    };
+    memory.next_look = now.plus_millis(memory.pause(app.policy.reschedule_interval));
+    let step = if rests {
         memory.reserved = None;
         memory.unplaceable = None;
         memory.excluded = false;

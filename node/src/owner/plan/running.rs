@@ -92,7 +92,7 @@ pub(super) fn plan_running(
     if let Some(step) = take_up(app, memory, world, Some(assign)) {
         return step;
     }
-    let later = memory.not_before(now, app.policy.reschedule_interval.as_millis() as i64);
+    let later = memory.not_before(now, memory.pause(app.policy.reschedule_interval));
     if let Some(later) = later.filter(|_| memory.reserved.is_none()) {
         return Step::Wait(later);
     }
@@ -148,6 +148,23 @@ mod tests {
     use super::*;
     use crate::owner::testing::{HOLD, Play, volume};
     use crate::testing::node;
+
+    #[test]
+    fn an_app_at_rest_dozes_until_a_site_changes() {
+        let mut play = Play::new(&[20.0, 300.0]);
+        play.settle();
+        play.report(1, ReportedState::Ready);
+        let pause = |play: &mut Play| {
+            play.pass(1);
+            play.settle();
+            play.memory.next_look.millis_since(play.world.now)
+        };
+        let usual = pause(&mut play);
+        let longest = (0..4).map(|_| pause(&mut play)).max().unwrap();
+        assert!(longest >= 5 * usual, "{longest} {usual}");
+        assert!(play.memory.wake());
+        assert_eq!(pause(&mut play), usual);
+    }
 
     #[test]
     fn a_cluster_of_which_nothing_is_known_yet_moves_nothing() {

@@ -95,7 +95,7 @@ impl Agent {
         let survey = backend.driver.survey(&trials, &residents).await?;
         let full = || BackendError::new(Code::NoCapacity, "it is full, and nothing leaves it");
         let survey = survey.ok_or_else(full)?;
-        let has_left = |leaver: &Leaver| !self.runs(&leaver.uid, &backend.name);
+        let has_left = |leaver: &Leaver| !self.inner.ledger.runs(&leaver.uid, &backend.name);
         let applicant = Applicant {
             terms,
             have_left: leavers.iter().all(has_left),
@@ -132,12 +132,6 @@ impl Agent {
             let is_limited = room.limit != UNLIMITED;
             !is_limited || needs.fits(&table.left_of_limit(&room, &[gone, &[uid]].concat()))
         }
-    }
-
-    /// Whether an application is assigned to a backend.
-    fn runs(&self, uid: &AppUid, backend: &str) -> bool {
-        let assigned = self.inner.ledger.get(uid);
-        assigned.is_some_and(|one| !one.delete && one.backend == backend)
     }
 
     /// The workloads that run in a backend.
@@ -195,7 +189,7 @@ impl Agent {
         let held = backend.reservations.lock().held();
         let (basis, residents) = {
             let mut market = backend.market.lock();
-            market.retain(|uid| self.runs(uid, &backend.name));
+            market.retain(|uid| self.inner.ledger.runs(uid, &backend.name));
             let room = [inventory.free, inventory.largest, held];
             let Some(basis) = market.is_due(room, now()) else {
                 return Ok(());

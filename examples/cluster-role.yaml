@@ -47,3 +47,18 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [roles, rolebindings]
     verbs: [get, list, watch, create, patch, delete]
+---
+# With these, users read the logs of their pods, open shells and forward ports through any node.
+# Leave the second rule out if you allow no shells.
+#   kubectl create clusterrolebinding krake-pods --clusterrole krake-pods --user NAME
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: krake-pods
+rules:
+  - apiGroups: [""]
+    resources: [pods/log]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [pods/attach, pods/exec, pods/portforward]
+    verbs: [create, get]

@@ -21,6 +21,11 @@ use crate::kinds::{self, DECIDED, FINALIZER, FORCED, MEMBER_FINALIZER, has_final
 /// The largest size of an application in bytes. Every node has all applications in memory.
 const APPLICATION_BYTES_MAX: usize = 512 * 1024;
 
+/// The annotation of an application with the user that has created it.
+pub const CREATED_BY: &str = "krake.dev/created-by";
+/// The annotation of an application with the user that has changed its spec last.
+pub const CHANGED_BY: &str = "krake.dev/changed-by";
+
 /// Checks that another site stays when the site of this name leaves. The error says what to do.
 pub type MayLeave = dyn Fn(&str) -> Result<(), String> + Send + Sync;
 
@@ -149,6 +154,9 @@ fn oversize(object: &Value) -> Option<usize> {
     }
     if let Some(map) = given["metadata"].as_object_mut() {
         map.remove("managedFields");
+    }
+    if let Some(Value::Object(map)) = given.pointer_mut("/metadata/annotations") {
+        map.retain(|key, _| key != CREATED_BY && key != CHANGED_BY);
     }
     let bytes = given.to_string().len();
     (bytes > APPLICATION_BYTES_MAX).then_some(bytes)

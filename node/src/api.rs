@@ -1,8 +1,8 @@
 //! The node's HTTP API, for people and programs.
 //!
 //! It serves the API in Kubernetes' conventions, `/v1/…`, the catalog's own protocol, health and
-//! metrics. Clients on loopback need the admin token. On the Unix socket, the file mode decides who
-//! may connect.
+//! metrics. Clients over TCP need credentials, and a role for each request: see `guard`. On the Unix
+//! socket, the file mode decides who may connect.
 
 pub(crate) mod admin_token;
 pub(crate) mod backup;
@@ -10,12 +10,14 @@ mod catalog_protocol;
 mod checks;
 mod consensus;
 mod faults;
+mod guard;
 mod headers;
 mod json;
 mod limits;
 mod live_status;
 mod offload;
 mod plan;
+mod pods;
 mod problems;
 mod prometheus;
 mod request_metrics;
@@ -24,20 +26,23 @@ pub(crate) mod site_metrics;
 mod status;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod tokens;
+mod users;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use axum::Router;
 use axum::extract::{Request, State};
-use axum::middleware::{self, Next};
+use axum::middleware;
 use axum::response::Response;
-use axum::routing::{delete, get, post};
-use http::{StatusCode, header};
-use krake_kube_api::{ApiError, Principal, Service};
-use krake_model::{GroupId, NodeId};
+use axum::routing::{MethodRouter, delete, get, post};
+use axum::{Extension, Router};
+use http::StatusCode;
+use krake_access::identity::ENTRANCE_PATH;
+use krake_kube_api::{ApiError, Service};
+use krake_model::NodeId;
 use krake_placement::spec::Defaults;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -45,15 +50,19 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use self::catalog_protocol::CatalogServer;
+use self::guard::{Admitted, Failures};
 use self::headers::Coverage;
 use self::json::{Path, ProblemJson, is_ours, refuse, unwritten, written};
 use self::limits::Limits;
+use self::pods::PodApi;
 use self::request_metrics::RequestMetrics;
+use crate::access::Access;
+use crate::audit::Trail;
 use crate::datadir::Identity;
 use crate::federation::Federation;
 use crate::membership::departure;
 use crate::owner::controller::Owner;
-use crate::records;
+use crate::pods::Pods;
 use crate::site::agent::Agent;
 use crate::site::report::Reporter;
 use crate::store::CatalogStore;
@@ -76,6 +85,12 @@ pub struct ApiParts {
     pub reporter: Arc<Reporter>,
     /// Defaults for applications.
     pub defaults: Defaults,
+    /// Checks credentials and rights.
+    pub access: Access,
+    /// The audit trail.
+    pub trail: Trail,
+    /// The pods of all sites.
+    pub pods: Arc<Pods>,
 }
 
 impl std::fmt::Debug for ApiParts {
@@ -93,6 +108,8 @@ struct Shared {
     requests: RequestMetrics,
     coverage: Coverage,
     catalog: CatalogServer,
+    pods: PodApi,
+    failures: Failures,
     /// Members that a testnet has cut off.
     blocked: Mutex<BTreeSet<NodeId>>,
     /// Whether an earlier version made the certificate.
@@ -112,6 +129,8 @@ impl Shared {
                 Handle::current(),
                 stop.clone(),
             ),
+            pods: PodApi::new(Arc::clone(&parts.pods), &parts.service.registry),
+            failures: Failures::default(),
             parts,
             faults,
             limits,
@@ -126,43 +145,74 @@ impl Shared {
 /// How a client is connected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
-    Loopback,
+    Tcp,
     Socket,
 }
 
-fn router(shared: &ApiState, work: &Handle, way: Way) -> Router {
-    let mut protected = Router::new()
-        .route("/v1/status", get(status::show))
-        .route("/v1/plan", post(plan::plan))
-        .route("/v1/why/{namespace}/{app}", get(plan::why))
-        .route(
+const WHY: &str = "/v1/why/{namespace}/{app}";
+const LEAVING: &str = "/v1/leaving/{site}";
+
+type Routes = Vec<(&'static str, MethodRouter<ApiState>)>;
+
+/// The routes that need no credentials.
+fn open_routes() -> Routes {
+    vec![
+        ("/livez", get(status::livez)),
+        // The older name, which some probes still ask for.
+        ("/healthz", get(status::livez)),
+        ("/readyz", get(status::readyz)),
+        (problems::PATH, get(problems::page)),
+        (ENTRANCE_PATH, get(users::entrance)),
+    ]
+}
+
+/// The routes that need a role. Those that no role names are for administrators.
+fn guarded_routes(way: Way) -> Routes {
+    let mut routes = vec![
+        ("/v1/status", get(status::show)),
+        ("/v1/whoami", get(users::whoami)),
+        ("/v1/audit", get(users::audit)),
+        ("/v1/plan", post(plan::plan)),
+        (WHY, get(plan::why)),
+        (
             "/v1/tokens",
             get(tokens::list_tokens).post(tokens::create_token),
-        )
-        .route("/v1/tokens/{id}", delete(tokens::revoke_token))
-        .route("/v1/leaving/{site}", delete(cancel_leaving))
-        .route("/v1/checks", get(checks::show))
-        .route("/v1/consensus", get(consensus::show_groups))
-        .route("/v1/consensus/peers", get(consensus::show_peers))
-        .route(
+        ),
+        ("/v1/tokens/{id}", delete(tokens::revoke_token)),
+        (LEAVING, delete(cancel_leaving)),
+        ("/v1/checks", get(checks::show)),
+        ("/v1/consensus", get(consensus::show_groups)),
+        ("/v1/consensus/peers", get(consensus::show_peers)),
+        (
             "/v1/consensus/groups/{group}/transfer",
             post(consensus::hand_over),
-        )
-        .route(backup::PATH, get(backup::take))
-        .route("/metrics", get(prometheus::show));
+        ),
+        (backup::PATH, get(backup::take)),
+        ("/metrics", get(prometheus::show)),
+    ];
     if way == Way::Socket {
-        protected = protected
-            .route(admin_token::PATH, post(admin_token::replace))
-            .route(
+        routes.extend([
+            (admin_token::PATH, post(admin_token::replace)),
+            (
                 site_metrics::PATH,
                 get(site_metrics::show).post(site_metrics::set),
-            )
-            .route("/v1/testnet/block", post(faults::block))
-            .route("/v1/testnet/metric", post(faults::metric));
+            ),
+            ("/v1/testnet/block", post(faults::block)),
+            ("/v1/testnet/metric", post(faults::metric)),
+        ]);
     }
-    let protected = protected
+    routes
+}
+
+fn router(shared: &ApiState, work: &Handle, way: Way) -> Router {
+    let with = |routes: Routes| {
+        let add = |router: Router<ApiState>, (path, handler)| router.route(path, handler);
+        routes.into_iter().fold(Router::new(), add)
+    };
+    let guarded = with(guarded_routes(way))
         .method_not_allowed_fallback(not_allowed)
         .fallback(kinds)
+        .layer(middleware::from_fn(guard::accompany))
         .layer(middleware::from_fn_with_state(
             work.clone(),
             offload::work_on,
@@ -175,72 +225,15 @@ fn router(shared: &ApiState, work: &Handle, way: Way) -> Router {
         ))
         .layer(middleware::from_fn_with_state(
             (Arc::clone(shared), way),
-            authorize,
+            guard::admit,
         ));
-    Router::new()
-        .route("/livez", get(status::livez))
-        // The older name, which some probes still ask for.
-        .route("/healthz", get(status::livez))
-        .route("/readyz", get(status::readyz))
-        .route(problems::PATH, get(problems::page))
-        .merge(protected)
+    with(open_routes())
+        .merge(guarded)
         .layer(middleware::from_fn_with_state(
             Arc::clone(shared),
             headers::add,
         ))
         .with_state(Arc::clone(shared))
-}
-
-/// Lets all requests over the socket pass, since its file mode admits only the owner. Requests over
-/// loopback need the admin token.
-async fn authorize(
-    State((shared, way)): State<(ApiState, Way)>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let mut headers = request.headers().keys();
-    if headers.any(|name| name.as_str().starts_with("impersonate-")) {
-        let error = ApiError::forbidden(
-            "the API has no users, so requests cannot be made as another one: leave --as and --as-group out",
-        );
-        return refuse(request.uri().path(), error);
-    }
-    let principal = match way {
-        Way::Socket => format!("krake:operator:{}", shared.parts.federation.site),
-        Way::Loopback => "krake:admin".to_owned(),
-    };
-    request.extensions_mut().insert(Principal {
-        name: principal,
-        groups: vec!["system:authenticated".to_owned()],
-    });
-    if way == Way::Socket {
-        return next.run(request).await;
-    }
-    let token = request
-        .headers()
-        .get(header::AUTHORIZATION)
-        .and_then(|value| value.to_str().ok())
-        .and_then(|value| value.strip_prefix("Bearer "))
-        .unwrap_or_default();
-    let catalog = &shared.parts.federation.catalog;
-    let Some((hash, _)) = catalog.read::<String>(GroupId::META, records::ADMIN_HASH) else {
-        let error =
-            ApiError::unavailable("this node does not have the federation's state yet; try again");
-        return refuse(request.uri().path(), error);
-    };
-    if crate::admin_token::matches(token, &hash) {
-        return next.run(request).await;
-    }
-    let error = ApiError::new(
-        401,
-        "Unauthorized",
-        if token.is_empty() {
-            "a token is needed: Authorization: Bearer TOKEN (krakectl --token-file; the founder's data directory has admin.token; krake-node admin-token makes another one)"
-        } else {
-            "the token is not the federation's admin token"
-        },
-    );
-    refuse(request.uri().path(), error)
 }
 
 async fn not_allowed(request: Request) -> Response {
@@ -249,12 +242,28 @@ async fn not_allowed(request: Request) -> Response {
     refuse(path, ApiError::method_not_allowed(text))
 }
 
-async fn kinds(State(shared): State<ApiState>, request: Request) -> Response {
+async fn kinds(
+    State(shared): State<ApiState>,
+    Extension(admitted): Extension<Arc<Admitted>>,
+    request: Request,
+) -> Response {
     let path = request.uri().path();
     if is_ours(path) {
         return refuse(path, ApiError::no_such_path(path));
     }
-    shared.parts.service.handle(request).await
+    let other = match &admitted.asked {
+        Some(asked) if asked.resource == "pods" => {
+            let answer = pods::answer(&shared, &admitted, asked, request).await;
+            return answer.unwrap_or_else(|error| refuse("", error));
+        }
+        Some(asked) if asked.resource == "events" => pods::events(&shared, &admitted, asked).await,
+        _ => None,
+    };
+    other
+        .as_ref()
+        .unwrap_or(&shared.parts.service)
+        .handle(request)
+        .await
 }
 
 async fn catalog(State(shared): State<ApiState>, request: Request) -> Response {

@@ -1,9 +1,13 @@
-//! Keeps the built-in Metric objects and the defaults for applications in the catalog, so that they
-//! are listed, explained and changed like any other object. One that is deleted comes back with its
-//! first values.
+//! Keeps the built-in objects in the catalog, so that they are listed and explained like any other.
+//!
+//! Metrics and the defaults for applications can be changed, and come back with their first values
+//! when they are deleted. The objects of roles only show the rules that are in the program.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use krake_access::rbac::{self, Role};
+use krake_access::roles;
 use krake_consensus::{Command, Expect, Operation};
 use krake_model::metric::built_in;
 use krake_model::{Genesis, GroupId};
@@ -17,30 +21,34 @@ use crate::clock::now;
 use crate::federation::Federation;
 use crate::federation::metrics::founded_defaults;
 use crate::formats;
+use crate::kinds::access::CLUSTER_ROLES;
 use crate::kinds::{DEFAULTS_NAME, GROUP, METRICS, PLACEMENT_DEFAULTS, VERSION};
 use crate::records;
 
 /// The pause after a failed attempt, and between two checks for what went unnoticed.
 const PAUSE: Duration = Duration::from_secs(10);
+/// The most objects of one command.
+const OBJECTS_MAX: usize = 100;
 
 /// Writes the objects that are missing whenever this node leads the meta group. Runs until the
 /// program ends. Members that do not read such objects have none.
 pub async fn keep(federation: Federation) {
     let host = &federation.catalog.host;
-    let prefixes = [METRICS, PLACEMENT_DEFAULTS, "nodes"].map(|plural| format!("{plural}/"));
+    let prefixes =
+        [METRICS, PLACEMENT_DEFAULTS, CLUSTER_ROLES, "nodes"].map(|plural| format!("{plural}/"));
     let prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
     let mut changes = host.watch(&prefixes);
     let mut status = host.status();
     loop {
-        let missing = if host.leads(GroupId::META) && federation.all_read(formats::METRICS) {
-            missing(&federation)
-        } else {
-            Vec::new()
-        };
+        let is_due = |format| host.leads(GroupId::META) && federation.all_read(format);
+        let metrics = is_due(formats::METRICS).then(|| missing(&federation));
+        let roles = is_due(formats::ACCESS).then(|| roles(&federation));
+        let missing = metrics.into_iter().chain(roles).flatten();
+        let missing: Vec<Operation> = missing.take(OBJECTS_MAX).collect();
         if !missing.is_empty() {
             let written = host.propose(GroupId::META, Command::new(missing), PATIENCE);
             if let Err(error) = written.await {
-                debug!(%error, "built-in metrics are not in the catalog yet");
+                debug!(%error, "built-in objects are not in the catalog yet");
             }
         }
         tokio::select! {
@@ -63,15 +71,49 @@ fn missing(federation: &Federation) -> Vec<Operation> {
     puts.collect()
 }
 
+fn metadata(name: &str) -> Value {
+    json!({
+        "name": name,
+        "uid": uuid::Uuid::new_v4(),
+        "creationTimestamp": now().to_seconds_string(),
+        "generation": 1,
+    })
+}
+
+/// Writes the roles that are missing or have other rules, and removes those of sites that have left.
+fn roles(federation: &Federation) -> Vec<Operation> {
+    let catalog = &federation.catalog;
+    let sites = catalog.members().into_iter();
+    let of_sites = sites.map(|member| roles::of_site(&member.site.name));
+    let mut wanted: BTreeSet<String> = roles::names().map(str::to_owned).chain(of_sites).collect();
+    let mut operations = Vec::new();
+    for (key, stored, _) in catalog.read_all::<Role>(GroupId::META, &format!("{CLUSTER_ROLES}/")) {
+        let (_, name) = records::object_names(&key);
+        match roles::built_in(&name) {
+            Some(_) if !wanted.contains(&name) => operations.push(Operation::Delete {
+                key,
+                expect: Expect::Any,
+            }),
+            Some(rules) if rules == stored.rules => drop(wanted.remove(&name)),
+            _ => {}
+        }
+    }
+    operations.extend(wanted.iter().map(|name| {
+        let role = json!({"apiVersion": format!("{}/v1", rbac::GROUP), "kind": "ClusterRole",
+            "metadata": metadata(name), "rules": roles::built_in(name)});
+        put(
+            records::object_key(CLUSTER_ROLES, "", name),
+            records::write(&role),
+            Expect::Any,
+        )
+    }));
+    operations
+}
+
 /// The built-in objects of a federation with their keys.
 fn objects(genesis: &Genesis) -> Vec<(String, Value)> {
     let object = |plural: &str, kind: &str, name: &str, spec: &dyn Fn() -> Value| {
-        let metadata = json!({
-            "name": name,
-            "uid": uuid::Uuid::new_v4(),
-            "creationTimestamp": now().to_seconds_string(),
-            "generation": 1,
-        });
+        let metadata = metadata(name);
         let version = format!("{GROUP}/{VERSION}");
         let object =
             json!({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec()});

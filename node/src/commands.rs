@@ -39,7 +39,9 @@ async fn read_node(config: &Config, path: &str) -> anyhow::Result<Value> {
 
 fn client(config: &Config, limit: Duration) -> anyhow::Result<reqwest::Client> {
     let socket = config.socket_path();
-    let http = reqwest::Client::builder().unix_socket(socket.as_path());
+    let http = reqwest::Client::builder()
+        .tls_certs_only([])
+        .unix_socket(socket.as_path());
     Ok(http.timeout(limit).build()?)
 }
 

@@ -202,8 +202,14 @@ impl Default for NodeConfig {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApiConfig {
-    /// Loopback addresses.
+    /// Addresses to listen at. Only loopback addresses are also served without TLS.
     pub listen: Vec<String>,
+    /// `HOST:PORT` at which users reach this node, if that differs from `listen`.
+    pub advertise: Vec<String>,
+    /// A certificate with its chain, for clients that do not know the node's own CA.
+    pub tls_cert_file: Option<PathBuf>,
+    /// Its key.
+    pub tls_key_file: Option<PathBuf>,
     /// Path of the Unix socket. `None` stands for `DATA_DIR/api.sock`.
     pub socket: Option<PathBuf>,
 }
@@ -212,6 +218,9 @@ impl Default for ApiConfig {
     fn default() -> Self {
         Self {
             listen: vec!["127.0.0.1:7443".to_owned()],
+            advertise: Vec::new(),
+            tls_cert_file: None,
+            tls_key_file: None,
             socket: None,
         }
     }
@@ -283,6 +292,9 @@ pub struct BackendConfig {
     /// How far the cluster grows by itself. Room up to there counts.
     #[serde(default)]
     pub grows_to: Option<Growth>,
+    /// Whether users may open shells in their pods, and forward ports to them. By default they may.
+    #[serde(default)]
+    pub shells: Option<bool>,
 }
 
 fn default_backend_name() -> String {
@@ -517,17 +529,35 @@ impl Config {
     /// The addresses at which other nodes reach this one. If it listens at every address of the
     /// machine, this is the one from which the machine reaches others.
     pub fn advertised(&self) -> Vec<String> {
-        if !self.peers.advertise.is_empty() {
-            return self.peers.advertise.clone();
-        }
-        let told = self.peers.listen.iter().map(|address| {
-            let parsed = address.parse().ok();
-            parsed
-                .filter(|at: &SocketAddr| at.ip().is_unspecified())
-                .map_or_else(|| address.clone(), |at| outward(at).to_string())
-        });
-        told.collect()
+        told(&self.peers.advertise, &self.peers.listen)
     }
+
+    /// The addresses at which users reach the API.
+    pub fn api_addresses(&self) -> Vec<String> {
+        let mut all = told(&self.api.advertise, &self.api.listen);
+        let is_near = |address: &String| {
+            let parsed = address.parse::<SocketAddr>();
+            parsed.is_ok_and(|at| at.ip().is_loopback())
+        };
+        if !all.iter().all(is_near) {
+            all.retain(|address| !is_near(address));
+        }
+        all
+    }
+}
+
+/// The addresses that the operator has named, or else those at which the node listens.
+fn told(advertise: &[String], listen: &[String]) -> Vec<String> {
+    if !advertise.is_empty() {
+        return advertise.to_vec();
+    }
+    let told = listen.iter().map(|address| {
+        let parsed = address.parse().ok();
+        parsed
+            .filter(|at: &SocketAddr| at.ip().is_unspecified())
+            .map_or_else(|| address.clone(), |at| outward(at).to_string())
+    });
+    told.collect()
 }
 
 /// `any` with the address from which this machine reaches others, or with loopback if it reaches
@@ -624,9 +654,9 @@ mod tests {
         assert!(error(&[]).contains("`site.name` is not set: name the configuration file"));
         assert!(error(&[("site.nmae", "x")]).contains("did you mean `site.name`?"));
         assert!(error(&[("site.name", "Bad_Name")]).contains("a-z"));
-        assert!(
-            error(&[("site.name", "a"), ("api.listen", "[\"0.0.0.0:1\"]")]).contains("loopback")
-        );
+        let api = |key, value| error(&[("site.name", "a"), (key, value)]);
+        assert!(api("api.advertise", "[\"https://a:1\"]").contains("write HOST:PORT"));
+        assert!(api("api.tls_cert_file", "a.pem").contains("`api.tls_key_file` and"));
         assert!(error(&[("site.name", "a"), ("defaults.hold_for", "soon")]).contains("duration"));
         assert!(error(&[("site.name", "a"), ("capacity.memory", "lots")]).contains("quantity"));
         for (key, value, says) in [

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use krake_access::identity::NodeApi;
 use krake_gossip::{Network, Opinions, Seen, Verdict, View, verdict};
 use krake_model::decision::Target;
 use krake_model::{Genesis, GroupId, NodeId, Resources, Revision, Timestamp};
@@ -234,6 +235,13 @@ pub struct Committed {
     /// The nodes that read [`formats::EXCLUSIVE`].
     knows_leases: BTreeSet<NodeId>,
     definitions: Arc<Definitions>,
+    /// How clients reach the node of each site.
+    apis: Vec<(String, NodeApi)>,
+}
+
+fn node_objects(catalog: &Catalog) -> Vec<Value> {
+    let nodes = catalog.read_all::<Value>(GroupId::META, "nodes/");
+    nodes.into_iter().map(|(_, node, _)| node).collect()
 }
 
 /// The parts of a committed site that decisions use.
@@ -270,9 +278,13 @@ impl Federation {
                 .filter_map(|(_, object, _)| committed_site(&object))
                 .collect();
             let members = self.catalog.members();
-            let nodes = self.catalog.read_all::<Value>(GroupId::META, "nodes/");
-            let nodes: Vec<Value> = nodes.into_iter().map(|(_, node, _)| node).collect();
+            let nodes = node_objects(&self.catalog);
+            let api_of = |node: &Value| {
+                let api = serde_json::from_value(node["spec"]["api"].clone()).ok()?;
+                Some((node["spec"]["site"].as_str()?.to_owned(), api))
+            };
             let committed = Committed {
+                apis: nodes.iter().filter_map(api_of).collect(),
                 formats: formats::common(members.iter().map(|member| member.node), &nodes),
                 knows_leases: formats::readers(formats::EXCLUSIVE, &nodes),
                 definitions: {
@@ -318,6 +330,19 @@ impl Federation {
     /// Whether all members read a format, such as [`formats::REPORT_4`].
     pub fn all_read(&self, format: &str) -> bool {
         self.committed().formats.contains(format)
+    }
+
+    /// The sites whose nodes do not read a format.
+    pub fn not_reading(&self, format: &str) -> Vec<String> {
+        let readers = formats::readers(format, &node_objects(&self.catalog));
+        let members = self.catalog.members().into_iter();
+        let old = members.filter(|member| !readers.contains(&member.node));
+        old.map(|member| member.site.name).collect()
+    }
+
+    /// How clients reach the node of each site.
+    pub fn apis(&self) -> Vec<(String, NodeApi)> {
+        self.committed().apis.clone()
     }
 
     /// The nodes of sites that are leaving.

@@ -25,8 +25,10 @@ pub const EXCLUSIVE: &str = "application/exclusive";
 /// Metrics as objects of the catalog, and site reports that say when and where each value was
 /// measured.
 pub const METRICS: &str = "metrics";
+/// Users, roles, quotas and audit records, and tunnels to the pods of a site.
+pub const ACCESS: &str = "access";
 /// The formats that this version reads.
-pub const READS: [&str; 7] = [
+pub const READS: [&str; 8] = [
     REPORT_4,
     ASK_ROOM,
     HOME,
@@ -34,6 +36,7 @@ pub const READS: [&str; 7] = [
     EXCLUSIVE,
     EXCHANGE,
     METRICS,
+    ACCESS,
 ];
 
 /// The nodes that read a format, by the Node objects in the catalog.

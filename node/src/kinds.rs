@@ -2,6 +2,8 @@
 //!
 //! The schema of an Application's `spec` is derived from [`ApplicationSpec`].
 
+pub mod access;
+
 use krake_kube_api::schema::prune_unknown;
 use krake_kube_api::{Cause, Column, Kind};
 use krake_model::ApplicationSpec;
@@ -114,10 +116,9 @@ fn kind(name: &str, plural: &str, short: &[&str], namespaced: bool) -> Kind {
 pub const ADVICE: &str = "Kubernetes objects run as parts of an Application: `krakectl apply --name NAME -f FILE` makes one of plain manifests, and `krakectl describe app NAME` shows what runs";
 
 /// Kinds of Kubernetes that people try to apply to a node.
-const OF_KUBERNETES: [(&str, &str, &str, &str); 22] = [
+const OF_KUBERNETES: [(&str, &str, &str, &str); 19] = [
     ("", "v1", "ConfigMap", "configmaps"),
     ("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims"),
-    ("", "v1", "Pod", "pods"),
     ("", "v1", "ReplicationController", "replicationcontrollers"),
     ("", "v1", "Secret", "secrets"),
     ("", "v1", "Service", "services"),
@@ -155,14 +156,13 @@ const OF_KUBERNETES: [(&str, &str, &str, &str); 22] = [
         "PodDisruptionBudget",
         "poddisruptionbudgets",
     ),
-    ("rbac.authorization.k8s.io", "v1", "Role", "roles"),
-    (
-        "rbac.authorization.k8s.io",
-        "v1",
-        "RoleBinding",
-        "rolebindings",
-    ),
 ];
+
+/// Whether every request for a resource is answered with [`ADVICE`].
+pub fn is_of_kubernetes(group: &str, plural: &str) -> bool {
+    let mut kinds = OF_KUBERNETES.iter();
+    kinds.any(|kind| (kind.0, kind.3) == (group, plural))
+}
 
 /// Kinds of Kubernetes that the API knows and does not serve, so that clients get [`ADVICE`].
 pub fn of_kubernetes() -> impl Iterator<Item = Kind> {
@@ -220,7 +220,7 @@ fn age() -> Column {
 /// All kinds that the API serves.
 pub fn all() -> Vec<Kind> {
     let [event, core_event] = events();
-    vec![
+    let kinds = vec![
         application(),
         site(),
         placement(),
@@ -230,7 +230,8 @@ pub fn all() -> Vec<Kind> {
         metric(),
         placement_defaults(),
         namespace(),
-    ]
+    ];
+    [kinds, access::all()].concat()
 }
 
 /// A field of the copy that runs. While an application moves, that is the old one until the new one

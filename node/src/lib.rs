@@ -1,9 +1,11 @@
 //! The node: one process per site, with the catalog's replicas, the owner of the shards it leads,
 //! the site's agent and the API.
 
+pub mod access;
 mod admin_token;
 pub mod admission;
 pub mod api;
+pub mod audit;
 pub mod built_in;
 pub mod catalog;
 pub mod clock;
@@ -18,6 +20,8 @@ pub mod membership;
 mod namespaces;
 pub mod open_files;
 pub mod owner;
+pub mod pods;
+pub mod quota;
 pub mod records;
 pub mod reload;
 pub mod rpc;

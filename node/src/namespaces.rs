@@ -16,6 +16,7 @@ use tracing::debug;
 use crate::admission::namespaces::{DEFAULT, complete};
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
+use crate::kinds::access::OF_NAMESPACES;
 use crate::records;
 
 /// How often the leader looks for new namespaces.
@@ -48,15 +49,19 @@ pub(crate) fn app_in(catalog: &Catalog, namespace: &str) -> Option<String> {
     keys.next().map(|key| records::object_names(&key).1)
 }
 
-/// All namespaces with applications. This looks at one application of each, not at all of them.
+/// All namespaces with applications, roles or quotas. This looks at one object of each kind, not at
+/// all of them.
 fn used(catalog: &Catalog) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for group in catalog.shard_groups() {
+    let shards = catalog.shard_groups().into_iter();
+    let shards = shards.map(|group| (group, APPLICATIONS.to_owned()));
+    let rights = OF_NAMESPACES.map(|plural| (GroupId::META, format!("{plural}/")));
+    for (group, prefix) in shards.chain(rights) {
         let mut after = None;
-        while let Some(key) = catalog.host.next_key(group, APPLICATIONS, after.as_deref()) {
+        while let Some(key) = catalog.host.next_key(group, &prefix, after.as_deref()) {
             let (namespace, _) = records::object_names(&key);
-            // `0` follows `/`, so all applications of the namespace have lower keys.
-            after = Some(format!("{APPLICATIONS}{namespace}0"));
+            // `0` follows `/`, so all objects of the namespace have lower keys.
+            after = Some(format!("{prefix}{namespace}0"));
             found.insert(namespace);
         }
     }

@@ -9,6 +9,9 @@
 //! - `members/…` and `tokens/…`, in the meta group: members and invitations.
 //! - `leaving/NODE`, in the meta group: what still keeps a member from leaving.
 //! - `departed/NODE`, in the meta group: a member that left.
+//! - `audit/TIME-…`, and `refused/TIME-…` in the meta group: the audit trail.
+//! - `usage/NAMESPACE` and `fence/NAMESPACE`: claims on the quotas of a namespace.
+//! - `issuer-keys/ISSUER`, in the meta group: the signing keys of an OpenID provider.
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -75,6 +78,16 @@ pub const LEAVING: &str = "leaving/";
 pub const DEPARTED: &str = "departed/";
 /// Each group's key of the [`Gap`]s in its revisions.
 pub const RESTORED: &str = "restored";
+/// Prefix of the audit records of requests that were carried out.
+pub const AUDIT: &str = "audit/";
+/// Prefix of the audit records of refused requests.
+pub const REFUSED: &str = "refused/";
+/// Prefix of the usage records of namespaces.
+pub const USAGE: &str = "usage/";
+/// Prefix of the keys that settle claims on quotas.
+pub const FENCE: &str = "fence/";
+/// Prefix of the keys of OpenID providers.
+pub const ISSUER_KEYS: &str = "issuer-keys/";
 
 /// Key of a member.
 pub fn member_key(node: &NodeId) -> String {

@@ -16,6 +16,7 @@ use crate::records::{self, CopyReport};
 use crate::rpc::client::{FOR_CONSENSUS, FOR_NODE};
 use crate::rpc::{self, Knock, Reply, Request};
 use crate::site::agent::Agent;
+use crate::site::pods::SitePods;
 
 /// The parts of a node that answer.
 pub struct Services {
@@ -27,6 +28,8 @@ pub struct Services {
     pub owner: Owner,
     /// Takes the copy reports for that owner.
     pub reports: mpsc::Sender<CopyReport>,
+    /// Serves the pods of this site.
+    pub pods: SitePods,
     /// The runtime for requests to the node, which may take long. The network delivers them on a
     /// thread that all connections share.
     pub work: Handle,
@@ -159,6 +162,12 @@ impl Handler for NodeHandler {
                 answer_in(&work, async move { services.answer(from, &bytes).await }).await
             }
             _ => Err("not a question this node knows".to_owned()),
+        }
+    }
+
+    fn tunnel(&self, _: NodeId, tunnel: tokio::io::DuplexStream) {
+        if let Some(services) = self.services.get() {
+            services.work.spawn(services.pods.clone().serve(tunnel));
         }
     }
 

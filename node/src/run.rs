@@ -20,9 +20,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
+use crate::access::Access;
+use crate::access::admission::AccessAdmission;
 use crate::admission::KrakeAdmission;
 use crate::api::ApiParts;
 use crate::api::server::Api;
+use crate::audit::Trail;
 use crate::built_in;
 use crate::catalog::Catalog;
 use crate::clock;
@@ -34,12 +37,14 @@ use crate::membership::{self, Follower, departure, joining, own_record};
 use crate::namespaces;
 use crate::open_files;
 use crate::owner::controller::Owner;
+use crate::pods::Pods;
 use crate::records::Departure;
 use crate::reload;
 use crate::rpc::client::NetworkTransport;
 use crate::rpc_server::{NodeHandler, Services};
 use crate::site::agent::{Agent, SiteBackend};
 use crate::site::ledger::Ledger;
+use crate::site::pods::SitePods;
 use crate::site::report::Reporter;
 use crate::site::sources::Sources;
 use crate::store::CatalogStore;
@@ -317,31 +322,36 @@ pub(crate) fn service(
     store: &Arc<CatalogStore>,
     defaults: &Defaults,
 ) -> Arc<Service> {
+    let inner = KrakeAdmission {
+        definitions: {
+            let federation = federation.clone();
+            Arc::new(move || federation.definitions())
+        },
+        metric_users: {
+            let federation = federation.clone();
+            Arc::new(move |metric: &str| federation.users_of_metric(metric))
+        },
+        defaults: defaults.clone(),
+        may_leave: {
+            let federation = federation.clone();
+            Arc::new(move |site: &str| federation.may_leave(site))
+        },
+        all_read: {
+            let federation = federation.clone();
+            Arc::new(move |format: &str| federation.all_read(format))
+        },
+        app_in: {
+            let catalog = federation.catalog.clone();
+            Arc::new(move |namespace: &str| namespaces::app_in(&catalog, namespace))
+        },
+    };
     Arc::new(Service {
         registry: Arc::new(kinds()),
         store: Arc::clone(store) as _,
-        admission: Arc::new(KrakeAdmission {
-            definitions: {
-                let federation = federation.clone();
-                Arc::new(move || federation.definitions())
-            },
-            metric_users: {
-                let federation = federation.clone();
-                Arc::new(move |metric: &str| federation.users_of_metric(metric))
-            },
-            defaults: defaults.clone(),
-            may_leave: {
-                let federation = federation.clone();
-                Arc::new(move |site: &str| federation.may_leave(site))
-            },
-            all_read: {
-                let federation = federation.clone();
-                Arc::new(move |format: &str| federation.all_read(format))
-            },
-            app_in: {
-                let catalog = federation.catalog.clone();
-                Arc::new(move |namespace: &str| namespaces::app_in(&catalog, namespace))
-            },
+        admission: Arc::new(AccessAdmission {
+            inner,
+            federation: federation.clone(),
+            store: Arc::clone(store),
         }),
         version: json!({
             "major": "1", "minor": "33", "gitVersion": format!("v1.33.0+krake-{}", env!("CARGO_PKG_VERSION")),
@@ -366,6 +376,17 @@ async fn compose(
 ) -> anyhow::Result<Node> {
     let ledger = Ledger::open(&data.path().join("site.redb"))?;
     let (owner_sender, owner_reports) = mpsc::channel(4096);
+    let id = federation.genesis.federation_id()?.to_string();
+    let access = Access::start(federation.catalog.clone(), &id);
+    let closed = config
+        .backends
+        .iter()
+        .filter(|backend| backend.shells == Some(false));
+    let closed = closed.map(|backend| backend.name.clone()).collect();
+    let site = Arc::clone(&federation.site);
+    let own_pods = SitePods::new(site, backends.clone(), closed, access.clone());
+    let pods = Arc::new(Pods::new(federation.clone(), own_pods.clone()));
+    let trail = Trail::new(federation.catalog.clone());
     let agent = Agent::new(
         federation.clone(),
         backends,
@@ -396,6 +417,9 @@ async fn compose(
             identity: Arc::clone(identity),
             reporter: Arc::clone(&reporter),
             defaults,
+            access: access.clone(),
+            trail: trail.clone(),
+            pods: Arc::clone(&pods),
         },
         io,
     )
@@ -405,6 +429,7 @@ async fn compose(
         agent: agent.clone(),
         owner: owner.clone(),
         reports: owner_sender,
+        pods: own_pods,
         work: Handle::current(),
     });
     let contacts = config.peers.contacts.clone();
@@ -419,7 +444,11 @@ async fn compose(
         federation.clone(),
         config.clone(),
         agent.clone(),
+        api.published.clone(),
     ));
+    tokio::spawn(access.keep_keys());
+    tokio::spawn(trail.keep());
+    tokio::spawn(pods.forget());
     agent.start();
     owner.start(owner_reports);
     // Before the first report, which waits for their answers.

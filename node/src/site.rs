@@ -7,6 +7,7 @@
 pub mod agent;
 pub mod ledger;
 pub mod market;
+pub mod pods;
 pub mod report;
 pub mod reservations;
 pub mod sources;

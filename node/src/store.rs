@@ -13,9 +13,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use itertools::Itertools as _;
-use krake_consensus::{
-    Command, Compacted, Entry, Expect, Listed, Operation, Part, ProposeError, ReadError,
-};
+use krake_consensus::{Compacted, Entry, Expect, Listed, Operation, Part, ProposeError, ReadError};
 use krake_kube_api::store::{modified, set_revision};
 use krake_kube_api::{
     ApiError, EventLog, Freshness, Kind, LazyObject, Listing, Room, Scope, Staleness, Store,
@@ -29,7 +27,10 @@ use tokio::time::Instant;
 use self::ahead::Ahead;
 use self::follow::follow;
 use self::merge::Merge;
+use crate::audit;
 use crate::catalog::{self, Catalog, PATIENCE};
+use crate::kinds::access::{OF_NAMESPACES, QUOTAS};
+use crate::quota::{Denial, Quotas};
 use crate::records;
 
 /// The room for events of watches over all shards. The shards' own logs together get as much, and
@@ -51,6 +52,23 @@ pub trait Overlay: Send + Sync + 'static {
     fn add(&self, plural: &str, object: &mut Value);
 }
 
+/// Adds the usage to quotas, and leaves other objects to another overlay.
+struct WithUsage(Arc<Quotas>, Arc<dyn Overlay>);
+
+impl Overlay for WithUsage {
+    fn add(&self, plural: &str, object: &mut Value) {
+        match plural {
+            QUOTAS => object["status"] = self.0.status(object),
+            _ => self.1.add(plural, object),
+        }
+    }
+}
+
+/// Whether the objects of a kind are in the meta group.
+fn is_in_meta(kind: &Kind) -> bool {
+    !kind.namespaced || OF_NAMESPACES.contains(&kind.plural.as_str())
+}
+
 /// The API's objects in the catalog, and the events for watches.
 pub struct CatalogStore {
     catalog: Catalog,
@@ -70,10 +88,12 @@ pub struct CatalogStore {
     wanted: Arc<Notify>,
     overlay: Arc<dyn Overlay>,
     ahead: Ahead,
+    /// The quotas that applications must keep.
+    pub quotas: Arc<Quotas>,
 }
 
 /// Key prefixes of the objects that can be watched.
-const WATCHED: [&str; 8] = [
+const WATCHED: [&str; 15] = [
     "applications/",
     "sites/",
     "placements/",
@@ -82,6 +102,13 @@ const WATCHED: [&str; 8] = [
     "metrics/",
     "placementdefaults/",
     "namespaces/",
+    "users/",
+    "issuers/",
+    "roles/",
+    "clusterroles/",
+    "rolebindings/",
+    "clusterrolebindings/",
+    "resourcequotas/",
 ];
 
 /// Other records in the meta group. They are followed so that a quiet watch of sites gets their
@@ -131,6 +158,7 @@ impl CatalogStore {
             past.push((group, kept.changes));
         }
         let found = newest(&catalog, &catalog.shard_groups());
+        let quotas = Arc::new(Quotas::new(catalog.clone()));
         let store = Arc::new(Self {
             catalog,
             found,
@@ -140,7 +168,8 @@ impl CatalogStore {
             known,
             closed: AtomicU64::new(0),
             wanted: Arc::default(),
-            overlay,
+            overlay: Arc::new(WithUsage(Arc::clone(&quotas), overlay)),
+            quotas,
             ahead: Ahead::default(),
         });
         for (group, changes) in past {
@@ -227,7 +256,7 @@ impl CatalogStore {
     fn group(&self, kind: &Kind, namespace: Option<&str>, name: &str) -> GroupId {
         let namespace = namespace.unwrap_or_default();
         match kind.plural.as_str() {
-            _ if !kind.namespaced => GroupId::META,
+            _ if is_in_meta(kind) => GroupId::META,
             "events" => self
                 .catalog
                 .group_of(&AppKey::new(namespace, app_of_event(name))),
@@ -238,7 +267,7 @@ impl CatalogStore {
     /// The groups that can have objects of a kind.
     fn groups(&self, kind: &Kind, scope: Scope<'_>) -> Vec<GroupId> {
         match (kind.plural.as_str(), scope.namespace, scope.name) {
-            _ if !kind.namespaced => vec![GroupId::META],
+            _ if is_in_meta(kind) => vec![GroupId::META],
             (_, Some(namespace), Some(name)) => vec![self.group(kind, Some(namespace), name)],
             _ => self.catalog.shard_groups(),
         }
@@ -393,10 +422,11 @@ impl CatalogStore {
     async fn propose(
         &self,
         group: GroupId,
-        operation: Operation,
+        name: &str,
+        operations: Vec<Operation>,
         removes: bool,
     ) -> Result<Revision, ProposeError> {
-        let command = Command::new(vec![operation]);
+        let command = audit::command(operations, name);
         let host = &self.catalog.host;
         let committed = if removes {
             host.propose(group, command, PATIENCE).await?
@@ -404,6 +434,73 @@ impl CatalogStore {
             host.submit(group, command, PATIENCE).await?
         };
         Ok(committed.revision)
+    }
+
+    /// Writes an object that replaces a revision, or is new. An application must keep the quotas of
+    /// its namespace.
+    async fn put(
+        &self,
+        kind: &Kind,
+        mut object: Value,
+        replaces: Option<Revision>,
+    ) -> Result<Arc<Value>, ApiError> {
+        let (namespace, name) = names(&object);
+        let group = self.group(kind, namespace.as_deref(), &name);
+        let app = AppKey::new(namespace.unwrap_or_default(), &name);
+        let key = records::object_key(&kind.plural, &app.namespace, &name);
+        if let ("sites" | QUOTAS, Some(map)) = (kind.plural.as_str(), object.as_object_mut()) {
+            map.remove("status");
+        }
+        let value = stored(&mut object);
+        let expect = replaces.map_or(Expect::Absent, Expect::Revision);
+        let removes = object.pointer("/metadata/deletionTimestamp").is_some();
+        let deadline = Instant::now() + PATIENCE;
+        let error = loop {
+            let permit = match kind.plural.as_str() {
+                "applications" => self.quotas.claim(&app, &object, replaces, deadline).await,
+                _ => Ok(None),
+            };
+            let permit = match permit {
+                Ok(permit) => permit,
+                Err(Denial::Unwritten(error)) => break error,
+                Err(Denial::Unread(error)) => return Err(read_error(&error)),
+                Err(Denial::Exceeded(why)) => {
+                    let text = format!("applications {name:?} is forbidden: {why}");
+                    return Err(ApiError::forbidden(text).about(&kind.group, &kind.plural, &name));
+                }
+                Err(Denial::Busy) => {
+                    let text = "many applications of this namespace wait for its quota; try again";
+                    return Err(ApiError::unavailable(text));
+                }
+            };
+            let mut operations = vec![catalog::put(&key, value.clone(), expect)];
+            operations.extend(permit.iter().map(|permit| permit.fence.clone()));
+            match (
+                self.propose(group, &name, operations, removes).await,
+                permit,
+            ) {
+                (Ok(revision), _) => {
+                    return Ok(self.written(group, key, value.len(), object, revision));
+                }
+                // Another write has moved the fence, which has ended this claim.
+                (Err(ProposeError::Conflict { key: failed, .. }), _) if failed != key => {}
+                (Err(error), None) => break error,
+                (Err(error), Some(permit)) => {
+                    self.quotas.end(&app, permit.fence).await;
+                    break error;
+                }
+            }
+        };
+        Err(match (error, replaces) {
+            (ProposeError::Conflict { .. }, None) => {
+                ApiError::already_exists(&kind.group, &kind.plural, &name)
+            }
+            (ProposeError::Conflict { actual: None, .. }, _) => {
+                ApiError::not_found(&kind.group, &kind.plural, &name)
+            }
+            (ProposeError::Conflict { .. }, _) => modified(kind, &name),
+            (error, _) => write_error(&error),
+        })
     }
 
     /// Adds the revision at which an object was committed, and keeps it until this node's replica
@@ -602,64 +699,18 @@ impl Store for CatalogStore {
         Some(self.staleness_of(&self.groups(kind, scope)))
     }
 
-    async fn create(&self, kind: &Kind, mut object: Value) -> Result<Arc<Value>, ApiError> {
-        let (namespace, name) = names(&object);
-        let group = self.group(kind, namespace.as_deref(), &name);
-        let key = records::object_key(
-            &kind.plural,
-            namespace.as_deref().unwrap_or_default(),
-            &name,
-        );
-        let value = stored(&mut object);
-        let bytes = value.len();
-        let operation = Operation::Put {
-            key: key.clone(),
-            value,
-            expect: Expect::Absent,
-        };
-        match self.propose(group, operation, false).await {
-            Ok(revision) => Ok(self.written(group, key, bytes, object, revision)),
-            Err(ProposeError::Conflict { .. }) => {
-                Err(ApiError::already_exists(&kind.group, &kind.plural, &name))
-            }
-            Err(error) => Err(write_error(&error)),
-        }
+    async fn create(&self, kind: &Kind, object: Value) -> Result<Arc<Value>, ApiError> {
+        self.put(kind, object, None).await
     }
 
     async fn update(
         &self,
         kind: &Kind,
-        mut object: Value,
+        object: Value,
         expected: u64,
     ) -> Result<Arc<Value>, ApiError> {
-        let (namespace, name) = names(&object);
-        let group = self.group(kind, namespace.as_deref(), &name);
-        let key = records::object_key(
-            &kind.plural,
-            namespace.as_deref().unwrap_or_default(),
-            &name,
-        );
-        if kind.plural == "sites"
-            && let Some(map) = object.as_object_mut()
-        {
-            map.remove("status");
-        }
-        let value = stored(&mut object);
-        let bytes = value.len();
-        let operation = Operation::Put {
-            key: key.clone(),
-            value,
-            expect: Expect::Revision(Revision::from_number(expected)),
-        };
-        let removes = object.pointer("/metadata/deletionTimestamp").is_some();
-        match self.propose(group, operation, removes).await {
-            Ok(revision) => Ok(self.written(group, key, bytes, object, revision)),
-            Err(ProposeError::Conflict { actual: None, .. }) => {
-                Err(ApiError::not_found(&kind.group, &kind.plural, &name))
-            }
-            Err(ProposeError::Conflict { .. }) => Err(modified(kind, &name)),
-            Err(error) => Err(write_error(&error)),
-        }
+        self.put(kind, object, Some(Revision::from_number(expected)))
+            .await
     }
 
     async fn remove(
@@ -674,7 +725,7 @@ impl Store for CatalogStore {
             key: records::object_key(&kind.plural, namespace.unwrap_or_default(), name),
             expect: Expect::Revision(Revision::from_number(expected)),
         };
-        match self.propose(group, operation, true).await {
+        match self.propose(group, name, vec![operation], true).await {
             Ok(revision) => Ok(revision.number()),
             Err(ProposeError::Conflict { actual: None, .. }) => {
                 Err(ApiError::not_found(&kind.group, &kind.plural, name))

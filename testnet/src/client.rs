@@ -37,6 +37,7 @@ impl NodeClient {
     /// When the HTTP client cannot be created.
     pub fn new(site: &str, socket: &Path) -> anyhow::Result<Self> {
         let http = reqwest::Client::builder()
+            .tls_certs_only([])
             .unix_socket(socket)
             .timeout(REQUEST_TIME)
             .build()?;

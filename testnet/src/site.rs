@@ -270,7 +270,10 @@ impl Starter {
         let process = process::spawn_detached(&self.programs.testnet, &arguments, &[], &log)?;
         self.note_cluster(name, &[("embedded".to_owned(), process)])?;
         let kubeconfig = self.directory.kubeconfig(name);
-        let http = reqwest::Client::builder().no_proxy().build()?;
+        let http = reqwest::Client::builder()
+            .tls_certs_only([])
+            .no_proxy()
+            .build()?;
         let url = format!("http://127.0.0.1:{port}/readyz");
         let what = format!("the embedded Kubernetes of {name}");
         self.wait_ready(process, &what, &log, async || {

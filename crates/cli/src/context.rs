@@ -11,7 +11,7 @@
 //! namespace = "default"
 //! ```
 //!
-//! The file contains no secrets, only the path of a file with the token.
+//! The file contains no secrets, only paths. `krakectl login` writes its files to `logins/` beside it.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -38,7 +38,7 @@ pub struct ContextFile {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Context {
-    /// Nodes to try, in order: `http://HOST:PORT` or `unix:///PATH`.
+    /// Nodes to try, in order: `https://HOST:PORT`, `http://HOST:PORT` or `unix:///PATH`.
     pub servers: Vec<String>,
     /// File with the token, relative to the context file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,6 +46,41 @@ pub struct Context {
     /// The namespace to use when none is given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// File with the certificates that may sign those of nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
+    /// The name that certificates of nodes must have, instead of the host in their address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls_server_name: Option<String>,
+    /// File with the user's certificate and its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_certificate_file: Option<PathBuf>,
+    /// File with a login at an OpenID provider.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login_file: Option<PathBuf>,
+}
+
+/// Replaces a file atomically, and creates its directory. Only the user can read it.
+///
+/// # Errors
+/// When it cannot be written.
+pub fn write_private(path: &Path, bytes: &[u8]) -> Result<(), ContextError> {
+    let write = || {
+        let directory = match path.parent() {
+            Some(parent) if !parent.as_os_str().is_empty() => parent,
+            _ => Path::new("."),
+        };
+        std::fs::create_dir_all(directory)?;
+        // A temporary file has mode 0600 from the start.
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(bytes)?;
+        file.as_file().sync_all()?;
+        file.persist(path).map(drop).map_err(|error| error.error)
+    };
+    write().map_err(|source| ContextError::Write {
+        path: path.to_owned(),
+        source,
+    })
 }
 
 /// Why a context file cannot be used.
@@ -145,17 +180,7 @@ impl ContextFile {
             source,
         };
         let text = toml::to_string(self).map_err(|error| write(std::io::Error::other(error)))?;
-        let directory = match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => parent,
-            _ => Path::new("."),
-        };
-        std::fs::create_dir_all(directory).map_err(write)?;
-        // A temporary file has mode 0600 from the start, so no other user can read it.
-        let mut file = tempfile::NamedTempFile::new_in(directory).map_err(write)?;
-        file.write_all(text.as_bytes()).map_err(write)?;
-        file.as_file().sync_all().map_err(write)?;
-        file.persist(path).map_err(|error| write(error.error))?;
-        Ok(())
+        write_private(path, text.as_bytes())
     }
 
     /// The context `name`, or the current one; `None` if neither is set.
@@ -182,6 +207,20 @@ impl ContextFile {
 }
 
 impl Context {
+    /// The files that `krakectl login` has written for this context, relative to the context file.
+    pub fn stored_by_login(&self) -> impl Iterator<Item = &PathBuf> {
+        let files = [
+            &self.token_file,
+            &self.ca_file,
+            &self.client_certificate_file,
+            &self.login_file,
+        ];
+        files
+            .into_iter()
+            .flatten()
+            .filter(|file| file.parent() == Some(Path::new("logins")))
+    }
+
     /// The path of the token file; `file` is the path of the context file.
     pub fn token_path(&self, file: &Path) -> Option<PathBuf> {
         let token = self.token_file.as_ref()?;
@@ -206,7 +245,7 @@ mod tests {
                 Context {
                     servers: vec!["http://127.0.0.1:7443".to_owned()],
                     token_file: Some("admin.token".into()),
-                    namespace: None,
+                    ..Context::default()
                 },
             )]),
         }

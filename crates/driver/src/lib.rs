@@ -13,6 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
 use krake_model::{AppKey, AppUid, Epoch, Resources};
 use serde_json::Value;
 use thiserror::Error;
@@ -183,6 +185,18 @@ pub trait Survey: Send {
     fn look(&self, look: &mut dyn FnMut(&Fits<'_>));
 }
 
+/// Something that runs for an application, and that its users may look into.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Instance {
+    /// The application.
+    pub app: AppKey,
+    /// Its description, in the form of a Kubernetes pod.
+    pub pod: Value,
+}
+
+/// The answer to [`Backend::reach`]. If it switches protocols, its extensions have the connection.
+pub type Answer = http::Response<UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
+
 /// A place that runs applications, such as one Kubernetes cluster.
 #[async_trait]
 pub trait Backend: Send + Sync + 'static {
@@ -306,6 +320,37 @@ pub trait Backend: Send + Sync + 'static {
     async fn renew(&self, uid: AppUid, time: Duration) -> Result<(), BackendError> {
         let _ = (uid, time);
         Ok(())
+    }
+
+    /// Lists what runs for the applications of a namespace of the federation, or of all. With a
+    /// `name`, only that instance is wanted. Nothing that others run at the backend may be among
+    /// them.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn pods(
+        &self,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Vec<Instance>, BackendError> {
+        let _ = (namespace, name);
+        Ok(Vec::new())
+    }
+
+    /// Passes a user's request on to an instance. `part` is `events`, or `log`, `exec`, `attach` or
+    /// `portforward` with the query and the protocols that Kubernetes has for them.
+    ///
+    /// # Errors
+    /// When the backend does not answer, or offers no such part.
+    async fn reach(
+        &self,
+        instance: &Instance,
+        part: &str,
+        request: http::Request<()>,
+    ) -> Result<Answer, BackendError> {
+        let _ = (instance, request);
+        let text = format!("a backend of the kind {} has no {part}", self.kind());
+        Err(BackendError::new(Code::Unsupported, text))
     }
 
     /// Removes leftovers that belong to no application, such as empty namespaces that Krake

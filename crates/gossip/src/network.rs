@@ -13,6 +13,7 @@ mod shared;
 mod swarm;
 mod task;
 mod transports;
+mod tunnels;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ use krake_model::ids::NodeId;
 use krake_model::report::SignedReport;
 use libp2p::multiaddr::Protocol;
 use libp2p::{PeerId, identity};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tracing::warn;
 
 use self::calls::{Fault, Lines};
@@ -52,6 +53,8 @@ pub struct Network {
     runtime: tokio::runtime::Handle,
     lines: Arc<Lines>,
     outboxes: Arc<Outboxes>,
+    /// The places of the tunnels that this node opens.
+    tunnels: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for Network {
@@ -93,6 +96,7 @@ impl Network {
             join: join.clone(),
             runtime: tokio::runtime::Handle::current(),
             lines: Arc::default(),
+            tunnels: Arc::new(Semaphore::new(tunnels::TUNNELS_MAX)),
             outboxes: Arc::new(Outboxes::new(
                 tokio::runtime::Handle::current(),
                 streams.clone(),
@@ -116,6 +120,11 @@ impl Network {
         ));
         tokio::spawn(calls::take_calls(
             calls_incoming,
+            Arc::clone(&shared),
+            Arc::clone(&handler),
+        ));
+        tokio::spawn(tunnels::take_tunnels(
+            streams.accept(streams::TUNNELS).map_err(registered)?,
             Arc::clone(&shared),
             Arc::clone(&handler),
         ));
@@ -248,6 +257,16 @@ impl Network {
             Some(Fault::Refused(reason)) => CallError::Refused { peer, reason },
             None => CallError::Timeout { peer, timeout },
         })
+    }
+
+    /// Opens a byte stream to a member, whose [`Handler::tunnel`] gets the other end. The current
+    /// runtime carries the bytes.
+    ///
+    /// # Errors
+    /// Why there is none, for people.
+    pub async fn tunnel(&self, to: NodeId) -> Result<tokio::io::DuplexStream, String> {
+        let peer = self.reachable(to).map_err(|_| "there is no connection")?;
+        tunnels::open(self.streams.clone(), peer, Arc::clone(&self.tunnels)).await
     }
 
     fn reachable(&self, to: NodeId) -> Result<PeerId, CallError> {

@@ -17,6 +17,8 @@ pub(crate) const FRAMES: StreamProtocol = StreamProtocol::new("/krake/frames/1")
 pub(crate) const CALLS: StreamProtocol = StreamProtocol::new("/krake/calls/2");
 /// Protocol for the exchange of reports between members.
 pub(crate) const REPORTS: StreamProtocol = StreamProtocol::new("/krake/reports/1");
+/// Protocol for byte streams between members.
+pub(crate) const TUNNELS: StreamProtocol = StreamProtocol::new("/krake/tunnels/1");
 /// Protocol for requests to join.
 pub(crate) const JOIN: StreamProtocol = StreamProtocol::new("/krake/join/1");
 

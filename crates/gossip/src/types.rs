@@ -62,6 +62,10 @@ pub trait Handler: Send + Sync + 'static {
     /// # Errors
     /// A text that is sent back as the reason.
     async fn join(&self, from: NodeId, bytes: &[u8]) -> Result<Vec<u8>, String>;
+    /// Takes a tunnel that a member has opened. Must not block.
+    fn tunnel(&self, from: NodeId, tunnel: tokio::io::DuplexStream) {
+        let _ = (from, tunnel);
+    }
 }
 
 /// Counters of the traffic with other members since the start.

@@ -6,6 +6,7 @@ mod names;
 mod namespaces;
 mod objects;
 mod observe;
+mod pods;
 mod refusals;
 mod removal;
 
@@ -19,7 +20,8 @@ use async_trait::async_trait;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use krake_driver::{
-    Backend, BackendError, Code, Deletion, Inventory, Observed, Phase, Survey, Trial, Workload,
+    Answer, Backend, BackendError, Code, Deletion, Instance, Inventory, Observed, Phase, Survey,
+    Trial, Workload,
 };
 use krake_model::{AppUid, Epoch, FederationId};
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
@@ -163,6 +165,7 @@ struct Inner {
     capacity: std::sync::OnceLock<Arc<Capacity>>,
     /// What the workloads need to which room was promised when the last question came.
     promised: Mutex<BTreeMap<AppUid, Promised>>,
+    owners: Mutex<pods::Owners>,
     changes: broadcast::Sender<AppUid>,
 }
 
@@ -943,6 +946,23 @@ impl Backend for KubernetesBackend {
         let inner = &self.inner();
         inner.load().await?;
         inner.remove_empty_namespaces().await
+    }
+
+    async fn pods(
+        &self,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Vec<Instance>, BackendError> {
+        self.inner().pods(namespace, name).await
+    }
+
+    async fn reach(
+        &self,
+        instance: &Instance,
+        part: &str,
+        request: http::Request<()>,
+    ) -> Result<Answer, BackendError> {
+        self.inner().reach(instance, part, request).await
     }
 
     fn changes(&self) -> broadcast::Receiver<AppUid> {

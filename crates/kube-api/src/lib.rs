@@ -29,7 +29,7 @@ mod write;
 
 pub use crate::error::{ApiError, Cause};
 pub use crate::kinds::{Column, Compute, Kind, Registry};
-pub use crate::review::Principal;
+pub use crate::review::Rights;
 pub use crate::service::{Admission, AdmitAll, FieldValidation, Hold, Service, Waiting};
 pub use crate::store::{
     Event, EventKind, EventLog, Freshness, LazyObject, Listing, MemoryStore, Room, Scope,

@@ -27,6 +27,8 @@ enum Form {
     Texts,
     /// A map from texts to texts.
     Labels,
+    /// A map from texts to quantities.
+    Amounts,
     Message(&'static [Field]),
     /// A list of messages.
     Messages(&'static [Field]),
@@ -95,6 +97,54 @@ const RULES: &[Field] = &[
     (2, "spec", Form::Message(&[(1, "namespace", Form::Text)])),
 ];
 
+const ROLE: &[Field] = &[
+    METADATA,
+    (
+        2,
+        "rules",
+        Form::Messages(&[
+            (1, "verbs", Form::Texts),
+            (2, "apiGroups", Form::Texts),
+            (3, "resources", Form::Texts),
+            (4, "resourceNames", Form::Texts),
+            (5, "nonResourceURLs", Form::Texts),
+        ]),
+    ),
+    (3, "aggregationRule", Form::Message(&[])),
+];
+
+const BINDING: &[Field] = &[
+    METADATA,
+    (
+        2,
+        "subjects",
+        Form::Messages(&[
+            (1, "kind", Form::Text),
+            (2, "apiGroup", Form::Text),
+            (3, "name", Form::Text),
+            (4, "namespace", Form::Text),
+        ]),
+    ),
+    (
+        3,
+        "roleRef",
+        Form::Message(&[
+            (1, "apiGroup", Form::Text),
+            (2, "kind", Form::Text),
+            (3, "name", Form::Text),
+        ]),
+    ),
+];
+
+const QUOTA: &[Field] = &[
+    METADATA,
+    (
+        2,
+        "spec",
+        Form::Message(&[(1, "hard", Form::Amounts), (2, "scopes", Form::Texts)]),
+    ),
+];
+
 const DELETE: &[Field] = &[
     (1, "gracePeriodSeconds", Form::Integer),
     (
@@ -114,6 +164,9 @@ fn fields_of(kind: &str) -> Option<&'static [Field]> {
         "SelfSubjectAccessReview" => Some(ACCESS),
         "SelfSubjectRulesReview" => Some(RULES),
         "SelfSubjectReview" => Some(&[METADATA]),
+        "Role" | "ClusterRole" => Some(ROLE),
+        "RoleBinding" | "ClusterRoleBinding" => Some(BINDING),
+        "ResourceQuota" => Some(QUOTA),
         "DeleteOptions" => Some(DELETE),
         _ => None,
     }
@@ -209,6 +262,14 @@ fn message(mut bytes: &[u8], fields: &[Field]) -> Option<Value> {
                 let map = slot(&mut object, name, Value::Object(Map::new()));
                 map.as_object_mut()?
                     .insert(part("key"), part("value").into());
+            }
+            (Form::Amounts, Encoded::Bytes(bytes)) => {
+                const AMOUNT: Form = Form::Message(&[(1, "string", Form::Text)]);
+                let pair = message(bytes, &[(1, "key", Form::Text), (2, "value", AMOUNT)])?;
+                let map = slot(&mut object, name, Value::Object(Map::new()));
+                let key = pair["key"].as_str()?.to_owned();
+                map.as_object_mut()?
+                    .insert(key, pair["value"]["string"].clone());
             }
             _ => return None,
         }

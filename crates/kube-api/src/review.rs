@@ -1,9 +1,8 @@
 //! Reviews: questions about the client and its rights. A client posts an object, and gets it back
 //! with the answer in `status`. Nothing is stored.
 //!
-//! `kubectl auth`, k9s and others ask these questions before they show or change something. The
-//! service has no roles: each client that may send requests at all may do everything that the API
-//! offers. So the answers follow from the kinds.
+//! `kubectl auth`, k9s and others ask these questions before they show or change something. A
+//! client may do what the API offers and its [`Rights`] allow.
 
 use std::collections::BTreeMap;
 
@@ -18,23 +17,34 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 /// In a question, it stands for all verbs, groups or resources.
 const ALL: &str = "*";
 
-/// The user or program that makes a request. The server that accepts the request adds it to the
-/// request's extensions.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Principal {
-    /// Its name.
-    pub name: String,
-    /// The groups that it belongs to.
-    pub groups: Vec<String>,
+/// Who a client is, and what it may do. The server that accepts a request adds it to the request's
+/// extensions, in an `Arc`.
+pub trait Rights: Send + Sync {
+    /// The client's name and groups.
+    fn user(&self) -> (String, Vec<String>);
+
+    /// Why the client may not do what the `spec` of an access review asks for. `None`: it may.
+    fn refusal(&self, spec: &Value) -> Option<String>;
+
+    /// The rules of the client's roles in a namespace. `None`: it may do everything.
+    fn rules(&self, namespace: &str) -> Option<Vec<Value>>;
 }
 
-impl Default for Principal {
-    /// A client that did not have to say who it is.
-    fn default() -> Self {
-        Self {
-            name: "system:anonymous".to_owned(),
-            groups: vec!["system:unauthenticated".to_owned()],
-        }
+/// The client of a server without users.
+pub(crate) struct Anonymous;
+
+impl Rights for Anonymous {
+    fn user(&self) -> (String, Vec<String>) {
+        let groups = vec!["system:unauthenticated".to_owned()];
+        ("system:anonymous".to_owned(), groups)
+    }
+
+    fn refusal(&self, _: &Value) -> Option<String> {
+        None
+    }
+
+    fn rules(&self, _: &str) -> Option<Vec<Value>> {
+        None
     }
 }
 
@@ -120,33 +130,46 @@ pub(crate) fn answer(
     kind: &Kind,
     review: Review,
     question: &Value,
-    principal: &Principal,
+    rights: &dyn Rights,
 ) -> Result<Value, ApiError> {
     let spec = &question["spec"];
     let invalid = |cause: Cause| ApiError::invalid(&kind.group, &kind.kind, "", vec![cause]);
     match review {
-        Review::Access => match (&spec["resourceAttributes"], &spec["nonResourceAttributes"]) {
-            (Value::Object(_), Value::Null) => {
-                let refusal = refusal(service, &spec["resourceAttributes"]);
-                Ok(match refusal {
-                    Some(reason) => json!({"allowed": false, "reason": reason}),
-                    None => json!({"allowed": true}),
-                })
-            }
-            (Value::Null, Value::Object(_)) => Ok(json!({"allowed": true})),
-            _ => Err(invalid(Cause::new(
-                "spec.resourceAttributes",
-                "exactly one of nonResourceAttributes or resourceAttributes must be specified",
-            ))),
-        },
+        Review::Access => {
+            let unoffered = match (&spec["resourceAttributes"], &spec["nonResourceAttributes"]) {
+                (wanted @ Value::Object(_), Value::Null) => refusal(service, wanted),
+                (Value::Null, Value::Object(_)) => None,
+                _ => {
+                    return Err(invalid(Cause::new(
+                        "spec.resourceAttributes",
+                        "exactly one of nonResourceAttributes or resourceAttributes must be specified",
+                    )));
+                }
+            };
+            Ok(match unoffered.or_else(|| rights.refusal(spec)) {
+                Some(reason) => json!({"allowed": false, "reason": reason}),
+                None => json!({"allowed": true}),
+            })
+        }
         Review::Rules => match spec["namespace"].as_str() {
             None | Some("") => Err(invalid(Cause::required("spec.namespace"))),
-            Some(_) => Ok(rules(service)),
+            Some(namespace) => Ok(rights
+                .rules(namespace)
+                .map_or_else(|| rules(service), listed)),
         },
         Review::Identity => {
-            Ok(json!({"userInfo": {"username": principal.name, "groups": principal.groups}}))
+            let (name, groups) = rights.user();
+            Ok(json!({"userInfo": {"username": name, "groups": groups}}))
         }
     }
+}
+
+/// The rules of roles as `kubectl auth can-i --list` expects them.
+fn listed(rules: Vec<Value>) -> Value {
+    let rules = rules.into_iter();
+    let (paths, objects): (Vec<Value>, Vec<Value>) =
+        rules.partition(|rule| rule.get("nonResourceURLs").is_some());
+    json!({"resourceRules": objects, "nonResourceRules": paths, "incomplete": false})
 }
 
 /// The verbs that the API has for a kind. `None`: the kind has no such subresource.
@@ -154,6 +177,8 @@ fn offered(kind: &Kind, subresource: &str) -> Option<Vec<&'static str>> {
     match subresource {
         "" if Review::of(kind).is_some() => Some(vec!["create"]),
         "" => Some(kind.verbs()),
+        "log" if kind.plural == "pods" => Some(vec!["get"]),
+        "exec" | "attach" | "portforward" if kind.plural == "pods" => Some(vec!["create", "get"]),
         "status" if kind.status && kind.read_only => Some(vec!["get"]),
         "status" if kind.status => Some(vec!["get", "patch", "update"]),
         _ => None,
@@ -166,7 +191,6 @@ fn refusal(service: &Service, wanted: &Value) -> Option<String> {
     let (group, resource) = (text("group"), text("resource"));
     let (verb, subresource) = (text("verb"), text("subresource"));
     if resource == ALL {
-        // Each client may do what the API offers.
         return None;
     }
     let all = service.registry.all();
@@ -179,6 +203,10 @@ fn refusal(service: &Service, wanted: &Value) -> Option<String> {
             _ => format!("the API does not serve {resource}.{group}"),
         });
     };
+    // A node has no Secret objects, but this right decides about those in applications.
+    if (resource, verb) == ("secrets", "get") {
+        return None;
+    }
     if let Some(advice) = service.registry.advice(kind) {
         return Some(advice.to_owned());
     }

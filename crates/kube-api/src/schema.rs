@@ -1,6 +1,6 @@
 //! Structural schemas: checks objects, and finds fields that the schema does not know.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
@@ -281,21 +281,24 @@ fn check_items(schema: &Value, items: &[Value], path: &str, causes: &mut Vec<Cau
     let inner = schema.get("items");
     let has_keys = !list_keys(schema).is_empty();
     let is_unique = schema[MAY_REPEAT] != true && (has_keys || merges_items(schema));
+    if is_unique && items.len() > MERGED_ITEMS_MAX {
+        return causes.push(too_many(path, items.len()));
+    }
+    let mut seen = BTreeMap::<String, usize>::new();
     for (index, item) in items.iter().enumerate() {
         let path = format!("{path}[{index}]");
         if has_keys && !item.is_object() && !item.is_null() {
             let message = "must be an object, because the list merges by keys";
             causes.push(Cause::new(&path, message));
         }
-        // Report each repeated value only once.
-        let before = if is_unique { &items[..index] } else { &[] };
-        let before = before
-            .iter()
-            .filter(|other| is_same_item(schema, other, item))
-            .count();
-        if before == 1 {
-            let message = format!("Duplicate value: {item}");
-            causes.push(Cause::new(&path, message).because("FieldValueDuplicate"));
+        if let Some(identity) = is_unique.then(|| identity(schema, item)).flatten() {
+            let count = seen.entry(identity).or_default();
+            *count += 1;
+            // Report each repeated value only once.
+            if *count == 2 {
+                let message = format!("Duplicate value: {item}");
+                causes.push(Cause::new(&path, message).because("FieldValueDuplicate"));
+            }
         }
         if let Some(schema) = inner {
             check_at(schema, item, &path, causes);
@@ -303,13 +306,41 @@ fn check_items(schema: &Value, items: &[Value], path: &str, causes: &mut Vec<Cau
     }
 }
 
-/// Whether two items may not both be in a list that merges.
-fn is_same_item(schema: &Value, one: &Value, other: &Value) -> bool {
+/// What no two items of a list that merges may have in common.
+fn identity(schema: &Value, item: &Value) -> Option<String> {
     let keys = list_keys(schema);
-    if keys.is_empty() || !one.is_object() || !other.is_object() {
-        return merges_items(schema) && one == other;
+    if keys.is_empty() || !item.is_object() {
+        return merges_items(schema).then(|| item.to_string());
     }
-    keys.iter().all(|key| one.get(key) == other.get(key))
+    let values: Vec<Option<&Value>> = keys.iter().map(|key| item.get(key)).collect();
+    Some(format!("{values:?}"))
+}
+
+/// The most items of a list that merges, such as `metadata.finalizers`. Merging compares the items
+/// of two lists with each other.
+const MERGED_ITEMS_MAX: usize = 1000;
+
+fn too_many(path: &str, count: usize) -> Cause {
+    let message = format!("Too many: {count}: must have at most {MERGED_ITEMS_MAX} items");
+    Cause::new(path, message).because("FieldValueTooMany")
+}
+
+/// Finds metadata with more finalizers or owners than an object may have, in an object, in those
+/// that it contains, or in a patch. This needs no schema, so it can come before all other work.
+pub(crate) fn overlong_list(value: &Value) -> Option<Cause> {
+    match value {
+        Value::Array(items) => items.iter().find_map(overlong_list),
+        Value::Object(map) => {
+            let lists = map.get("metadata").and_then(Value::as_object);
+            let own = lists.into_iter().flatten().find_map(|(field, list)| {
+                let count = list.as_array()?.len();
+                let is_long = count > MERGED_ITEMS_MAX && field != "managedFields";
+                is_long.then(|| too_many(&format!("metadata.{field}"), count))
+            });
+            own.or_else(|| map.values().find_map(overlong_list))
+        }
+        _ => None,
+    }
 }
 
 fn check_object(schema: &Value, map: &Map<String, Value>, path: &str, causes: &mut Vec<Cause>) {

@@ -168,25 +168,35 @@ impl FieldSelector {
 
     /// The name that all matching objects must have, if the selector sets one.
     pub fn name(&self) -> Option<&str> {
-        let mut names = self.0.iter().filter(|(path, equal, _)| {
-            *equal && path.iter().map(String::as_str).eq(["metadata", "name"])
-        });
-        names.next().map(|(_, _, name)| name.as_str())
+        self.required("metadata.name")
     }
 
-    /// Whether an object matches. A missing field counts as an empty string.
+    /// The value that all matching objects must have at a path, if the selector sets one.
+    pub fn required(&self, path: &str) -> Option<&str> {
+        let mut terms = self
+            .0
+            .iter()
+            .filter(|(own, equal, _)| *equal && own.iter().map(String::as_str).eq(path.split('.')));
+        terms.next().map(|(_, _, value)| value.as_str())
+    }
+
+    /// Whether an object matches. A missing field counts as an empty string. A path may lead through
+    /// a list, such as `status.copies.site`: then one item with the value suffices.
     pub fn matches(&self, object: &Value) -> bool {
-        self.0.iter().all(|(path, equal, wanted)| {
-            let found = path
-                .iter()
-                .try_fold(object, |value, part| value.get(part.as_str()));
-            let text = match found {
-                None | Some(Value::Null) => String::new(),
-                Some(Value::String(text)) => text.clone(),
-                Some(other) => other.to_string(),
-            };
-            (text == *wanted) == *equal
-        })
+        let mut terms = self.0.iter();
+        terms.all(|(path, equal, wanted)| has(object, path, wanted) == *equal)
+    }
+}
+
+fn has(value: &Value, path: &[String], wanted: &str) -> bool {
+    match (value, path) {
+        (Value::Array(items), [_, ..]) if !items.is_empty() => {
+            items.iter().any(|item| has(item, path, wanted))
+        }
+        (_, [field, rest @ ..]) => has(&value[field], rest, wanted),
+        (Value::Null, []) => wanted.is_empty(),
+        (Value::String(text), []) => text == wanted,
+        (other, []) => other.to_string().as_str() == wanted,
     }
 }
 
@@ -227,5 +237,8 @@ mod tests {
         assert!(matches("metadata.name=web,spec.n=3,spec.x="));
         assert!(!matches("metadata.name!=web"));
         assert!(FieldSelector::parse("metadata.name").is_err());
+        let copies = serde_json::json!({"copies": [{"site": "oslo"}, {"site": "lund"}]});
+        let matches = |text: &str| FieldSelector::parse(text).unwrap().matches(&copies);
+        assert!(matches("copies.site=lund,copies.site!=umea") && !matches("copies.site=umea"));
     }
 }

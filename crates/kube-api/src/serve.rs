@@ -1,12 +1,14 @@
-//! Serves a router on one address, with and without TLS.
+//! Serves a router on one address: over TLS, and for clients on the same machine also without.
 //!
 //! client-go only sends credentials over TLS (`rest.IsConfigTransportTLS`), so kubectl needs it
 //! even on loopback. Scripts and curl prefer plain HTTP there. The first byte of a connection tells
 //! them apart: a TLS handshake begins with 0x16 (RFC 8446 §5.1), and no HTTP request does.
 
+mod places;
 mod server;
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,19 +17,61 @@ use axum::{Extension, Router};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::net::{TcpListener, TcpStream, UnixListener};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-pub use self::server::ConnectionLimit;
-use self::server::{HEAD_TIME, Server, WRITE_TIME};
+pub use self::places::ConnectionLimit;
+use self::places::Spoken;
+use self::server::{HEAD_TIME, Server, WRITE_TIME, refuse};
+use crate::error::ApiError;
 
 /// A request extension that is cancelled when the server stops. Answers without an end of their
 /// own, such as watches, then end.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Stopping(pub(crate) CancellationToken);
+pub struct Stopping(pub CancellationToken);
+
+/// The other end of a connection. Each request has it as an extension, in an [`Arc`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Peer {
+    /// The address of a client over TCP.
+    pub address: Option<SocketAddr>,
+    /// The user id of a client at a Unix socket.
+    pub uid: Option<u32>,
+    /// The certificates that the client has shown, its own first. It has proved that it has the key
+    /// of that one. Nothing else about them has been checked.
+    pub certificates: Vec<CertificateDer<'static>>,
+}
+
+impl Peer {
+    /// The address by which limits count a client of another machine. One machine has all IPv6
+    /// addresses of its network, so they count together.
+    pub fn remote(&self) -> Option<IpAddr> {
+        match self.address?.ip().to_canonical() {
+            own if own.is_loopback() => None,
+            IpAddr::V6(address) => Some(IpAddr::V6((address.to_bits() >> 64 << 64).into())),
+            address => Some(address),
+        }
+    }
+}
+
+/// The TLS settings of a server.
+#[derive(Clone)]
+pub struct Acceptors {
+    /// For connections to a loopback address.
+    pub loopback: TlsAcceptor,
+    /// For all others.
+    pub network: TlsAcceptor,
+}
+
+impl std::fmt::Debug for Acceptors {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Acceptors").finish_non_exhaustive()
+    }
+}
 
 /// The object identifier 2.5.29.35 in DER.
 const AUTHORITY_KEY_IDENTIFIER: &[u8] = &[0x06, 0x03, 0x55, 0x1d, 0x23];
@@ -38,6 +82,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 #[derive(Clone)]
 pub struct Certificate {
     acceptor: TlsAcceptor,
+    key: Arc<CertifiedKey>,
     authority: String,
     names_authority: bool,
 }
@@ -112,15 +157,16 @@ impl Certificate {
         });
         let key = PrivateKeyDer::from_pem_file(key_path).map_err(other)?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let key = Arc::new(CertifiedKey::from_der(chain, key, &provider).map_err(other)?);
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(other)?
             .with_no_client_auth()
-            .with_single_cert(chain, key)
-            .map_err(other)?;
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&key))));
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(config)),
+            key,
             authority,
             names_authority,
         })
@@ -132,6 +178,11 @@ impl Certificate {
         self.names_authority
     }
 
+    /// The certificate with its key, for servers with other TLS settings.
+    pub fn key(&self) -> Arc<CertifiedKey> {
+        Arc::clone(&self.key)
+    }
+
     /// The CA's certificate in PEM, for kubeconfigs.
     pub fn authority(&self) -> &str {
         &self.authority
@@ -140,19 +191,39 @@ impl Certificate {
 
 async fn open(
     stream: TcpStream,
-    acceptor: TlsAcceptor,
-) -> io::Result<Either<TcpStream, TlsStream<TcpStream>>> {
+    tls: Acceptors,
+    spoken: Spoken,
+) -> io::Result<(Either<TcpStream, TlsStream<TcpStream>>, Peer)> {
     stream.set_nodelay(true)?;
+    let mut peer = Peer {
+        address: Some(stream.peer_addr()?),
+        ..Peer::default()
+    };
+    let is_loopback = stream.local_addr()?.ip().to_canonical().is_loopback();
     let mut first = [0];
-    if stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE {
-        Ok(Either::Right(acceptor.accept(stream).await?))
+    let is_tls = stream.peek(&mut first).await? == 1 && first[0] == TLS_HANDSHAKE;
+    spoken.set();
+    if is_tls {
+        let acceptor = if is_loopback {
+            tls.loopback
+        } else {
+            tls.network
+        };
+        let stream = acceptor.accept(stream).await?;
+        let shown = stream.get_ref().1.peer_certificates();
+        peer.certificates = shown.unwrap_or_default().to_vec();
+        Ok((Either::Right(stream), peer))
+    } else if is_loopback {
+        Ok((Either::Left(stream), peer))
     } else {
-        Ok(Either::Left(stream))
+        let text = "this address needs TLS: write https:// instead of http://";
+        refuse(stream, &ApiError::bad_request(text)).await?;
+        Err(io::Error::other("a client of another machine used no TLS"))
     }
 }
 
-/// Serves `router` on `listener`, over TLS and plain HTTP. Returns when `stop` is cancelled and all
-/// clients are gone.
+/// Serves `router` on `listener`, over TLS and on loopback also over plain HTTP. Returns when `stop`
+/// is cancelled and all clients are gone.
 pub async fn serve(
     listener: TcpListener,
     certificate: &Certificate,
@@ -160,8 +231,22 @@ pub async fn serve(
     limit: ConnectionLimit,
     stop: CancellationToken,
 ) {
-    let acceptor = certificate.acceptor.clone();
-    let open = move |stream| open(stream, acceptor.clone());
+    let tls = Acceptors {
+        loopback: certificate.acceptor.clone(),
+        network: certificate.acceptor.clone(),
+    };
+    serve_with(listener, tls, router, limit, stop).await;
+}
+
+/// Like [`serve`], with other TLS settings.
+pub async fn serve_with(
+    listener: TcpListener,
+    tls: Acceptors,
+    router: Router,
+    limit: ConnectionLimit,
+    stop: CancellationToken,
+) {
+    let open = move |stream, spoken| open(stream, tls.clone(), spoken);
     server(router, limit, stop).run(listener, open).await;
 }
 
@@ -172,7 +257,13 @@ pub async fn serve_socket(
     limit: ConnectionLimit,
     stop: CancellationToken,
 ) {
-    let open = |stream| std::future::ready(Ok(stream));
+    let open = |stream: UnixStream, _| {
+        let peer = Peer {
+            uid: stream.peer_cred().ok().map(|peer| peer.uid()),
+            ..Peer::default()
+        };
+        std::future::ready(Ok((stream, peer)))
+    };
     server(router, limit, stop).run(listener, open).await;
 }
 

@@ -1,5 +1,6 @@
 //! Answers requests, with the same paths and verbs for all kinds.
 
+pub mod asked;
 pub mod body;
 mod form;
 mod list;
@@ -20,6 +21,7 @@ use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use serde_json::{Value, json};
 
+use self::asked::Hide;
 use self::body::{delete_options, media_type, parse_body, parse_patch};
 use self::form::{Form, ListText, accepts_json};
 use self::query::Query;
@@ -28,7 +30,7 @@ use crate::error::{ApiError, Cause};
 use crate::kinds::{Kind, Registry};
 use crate::managed::Writer;
 use crate::openapi_v2;
-use crate::review::{self, Principal, Review};
+use crate::review::{self, Review, Rights};
 use crate::selector::FieldSelector;
 use crate::serve::Stopping;
 use crate::store::{Freshness, Scope, Staleness, Store, names, revision_of};
@@ -157,9 +159,16 @@ pub(crate) struct Target {
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) subresource: String,
+    /// Removes what the client may not see.
+    hide: Option<Hide>,
 }
 
 impl Target {
+    /// An object without what the client may not see. `None` if it may see all of it.
+    fn hidden(&self, object: &Value) -> Option<Value> {
+        self.hide.and_then(|Hide(hide)| hide(object))
+    }
+
     /// The objects that a list or watch with this selector can return.
     fn scope<'a>(&'a self, fields: &'a FieldSelector) -> Scope<'a> {
         Scope {
@@ -200,6 +209,13 @@ pub fn failure(error: &ApiError) -> Response<Body> {
     response
 }
 
+/// The decoded parts of a path.
+fn segments(path: &str) -> Vec<String> {
+    let parts = path.split('/').filter(|part| !part.is_empty());
+    let decoded = parts.map(|part| percent_encoding::percent_decode_str(part).decode_utf8_lossy());
+    decoded.map(Cow::into_owned).collect()
+}
+
 impl Service {
     /// Answers a request. Errors become `Status` objects.
     pub async fn handle(self: &Arc<Self>, request: Request<Body>) -> Response<Body> {
@@ -213,15 +229,7 @@ impl Service {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path().to_owned();
         let mut query = Query::parse(parts.uri.query())?;
-        let segments: Vec<String> = path
-            .split('/')
-            .filter(|part| !part.is_empty())
-            .map(|part| {
-                percent_encoding::percent_decode_str(part)
-                    .decode_utf8_lossy()
-                    .into_owned()
-            })
-            .collect();
+        let segments = segments(&path);
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         if parts.method == Method::GET && segments == ["openapi", "v2"] {
             return Ok(openapi_v2::answer(&parts.headers));
@@ -231,9 +239,10 @@ impl Service {
         {
             return Ok(respond(200, &document));
         }
-        let target = self
+        let mut target = self
             .resolve(&segments)
             .ok_or_else(|| ApiError::no_such_path(&path))?;
+        target.hide = parts.extensions.get().copied();
         if let Some(advice) = self.registry.advice(&target.kind) {
             return Err(ApiError::method_not_allowed(advice));
         }
@@ -245,11 +254,7 @@ impl Service {
             ));
         }
         if let Some(review) = Review::of(&target.kind) {
-            let principal = parts.extensions.get::<Principal>().cloned();
-            let principal = principal.unwrap_or_default();
-            return self
-                .review(&parts, &target, &query, body, review, &principal)
-                .await;
+            return self.review(&parts, &target, &query, body, review).await;
         }
         if !matches!(target.subresource.as_str(), "" | "status")
             || (target.subresource == "status" && !target.kind.status)
@@ -287,7 +292,6 @@ impl Service {
         query: &Query,
         body: Body,
         review: Review,
-        principal: &Principal,
     ) -> Result<Response<Body>, ApiError> {
         let kind = &target.kind;
         if parts.method != Method::POST || target.name.is_some() {
@@ -297,7 +301,9 @@ impl Service {
         query.check_options("CreateOptions", false)?;
         let question = parse_body(&parts.headers, body).await?;
         let (mut question, warnings) = write::question(self, target, query, question)?;
-        question["status"] = review::answer(self, kind, review, &question, principal)?;
+        let rights = parts.extensions.get::<Arc<dyn Rights>>();
+        let rights = rights.map_or(&review::Anonymous as &dyn Rights, AsRef::as_ref);
+        question["status"] = review::answer(self, kind, review, &question, rights)?;
         let response = self.one(201, &parts.headers, target, query, &question);
         Ok(with_warnings(response, &warnings))
     }
@@ -334,6 +340,7 @@ impl Service {
             namespace: namespace.map(ToOwned::to_owned),
             name: name.map(ToOwned::to_owned),
             subresource: sub.to_owned(),
+            hide: None,
         };
         match rest {
             ["namespaces", ns, plural, tail @ ..] if find(plural).is_some_and(|k| k.namespaced) => {
@@ -519,6 +526,8 @@ impl Service {
         query: &Query,
         object: &Value,
     ) -> Response<Body> {
+        let hidden = target.hidden(object);
+        let object = hidden.as_ref().unwrap_or(object);
         match Form::of(headers, query) {
             Ok(form) => respond(code, &form.one(&target.kind, object)),
             Err(error) => failure(&error),

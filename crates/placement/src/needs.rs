@@ -1,6 +1,6 @@
 //! Computes what an application's manifests need from a site.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::application::AppKey;
 use krake_model::resources::{Resources, parse_quantity, parse_quantity_millis};
@@ -49,20 +49,47 @@ impl Needs {
     }
 }
 
-/// Kind and name of the objects that autoscalers among `manifests` scale.
-fn scaled(manifests: &[Value]) -> BTreeSet<(&str, &str)> {
+/// The most pods of a `ScaledObject` that sets no number.
+const SCALED_OBJECT_PODS_MAX: u64 = 100;
+
+/// Kind and name of the objects that autoscalers among `manifests` scale, with their most pods.
+fn scaled(manifests: &[Value]) -> BTreeMap<(&str, &str), u64> {
     let is_scaler = |manifest: &&Value| {
         let kind = kind_of(manifest);
         SCALERS.iter().any(|scaler| kind.ends_with(scaler))
     };
-    let mut targets = BTreeSet::new();
+    let mut targets = BTreeMap::new();
     for manifest in manifests.iter().filter(is_scaler) {
-        let target = &manifest["spec"]["scaleTargetRef"];
+        let spec = &manifest["spec"];
+        let target = &spec["scaleTargetRef"];
         // The target of a ScaledObject is a Deployment unless it says otherwise.
         let kind = target["kind"].as_str().unwrap_or("Deployment");
-        targets.extend(target["name"].as_str().map(|name| (kind, name)));
+        let most = spec["maxReplicas"]
+            .as_u64()
+            .or(spec["maxReplicaCount"].as_u64());
+        if let Some(name) = target["name"].as_str() {
+            let known = targets.entry((kind, name)).or_default();
+            *known = most.unwrap_or(SCALED_OBJECT_PODS_MAX).max(*known);
+        }
     }
     targets
+}
+
+fn kind_and_name(manifest: &Value) -> Option<(&str, &str)> {
+    let name = manifest["metadata"]["name"].as_str();
+    manifest["kind"].as_str().zip(name)
+}
+
+/// The most pods that autoscalers among `manifests` can give to one of them, or 0.
+pub fn most_pods(manifest: &Value, manifests: &[Value]) -> u64 {
+    let most = kind_and_name(manifest).and_then(|name| scaled(manifests).get(&name).copied());
+    most.unwrap_or(0)
+}
+
+/// The spec of the pods that a manifest creates, and their number.
+pub fn pods_of(manifest: &Value) -> Option<(&Value, u64)> {
+    let pods = workload(manifest, "").ok()??;
+    Some((pods.template, pods.count))
 }
 
 /// Adds up what `manifests` need. Kinds that a `CustomResourceDefinition` among them defines need
@@ -97,9 +124,7 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
                 }
                 let resources = each.times(count);
                 needs.resources = needs.resources.saturating_add(&resources);
-                let text = |pointer| manifest.pointer(pointer).and_then(Value::as_str);
-                let name = text("/kind").zip(text("/metadata/name"));
-                if name.is_some_and(|name| scaled.contains(&name)) {
+                if kind_and_name(manifest).is_some_and(|name| scaled.contains_key(&name)) {
                     needs.scaled = needs.scaled.saturating_add(&resources);
                 }
             }

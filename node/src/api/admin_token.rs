@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use krake_consensus::{Command, Expect};
+use krake_consensus::Expect;
 use krake_model::GroupId;
 use serde_json::json;
 
@@ -17,7 +17,7 @@ pub(crate) const PATH: &str = "/v1/admin-token";
 pub(super) async fn replace(State(shared): State<ApiState>) -> Result<Response, ProblemJson> {
     let (token, record) = new_token(Expect::Any);
     let host = &shared.parts.federation.catalog.host;
-    let command = Command::new(vec![record]);
+    let command = crate::audit::command(vec![record], "");
     let committed = host.propose(GroupId::META, command, PATIENCE).await;
     let committed = committed.map_err(|error| write_error(&error))?;
     tracing::info!("the admin token was replaced");

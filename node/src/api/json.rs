@@ -75,6 +75,7 @@ impl From<ApiError> for ProblemJson {
         let code = match error.code {
             400 => "krake::invalid",
             401 => "krake::unauthorized",
+            403 => "krake::forbidden",
             404 => "krake::not-found",
             405 => "krake::method-not-allowed",
             408 => "krake::too-slow",

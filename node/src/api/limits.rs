@@ -17,10 +17,11 @@ use http::{Method, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use krake_kube_api::ApiError;
 use krake_kube_api::serve::ConnectionLimit;
+use krake_kube_api::service::body::read_counted;
 use krake_kube_api::service::query::{is_local, is_watch};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
 use super::backup;
@@ -41,11 +42,9 @@ const WATCHING: usize = 4000;
 const OPERATING: usize = 32;
 /// Backups. Each holds the state of a whole group in memory until it is sent.
 const SAVING: usize = 4;
-/// Bytes that are read of the body of a refused request. With an unread body the connection would
-/// be closed, and the next request on it lost.
-const REFUSED_BYTES: usize = 256 * 1024;
-/// How long that may take.
-const REFUSED_WITHIN: Duration = Duration::from_secs(1);
+/// Bytes of all bodies that are still arriving. A request takes its slot only when its body is
+/// complete, so that slow clients keep no others out.
+const ARRIVING_BYTES: usize = 256 * 1024 * 1024;
 /// Answers up to this size fit into the connection's buffers, and free their slot at once.
 const SHORT_ANSWER: u64 = 256 * 1024;
 /// Larger answers keep their slot until they are sent, but no longer than this: a client that stops
@@ -71,6 +70,7 @@ pub struct Limits {
     watching: Arc<Semaphore>,
     operating: Arc<Semaphore>,
     saving: Arc<Semaphore>,
+    arriving: Arc<Semaphore>,
 }
 
 impl Default for Limits {
@@ -94,6 +94,7 @@ impl Limits {
             watching: slots(watching),
             operating: slots(OPERATING),
             saving: slots(SAVING),
+            arriving: slots(ARRIVING_BYTES),
         }
     }
 }
@@ -167,21 +168,39 @@ pub async fn limit(State(limits): State<Limits>, request: Request, next: Next) -
     } else {
         (limits.changing, "requests that change something")
     };
-    let Ok(slot) = slots.try_acquire_owned() else {
+    let too_many = |what: &'static str| {
         limits.refused.get_or_create(&[("class", what)]).inc();
-        let (parts, body) = request.into_parts();
-        let sent = axum::body::to_bytes(body, REFUSED_BYTES);
-        // The answer is the same if this fails.
-        let _ = tokio::time::timeout(REFUSED_WITHIN, sent).await;
-        let error = ApiError {
+        let text =
+            format!("this node has as many {what} as it takes; try again, or ask another node");
+        ApiError {
             retry_after: Some(1),
             ..ApiError::new(
                 StatusCode::TOO_MANY_REQUESTS.as_u16(),
                 "TooManyRequests",
-                format!("this node has as many {what} as it takes; try again, or ask another node"),
+                text,
             )
-        };
-        return refuse(parts.uri.path(), error);
+        }
+    };
+    let (parts, body) = request.into_parts();
+    let mut room = Vec::new();
+    let body = read_counted(body, |bytes| {
+        let taken = limits
+            .arriving
+            .try_acquire_many(bytes as u32)
+            .map_err(|_| too_many("uploads"))?;
+        match room.first_mut() {
+            Some(earlier) => SemaphorePermit::merge(earlier, taken),
+            None => room.push(taken),
+        }
+        Ok(())
+    });
+    let body = body.await;
+    drop(room);
+    let taken =
+        body.and_then(|body| Ok((body, slots.try_acquire_owned().map_err(|_| too_many(what))?)));
+    let (request, slot) = match taken {
+        Ok((body, slot)) => (Request::from_parts(parts, Body::from(body)), slot),
+        Err(error) => return refuse(parts.uri.path(), error),
     };
     let response = next.run(request).await;
     let size = response.body().size_hint().exact();
@@ -203,7 +222,8 @@ pub async fn limit(State(limits): State<Limits>, request: Request, next: Next) -
     response.map(|body| hold(body, kept))
 }
 
-fn hold<T: Unpin + Send + 'static>(body: Body, kept: T) -> Body {
+/// A body that keeps something until it is sent, or its client has left.
+pub(super) fn hold<T: Unpin + Send + 'static>(body: Body, kept: T) -> Body {
     Body::new(Held {
         body,
         begun: false,
@@ -287,6 +307,29 @@ mod tests {
         let refused = |what| limits.refused.get_or_create(&[("class", what)]).get();
         assert_eq!(refused("watches"), 1);
         assert_eq!(refused("requests that read"), 0);
+    }
+
+    #[tokio::test]
+    async fn a_slow_upload_takes_no_slot_and_one_that_ends_early_is_a_bad_request() {
+        let app = Router::new()
+            .fallback(|| async {})
+            .layer(from_fn_with_state(Limits::new(1, 1, 1, 1), limit));
+        let (parts, arriving) = tokio::sync::mpsc::channel::<std::io::Result<&str>>(1);
+        let body = Body::from_stream(tokio_stream::wrappers::ReceiverStream::new(arriving));
+        let slow = tokio::spawn(app.clone().oneshot(Request::post("/").body(body).unwrap()));
+        for part in ["{", " "] {
+            parts.send(Ok(part)).await.unwrap();
+        }
+        let other = app.oneshot(request(Method::POST, "/")).await.unwrap();
+        assert_eq!(other.status(), StatusCode::OK);
+        parts
+            .send(Err(std::io::ErrorKind::UnexpectedEof.into()))
+            .await
+            .unwrap();
+        assert_eq!(
+            slow.await.unwrap().unwrap().status(),
+            StatusCode::BAD_REQUEST
+        );
     }
 
     #[tokio::test]

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
+use krake_access::rbac::Wanted;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
@@ -20,11 +21,12 @@ use serde_json::{Value, json};
 
 use super::json::{Answer, Path, ProblemJson, body_of, unread};
 use super::{ApiParts, ApiState};
+use crate::access::Caller;
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::federation::Moment;
 use crate::formats;
-use crate::kinds::spec_of;
+use crate::kinds::{GROUP, spec_of};
 use crate::owner::plan::{counts_as_lost, leases};
 use crate::owner::status::says_it_ended;
 use crate::records::{self, PlacementStatus};
@@ -181,6 +183,11 @@ fn question(
         text("/metadata/namespace", "default"),
         text("/metadata/name", "unnamed"),
     );
+    if let Some(caller) = Caller::current() {
+        // A plan tells what a write would do, and so what is stored.
+        let wanted = Wanted::new("patch", GROUP, "applications");
+        caller.require(&wanted.of(&app.namespace, &app.name))?;
+    }
     let invalid = |errors: Vec<Value>, detail: String| {
         ProblemJson::new(
             StatusCode::UNPROCESSABLE_ENTITY,

@@ -18,6 +18,10 @@ const PAGES: &[(&str, &str)] = &[
         "The site is cordoned, drained or leaves, and leads nothing that another one can lead. krakectl site uncordon ends that, and calls off that it leaves.",
     ),
     (
+        "forbidden",
+        "No role of the user allows this. kubectl auth can-i --list shows what they allow; an administrator of the namespace or of the federation can bind another one.",
+    ),
+    (
         "internal",
         "The node could not do what it should be able to do. Please report it, with what the node's log says.",
     ),

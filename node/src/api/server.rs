@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use krake_kube_api::serve::{Certificate, serve, serve_socket};
+use krake_access::identity::NodeApi;
+use krake_kube_api::serve::{Certificate, serve_socket, serve_with};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -15,6 +16,7 @@ use tokio_util::task::TaskTracker;
 use tracing::info;
 
 use super::limits::Limits;
+use super::tls::Certificates;
 use super::{ApiParts, Shared, Way, router};
 use crate::config::Config;
 
@@ -24,6 +26,8 @@ pub struct Api {
     stop: CancellationToken,
     /// The listeners, until they have answered their last request.
     served: TaskTracker,
+    /// How clients reach them.
+    pub published: NodeApi,
 }
 
 impl Api {
@@ -47,16 +51,24 @@ impl Api {
         shared
             .has_old_certificate
             .store(!certificate.names_its_authority(), Ordering::Relaxed);
+        let certificates = Certificates::load(config, &certificate)?;
+        let addresses = config.api_addresses().into_iter();
+        let published = NodeApi {
+            urls: addresses
+                .map(|address| format!("https://{address}"))
+                .collect(),
+            certificate_authority: certificates.authority.clone(),
+        };
+        let tls = certificates.acceptors()?;
+        tokio::spawn(certificates.follow());
         for address in &config.api.listen {
             let listener = io
                 .spawn(tokio::net::TcpListener::bind(address.clone()))
                 .await?
                 .with_context(|| format!("cannot listen at {address} for the API (api.listen); stop what uses it, or set another address"))?;
-            let app = router(&shared, &work, Way::Loopback);
-            let (stop, certificate) = (stop.clone(), certificate.clone());
+            let app = router(&shared, &work, Way::Tcp);
             let connections = shared.limits.tcp.clone();
-            let serving =
-                async move { serve(listener, &certificate, app, connections, stop).await };
+            let serving = serve_with(listener, tls.clone(), app, connections, stop.clone());
             served.spawn_on(serving, io);
         }
         let path = config.socket_path();
@@ -70,7 +82,11 @@ impl Api {
         let connections = shared.limits.socket.clone();
         served.spawn_on(serve_socket(listener, app, connections, stop.clone()), io);
         info!(listen = ?config.api.listen, socket = %path.display(), "the API is served");
-        Ok(Self { stop, served })
+        Ok(Self {
+            stop,
+            served,
+            published,
+        })
     }
 
     /// Ends watches, and accepts no more requests.

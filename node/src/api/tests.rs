@@ -1,15 +1,17 @@
 //! Requests to a node that is alone in its federation.
 
+mod rights;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::bail;
 use axum::body::Body;
 use futures::StreamExt as _;
-use http::{HeaderMap, Method};
+use http::{HeaderMap, Method, header};
 use http_body_util::BodyExt as _;
 use krake_consensus::{Command, Expect};
-use krake_model::{AppKey, Resources, Revision};
+use krake_model::{AppKey, GroupId, Resources, Revision};
 use serde_json::Value;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
@@ -21,9 +23,11 @@ use crate::commands::leave::{Ask, leave};
 use crate::config::Config;
 use crate::datadir::DataDir;
 use crate::kinds::FORCED;
+use crate::records;
 use crate::run;
 use crate::site::agent::Agent;
 use crate::site::ledger::Ledger;
+use crate::site::pods::SitePods;
 use crate::store::CatalogStore;
 use crate::testing::{LIMIT, alone, until};
 
@@ -91,7 +95,13 @@ impl Node {
         );
         let defaults = run::defaults(&Config::default());
         let store = CatalogStore::new(federation.catalog.clone(), Arc::new(federation.clone()));
+        let id = federation.genesis.federation_id().unwrap().to_string();
+        let access = Access::start(federation.catalog.clone(), &id);
+        let own = SitePods::new("oslo".into(), Vec::new(), BTreeSet::new(), access.clone());
         let parts = ApiParts {
+            access,
+            trail: Trail::new(federation.catalog.clone()),
+            pods: Arc::new(Pods::new(federation.clone(), own)),
             service: run::service(&federation, &store, &defaults),
             store,
             owner: Owner::new(federation.clone(), defaults.clone(), agent.clone()),
@@ -127,7 +137,7 @@ impl Node {
         Answered {
             status: parts.status,
             headers: parts.headers,
-            text: String::from_utf8(bytes.into()).unwrap(),
+            text: String::from_utf8_lossy(&bytes).into_owned(),
         }
     }
 
@@ -153,7 +163,7 @@ impl Node {
     async fn get_with(&self, token: &str, path: &str) -> Answered {
         let token = format!("Bearer {token}");
         let request = Request::get(path).header(header::AUTHORIZATION, token);
-        self.send(Way::Loopback, request, &Value::Null).await
+        self.send(Way::Tcp, request, &Value::Null).await
     }
 }
 

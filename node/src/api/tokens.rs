@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{RawQuery, Request, State};
 use axum::response::{IntoResponse as _, Response};
 use http::StatusCode;
-use krake_consensus::{Command, Expect, ProposeError};
+use krake_consensus::{Expect, ProposeError};
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::GroupId;
@@ -125,7 +125,8 @@ pub(super) async fn revoke_token(
             ..record
         };
         let expect = Expect::Revision(entry.modified);
-        let command = Command::new(vec![put(key.clone(), records::write(&revoked), expect)]);
+        let revocation = put(key.clone(), records::write(&revoked), expect);
+        let command = crate::audit::command(vec![revocation], &id);
         match catalog.host.propose(GroupId::META, command, PATIENCE).await {
             // The token was used or revoked meanwhile. Neither can be undone, and the next attempt
             // shows which.

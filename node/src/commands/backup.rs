@@ -103,6 +103,7 @@ fn write_new(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 async fn download(config: &Config) -> anyhow::Result<Bytes> {
     let socket = config.socket_path();
     let http = reqwest::Client::builder()
+        .tls_certs_only([])
         .unix_socket(socket.as_path())
         .read_timeout(STALL)
         .build()?;

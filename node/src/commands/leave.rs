@@ -61,6 +61,7 @@ pub async fn leave(
     }
     let socket = config.socket_path();
     let http = reqwest::Client::builder()
+        .tls_certs_only([])
         .unix_socket(socket.as_path())
         .timeout(ANSWER_TIME)
         .build()?;

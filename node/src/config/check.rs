@@ -146,21 +146,21 @@ impl Config {
                 format!("is `{}`: {LABEL_FORM}", self.site.name),
             );
         }
-        for address in &self.api.listen {
-            let Ok(parsed) = address.parse::<SocketAddr>() else {
-                return invalid(
-                    "api.listen",
-                    format!("has `{address}`: write IP:PORT, such as 127.0.0.1:7443"),
-                );
-            };
-            if !parsed.ip().is_loopback() {
-                return invalid(
-                    "api.listen",
-                    format!(
-                        "has `{address}`: the API has no TLS yet and listens on loopback addresses only"
-                    ),
-                );
-            }
+        let is_wrong = |address: &&String| {
+            let url = reqwest::Url::parse(&format!("https://{address}"));
+            let port = address
+                .rsplit_once(':')
+                .and_then(|(_, port)| port.parse::<u16>().ok());
+            url.is_err() || port.is_none() || address.contains(['/', '@', '?', '#'])
+        };
+        if let Some(address) = self.api.advertise.iter().find(is_wrong) {
+            let problem =
+                format!("has `{address}`: write HOST:PORT, such as krake.example.org:7443");
+            return invalid("api.advertise", problem);
+        }
+        if self.api.tls_cert_file.is_some() != self.api.tls_key_file.is_some() {
+            let problem = "and `api.tls_cert_file` belong together: set both, or none";
+            return invalid("api.tls_key_file", problem.into());
         }
         if self.peers.listen.is_empty() {
             return invalid(
@@ -170,6 +170,7 @@ impl Config {
             );
         }
         for (key, addresses, example) in [
+            ("api.listen", &self.api.listen, "127.0.0.1:7443"),
             ("peers.listen", &self.peers.listen, "0.0.0.0:7444"),
             ("peers.advertise", &self.peers.advertise, "203.0.113.7:7444"),
         ] {

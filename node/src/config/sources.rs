@@ -50,8 +50,17 @@ pub const KEYS: &[(&str, &str)] = &[
     ("node.log_format", "text or json"),
     (
         "api.listen",
-        "Loopback addresses of the API, as an array of IP:PORT",
+        "Addresses of the API, as an array of IP:PORT; TLS is required except on loopback",
     ),
+    (
+        "api.advertise",
+        "HOST:PORT at which users reach the API, as an array (default: api.listen; for 0.0.0.0 the machine's own address)",
+    ),
+    (
+        "api.tls_cert_file",
+        "Certificate of the API with its chain (PEM), read again when it changes (default: the node makes one)",
+    ),
+    ("api.tls_key_file", "The key of api.tls_cert_file (PEM)"),
     (
         "api.socket",
         "Path of the API's Unix socket (default: DATA_DIR/api.sock)",
@@ -70,7 +79,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     (
         "backends",
-        "Array of {name, kubeconfig, context, namespace_template, pod_security, namespaces, cluster_scoped_kinds, denied_kinds, labels, metrics, lost_after, grows_to}; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself",
+        "Array of {name, kubeconfig, context, namespace_template, pod_security, namespaces, cluster_scoped_kinds, denied_kinds, labels, metrics, lost_after, grows_to, shells}; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself",
     ),
     (
         "metrics",

@@ -311,7 +311,7 @@ pub async fn keep(catalog: &Catalog, name: &str) -> anyhow::Result<Option<Revisi
         if leaver.site.pointer("/metadata/deletionTimestamp").is_none() {
             return Ok(Some(leaver.entry.modified));
         }
-        let command = Command::new(called_off(&leaver));
+        let command = crate::audit::command(called_off(&leaver), name);
         match host.propose(GroupId::META, command, PATIENCE).await {
             // The site was changed or removed meanwhile: read it again.
             Err(ProposeError::Conflict { .. }) => {}

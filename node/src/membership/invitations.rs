@@ -346,7 +346,7 @@ pub async fn invite(
         records::write(&record),
         Expect::Absent,
     )];
-    let command = Command::new(operations);
+    let command = crate::audit::command(operations, &hex::encode(id));
     let committed = host.propose(GroupId::META, command, PATIENCE).await?;
     let (token, id) = (signed.to_string(), hex::encode(id));
     Ok((token, id, expires_at, committed.revision))

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use krake_access::identity::NodeApi;
 use krake_consensus::{Command, Expect};
 use krake_model::{GroupId, Member};
 use serde_json::{Value, json};
@@ -23,7 +24,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Publishes this node's configuration, and the API kinds that its backends serve, whenever they
 /// differ from the catalog. Runs until the program ends.
-pub async fn publish(federation: Federation, config: Config, agent: Agent) {
+pub async fn publish(federation: Federation, config: Config, agent: Agent, api: NodeApi) {
     let catalog = &federation.catalog;
     let mut changes = agent.changes();
     loop {
@@ -35,7 +36,7 @@ pub async fn publish(federation: Federation, config: Config, agent: Agent) {
             .await
             .is_ok()
         {
-            match try_publish(&federation, &config, &served).await {
+            match try_publish(&federation, &config, &served, &api).await {
                 Ok(()) if changes.changed().await.is_ok() => continue,
                 Ok(()) => return,
                 Err(error) => {
@@ -51,6 +52,7 @@ async fn try_publish(
     federation: &Federation,
     config: &Config,
     served: &BTreeMap<String, Vec<String>>,
+    api: &NodeApi,
 ) -> anyhow::Result<()> {
     let meta = GroupId::META;
     let catalog = &federation.catalog;
@@ -90,6 +92,7 @@ async fn try_publish(
             }
         } else {
             spec["reads"] = json!(READS);
+            spec["api"] = json!(api);
         }
         if object["spec"] == spec {
             continue;

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use krake_access::rbac;
 use krake_consensus::{Batch, Change, Entry, ReadError};
 use krake_kube_api::service::BOOKMARK_INTERVAL;
 use krake_kube_api::store::set_revision;
@@ -151,7 +152,8 @@ impl CatalogStore {
             };
             let groups: &[&str] = match plural.as_str() {
                 "events" => &[GROUP, ""],
-                "namespaces" => &[""],
+                "namespaces" | "resourcequotas" => &[""],
+                "roles" | "clusterroles" | "rolebindings" | "clusterrolebindings" => &[rbac::GROUP],
                 _ => &[GROUP],
             };
             let names = Arc::new(records::object_names(&change.key));

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use futures::StreamExt as _;
-use krake_consensus::{Config, Host, MemberInfo, Owner};
+use krake_consensus::{Command, Config, Host, MemberInfo, Owner};
 use krake_kube_api::store::{Read, revision_of};
 use krake_kube_api::{AdmitAll, Event, EventKind, FieldValidation, Registry, Service, Waiting};
 use krake_model::{FederationId, NodeId};
@@ -185,7 +185,7 @@ async fn a_quiet_watch_can_continue_from_revisions_of_other_records() {
         expect: Expect::Any,
     };
     let written = store
-        .propose(GroupId::of_shard(0), put, false)
+        .propose(GroupId::of_shard(0), "b", vec![put], false)
         .await
         .unwrap();
     for log in logs {
@@ -375,7 +375,10 @@ async fn a_page_of_damaged_objects_is_not_the_last_one() {
         expect: Expect::Absent,
     };
     let group = store.group(&apps, Some("default"), "a");
-    store.propose(group, damaged, false).await.unwrap();
+    store
+        .propose(group, "a", vec![damaged], false)
+        .await
+        .unwrap();
     store.create(&apps, app("b")).await.unwrap();
     let service = service(Arc::clone(store));
     let page = async |query: &str| -> Value {

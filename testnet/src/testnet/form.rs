@@ -108,7 +108,7 @@ impl Testnet {
                 .map(|site| format!("http://127.0.0.1:{}", site.api_port))
                 .collect(),
             token_file: Some(self.directory.token(&founder.profile.name)),
-            namespace: None,
+            ..Entry::default()
         };
         let file = ContextFile {
             current_context: Some(CONTEXT.to_owned()),

@@ -97,8 +97,9 @@ pub(super) async fn the_rights_that_operators_are_told_are_enough(site: Site) ->
     const ROLE: &str = include_str!("../../../examples/cluster-role.yaml");
     const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
     const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
+    let role = ROLE.split("\n---\n").next().unwrap_or_default();
     let api = site.api().await?;
-    api.apply_yaml(&format!("{RBAC}/clusterroles/krake"), ROLE)
+    api.apply_yaml(&format!("{RBAC}/clusterroles/krake"), role)
         .await?;
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "krake"}});

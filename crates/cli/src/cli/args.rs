@@ -7,9 +7,15 @@ use std::time::Duration;
 use clap::builder::FalseyValueParser;
 use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum, ValueHint};
 
+use super::audit::AuditArgs;
 use super::compat::GoneFlags;
 use super::core_metrics::CoreCommand;
 use super::format::{Format, nameless};
+use super::login::LoginArgs;
+use super::pods::exec::ExecArgs;
+use super::pods::forward::ForwardArgs;
+use super::pods::logs::LogsArgs;
+use super::user::UserCommand;
 use crate::client::with_query;
 
 /// Topics and first steps, shown under the top-level help.
@@ -36,7 +42,7 @@ pub struct Cli {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Addresses of nodes, tried in order: http://HOST:PORT or unix:///PATH, separated by commas
+    /// Addresses of nodes, tried in order: http[s]://HOST:PORT or unix:///PATH, separated by commas
     /// [default: from the context, else /run/krake/api.sock, else http://127.0.0.1:7443]
     #[arg(
         short,
@@ -51,6 +57,10 @@ pub struct Global {
     /// File with the API token (or set KRAKE_TOKEN to the token itself)
     #[arg(long, global = true, env = "KRAKE_TOKEN_FILE", hide_env_values = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub token_file: Option<PathBuf>,
+    /// File with the certificates that may sign those of nodes [default: from the context, else
+    /// the system's]
+    #[arg(long, global = true, env = "KRAKE_CA_FILE", hide_env_values = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub ca_file: Option<PathBuf>,
     /// Context to use [default: the current context]
     #[arg(
         long,
@@ -107,6 +117,8 @@ pub enum Color {
 /// The commands of `krakectl`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Log in to a federation at any of its nodes, and make it the current context
+    Login(LoginArgs),
     /// Write a commented example Application
     Init(InitArgs),
     /// Show sites, groups and problems of the federation (exit code 1 if there is a problem)
@@ -119,7 +131,7 @@ pub enum Command {
     Apply(ApplyArgs),
     /// Explain why an application runs where it runs
     Why(WhyArgs),
-    /// List objects: apps, sites, placements, nodes, events
+    /// List objects: apps, pods, sites, placements, nodes, events, users, …
     Get(GetArgs),
     /// Show details and events of objects
     Describe(DescribeArgs),
@@ -127,6 +139,17 @@ pub enum Command {
     Delete(DeleteArgs),
     /// Wait until objects are ready, placed or deleted, or have a condition
     Wait(WaitArgs),
+    /// Print the logs of an application's pods
+    Logs(LogsArgs),
+    /// Run a command in a pod of an application (exits with the command's code)
+    Exec(ExecArgs),
+    /// Forward local ports to a pod of an application
+    PortForward(ForwardArgs),
+    /// Manage users, their tokens and their roles
+    #[command(subcommand)]
+    User(UserCommand),
+    /// Show who wrote what, opened a shell, or was refused
+    Audit(AuditArgs),
     /// Cordon, drain and uncordon sites
     #[command(subcommand)]
     Site(SiteCommand),
@@ -624,7 +647,19 @@ pub enum ConfigCommand {
         #[arg(long)]
         current: bool,
     },
-    /// Delete a context
+    /// Print a kubeconfig for kubectl and k9s, with your credentials and a context for each node
+    Kubeconfig {
+        /// A DNS name with the addresses of all nodes. kubectl tries one after the other
+        #[arg(long, value_name = "HOST:PORT")]
+        shared_name: Option<String>,
+    },
+    /// Print the token of a login for kubectl, and renew it if necessary
+    #[command(hide = true)]
+    Credential {
+        /// The file of the login
+        file: PathBuf,
+    },
+    /// Delete a context, and the credentials that `login` has stored for it
     DeleteContext {
         /// Name of the context
         name: String,
@@ -721,7 +756,8 @@ pub struct Reserved {
     pub arguments: Vec<String>,
 }
 
-fn duration(text: &str) -> Result<Duration, String> {
+/// Reads a time such as `90s`, `5m` or `30d`.
+pub fn duration(text: &str) -> Result<Duration, String> {
     let duration = match text.parse::<u64>() {
         // kubectl takes a bare number as seconds, too.
         Ok(seconds) => Duration::from_secs(seconds),

@@ -8,6 +8,7 @@ use super::args::GetArgs;
 use super::exit::Exit;
 use super::format::Format;
 use super::kinds::{self, Selection};
+use super::login::Identity;
 use super::output::{Grid, cell};
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
@@ -121,6 +122,42 @@ fn collection(
     arguments.consistency.of(path)
 }
 
+/// Lists objects. A user who may not list those of all namespaces gets those of its own.
+async fn list(
+    session: &Session,
+    resource: &Resource,
+    arguments: &GetArgs,
+    table: bool,
+) -> Outcome<Listing> {
+    let client = &session.client;
+    let refusal = match client
+        .list(&collection(session, resource, arguments, None), table)
+        .await
+    {
+        Err(error) if error.is_forbidden() && arguments.all_namespaces && resource.namespaced => {
+            error
+        }
+        listed => return Ok(listed?),
+    };
+    let mut all: Option<Listing> = None;
+    for namespace in Identity::of(client).await?.namespaces() {
+        let path = format!(
+            "{}{}",
+            resource.collection(Some(namespace)),
+            query(arguments, None)
+        );
+        match (
+            client.list(&arguments.consistency.of(path), table).await,
+            &mut all,
+        ) {
+            (Err(error), _) if error.is_forbidden() => {}
+            (more, Some(all)) => all.items.extend(more?.items),
+            (first, None) => all = Some(first?),
+        }
+    }
+    all.ok_or_else(|| refusal.into())
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -145,8 +182,7 @@ pub async fn run(session: &Session, arguments: &GetArgs) -> Outcome {
     let mut failure = None;
     for selection in &selections {
         if selection.names.is_empty() {
-            let path = collection(session, &selection.resource, arguments, None);
-            let listing = session.client.list(&path, false).await?;
+            let listing = list(session, &selection.resource, arguments, false).await?;
             items.extend(listing.items.into_iter().map(|item| (selection, item)));
         }
         for name in &selection.names {
@@ -206,8 +242,7 @@ async fn tables(session: &Session, arguments: &GetArgs, selections: &[Selection]
         let resource = &selection.resource;
         let mut listing = Listing::default();
         if selection.names.is_empty() {
-            let path = collection(session, resource, arguments, None);
-            listing = session.client.list(&path, true).await?;
+            listing = list(session, resource, arguments, true).await?;
         }
         for name in &selection.names {
             let path = resource.object(&session.namespace, name);

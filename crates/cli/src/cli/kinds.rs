@@ -16,7 +16,11 @@ pub struct Selection {
 
 fn matches(resource: &Resource, word: &str) -> bool {
     let word = word.to_lowercase();
-    let word = word.strip_suffix(".krake.dev").unwrap_or(&word);
+    let groups = [".krake.dev", ".rbac.authorization.k8s.io"].into_iter();
+    let word = groups
+        .filter_map(|group| word.strip_suffix(group))
+        .next_back()
+        .unwrap_or(&word);
     resource.name == word
         || resource.singular_name == word
         || resource.kind.to_lowercase() == word
@@ -56,7 +60,7 @@ pub fn find<'a>(resources: &'a [Resource], word: &str) -> Outcome<&'a Resource> 
 /// # Errors
 /// When a kind does not exist, or both forms are mixed.
 pub async fn select(session: &Session, what: &[String]) -> Outcome<Vec<Selection>> {
-    let resources = session.client.resources().await?;
+    let resources = [session.client.resources().await?, Resource::of_kubernetes()].concat();
     let slashed = what.iter().filter(|word| word.contains('/')).count();
     if slashed > 0 {
         if slashed != what.len() {

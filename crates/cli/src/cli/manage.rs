@@ -33,14 +33,7 @@ pub async fn site(session: &Session, command: &SiteCommand) -> Outcome {
         SiteCommand::Drain { sites, .. } => (sites, DRAINED, "draining"),
         SiteCommand::Uncordon { sites } => (sites, USED, "uncordoned"),
     };
-    let resource = Resource {
-        name: "sites".to_owned(),
-        singular_name: "site".to_owned(),
-        namespaced: false,
-        kind: "Site".to_owned(),
-        short_names: Vec::new(),
-        verbs: Vec::new(),
-    };
+    let resource = Resource::named("Site", "sites", false);
     for name in sites {
         let path = resource.object("", name);
         let site = session.client.get(&path).await?;
@@ -219,9 +212,19 @@ pub fn config(global: &Global, ui: Ui, command: &ConfigCommand) -> Outcome {
             let word = if new { "created" } else { "changed" };
             ui.out(&format!("context {name} {word}"))
         }
+        // These need a node or a provider.
+        ConfigCommand::Kubeconfig { .. } | ConfigCommand::Credential { .. } => Ok(()),
         ConfigCommand::DeleteContext { name } => {
             file.select(Some(name), &path)?;
-            file.contexts.remove(name);
+            for stored in file
+                .contexts
+                .remove(name)
+                .iter()
+                .flat_map(Context::stored_by_login)
+            {
+                // It may be gone already.
+                let _ = std::fs::remove_file(path.with_file_name(stored));
+            }
             if file.current_context.as_ref() == Some(name) {
                 file.current_context = None;
             }
@@ -240,6 +243,10 @@ fn set_context(global: &Global, context: &mut Context) {
         // context file.
         let absolute = std::path::absolute(file).unwrap_or_else(|_| file.clone());
         context.token_file = Some(absolute);
+    }
+    if let Some(file) = &global.ca_file {
+        context.ca_file = Some(std::path::absolute(file).unwrap_or_else(|_| file.clone()));
+        context.tls_server_name = None;
     }
     if let Some(namespace) = &global.namespace {
         context.namespace = Some(namespace.clone());

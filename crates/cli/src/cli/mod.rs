@@ -2,6 +2,7 @@
 
 mod apply;
 mod args;
+mod audit;
 mod compat;
 mod consensus;
 mod core_metrics;
@@ -13,12 +14,17 @@ pub(crate) mod exit;
 mod format;
 mod get;
 mod kinds;
+mod login;
 mod manage;
+mod oidc;
 mod output;
+mod pods;
 pub(crate) mod report;
 mod session;
 mod status;
+mod terminal;
 mod topics;
+mod user;
 mod wait;
 
 use std::ffi::OsString;
@@ -26,7 +32,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use args::{Cli, Command, Reserved};
+use args::{Cli, Command, ConfigCommand, Reserved};
 use exit::Exit;
 use output::Ui;
 use report::{Failure, Outcome, Report};
@@ -75,7 +81,7 @@ pub fn main() -> ExitCode {
     // A thread that reads stdin cannot be stopped, so do not wait for it.
     runtime.shutdown_background();
     match result {
-        Ok(()) => Exit::Done.into(),
+        Ok(code) => ExitCode::from(code),
         Err(failure) => {
             let (shown, more) = failure.shown();
             for report in &shown {
@@ -99,27 +105,56 @@ fn translate(mut arguments: Vec<OsString>) -> Vec<OsString> {
     arguments
 }
 
-async fn run(cli: &Cli, ui: Ui) -> Outcome {
-    // Commands that need no node.
-    match &cli.command {
-        Command::Init(arguments) => return manage::init(ui, arguments),
-        Command::Config(command) => return manage::config(&cli.global, ui, command),
-        Command::Completion { shell } => return manage::completion(ui, *shell),
-        Command::Help { topic } => return topics::run(ui, topic),
-        Command::Man { directory } => return manage::man(ui, directory),
-        Command::Version { client } => {
-            ui.out(&format!("krakectl  {}", env!("CARGO_PKG_VERSION")))?;
-            if *client {
-                return Ok(());
-            }
-        }
-        Command::Infra(rest) => return refuse("infra", rest),
-        Command::Os(rest) => return refuse("os", rest),
-        _ => {}
+/// Runs a command, and returns the exit code of one that has not failed.
+async fn run(cli: &Cli, ui: Ui) -> Outcome<u8> {
+    if let Some(done) = run_alone(cli, ui).await {
+        return done.map(|()| 0);
     }
-    let session = Session::new(&cli.global, ui)?;
-    let session = &session;
-    match &cli.command {
+    let session = Session::new(&cli.global, ui).await?;
+    let work = async {
+        match &cli.command {
+            Command::Exec(arguments) => pods::exec::run(&session, arguments).await,
+            command => run_at_node(&session, command).await.map(|()| 0),
+        }
+    };
+    tokio::select! {
+        done = work => done,
+        never = session.keep_login() => never,
+    }
+}
+
+/// Runs a command that needs no session. `None` for all others.
+async fn run_alone(cli: &Cli, ui: Ui) -> Option<Outcome> {
+    Some(match &cli.command {
+        Command::Login(arguments) => login::run(&cli.global, ui, arguments).await,
+        Command::Init(arguments) => manage::init(ui, arguments),
+        Command::Config(ConfigCommand::Kubeconfig { .. }) => return None,
+        Command::Config(ConfigCommand::Credential { file }) => {
+            login::print_credential(ui, file).await
+        }
+        Command::Config(command) => manage::config(&cli.global, ui, command),
+        Command::Completion { shell } => manage::completion(ui, *shell),
+        Command::Help { topic } => topics::run(ui, topic),
+        Command::Man { directory } => manage::man(ui, directory),
+        Command::Version { client } => {
+            let printed = ui.out(&format!("krakectl  {}", env!("CARGO_PKG_VERSION")));
+            return (*client || printed.is_err()).then_some(printed);
+        }
+        Command::Infra(rest) => refuse("infra", rest),
+        Command::Os(rest) => refuse("os", rest),
+        _ => return None,
+    })
+}
+
+async fn run_at_node(session: &Session, command: &Command) -> Outcome {
+    match command {
+        Command::Logs(arguments) => pods::logs::run(session, arguments).await,
+        Command::PortForward(arguments) => pods::forward::run(session, arguments).await,
+        Command::User(command) => user::run(session, command).await,
+        Command::Audit(arguments) => audit::run(session, arguments).await,
+        Command::Config(ConfigCommand::Kubeconfig { shared_name }) => {
+            login::kubeconfig(session, shared_name.as_deref()).await
+        }
         Command::Status(arguments) => status::run(session, arguments).await,
         Command::Doctor(arguments) => doctor::run(session, arguments).await,
         Command::Plan(arguments) => decision::plan(session, arguments).await,
@@ -136,6 +171,8 @@ async fn run(cli: &Cli, ui: Ui) -> Outcome {
         Command::Core(command) => core_metrics::run(session, command).await,
         Command::Version { .. } => manage::version(session).await,
         Command::Init(_)
+        | Command::Login(_)
+        | Command::Exec(_)
         | Command::Config(_)
         | Command::Completion { .. }
         | Command::Help { .. }

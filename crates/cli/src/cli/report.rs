@@ -466,7 +466,7 @@ impl From<Refusal> for Report {
         let mut report = Self::new(exit, &slug, message);
         report.notes = notes;
         match (refusal.code, refusal.reason.as_str()) {
-            (401, _) => report.help("give a token: --token-file FILE, KRAKE_TOKEN_FILE, or a context with token_file; the data directory of the first site's node has admin.token"),
+            (401, _) => report.help("log in with `krakectl login`, or give a token: --token-file FILE, KRAKE_TOKEN_FILE, or a context with token_file; the data directory of the first site's node has admin.token"),
             (403, _) => report,
             (409, "Conflict") if refusal.message.contains("conflict") && !refusal.causes.is_empty() => report
                 .help("another field manager owns these fields; overwrite them with --force-conflicts, or leave them out"),

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use super::apply;
 use super::args::{Color, Global};
 use super::exit::Exit;
+use super::oidc::Login;
 use super::output::Ui;
 use super::report::{Outcome, Report};
-use crate::client::{Client, LogLevel};
-use crate::context::ContextFile;
+use crate::client::{Client, LogLevel, Tls};
+use crate::context::{Context, ContextFile};
 
 /// The API socket of a node that was installed from a package.
 const SYSTEM_SOCKET: &str = "/run/krake/api.sock";
@@ -20,6 +21,8 @@ const SYSTEM_CONFIGURATION: &str = "/etc/krake/node.toml";
 const DEFAULT_SERVER: &str = "http://127.0.0.1:7443";
 /// A token file has at most this many bytes.
 const TOKEN_BYTES_MAX: u64 = 4096;
+/// How often a long command checks whether its login has to be renewed.
+const RENEWAL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Whether the user has confirmed an irreversible change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +58,10 @@ pub struct Session {
     pub namespace_fixed: bool,
     /// Whether irreversible changes are confirmed.
     pub consent: Consent,
+    /// The TLS settings of the client.
+    pub tls: Tls,
+    /// The file of the login from which the client has its token.
+    pub login: Option<PathBuf>,
 }
 
 /// The output settings from the flags.
@@ -130,12 +137,56 @@ fn token_from(path: &Path) -> Outcome<String> {
     Ok(token.to_owned())
 }
 
+/// The token from the flag or the environment. --token-file and KRAKE_TOKEN_FILE share a field, and
+/// go before KRAKE_TOKEN.
+///
+/// # Errors
+/// When the file cannot be used.
+pub fn given_token(global: &Global) -> Outcome<Option<String>> {
+    if let Some(file) = &global.token_file {
+        return token_from(file).map(Some);
+    }
+    let token = std::env::var("KRAKE_TOKEN")
+        .ok()
+        .filter(|token| !token.is_empty());
+    Ok(token.map(|token| token.trim().to_owned()))
+}
+
+/// Reads a file with certificates or a key.
+///
+/// # Errors
+/// When it cannot be read.
+pub fn read_pem(file: &Path) -> Outcome<Vec<u8>> {
+    std::fs::read(file).map_err(|error| {
+        let message = format!("cannot read {}: {error}", file.display());
+        Report::new(Exit::Invalid, "certificate-file", message).into()
+    })
+}
+
+fn tls_of(global: &Global, context: Option<&Context>, path: &Path) -> Outcome<Tls> {
+    let context = context.cloned().unwrap_or_default();
+    let read = |file: Option<PathBuf>| {
+        file.map(|file| read_pem(&path.with_file_name(file)))
+            .transpose()
+    };
+    let (authorities, server_name) = match &global.ca_file {
+        Some(file) => (Some(read_pem(file)?), None),
+        None => (read(context.ca_file)?, context.tls_server_name),
+    };
+    Ok(Tls {
+        authorities,
+        server_name,
+        identity: read(context.client_certificate_file)?,
+        is_blind: false,
+    })
+}
+
 impl Session {
     /// Creates a session from flags, environment and contexts, in this order.
     ///
     /// # Errors
     /// When one of them is invalid.
-    pub fn new(global: &Global, ui: Ui) -> Outcome<Self> {
+    pub async fn new(global: &Global, ui: Ui) -> Outcome<Self> {
         let named = global.config.is_some() || global.context.is_some();
         let path = match config_path(global) {
             Ok(path) => Some(path),
@@ -155,25 +206,25 @@ impl Session {
             }
             _ => vec![DEFAULT_SERVER.to_owned()],
         };
-        let from_environment = std::env::var("KRAKE_TOKEN")
-            .ok()
-            .filter(|token| !token.is_empty());
-        // The flag --token-file and KRAKE_TOKEN_FILE share a field, so KRAKE_TOKEN only overrides
-        // the context.
-        let token = match (&global.token_file, from_environment) {
-            (Some(file), _) => Some(token_from(file)?),
-            (None, Some(token)) => Some(token.trim().to_owned()),
-            (None, None) => context
-                .and_then(|context| context.token_path(&path))
+        let (mut token, mut login) = (given_token(global)?, None);
+        if let (None, Some(context)) = (&token, context) {
+            token = context
+                .token_path(&path)
                 .map(|file| token_from(&file))
-                .transpose()?,
-        };
+                .transpose()?;
+            let file = context.login_file.as_ref().filter(|_| token.is_none());
+            login = file.map(|file| path.with_file_name(file));
+        }
+        if let Some(file) = &login {
+            token = Some(Login::current(file).await?.id_token);
+        }
+        let tls = tls_of(global, context, &path)?;
         let namespace = global
             .namespace
             .clone()
             .or_else(|| context.and_then(|context| context.namespace.clone()));
         let is_watched = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-        let client = Client::new(servers, token)?
+        let client = Client::with_tls(servers, token, &tls)?
             .with_timeout(global.request_timeout)
             .with_log(Arc::new(move |level, text| {
                 if level == LogLevel::Notice || ui.verbose {
@@ -186,7 +237,22 @@ impl Session {
             namespace: namespace.unwrap_or_else(|| "default".to_owned()),
             namespace_fixed: global.namespace.is_some(),
             consent: Consent::of(global.yes, global.no_input, is_watched),
+            tls,
+            login,
         })
+    }
+
+    /// Renews the login while a command runs. Never ends.
+    pub async fn keep_login<T>(&self) -> T {
+        loop {
+            tokio::time::sleep(RENEWAL_INTERVAL).await;
+            // If this fails, the next request says that the login has ended.
+            if let Some(file) = &self.login
+                && let Ok(login) = Login::current(file).await
+            {
+                self.client.set_token(login.id_token);
+            }
+        }
     }
 
     /// Whether [`Self::confirm`] depends on an answer, or fails for want of one.

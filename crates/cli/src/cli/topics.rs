@@ -68,6 +68,7 @@ first node that answers. Contexts are in $XDG_CONFIG_HOME/krake/krakectl.toml, o
   token_file = \"admin.token\"       # relative to this file
   namespace = \"default\"
 
+`krakectl login https://HOST:PORT` creates a context with all nodes and your credentials.
 `krakectl config set-context NAME --server URL --token-file FILE -n NS` creates a context,
 `krakectl config use-context NAME` makes it the current one.
 

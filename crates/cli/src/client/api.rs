@@ -1,6 +1,7 @@
 //! Typed calls of the node's API.
 
 use http::Method;
+use krake_access::rbac;
 use krake_model::application::CopyStatus;
 use krake_model::decision::Outcome;
 use krake_model::{AppKey, DecisionRecord, Timestamp};
@@ -25,6 +26,7 @@ const SEGMENT: &AsciiSet = &CONTROLS
     .add(b'&')
     .add(b'+')
     .add(b'/')
+    .add(b';')
     .add(b'<')
     .add(b'=')
     .add(b'>')
@@ -37,6 +39,17 @@ const SEGMENT: &AsciiSet = &CONTROLS
 pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, SEGMENT).to_string()
 }
+
+/// Group, kind and short names of these kinds, and whether they have namespaces.
+const OF_KUBERNETES: [(&str, &str, &[&str], bool); 7] = [
+    ("", "Pod", &["po"], true),
+    ("", "Namespace", &["ns"], false),
+    ("", "ResourceQuota", &["quota"], true),
+    (rbac::GROUP, "Role", &[], true),
+    (rbac::GROUP, "RoleBinding", &[], true),
+    (rbac::GROUP, "ClusterRole", &[], false),
+    (rbac::GROUP, "ClusterRoleBinding", &[], false),
+];
 
 /// A kind as the server's discovery lists it.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -60,33 +73,58 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// The kind Application.
-    pub fn applications() -> Self {
+    /// A kind that is known without asking a node.
+    pub fn named(kind: &str, plural: &str, namespaced: bool) -> Self {
         Self {
-            name: "applications".to_owned(),
-            singular_name: "application".to_owned(),
-            namespaced: true,
-            kind: "Application".to_owned(),
+            name: plural.to_owned(),
+            singular_name: kind.to_lowercase(),
+            namespaced,
+            kind: kind.to_owned(),
             short_names: Vec::new(),
             verbs: Vec::new(),
         }
     }
 
+    /// The kind Application.
+    pub fn applications() -> Self {
+        Self::named("Application", "applications", true)
+    }
+
+    /// The kinds of Kubernetes that nodes serve besides their own.
+    pub fn of_kubernetes() -> Vec<Self> {
+        let kinds = OF_KUBERNETES.into_iter();
+        let kinds = kinds.map(|(_, kind, short, namespaced)| Self {
+            short_names: short.iter().map(|name| (*name).to_owned()).collect(),
+            ..Self::named(kind, &format!("{}s", kind.to_lowercase()), namespaced)
+        });
+        kinds.collect()
+    }
+
+    fn group(&self) -> &'static str {
+        let found = OF_KUBERNETES
+            .into_iter()
+            .find(|(_, kind, ..)| *kind == self.kind);
+        found.map_or("krake.dev", |(group, ..)| group)
+    }
+
     /// `application.krake.dev/shop`, as kubectl names objects.
     pub fn title(&self, name: &str) -> String {
-        format!("{}.krake.dev/{name}", self.singular_name)
+        match self.group() {
+            "" => format!("{}/{name}", self.singular_name),
+            group => format!("{}.{group}/{name}", self.singular_name),
+        }
     }
 
     /// The path of all objects; if `namespace` is given and the kind has namespaces, only of that
     /// one.
     pub fn collection(&self, namespace: Option<&str>) -> String {
+        let base = match self.group() {
+            "" => "/api/v1".to_owned(),
+            group => format!("/apis/{group}/v1"),
+        };
         match namespace.filter(|_| self.namespaced) {
-            Some(namespace) => format!(
-                "/apis/krake.dev/v1/namespaces/{}/{}",
-                encode(namespace),
-                self.name
-            ),
-            None => format!("/apis/krake.dev/v1/{}", self.name),
+            Some(namespace) => format!("{base}/namespaces/{}/{}", encode(namespace), self.name),
+            None => format!("{base}/{}", self.name),
         }
     }
 

@@ -118,6 +118,11 @@ impl ClientError {
         self.refusal().is_some_and(|refusal| refusal.code == 404)
     }
 
+    /// Whether a node answered that the user lacks a right.
+    pub fn is_forbidden(&self) -> bool {
+        self.refusal().is_some_and(|refusal| refusal.code == 403)
+    }
+
     /// Whether a node answered that the object has changed meanwhile. A conflict about the owner of
     /// a field has causes, and does not count.
     pub fn is_outdated(&self) -> bool {

@@ -9,6 +9,8 @@
 
 mod api;
 mod error;
+mod stream;
+mod tls;
 mod watch;
 
 use std::fmt;
@@ -29,6 +31,8 @@ pub use api::{
     FederationStatus, GroupStatus, Resource, SiteStatus, TokenInfo, Transferred, Why, encode,
 };
 pub use error::{Attempt, ClientError, FieldCause, Refusal};
+pub use stream::{Socket, Stream};
+pub use tls::Tls;
 pub(crate) use watch::with_query;
 pub use watch::{Listing, Watch, WatchEvent, WatchEventKind};
 
@@ -81,7 +85,7 @@ struct Inner {
     servers: Vec<Server>,
     /// Index of the node that answered last.
     current: AtomicUsize,
-    token: Option<String>,
+    token: Mutex<Option<String>>,
     timeout: Duration,
     log: Option<Arc<Log>>,
     /// The view of the newest read.
@@ -275,7 +279,7 @@ impl Response {
 }
 
 impl Server {
-    fn new(address: &str) -> Result<Self, ClientError> {
+    fn new(address: &str, tls: &Tls) -> Result<Self, ClientError> {
         let wrong = |problem: &str| ClientError::Address {
             address: address.to_owned(),
             problem: problem.to_owned(),
@@ -294,25 +298,28 @@ impl Server {
             if !path.starts_with('/') {
                 return Err(wrong("write a socket as unix:///ABSOLUTE/PATH"));
             }
-            let builder = builder.unix_socket(PathBuf::from(path));
+            let builder = builder.unix_socket(PathBuf::from(path)).tls_certs_only([]);
             (builder, "http://localhost".to_owned())
-        } else if address.starts_with("https://") {
-            return Err(wrong(
-                "krakectl connects to nodes on its own machine, without TLS: write http://, or unix:///PATH for the node's socket",
-            ));
         } else {
             let with_scheme = if address.contains("://") {
                 address.to_owned()
             } else {
                 format!("http://{address}")
             };
-            let url: reqwest::Url = with_scheme
+            let mut url: reqwest::Url = with_scheme
                 .parse()
                 .map_err(|error| wrong(&format!("{error}; write http://HOST:PORT")))?;
-            if url.scheme() != "http" || url.host().is_none() {
-                return Err(wrong("write http://HOST:PORT or unix:///PATH"));
-            }
-            (builder, with_scheme.trim_end_matches('/').to_owned())
+            let builder = match url.scheme() {
+                // Without TLS, the system's certificates need not be read.
+                "http" => builder.tls_certs_only([]),
+                "https" => tls.apply(builder, &mut url).map_err(|why| wrong(&why))?,
+                _ => {
+                    return Err(wrong(
+                        "write https://HOST:PORT, http://HOST:PORT or unix:///PATH",
+                    ));
+                }
+            };
+            (builder, url.as_str().trim_end_matches('/').to_owned())
         };
         let http = builder.build().map_err(|error| wrong(&chain(&error)))?;
         Ok(Self {
@@ -439,9 +446,21 @@ impl Client {
         servers: impl IntoIterator<Item = impl AsRef<str>>,
         token: Option<String>,
     ) -> Result<Self, ClientError> {
+        Self::with_tls(servers, token, &Tls::default())
+    }
+
+    /// Like [`Self::new`], with settings for addresses of the form `https://HOST:PORT`.
+    ///
+    /// # Errors
+    /// When there is no address, or an address or a setting is invalid.
+    pub fn with_tls(
+        servers: impl IntoIterator<Item = impl AsRef<str>>,
+        token: Option<String>,
+        tls: &Tls,
+    ) -> Result<Self, ClientError> {
         let servers = servers
             .into_iter()
-            .map(|address| Server::new(address.as_ref()))
+            .map(|address| Server::new(address.as_ref(), tls))
             .collect::<Result<Vec<_>, _>>()?;
         if servers.is_empty() {
             return Err(ClientError::NoAddress);
@@ -450,7 +469,7 @@ impl Client {
             inner: Arc::new(Inner {
                 servers,
                 current: AtomicUsize::new(0),
-                token,
+                token: Mutex::new(token),
                 timeout: REQUEST_TIMEOUT,
                 log: None,
                 view: Mutex::default(),
@@ -474,7 +493,7 @@ impl Client {
         let mut inner = Inner {
             servers: self.inner.servers.clone(),
             current: AtomicUsize::new(self.inner.current.load(Ordering::Relaxed)),
-            token: self.inner.token.clone(),
+            token: Mutex::new(self.token()),
             timeout: self.inner.timeout,
             log: self.inner.log.clone(),
             view: Mutex::new(self.view()),
@@ -483,6 +502,21 @@ impl Client {
         Self {
             inner: Arc::new(inner),
         }
+    }
+
+    /// The token that requests carry.
+    pub fn token(&self) -> Option<String> {
+        let token = self.inner.token.lock();
+        token.unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the token, such as one that is about to expire.
+    pub fn set_token(&self, token: String) {
+        *self
+            .inner
+            .token
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(token);
     }
 
     /// The addresses in the order in which they are tried.
@@ -673,7 +707,7 @@ impl Client {
         deadline: Instant,
     ) -> Result<Response, AttemptError> {
         let work = async {
-            let sent = server.request(request, self.inner.token.as_deref()).send();
+            let sent = server.request(request, self.token().as_deref()).send();
             let mut answer = sent.await.map_err(|error| failure(&error))?;
             let mut body = Vec::new();
             while let Some(chunk) = answer.chunk().await.map_err(|error| failure(&error))? {
@@ -756,7 +790,6 @@ mod tests {
             assert!(Client::new([good], None).is_ok(), "{good}");
         }
         for (bad, why) in [
-            ("https://osl1:7443", "TLS"),
             ("unix://relative", "ABSOLUTE"),
             ("ftp://a", "http://HOST:PORT"),
             ("", "http://HOST:PORT"),

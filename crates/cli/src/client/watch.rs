@@ -422,7 +422,7 @@ impl Watch {
         );
         let request = Request::get(with_query(&self.path, &query));
         let request = if self.table { request.table() } else { request };
-        let sent = server.request(&request, self.client.inner.token.as_deref());
+        let sent = server.request(&request, self.client.token().as_deref());
         let deadline = Instant::now() + self.client.inner.timeout;
         let answer = server
             .attend(deadline, async {

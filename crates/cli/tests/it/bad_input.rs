@@ -348,7 +348,7 @@ fn wrong_tokens_files_and_addresses_say_what_to_do() {
         .run(&["apply", "-f", "none.yaml"])
         .failed(3, "file");
     krakectl
-        .run(&["--server", "https://a:1", "get", "apps"])
+        .run(&["--server", "ftp://a:1", "get", "apps"])
         .failed(9, "address");
     krakectl
         .run(&["--context", "none", "get", "apps"])

@@ -588,6 +588,7 @@ fn contexts_say_where_the_nodes_are() {
         servers: vec![node.address.clone()],
         token_file: Some("admin.token".into()),
         namespace: Some("team".to_owned()),
+        ..Context::default()
     };
     file.contexts.insert("testnet".to_owned(), context);
     file.save(&path).unwrap();

@@ -97,6 +97,7 @@ impl Inner {
             loaded: tokio::sync::OnceCell::new(),
             capacity: std::sync::OnceLock::new(),
             promised: parking_lot::Mutex::default(),
+            owners: parking_lot::Mutex::default(),
             changes,
         });
         tokio::spawn(notice(Arc::downgrade(&inner), receiver));

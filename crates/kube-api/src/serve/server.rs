@@ -4,26 +4,28 @@
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
 use axum::serve::Listener;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_io_timeout::TimeoutWriter;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
+use super::Peer;
+use super::places::{ConnectionLimit, Open, Opening, Spoken};
 use crate::error::ApiError;
 
-/// The largest number of connections that are still being opened or refused.
-const OPENING_MAX: usize = 512;
+/// The largest size of a request's head. A client needs no token to make the server keep one.
+const HEAD_BYTES_MAX: usize = 64 * 1024;
 /// How long opening a connection may take.
 const OPENING_TIME: Duration = Duration::from_secs(10);
 /// How long a refused client may take to send its request and read the answer.
@@ -32,33 +34,6 @@ const REFUSING_TIME: Duration = Duration::from_secs(1);
 pub(super) const HEAD_TIME: Duration = Duration::from_secs(30);
 /// How long a client may read nothing of its answer, which takes memory until then.
 pub(super) const WRITE_TIME: Duration = Duration::from_secs(60);
-
-/// Limits how many connections are open at the same time. Servers that share a limit share the
-/// number. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct ConnectionLimit {
-    open: Arc<Semaphore>,
-    opening: Arc<Semaphore>,
-    refused: Arc<AtomicU64>,
-}
-
-impl ConnectionLimit {
-    /// Allows this many open connections, and up to a quarter as many that are being opened or
-    /// refused.
-    pub fn new(connections: usize) -> Self {
-        let opening = connections.div_ceil(4).min(OPENING_MAX);
-        Self {
-            open: Arc::new(Semaphore::new(connections)),
-            opening: Arc::new(Semaphore::new(opening)),
-            refused: Arc::default(),
-        }
-    }
-
-    /// How many connections were refused because the limit was reached.
-    pub fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
-    }
-}
 
 /// The settings of a server.
 #[derive(Clone)]
@@ -73,42 +48,40 @@ pub(super) struct Server {
 impl Server {
     /// Accepts connections until the server stops, then waits for them to end. `open` finds out
     /// whether a client uses TLS.
-    pub(super) async fn run<L, O, S>(self, mut listener: L, open: impl Fn(L::Io) -> O + Send)
-    where
+    pub(super) async fn run<L, O, S>(
+        self,
+        mut listener: L,
+        open: impl Fn(L::Io, Spoken) -> O + Send,
+    ) where
         L: Listener,
-        O: Future<Output = io::Result<S>> + Send + 'static,
+        O: Future<Output = io::Result<(S, Peer)>> + Send + 'static,
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let clients = TaskTracker::new();
         loop {
-            let next = async {
-                let place = Arc::clone(&self.limit.opening).acquire_owned().await;
-                (listener.accept().await.0, place.ok())
-            };
+            let next = async { (listener.accept().await.0, self.limit.enter().await) };
             let (stream, place) = tokio::select! {
                 next = next => next,
                 () = self.stop.cancelled() => break,
             };
-            clients.spawn(self.clone().meet(open(stream), place));
+            clients.spawn(self.clone().meet(open(stream, place.spoken()), place));
         }
         drop(listener);
         clients.close();
         clients.wait().await;
     }
 
-    async fn meet<S>(
-        self,
-        opening: impl Future<Output = io::Result<S>>,
-        place: Option<OwnedSemaphorePermit>,
-    ) where
+    async fn meet<S>(self, opening: impl Future<Output = io::Result<(S, Peer)>>, place: Opening)
+    where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let stream = match tokio::time::timeout(OPENING_TIME, opening).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => return debug!(%error, "a connection could not be opened"),
-            Err(_) => return debug!("a client connected and sent nothing"),
+        let opening = tokio::time::timeout(OPENING_TIME, place.unless_displaced(opening));
+        let (stream, peer) = match opening.await {
+            Ok(Some(Ok(opened))) => opened,
+            Ok(Some(Err(error))) => return debug!(%error, "a connection could not be opened"),
+            Ok(None) | Err(_) => return debug!("a client connected and sent nothing"),
         };
-        if let Ok(open) = Arc::clone(&self.limit.open).try_acquire_owned() {
+        if let Some(open) = self.limit.admit(peer.remote()) {
             drop(place);
             let mut stream = TimeoutWriter::new(stream);
             stream.set_timeout(Some(self.write_time));
@@ -116,21 +89,28 @@ impl Server {
                 stream: Box::pin(stream),
                 _place: open,
             };
-            self.talk(stream).await;
+            self.talk(stream, Arc::new(peer)).await;
         } else {
-            self.limit.refused.fetch_add(1, Ordering::Relaxed);
-            let _ = tokio::time::timeout(REFUSING_TIME, refuse(stream)).await;
+            let error = ApiError::unavailable(
+                "this node has reached its limit of connections; try again, or use another node",
+            );
+            let _ = refuse(stream, &error).await;
         }
     }
 
-    async fn talk<S>(self, stream: S)
+    async fn talk<S>(self, stream: S, peer: Arc<Peer>)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let service = TowerToHyperService::new(self.router);
+        let router = TowerToHyperService::new(self.router);
+        let service = service_fn(move |mut request: http::Request<Incoming>| {
+            request.extensions_mut().insert(Arc::clone(&peer));
+            router.call(request)
+        });
         let talk = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.head_time)
+            .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         let mut talk = pin!(talk);
@@ -148,20 +128,28 @@ impl Server {
 }
 
 /// Refuses a request, as soon as one arrives.
-async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-    let error = ApiError::unavailable(
-        "this node has reached its limit of connections; try again, or use another node",
-    );
+pub(super) async fn refuse(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    error: &ApiError,
+) -> io::Result<()> {
     let body = error.to_status().to_string();
+    let status = http::StatusCode::from_u16(error.code).unwrap_or_default();
+    let retry = error
+        .retry_after
+        .map(|time| format!("retry-after: {time}\r\n"));
     let answer = format!(
-        "HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        "HTTP/1.1 {status}\r\n{}connection: close\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+        retry.unwrap_or_default(),
         body.len()
     );
-    stream.read_u8().await?;
-    stream.write_all(answer.as_bytes()).await?;
-    stream.shutdown().await?;
-    // Read the rest of the request: with unread bytes, the system would drop the answer.
-    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+    let talk = async {
+        stream.read_u8().await?;
+        stream.write_all(answer.as_bytes()).await?;
+        stream.shutdown().await?;
+        // Read the rest of the request: with unread bytes, the system would drop the answer.
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+    };
+    tokio::time::timeout(REFUSING_TIME, talk).await??;
     Ok(())
 }
 
@@ -169,7 +157,7 @@ async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<(
 /// after an upgrade.
 struct Placed<S> {
     stream: S,
-    _place: OwnedSemaphorePermit,
+    _place: Open,
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for Placed<S> {
@@ -242,7 +230,12 @@ mod tests {
 
     fn connect(server: &Server) -> DuplexStream {
         let (near, far) = tokio::io::duplex(64 * 1024);
-        tokio::spawn(server.clone().meet(std::future::ready(Ok(far)), None));
+        let server = server.clone();
+        tokio::spawn(async move {
+            let place = server.limit.enter().await;
+            let opened = std::future::ready(Ok((far, Peer::default())));
+            server.meet(opened, place).await;
+        });
         near
     }
 
@@ -300,6 +293,15 @@ mod tests {
         for stream in [&mut silent, &mut half, &mut idle] {
             assert_eq!(rest(stream).await, "");
         }
+    }
+
+    #[tokio::test]
+    async fn a_head_that_is_too_long_is_refused_before_it_ends() {
+        let mut stream = connect(&server(1, HEAD_TIME, hello()));
+        let start = "GET / HTTP/1.1\r\nlong: ";
+        let head = format!("{start}{}", "x".repeat(HEAD_BYTES_MAX - start.len()));
+        let answer = ask(&mut stream, &head, "\r\n\r\n").await;
+        assert!(answer.starts_with("HTTP/1.1 431 "), "{answer}");
     }
 
     #[tokio::test]

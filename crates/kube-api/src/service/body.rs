@@ -6,6 +6,7 @@ use axum::body::Body;
 use http::{HeaderMap, header};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio_stream::StreamExt as _;
 
 use super::query::{Query, not_supported, refuse_options};
 use crate::error::ApiError;
@@ -122,27 +123,45 @@ async fn read_body(headers: &HeaderMap, body: Body) -> Result<axum::body::Bytes,
 /// Reads a body of any type, within the limits of size and time.
 ///
 /// # Errors
-/// 413 when the body is too large, 408 when it does not end in time.
+/// 413 when the body is too large, 408 when it does not end in time, 400 when it ends early.
 pub async fn read_bytes(body: Body) -> Result<axum::body::Bytes, ApiError> {
-    let read = tokio::time::timeout(BODY_TIME, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
-    let read = read.map_err(|_| {
-        ApiError::new(
-            408,
-            "Timeout",
-            format!("the request did not end within {} s", BODY_TIME.as_secs()),
-        )
-    })?;
-    read.map_err(|_| {
-        ApiError::too_large(format!(
-            "the request has more than {BODY_BYTES_MAX} bytes; split it"
-        ))
-    })
+    read_counted(body, |_| Ok(())).await
+}
+
+/// Like [`read_bytes`]. `take` gets the size of each part that arrives, and may refuse it.
+///
+/// # Errors
+/// Those of [`read_bytes`] and of `take`.
+pub async fn read_counted(
+    body: Body,
+    mut take: impl FnMut(usize) -> Result<(), ApiError>,
+) -> Result<axum::body::Bytes, ApiError> {
+    let read = async {
+        let (mut parts, mut bytes) = (body.into_data_stream(), Vec::new());
+        while let Some(part) = parts.next().await {
+            let part = part.map_err(|_| {
+                ApiError::bad_request("the body of the request ended early, or is damaged")
+            })?;
+            if bytes.len() + part.len() > BODY_BYTES_MAX {
+                return Err(ApiError::too_large(format!(
+                    "the request has more than {BODY_BYTES_MAX} bytes; split it"
+                )));
+            }
+            take(part.len())?;
+            bytes.extend_from_slice(&part);
+        }
+        Ok(bytes.into())
+    };
+    tokio::time::timeout(BODY_TIME, read).await.map_err(|_| {
+        let text = format!("the request did not end within {} s", BODY_TIME.as_secs());
+        ApiError::new(408, "Timeout", text)
+    })?
 }
 
 /// Parses one JSON or YAML document. Nesting and aliases are limited.
 ///
 /// # Errors
-/// 400 with the position of the error.
+/// 400 with the position of the error, 422 for metadata with thousands of entries.
 pub fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
     let text = std::str::from_utf8(bytes)
         .map_err(|error| ApiError::bad_request(format!("the body is not UTF-8: {error}")))?;
@@ -156,6 +175,12 @@ pub fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
         yaml(text)
     };
     let mut value = value?;
+    if let Some(cause) = crate::schema::overlong_list(&value) {
+        let text = |pointer| value.pointer(pointer).and_then(Value::as_str);
+        let (kind, name) = (text("/kind"), text("/metadata/name"));
+        let (kind, name) = (kind.unwrap_or("object"), name.unwrap_or_default());
+        return Err(ApiError::invalid("", kind, name, vec![cause]));
+    }
     whole_numbers(&mut value);
     Ok(value)
 }

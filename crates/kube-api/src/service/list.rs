@@ -165,6 +165,7 @@ pub(super) fn check_watch_options(query: &Query) -> Result<(), ApiError> {
 /// The objects that a list selects. Each object is read when it is taken, and skipped if it cannot
 /// be read.
 pub(super) struct Chosen {
+    target: Target,
     labels: LabelSelector,
     fields: FieldSelector,
     /// Objects that were not read yet.
@@ -187,7 +188,8 @@ impl Iterator for Chosen {
         if self.limit == Some(0) {
             return None;
         }
-        let mut objects = self.items.by_ref().map(|item| item.value());
+        let objects = self.items.by_ref().map(|item| item.value());
+        let mut objects = objects.map(|whole| self.target.hidden(&whole).map_or(whole, Arc::new));
         let object = objects.find(|object| {
             !object.is_null() && self.labels.matches(object) && self.fields.matches(object)
         })?;
@@ -244,6 +246,7 @@ impl Service {
         })?;
         let room = self.waiting.take(listing.items.len())?;
         Ok(Chosen {
+            target: target.clone(),
             labels,
             fields,
             items: listing.items.into_iter(),

@@ -290,6 +290,8 @@ impl Watch {
     }
 
     fn selects(&self, object: &Value) -> bool {
+        let hidden = self.target.hidden(object);
+        let object = hidden.as_ref().unwrap_or(object);
         self.labels.matches(object) && self.fields.matches(object)
     }
 
@@ -338,7 +340,7 @@ impl Watch {
         // A changed object may be new to a selection, and is then sent as ADDED. Watches only share
         // lines of the usual type.
         let is_usual = event.kind != EventKind::Modified || word == "MODIFIED";
-        if is_usual && self.form == Form::Whole {
+        if is_usual && self.form == Form::Whole && self.target.hide.is_none() {
             return Some(log.line(at, &kind.version, || self.line(word, &object)));
         }
         Some(self.line(word, &object))
@@ -349,7 +351,10 @@ impl Watch {
     }
 
     fn line(&self, word: &str, object: &Value) -> Bytes {
-        let object = self.form.one(&self.target.kind, object);
+        let hidden = self.target.hidden(object);
+        let object = self
+            .form
+            .one(&self.target.kind, hidden.as_ref().unwrap_or(object));
         format!("{{\"type\":\"{word}\",\"object\":{object}}}\n").into()
     }
 

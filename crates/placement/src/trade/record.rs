@@ -1,5 +1,6 @@
 //! The record of a move that an exchange has made possible.
 
+use krake_model::application::AppKey;
 use krake_model::decision::{DecisionRecord, Outcome, Verdict};
 
 use super::Destination;
@@ -25,7 +26,7 @@ pub fn exchanged(problem: &Problem, destination: &Destination) -> DecisionRecord
     });
     let chosen = judged.iter().find(|entry| is_chosen(entry)).map(score);
     let gain = chosen.zip(own.map(score)).map(|(new, old)| new - old);
-    let reason = reason(destination, price, gain);
+    let reason = reason(&problem.app.namespace, destination, price, gain);
     for entry in judged.iter_mut().filter(|entry| is_chosen(entry)) {
         let value = score(entry) - price;
         // The room that was missing is promised now.
@@ -52,17 +53,22 @@ pub fn exchanged(problem: &Problem, destination: &Destination) -> DecisionRecord
     record_of(problem, &choice, judged)
 }
 
-fn reason(destination: &Destination, price: f64, gain: Option<f64>) -> String {
+fn reason(namespace: &str, destination: &Destination, price: f64, gain: Option<f64>) -> String {
+    // All users of the namespace read the reason, and they may not know what others run.
+    let named = |app: &AppKey| match app.namespace == namespace {
+        true => app.to_string(),
+        false => "an application of another namespace".to_owned(),
+    };
     let site = &destination.site;
     let others = match &destination.leavers[..] {
         [] => String::new(),
         [only] => format!(
             "; {} left {site} for it, at a price of {price:.3}",
-            only.app
+            named(&only.app)
         ),
         several => format!(
             "; {} and {} more left {site} for it, at a price of {price:.3}",
-            several[0].app,
+            named(&several[0].app),
             several.len() - 1
         ),
     };
@@ -73,6 +79,7 @@ fn reason(destination: &Destination, price: f64, gain: Option<f64>) -> String {
     };
     match &destination.newcomer {
         Some(newcomer) => {
+            let newcomer = named(newcomer);
             format!("it makes way for {newcomer}, which gains more; at {site} {changes}{others}")
         }
         None => format!("at {site} {changes}{others}"),
@@ -81,8 +88,6 @@ fn reason(destination: &Destination, price: f64, gain: Option<f64>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use krake_model::application::AppKey;
-
     use super::*;
     use crate::exchange::Leaver;
     use crate::exchange::tests::{problem, uid};
@@ -118,5 +123,11 @@ mod tests {
         let why =
             "it makes way for default/shop, which gains more; at site3 its score is 0.300 higher";
         assert_eq!(reason, why);
+        destination.newcomer = Some(AppKey::new("rivals", "shop"));
+        let reason = exchanged(&at, &destination).reason;
+        assert!(
+            reason.contains("for an application of another namespace,"),
+            "{reason}"
+        );
     }
 }

@@ -16,7 +16,7 @@ use crate::cli::report::{Failure, Outcome, Report};
 use crate::cli::session::Session;
 use crate::cli::status::LOOK_AGAIN;
 use crate::cli::wait::{Board, condition, summary};
-use crate::client::{FederationStatus, GroupStatus, Resource, Watch, WatchEventKind};
+use crate::client::{FederationStatus, GroupStatus, Resource, Watch, WatchEventKind, encode};
 
 /// The most applications that the progress line names.
 const NAMED_MAX: usize = 3;
@@ -185,7 +185,14 @@ pub(super) async fn until_empty(
 ) -> Outcome {
     let deadline = Instant::now() + timeout;
     let path = Resource::applications().collection(None);
-    let (listing, mut watch) = session.client.watch(&path, false).await?;
+    let (listing, mut watch) = match (session.client.watch(&path, false).await, sites) {
+        // A site's operator may see the applications at that site only.
+        (Err(error), [site]) if error.is_forbidden() => {
+            let path = format!("{path}?fieldSelector=status.copies.site%3D{}", encode(site));
+            session.client.watch(&path, false).await?
+        }
+        (all, _) => all?,
+    };
     let mut rest = Rest::new();
     for app in listing.items {
         take(&mut rest, sites, app, true);

@@ -1,0 +1,15 @@
+//! Who may do what in a federation, and how much. Nothing here does IO or reads a clock.
+//!
+//! - [`identity`] has the objects that say who a client is, and [`token`] the tokens of users.
+//! - [`rbac`] decides about requests, with the [`roles`] that every federation has.
+//! - [`secrets`] hides what only some users may read.
+//! - [`quota`] counts what applications take of their namespace.
+//! - [`audit`] has the record of a request.
+
+pub mod audit;
+pub mod identity;
+pub mod quota;
+pub mod rbac;
+pub mod roles;
+pub mod secrets;
+pub mod token;

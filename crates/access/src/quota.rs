@@ -1,0 +1,253 @@
+//! What applications take of their namespace's quotas, and whether another one fits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_model::resources::{parse_quantity, parse_quantity_millis};
+use krake_placement::needs::{most_pods, pods_of};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// The resource that counts applications.
+pub const APPLICATIONS: &str = "count/applications.krake.dev";
+const PODS: &str = "pods";
+const CPU: &str = "cpu";
+const MEMORY: &str = "memory";
+
+/// Amounts by resource: millicores for `cpu`, and whole units for all others.
+pub type Amounts = BTreeMap<String, u64>;
+
+/// What an application takes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Demand {
+    /// The requests of the most pods that it can have.
+    pub amounts: Amounts,
+    /// `cpu` or `memory`, if a pod does not request it and so could take any amount.
+    pub unstated: BTreeSet<String>,
+}
+
+/// The resource that a key of `spec.hard` limits. `None` if the federation does not count it.
+pub fn resource_of(key: &str) -> Option<&str> {
+    match key {
+        CPU | MEMORY | PODS | APPLICATIONS | "ephemeral-storage" => Some(key),
+        "count/pods" => Some(PODS),
+        _ => key.strip_prefix("requests.").filter(|name| {
+            [CPU, MEMORY, "ephemeral-storage"].contains(name)
+                || name.starts_with("hugepages-")
+                || name.contains('/')
+        }),
+    }
+}
+
+/// Reads a quantity of a resource, which may be a number or a string.
+pub fn amount(resource: &str, quantity: &Value) -> Option<u64> {
+    let text = quantity
+        .as_str()
+        .map_or_else(|| quantity.to_string(), str::to_owned);
+    match resource {
+        CPU => parse_quantity_millis(&text).ok(),
+        _ => parse_quantity(&text).ok(),
+    }
+}
+
+/// Writes an amount as a quantity.
+pub fn quantity(resource: &str, amount: u64) -> String {
+    let units: &[(u64, &str)] = match resource {
+        CPU => &[(1000, ""), (1, "m")],
+        _ if resource.contains('/') || resource == PODS => &[],
+        _ => &[
+            (1 << 40, "Ti"),
+            (1 << 30, "Gi"),
+            (1 << 20, "Mi"),
+            (1 << 10, "Ki"),
+        ],
+    };
+    let mut units = units
+        .iter()
+        .filter(|(size, _)| amount > 0 && amount.is_multiple_of(*size));
+    let (size, unit) = units.next().unwrap_or(&(1, ""));
+    format!("{}{unit}", amount / size)
+}
+
+/// Combines two amounts, resource by resource.
+pub fn combine(all: &mut Amounts, more: &Amounts, with: fn(u64, u64) -> u64) {
+    for (resource, amount) in more {
+        let known = all.entry(resource.clone()).or_default();
+        *known = with(*known, *amount);
+    }
+}
+
+fn amounts(quantities: &Value) -> Amounts {
+    let all = quantities.as_object().into_iter().flatten();
+    all.filter_map(|(name, quantity)| Some((name.clone(), amount(name, quantity)?)))
+        .collect()
+}
+
+/// The requests of a container or a whole pod. A limit without a request is also the request.
+fn requests(of: &Value) -> Amounts {
+    let mut requests = amounts(&of["resources"]["limits"]);
+    requests.extend(amounts(&of["resources"]["requests"]));
+    requests
+}
+
+/// The requests of a pod, as Kubernetes counts them.
+fn of_pod(pod: &Value) -> Amounts {
+    let list = |field: &str| pod[field].as_array().into_iter().flatten();
+    let (mut running, mut peak) = (Amounts::new(), Amounts::new());
+    for container in list("initContainers") {
+        let mut then = running.clone();
+        combine(&mut then, &requests(container), u64::saturating_add);
+        combine(&mut peak, &then, u64::max);
+        if container["restartPolicy"] == "Always" {
+            running = then;
+        }
+    }
+    for container in list("containers") {
+        combine(&mut running, &requests(container), u64::saturating_add);
+    }
+    combine(&mut peak, &running, u64::max);
+    combine(&mut peak, &requests(pod), u64::max);
+    combine(&mut peak, &amounts(&pod["overhead"]), u64::saturating_add);
+    peak.insert(PODS.to_owned(), 1);
+    peak
+}
+
+/// What an Application takes. An autoscaled object counts with the most pods that it can get.
+pub fn demand(application: &Value) -> Demand {
+    let manifests = application["spec"]["source"]["manifests"].as_array();
+    let manifests = manifests.map_or(&[][..], Vec::as_slice);
+    let mut demand = Demand::default();
+    for manifest in manifests {
+        let Some((pod, count)) = pods_of(manifest) else {
+            continue;
+        };
+        let count = count.max(most_pods(manifest, manifests));
+        let mut each = of_pod(pod);
+        let lacks = |resource: &&str| count > 0 && each.get(*resource).is_none_or(|one| *one == 0);
+        let unstated = [CPU, MEMORY].into_iter().filter(lacks);
+        demand.unstated.extend(unstated.map(str::to_owned));
+        each.values_mut()
+            .for_each(|one| *one = one.saturating_mul(count));
+        combine(&mut demand.amounts, &each, u64::saturating_add);
+    }
+    demand.amounts.insert(APPLICATIONS.to_owned(), 1);
+    demand
+}
+
+/// One entry of a quota's `spec.hard`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Limit {
+    /// The name of the ResourceQuota.
+    pub quota: String,
+    /// The key, such as `requests.cpu`.
+    pub key: String,
+    /// The resource, such as `cpu`.
+    pub resource: String,
+    /// The most that all applications of the namespace may take.
+    pub most: u64,
+}
+
+/// The limits of a ResourceQuota.
+pub fn limits(quota: &Value) -> Vec<Limit> {
+    let hard = quota["spec"]["hard"].as_object().into_iter().flatten();
+    let limit = |(key, quantity): (&String, &Value)| {
+        let resource = resource_of(key)?;
+        Some(Limit {
+            quota: quota["metadata"]["name"].as_str()?.to_owned(),
+            key: key.clone(),
+            resource: resource.to_owned(),
+            most: amount(resource, quantity)?,
+        })
+    };
+    hard.filter_map(limit).collect()
+}
+
+fn of(amounts: &Amounts, resource: &str) -> u64 {
+    amounts.get(resource).copied().unwrap_or(0)
+}
+
+/// Whether an application takes more of a limited resource than before. Only then can it be refused.
+pub fn grows(limits: &[Limit], old: &Demand, new: &Demand) -> bool {
+    limits.iter().any(|Limit { resource, .. }| {
+        of(&new.amounts, resource) > of(&old.amounts, resource)
+            || new.unstated.contains(resource) && new != old
+    })
+}
+
+/// Why an application may not change from `old` to `new`, while all others take `others`.
+pub fn refusal(limits: &[Limit], others: &Amounts, old: &Demand, new: &Demand) -> Option<String> {
+    let exceeded = limits.iter().filter_map(|limit| {
+        let Limit { quota, key, resource, most } = limit;
+        if new.unstated.contains(resource) && new != old {
+            return Some(format!(
+                "failed quota: {quota}: it limits {key}, so every pod must request {resource}: set resources.requests.{resource}"
+            ));
+        }
+        let (wanted, used) = (of(&new.amounts, resource), of(others, resource));
+        let left = most.saturating_sub(used);
+        (wanted > of(&old.amounts, resource) && wanted > left).then(|| {
+            let [wanted, used, most, left] = [wanted, used, *most, left].map(|one| quantity(resource, one));
+            format!("exceeded quota: {quota}: the application requests {key}={wanted}, the others use {used} of {most}, so {left} is left")
+        })
+    });
+    let exceeded: Vec<String> = exceeded.collect();
+    (!exceeded.is_empty()).then(|| exceeded.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn web(replicas: u64, pod: &Value) -> Value {
+        json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+            "spec": {"replicas": replicas, "template": {"spec": pod}}})
+    }
+
+    fn app(manifests: &[Value]) -> Demand {
+        demand(&json!({"spec": {"source": {"manifests": manifests}}}))
+    }
+
+    fn cpu(cpu: &str) -> Value {
+        json!({"resources": {"requests": {"cpu": cpu}}})
+    }
+
+    #[test]
+    fn pods_count_as_in_kubernetes_and_autoscaled_ones_with_their_most() {
+        let mut sidecar = cpu("100m");
+        sidecar["restartPolicy"] = "Always".into();
+        let gpu = json!({"resources": {"limits": {"nvidia.com/gpu": 2, "memory": "1Gi"}}});
+        let pod = json!({"initContainers": [sidecar, cpu("1")], "containers": [cpu("500m"), gpu]});
+        let scaler = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
+            "spec": {"scaleTargetRef": {"kind": "Deployment", "name": "web"}, "maxReplicas": 5}});
+        let counted = json!({APPLICATIONS: 1, "pods": 5, "cpu": 5500, "nvidia.com/gpu": 10, "memory": 5_u64 << 30});
+        assert_eq!(json!(app(&[web(2, &pod), scaler]).amounts), counted);
+        let whole = json!({"containers": [cpu("1")], "resources": {"requests": {"cpu": 3}}});
+        assert_eq!(app(&[web(2, &whole)]).amounts["cpu"], 6000);
+    }
+
+    #[test]
+    fn only_growth_is_refused_and_the_refusal_says_what_is_left() {
+        let quota = json!({"metadata": {"name": "team"}, "spec": {"hard": {"requests.cpu": 4}}});
+        let pods = |count| app(&[web(count, &json!({"containers": [cpu("500m")]}))]);
+        let why = |others: u64, old: &Demand, new: &Demand| {
+            let others = Amounts::from([("cpu".to_owned(), others)]);
+            refusal(&limits(&quota), &others, old, new)
+        };
+        assert_eq!(why(2500, &Demand::default(), &pods(3)), None);
+        assert_eq!(
+            why(2500, &pods(3), &pods(4)).unwrap(),
+            "exceeded quota: team: the application requests requests.cpu=2, the others use 2500m of 4, so 1500m is left"
+        );
+        assert_eq!(why(9000, &pods(4), &pods(3)), None);
+        assert!(!grows(&limits(&quota), &pods(4), &pods(3)));
+        let greedy = app(&[web(1, &json!({"containers": [{}]}))]);
+        assert!(grows(&limits(&quota), &pods(4), &greedy));
+        assert!(
+            why(0, &pods(4), &greedy)
+                .unwrap()
+                .contains("must request cpu")
+        );
+        assert_eq!(why(0, &greedy, &greedy), None);
+    }
+}

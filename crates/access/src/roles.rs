@@ -1,0 +1,151 @@
+//! The ClusterRoles that every federation has. They come with the program and cannot be changed.
+
+use crate::identity::AUTHENTICATED;
+use crate::rbac::{ALL, Binding, GROUP, Reference, Rule};
+
+/// The role of every user, whatever its bindings are.
+pub const BASIC: &str = "basic-user";
+/// The role for looking after the federation. With `:SITE` behind it, it also controls that site.
+pub const SITE_OPERATOR: &str = "site-operator";
+/// The role with all rights.
+pub const FEDERATION_ADMIN: &str = "federation-admin";
+/// The roles that are meant for one namespace.
+pub const OF_NAMESPACES: [&str; 3] = ["view", "edit", "admin"];
+/// The resource that stands for the applications at one site, in all namespaces.
+pub const APPLICATIONS_OF_SITE: &str = "sites/applications";
+
+const KRAKE: &str = "krake.dev";
+const READ: &[&str] = &["get", "list", "watch"];
+const WRITE: &[&str] = &["create", "update", "patch", "delete", "deletecollection"];
+
+fn texts(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(|text| (*text).to_owned()).collect()
+}
+
+fn objects(verbs: &[&str], group: &str, resources: &[&str]) -> Rule {
+    Rule {
+        verbs: texts(verbs),
+        api_groups: texts(&[group]),
+        resources: texts(resources),
+        ..Rule::default()
+    }
+}
+
+fn paths(verb: &str, paths: &[&str]) -> Rule {
+    Rule {
+        verbs: texts(&[verb]),
+        paths: texts(paths),
+        ..Rule::default()
+    }
+}
+
+/// The names of the roles that do not depend on a site.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    OF_NAMESPACES
+        .into_iter()
+        .chain([BASIC, SITE_OPERATOR, FEDERATION_ADMIN])
+}
+
+/// The name of the role that controls a site.
+pub fn of_site(site: &str) -> String {
+    format!("{SITE_OPERATOR}:{site}")
+}
+
+/// The rules of the built-in role with this name.
+pub fn built_in(name: &str) -> Option<Vec<Rule>> {
+    let with = |role: &str, more: Vec<Rule>| Some([built_in(role)?, more].concat());
+    match name {
+        BASIC => Some(basic()),
+        "view" => Some(vec![
+            objects(READ, KRAKE, &["applications", "placements", "events"]),
+            objects(READ, "", &["pods", "events", "resourcequotas"]),
+            objects(&["get"], "", &["pods/log", "namespaces"]),
+            objects(&["get"], KRAKE, &["applications/status"]),
+        ]),
+        "edit" => with(
+            "view",
+            vec![
+                objects(WRITE, KRAKE, &["applications"]),
+                objects(&["get"], "", &["secrets"]),
+                objects(
+                    &["create"],
+                    "",
+                    &["pods/exec", "pods/attach", "pods/portforward"],
+                ),
+            ],
+        ),
+        "admin" => with(
+            "edit",
+            vec![objects(
+                &[READ, WRITE].concat(),
+                GROUP,
+                &["roles", "rolebindings"],
+            )],
+        ),
+        SITE_OPERATOR => Some(vec![paths(
+            "get",
+            &[
+                "/metrics",
+                "/v1/checks",
+                "/v1/consensus",
+                "/v1/consensus/peers",
+            ],
+        )]),
+        FEDERATION_ADMIN => Some(vec![objects(&[ALL], ALL, &[ALL]), paths(ALL, &[ALL])]),
+        _ => {
+            let site = name.strip_prefix(SITE_OPERATOR)?.strip_prefix(':')?;
+            let own = |rule| Rule {
+                resource_names: texts(&[site]),
+                ..rule
+            };
+            let rules = vec![
+                own(objects(&["update", "patch", "delete"], KRAKE, &["sites"])),
+                own(objects(&["list", "watch"], KRAKE, &[APPLICATIONS_OF_SITE])),
+            ];
+            with(SITE_OPERATOR, rules)
+        }
+    }
+}
+
+/// Sites and metrics explain where applications run, so every user may read them.
+fn basic() -> Vec<Rule> {
+    let reviews = ["selfsubjectaccessreviews", "selfsubjectrulesreviews"];
+    let discovery = [
+        "/api",
+        "/api/*",
+        "/apis",
+        "/apis/*",
+        "/openapi/*",
+        "/version",
+    ];
+    vec![
+        objects(
+            READ,
+            KRAKE,
+            &["sites", "nodes", "metrics", "placementdefaults"],
+        ),
+        objects(&["create"], "authorization.k8s.io", &reviews),
+        objects(
+            &["create"],
+            "authentication.k8s.io",
+            &["selfsubjectreviews"],
+        ),
+        paths("get", &discovery),
+        paths("get", &["/v1/status", "/v1/whoami"]),
+        // Each application of a plan is checked by itself.
+        paths("post", &["/v1/plan"]),
+    ]
+}
+
+/// The binding that gives [`BASIC`] to every user.
+pub(crate) fn basic_binding() -> Binding {
+    let reference = |kind: &str, name: &str| Reference {
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        api_group: None,
+    };
+    Binding {
+        subjects: vec![reference("Group", AUTHENTICATED)],
+        role_ref: reference("ClusterRole", BASIC),
+    }
+}

@@ -1,0 +1,92 @@
+//! Hides the Secrets among the manifests of an application.
+
+use serde_json::Value;
+
+/// The annotation in which `kubectl apply` keeps a copy of the whole object.
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// What a reader sees instead of a value.
+pub const HIDDEN: &str = "(hidden)";
+
+fn is_secret(manifest: &Value) -> bool {
+    manifest["kind"] == "Secret" || manifest["items"].as_array().is_some_and(|list| any(list))
+}
+
+fn any(manifests: &[Value]) -> bool {
+    manifests.iter().any(is_secret)
+}
+
+/// Whether an application has a Secret among its manifests.
+pub fn has_secrets(application: &Value) -> bool {
+    let manifests = application["spec"]["source"]["manifests"].as_array();
+    manifests.is_some_and(|manifests| any(manifests))
+}
+
+/// An application without the values of its Secrets. `None` if it has nothing to hide.
+pub fn hide(application: &Value) -> Option<Value> {
+    // The copy may have a Secret that was removed later.
+    let copy = application["metadata"]["annotations"][LAST_APPLIED].as_str();
+    if !has_secrets(application) && !copy.is_some_and(|copy| copy.contains("Secret")) {
+        return None;
+    }
+    let mut shown = application.clone();
+    hide_copy(&mut shown);
+    hide_in(shown.pointer_mut("/spec/source/manifests"));
+    Some(shown)
+}
+
+fn hide_copy(object: &mut Value) {
+    let annotations = object.pointer_mut("/metadata/annotations");
+    if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
+        annotations.remove(LAST_APPLIED);
+    }
+}
+
+fn hide_in(manifests: Option<&mut Value>) {
+    let manifests = manifests
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten();
+    for secret in manifests.filter(|manifest| is_secret(manifest)) {
+        hide_copy(secret);
+        hide_in(secret.get_mut("items"));
+        for field in ["data", "stringData"] {
+            match secret.get_mut(field) {
+                Some(Value::Object(data)) => data.values_mut().for_each(|one| *one = HIDDEN.into()),
+                Some(other) => *other = HIDDEN.into(),
+                None => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn no_copy_of_a_secret_stays() {
+        let copy = json!({"annotations": {LAST_APPLIED: r#"{"kind":"Secret","x":"hunter2"}"#}});
+        let secret = json!({"kind": "Secret", "metadata": copy,
+            "data": {"a": "hunter2"}, "stringData": {"b": "hunter2"}});
+        let settings = json!({"kind": "ConfigMap", "data": {"colour": "red"}});
+        let app =
+            |manifests| json!({"metadata": copy, "spec": {"source": {"manifests": manifests}}});
+        for manifests in [
+            json!([secret, settings]),
+            json!([{"kind": "List", "items": [secret, settings]}]),
+            json!([settings]),
+        ] {
+            let shown = hide(&app(manifests)).unwrap().to_string();
+            assert!(
+                !shown.contains("hunter2") && shown.contains("red"),
+                "{shown}"
+            );
+        }
+        assert_eq!(
+            hide(&json!({"spec": {"source": {"manifests": [settings]}}})),
+            None
+        );
+    }
+}

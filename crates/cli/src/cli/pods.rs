@@ -1,0 +1,155 @@
+//! `logs`, `exec` and `port-forward`. They name an application, and find its pods wherever it runs.
+
+pub mod exec;
+pub mod forward;
+pub mod logs;
+
+use clap::Args;
+use serde_json::Value;
+
+use super::exit::Exit;
+use super::report::{Failure, Outcome, Report};
+use super::session::Session;
+use crate::client::{Resource, encode};
+
+/// Which pods a command is for.
+#[derive(Debug, Args)]
+pub struct Choice {
+    /// The application, as NAME or NAMESPACE/NAME
+    #[arg(value_name = "[NS/]APP")]
+    app: String,
+    /// Only this pod of the application, from `krakectl get pods`
+    #[arg(long, value_name = "NAME")]
+    pod: Option<String>,
+    /// Only pods at this site
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
+}
+
+/// A pod of the application.
+#[derive(Debug, Clone)]
+struct Pod(Value);
+
+impl Pod {
+    fn text(&self, pointer: &str) -> &str {
+        self.0
+            .pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    }
+
+    fn name(&self) -> &str {
+        self.text("/metadata/name")
+    }
+
+    /// The path of a part of the pod, such as `log`.
+    fn path(&self, part: &str) -> String {
+        format!(
+            "{}/{part}",
+            pods().object(self.text("/metadata/namespace"), self.name())
+        )
+    }
+
+    /// The container that was named, or else the one that `kubectl` would take.
+    fn container<'a>(&'a self, named: Option<&'a str>) -> String {
+        let marked = self.text("/metadata/annotations/kubectl.kubernetes.io~1default-container");
+        let first = self.text("/spec/containers/0/name");
+        encode(named.unwrap_or(if marked.is_empty() { first } else { marked }))
+    }
+
+    /// Lower is better: pods that run, stay and are ready come first.
+    fn rank(&self) -> [bool; 3] {
+        let mut conditions = self.0["status"]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        let is_ready = conditions.any(|one| one["type"] == "Ready" && one["status"] == "True");
+        let is_ending = !self.text("/metadata/deletionTimestamp").is_empty();
+        [
+            self.text("/status/phase") != "Running",
+            is_ending,
+            !is_ready,
+        ]
+    }
+}
+
+fn pods() -> Resource {
+    Resource::named("Pod", "pods", true)
+}
+
+impl Choice {
+    fn names<'a>(&'a self, session: &'a Session) -> (&'a str, &'a str) {
+        self.app
+            .split_once('/')
+            .unwrap_or((&session.namespace, &self.app))
+    }
+
+    /// The chosen pods, best first.
+    async fn all(&self, session: &Session) -> Outcome<Vec<Pod>> {
+        let (namespace, app) = self.names(session);
+        let site = self
+            .site
+            .as_ref()
+            .map(|site| format!(",krake.dev/site={site}"));
+        let selector = encode(&format!("krake.dev/app={app}{}", site.unwrap_or_default()));
+        let path = format!(
+            "{}?labelSelector={selector}",
+            pods().collection(Some(namespace))
+        );
+        let found = session
+            .client
+            .list(&path, false)
+            .await?
+            .items
+            .into_iter()
+            .map(Pod);
+        let mut found: Vec<Pod> = found
+            .filter(|pod| self.pod.as_ref().is_none_or(|name| name == pod.name()))
+            .collect();
+        found.sort_by_key(Pod::rank);
+        Ok(found)
+    }
+
+    /// The error when there is no pod to use.
+    async fn none(&self, session: &Session, what: &str) -> Failure {
+        let (namespace, app) = self.names(session);
+        if let Err(error) = session
+            .client
+            .get(&Resource::applications().object(namespace, app))
+            .await
+        {
+            return error.into();
+        }
+        let report = Report::new(
+            Exit::NotFound,
+            "no-pod",
+            format!("{namespace}/{app} has no {what}"),
+        );
+        let help = format!(
+            "`krakectl get pods -n {namespace}` lists the pods, and `krakectl describe app {app} -n {namespace}` says why it does not run"
+        );
+        report.help(help).into()
+    }
+
+    /// The best of the chosen pods that run.
+    async fn running(&self, session: &Session) -> Outcome<Pod> {
+        match self
+            .all(session)
+            .await?
+            .into_iter()
+            .find(|pod| !pod.rank()[0])
+        {
+            Some(pod) => Ok(pod),
+            None => Err(self.none(session, "such pod that runs").await),
+        }
+    }
+}
+
+fn broken(error: impl std::fmt::Display) -> Failure {
+    Report::new(
+        Exit::Unreachable,
+        "broken",
+        format!("the connection to the pod broke: {error}"),
+    )
+    .into()
+}

@@ -1,0 +1,245 @@
+//! `logs`: the logs of an application's pods, across moves and failovers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use clap::Args;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use jiff::Timestamp;
+
+use super::{Choice, Pod};
+use crate::cli::args::duration;
+use crate::cli::exit::Exit;
+use crate::cli::report::Outcome;
+use crate::cli::session::Session;
+
+/// Time between two looks for new pods.
+const LOOK: Duration = Duration::from_secs(2);
+/// The most pods whose logs are followed.
+const FOLLOWED_MAX: usize = 32;
+/// A line that is longer than this, in bytes, is printed in parts.
+const LINE_BYTES_MAX: usize = 1024 * 1024;
+
+/// Arguments of `logs`.
+#[derive(Debug, Args)]
+pub struct LogsArgs {
+    /// The pods.
+    #[command(flatten)]
+    choice: Choice,
+    /// The container [default: the first of each pod]
+    #[arg(short, long, value_name = "NAME")]
+    container: Option<String>,
+    /// Keep printing, also the logs of new pods when the application moves
+    #[arg(short, long)]
+    follow: bool,
+    /// Only so many lines from the end of each log
+    #[arg(long, value_name = "N")]
+    tail: Option<u64>,
+    /// Only lines that are not older than this, such as 5m
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    since: Option<Duration>,
+    /// The log of the container before its last restart
+    #[arg(short, long, conflicts_with = "follow")]
+    previous: bool,
+    /// Print the time of each line
+    #[arg(long)]
+    timestamps: bool,
+}
+
+/// How far the log of a pod has been printed.
+#[derive(Debug, Default)]
+struct Position {
+    /// The time of the last line.
+    last: Option<Timestamp>,
+    /// The error that was shown last.
+    told: String,
+}
+
+impl LogsArgs {
+    fn path(&self, pod: &Pod, last: Option<Timestamp>, is_new: bool) -> String {
+        let container = pod.container(self.container.as_deref());
+        let (follow, previous) = (self.follow, self.previous);
+        let mut path = format!(
+            "{}?container={container}&timestamps=true&follow={follow}&previous={previous}",
+            pod.path("log")
+        );
+        match last {
+            Some(last) => path.push_str(&format!("&sinceTime={last:.0}")),
+            None if is_new => {}
+            None => {
+                path.extend(self.tail.map(|lines| format!("&tailLines={lines}")));
+                path.extend(
+                    self.since
+                        .map(|time| format!("&sinceSeconds={}", time.as_secs().max(1))),
+                );
+            }
+        }
+        path
+    }
+
+    /// Prints the log of a pod from after `position` on.
+    async fn print(
+        &self,
+        session: &Session,
+        pod: &Pod,
+        prefix: &str,
+        position: &mut Position,
+        is_new: bool,
+    ) -> Outcome {
+        let mut log = session
+            .client
+            .stream(&self.path(pod, position.last, is_new))
+            .await?;
+        let (mut rest, printed) = (Vec::new(), position.last);
+        let mut print = |line: &[u8]| {
+            let line = String::from_utf8_lossy(line);
+            let (time, text) = line.split_once(' ').unwrap_or(("", &line));
+            let (time, text) = time
+                .parse()
+                .map_or((None, &*line), |time| (Some(time), text));
+            // A request names whole seconds, so some lines come again.
+            if time.is_some() && time <= printed {
+                return Ok(());
+            }
+            position.last = time.or(position.last);
+            session.ui.out(&format!(
+                "{prefix}{}",
+                if self.timestamps { &line } else { text }
+            ))
+        };
+        while let Some(part) = log.next().await? {
+            for piece in part.split_inclusive(|byte| *byte == b'\n') {
+                rest.extend_from_slice(piece);
+                if piece.ends_with(b"\n") || rest.len() > LINE_BYTES_MAX {
+                    print(&std::mem::take(&mut rest))?;
+                }
+            }
+        }
+        if rest.is_empty() {
+            Ok(())
+        } else {
+            print(&rest)
+        }
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// When the application has no pods, a node refuses, or none answers.
+pub async fn run(session: &Session, arguments: &LogsArgs) -> Outcome {
+    let pods = arguments.choice.all(session).await?;
+    if pods.is_empty() {
+        return Err(arguments.choice.none(session, "such pod").await);
+    }
+    let is_named = pods.len() > 1;
+    let prefix = |pod: &Pod| {
+        if is_named {
+            format!("[{}] ", pod.name())
+        } else {
+            String::new()
+        }
+    };
+    if arguments.follow {
+        return follow(session, arguments, pods, prefix).await;
+    }
+    let mut result = Ok(());
+    for pod in &pods {
+        let printed = arguments
+            .print(session, pod, &prefix(pod), &mut Position::default(), false)
+            .await;
+        result = result.and(printed);
+    }
+    result
+}
+
+async fn follow(
+    session: &Session,
+    arguments: &LogsArgs,
+    mut pods: Vec<Pod>,
+    prefix: impl Fn(&Pod) -> String,
+) -> Outcome {
+    let uid = |pod: &Pod| pod.text("/metadata/uid").to_owned();
+    let first: Vec<String> = pods.iter().map(uid).collect();
+    // By UID. `None` while the log is being printed.
+    let mut positions = BTreeMap::<String, Option<Position>>::new();
+    let mut printing = FuturesUnordered::new();
+    loop {
+        positions.retain(|known, position| {
+            position.is_none() || pods.iter().any(|pod| uid(pod) == *known)
+        });
+        for pod in pods.iter().take(FOLLOWED_MAX) {
+            let (is_new, is_known) = (
+                !first.contains(&uid(pod)),
+                positions.contains_key(&uid(pod)),
+            );
+            if is_known && pod.rank()[0] || pod.text("/status/phase") == "Pending" {
+                continue;
+            }
+            if is_new && !is_known {
+                let site = pod.text("/metadata/labels/krake.dev~1site");
+                session
+                    .ui
+                    .note(&format!("following {} at {site}", pod.name()));
+            }
+            let Some(mut position) = positions
+                .entry(uid(pod))
+                .or_insert(Some(Position::default()))
+                .take()
+            else {
+                continue;
+            };
+            let (pod, prefix) = (pod.clone(), prefix(pod));
+            printing.push(async move {
+                let ended = arguments
+                    .print(session, &pod, &prefix, &mut position, is_new)
+                    .await;
+                (pod, position, ended)
+            });
+        }
+        let mut look = std::pin::pin!(async {
+            tokio::time::sleep(LOOK).await;
+            arguments.choice.all(session).await
+        });
+        let found = loop {
+            let (pod, mut position, ended) = tokio::select! {
+                found = &mut look => break found,
+                Some(ended) = printing.next() => ended,
+            };
+            match ended {
+                Err(failure) if matches!(failure.exit, Exit::Denied | Exit::BrokenPipe) => {
+                    return Err(failure);
+                }
+                // The next look finds out whether the pod is still there.
+                Err(failure) if matches!(failure.exit, Exit::Unreachable | Exit::NotFound) => {}
+                Err(failure) => {
+                    let why = failure
+                        .reports
+                        .first()
+                        .map(|report| report.message.clone())
+                        .unwrap_or_default();
+                    if position.told != why {
+                        session.ui.note(&format!("{}: {why}", pod.name()));
+                        position.told = why;
+                    }
+                }
+                Ok(()) => {}
+            }
+            positions.insert(uid(&pod), Some(position));
+        };
+        pods = found?;
+        if pods.is_empty() && printing.is_empty() {
+            let (namespace, app) = arguments.choice.names(session);
+            let path = crate::client::Resource::applications().object(namespace, app);
+            if session
+                .client
+                .get(&path)
+                .await
+                .is_err_and(|error| error.is_not_found())
+            {
+                return Ok(());
+            }
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The pods of applications, for their users: lists, events, logs, shells and ports.
+//!
+//! A namespace may also have pods of others. A pod belongs to an application if it, or one of its
+//! owners, has the application's label.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use http_body_util::BodyExt as _;
+use krake_driver::{Answer, BackendError, Code, Instance};
+use krake_model::{AppKey, AppUid};
+use kube::api::{ListParams, ObjectMeta};
+use serde_json::{Value, json};
+
+use super::Inner;
+use crate::cluster::{call, call_unless};
+use crate::ledger::UID_LABEL;
+
+/// The most owners above a pod, as in operator's object, Deployment, ReplicaSet.
+const OWNERS_MAX: usize = 4;
+/// The most owners whose application is remembered.
+const REMEMBERED_MAX: usize = 10_000;
+
+/// The applications of owners of pods, by the owner's UID.
+pub(super) type Owners = BTreeMap<String, Option<AppUid>>;
+
+/// The names of applications, and their namespaces in the cluster.
+type Apps = BTreeMap<AppUid, (AppKey, String)>;
+
+fn labelled(metadata: &ObjectMeta) -> Option<AppUid> {
+    metadata.labels.as_ref()?.get(UID_LABEL)?.parse().ok()
+}
+
+impl Inner {
+    /// The applications of a namespace of the federation, or of all.
+    async fn apps_in(&self, namespace: Option<&str>) -> Result<Apps, BackendError> {
+        self.load().await?;
+        let known = self.known.lock();
+        let ledgers = known.values().map(|known| &known.ledger);
+        let ledgers = ledgers.filter(|one| namespace.is_none_or(|name| one.app.namespace == name));
+        let apps = ledgers.map(|one| (one.uid, (one.app.clone(), one.namespace.clone())));
+        Ok(apps.collect())
+    }
+
+    async fn app_of(&self, pod: &ObjectMeta) -> Result<Option<AppUid>, BackendError> {
+        let owner_of = |object: &ObjectMeta| object.owner_references.as_ref()?.first().cloned();
+        let (None, Some(first)) = (labelled(pod), owner_of(pod)) else {
+            return Ok(labelled(pod));
+        };
+        if let Some(known) = self.owners.lock().get(&first.uid) {
+            return Ok(*known);
+        }
+        let (mut next, mut found) = (Some(first.clone()), None);
+        for _ in 0..OWNERS_MAX {
+            let Some(owner) = next.take() else { break };
+            let read = async {
+                let (resource, _) = self
+                    .cluster
+                    .resource(&owner.api_version, &owner.kind)
+                    .await?;
+                let api = self.api(&resource, pod.namespace.as_deref());
+                call_unless(
+                    404,
+                    "reading the owner of a pod",
+                    api.get_metadata(&owner.name),
+                )
+                .await
+            };
+            let object = match read.await {
+                Err(error) if error.code.is_temporary() => return Err(error),
+                Ok(Some(object)) if object.metadata.uid.as_ref() == Some(&owner.uid) => object,
+                // The owner is gone, or of a kind that the driver may not read.
+                _ => return Ok(None),
+            };
+            found = labelled(&object.metadata);
+            next = owner_of(&object.metadata).filter(|_| found.is_none());
+        }
+        let mut owners = self.owners.lock();
+        if owners.len() >= REMEMBERED_MAX {
+            owners.clear();
+        }
+        owners.insert(first.uid, found);
+        Ok(found)
+    }
+
+    pub(super) async fn pods(
+        &self,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Vec<Instance>, BackendError> {
+        let apps = self.apps_in(namespace).await?;
+        let (resource, _) = self.cluster.resource("v1", "Pod").await?;
+        let places: BTreeSet<&String> = apps.values().map(|(_, place)| place).collect();
+        let mut pods = Vec::new();
+        for place in places {
+            let api = self.api(&resource, Some(place));
+            let found = match name {
+                Some(name) => Vec::from_iter(call("reading a pod", api.get_opt(name)).await?),
+                None => {
+                    let cached = ListParams::default().match_any();
+                    call("listing pods", api.list(&cached)).await?.items
+                }
+            };
+            for mut pod in found {
+                let app = self.app_of(&pod.metadata).await?;
+                let app = app.and_then(|uid| apps.get(&uid));
+                if let Some((app, _)) = app.filter(|(_, own)| own == place) {
+                    pod.metadata.managed_fields = None;
+                    let (app, pod) = (app.clone(), json!(pod));
+                    pods.push(Instance { app, pod });
+                }
+            }
+        }
+        Ok(pods)
+    }
+
+    pub(super) async fn reach(
+        &self,
+        instance: &Instance,
+        part: &str,
+        request: http::Request<()>,
+    ) -> Result<Answer, BackendError> {
+        let text = |field: &str| {
+            let found = instance.pod["metadata"].get(field);
+            found.and_then(Value::as_str).unwrap_or_default()
+        };
+        let (base, (mut head, ())) = (
+            format!("/api/v1/namespaces/{}", text("namespace")),
+            request.into_parts(),
+        );
+        let uri = match part {
+            "events" => format!(
+                "{base}/events?fieldSelector=involvedObject.uid%3D{}",
+                text("uid")
+            ),
+            _ => {
+                let query = head.uri.query().unwrap_or_default();
+                format!("{base}/pods/{}/{part}?{query}", text("name"))
+            }
+        };
+        let uri = uri.parse();
+        head.uri = uri.map_err(|error| BackendError::new(Code::Invalid, format!("{error}")))?;
+        let request = http::Request::from_parts(head, kube::client::Body::empty());
+        let answer = call("reaching a pod", self.cluster.client.send(request)).await?;
+        Ok(answer.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+}

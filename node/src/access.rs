@@ -1,0 +1,312 @@
+//! Who makes a request, and what it may do.
+//!
+//! Users, issuers, roles and bindings are in the meta group. Each node keeps a [`Directory`] of
+//! them, so a request is checked without a message to another node.
+
+pub mod admission;
+mod certificates;
+mod directory;
+mod oidc;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_access::identity::{ADMIN, Principal};
+use krake_access::rbac::Wanted;
+use krake_access::token;
+use krake_kube_api::{ApiError, Rights};
+use krake_model::{GroupId, Timestamp};
+use rustls::pki_types::CertificateDer;
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::watch;
+
+pub use self::directory::Directory;
+use self::directory::Vouched;
+use self::oidc::Providers;
+use crate::catalog::Catalog;
+use crate::clock::now;
+use crate::records;
+
+tokio::task_local! {
+    static CURRENT: Arc<Caller>;
+}
+
+/// How a client has proved who it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Proof {
+    /// It may open the node's socket.
+    Socket,
+    /// It has the admin token.
+    AdminToken,
+    /// It has the user's token with this hash.
+    Token(String),
+    /// The issuer with this name vouches for it.
+    Issuer(String),
+}
+
+impl std::fmt::Display for Proof {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Socket => f.write_str("socket"),
+            Self::AdminToken => f.write_str("admin token"),
+            Self::Token(hash) => write!(f, "token {}", token::id(hash)),
+            Self::Issuer(name) => write!(f, "issuer {name}"),
+        }
+    }
+}
+
+/// Checks credentials and rights at one node. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Access {
+    catalog: Catalog,
+    /// The id of the federation.
+    federation: Arc<str>,
+    directory: watch::Receiver<Arc<Directory>>,
+    providers: Arc<Providers>,
+    /// The runtime that checks signatures. Requests arrive on a thread that all connections share.
+    work: Handle,
+}
+
+fn unauthorized(why: impl Into<String>) -> ApiError {
+    ApiError::new(401, "Unauthorized", why)
+}
+
+impl Access {
+    /// Reads the directory, and follows its changes in the current runtime.
+    pub fn start(catalog: Catalog, federation: &str) -> Self {
+        let mut changes = catalog.host.watch(&directory::PREFIXES);
+        let (sender, directory) = watch::channel(Arc::new(Directory::read(&catalog)));
+        let access = Self {
+            providers: Arc::new(Providers::new(catalog.clone())),
+            catalog: catalog.clone(),
+            federation: federation.into(),
+            directory,
+            work: Handle::current(),
+        };
+        tokio::spawn(async move {
+            while !matches!(changes.recv().await, Err(RecvError::Closed)) {
+                // One look covers all changes so far.
+                changes = changes.resubscribe();
+                if sender.send(Arc::new(Directory::read(&catalog))).is_err() {
+                    return;
+                }
+            }
+        });
+        access
+    }
+
+    /// Keeps the keys of OpenID providers in the catalog. Runs until the program ends.
+    pub async fn keep_keys(self) {
+        self.providers.keep(self.directory).await;
+    }
+
+    /// The users and their rights, as this node knows them now.
+    pub fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.directory.borrow())
+    }
+
+    /// A client that has proved to be this principal.
+    pub fn caller(&self, principal: Principal, proof: Proof) -> Caller {
+        Caller {
+            principal,
+            proof,
+            access: self.clone(),
+        }
+    }
+
+    /// Finds out who has this bearer token or, without one, these certificates.
+    ///
+    /// # Errors
+    /// 401 with the reason, or 503 while the node cannot tell.
+    pub async fn authenticate(
+        &self,
+        bearer: &str,
+        chain: &[CertificateDer<'static>],
+    ) -> Result<Caller, ApiError> {
+        let Some((admin, _)) = self
+            .catalog
+            .read::<String>(GroupId::META, records::ADMIN_HASH)
+        else {
+            let text = "this node does not have the federation's state yet; try again";
+            return Err(ApiError::unavailable(text));
+        };
+        if crate::admin_token::matches(bearer, &admin) {
+            return Ok(self.caller(Principal::unlimited(ADMIN.to_owned()), Proof::AdminToken));
+        }
+        let (directory, hash) = (self.directory(), token::hash(bearer));
+        let caller = if let Some((principal, _)) = directory.tokens.get(&hash) {
+            self.caller(principal.clone(), Proof::Token(hash))
+        } else if let Some(why) = token::why_unknown(bearer, &self.federation) {
+            return Err(unauthorized(why));
+        } else {
+            let vouched = self.vouched(&directory, bearer, chain).await?;
+            self.caller(vouched.principal, Proof::Issuer(vouched.issuer))
+        };
+        caller.standing(&directory).map_err(unauthorized)?;
+        Ok(caller)
+    }
+
+    async fn vouched(
+        &self,
+        directory: &Arc<Directory>,
+        bearer: &str,
+        chain: &[CertificateDer<'static>],
+    ) -> Result<Vouched, ApiError> {
+        let key = match (bearer, chain) {
+            ("", []) => {
+                return Err(unauthorized(
+                    "a token is needed: Authorization: Bearer TOKEN (users: krakectl login; operators: krakectl --token-file, the founder's data directory has admin.token, and krake-node admin-token makes another one)",
+                ));
+            }
+            // A certificate is no secret, so it must never be taken for a token.
+            ("", [own, ..]) => blake3::keyed_hash(&[1; 32], own),
+            _ if bearer.split('.').count() == 3 => blake3::hash(bearer.as_bytes()),
+            _ => {
+                let text = "the token is not the federation's admin token, and not that of a user";
+                return Err(unauthorized(text));
+            }
+        };
+        if let Some(known) = directory.recall(&key, now()) {
+            return Ok(known);
+        }
+        let (providers, known) = (Arc::clone(&self.providers), Arc::clone(directory));
+        let (bearer, chain) = (bearer.to_owned(), chain.to_vec());
+        let checked = self.work.spawn(async move {
+            match bearer.as_str() {
+                "" => certificates::verify(&known, &chain),
+                token => providers.verify(&known, token).await,
+            }
+        });
+        let checked = checked
+            .await
+            .map_err(|_| ApiError::unavailable("this node stops"))?;
+        let vouched = checked.map_err(unauthorized)?;
+        directory.remember(key, vouched.clone(), now());
+        Ok(vouched)
+    }
+}
+
+/// The principal of a request. Its rights are those of the moment in which they are asked for.
+#[derive(Debug)]
+pub struct Caller {
+    /// Who it is.
+    pub principal: Principal,
+    /// How it has proved that.
+    pub proof: Proof,
+    access: Access,
+}
+
+impl Caller {
+    /// The caller of the request that is being answered.
+    pub fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(Arc::clone).ok()
+    }
+
+    /// Does the work of this caller's request.
+    pub async fn during<T>(self: Arc<Self>, work: impl Future<Output = T>) -> T {
+        CURRENT.scope(self, work).await
+    }
+
+    /// Whether the caller may do something.
+    pub fn may(&self, wanted: &Wanted) -> bool {
+        self.principal.unlimited || self.access.directory().allows(&self.principal, wanted)
+    }
+
+    /// Checks that the caller may do something.
+    ///
+    /// # Errors
+    /// 403, in the words of Kubernetes.
+    pub fn require(&self, wanted: &Wanted) -> Result<(), ApiError> {
+        match self.may(wanted) {
+            true => Ok(()),
+            false => Err(forbidden(&self.principal, wanted)),
+        }
+    }
+
+    /// Checks that the proof is still good. Returns its end, if it has one.
+    fn standing(&self, directory: &Directory) -> Result<Option<Timestamp>, String> {
+        if directory.disabled.contains(&self.principal.name) {
+            return Err(format!("the user {} is disabled", self.principal.name));
+        }
+        match &self.proof {
+            Proof::Socket | Proof::AdminToken => Ok(None),
+            Proof::Issuer(name) if directory.issuers.contains_key(name) => Ok(None),
+            Proof::Issuer(name) => Err(format!("the issuer {name} was removed")),
+            Proof::Token(hash) => match directory.tokens.get(hash) {
+                Some((_, end)) if *end <= now() => {
+                    let end = end.to_seconds_string();
+                    Err(format!("the token expired at {end}: ask for a new one"))
+                }
+                Some((principal, end)) if *principal == self.principal => Ok(Some(*end)),
+                _ => Err("the token was revoked".to_owned()),
+            },
+        }
+    }
+
+    /// Waits until the caller may no longer do this. Watches, logs and shells end then.
+    pub async fn until_refused(self: Arc<Self>, wanted: Wanted) {
+        let mut changes = self.access.directory.clone();
+        if self.principal.unlimited {
+            return std::future::pending().await;
+        }
+        loop {
+            let standing = self.standing(&changes.borrow_and_update());
+            let (Ok(end), true) = (standing, self.may(&wanted)) else {
+                return;
+            };
+            let left = end.map_or(u64::MAX, |end| end.millis_since(now()));
+            let changed = tokio::time::timeout(Duration::from_millis(left), changes.changed());
+            if let Ok(Err(_)) = changed.await {
+                return;
+            }
+        }
+    }
+}
+
+/// The error for a principal that lacks a right.
+pub fn forbidden(principal: &Principal, wanted: &Wanted) -> ApiError {
+    let Wanted {
+        group,
+        resource,
+        name,
+        ..
+    } = wanted;
+    let what = match name.as_str() {
+        "" => resource.escape_debug().to_string(),
+        name => format!("{} {name:?}", resource.escape_debug()),
+    };
+    let text = format!(
+        "{what} is forbidden: User {:?} cannot {wanted}",
+        principal.name
+    );
+    ApiError::forbidden(text).about(group, resource, name)
+}
+
+impl Rights for Caller {
+    fn user(&self) -> (String, Vec<String>) {
+        (self.principal.name.clone(), self.principal.groups.clone())
+    }
+
+    fn refusal(&self, spec: &Value) -> Option<String> {
+        let asked = spec
+            .get("resourceAttributes")
+            .unwrap_or(&spec["nonResourceAttributes"]);
+        let text = |field: &str| asked[field].as_str().unwrap_or_default();
+        let resource = match (text("path"), text("subresource")) {
+            ("", "") => text("resource").to_owned(),
+            ("", part) => format!("{}/{part}", text("resource")),
+            (path, _) => path.to_owned(),
+        };
+        let wanted = Wanted::new(text("verb"), text("group"), &resource);
+        let wanted = wanted.of(text("namespace"), text("name"));
+        (!self.may(&wanted)).then(|| "no role of the user allows it".to_owned())
+    }
+
+    fn rules(&self, namespace: &str) -> Option<Vec<Value>> {
+        let directory = self.access.directory();
+        let rules = directory.policy.rules(&self.principal, namespace);
+        (!self.principal.unlimited).then(|| rules.map(|rule| json!(rule)).collect())
+    }
+}

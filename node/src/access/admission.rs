@@ -1,0 +1,401 @@
+//! Checks of writes that depend on who writes, and of the objects that give rights.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use krake_access::identity::{IssuerSpec, UserSpec, is_reserved};
+use krake_access::rbac::{self, Binding, Role, Rule, Wanted};
+use krake_access::{quota, roles, secrets, token};
+use krake_consensus::Part;
+use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
+use krake_model::{AppKey, GroupId};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Caller, Directory, certificates, oidc};
+use crate::admission::{CHANGED_BY, CREATED_BY, KrakeAdmission};
+use crate::catalog::PATIENCE;
+use crate::federation::Federation;
+use crate::formats;
+use crate::kinds::access::{
+    CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ISSUERS, OF_NAMESPACES, QUOTAS, ROLE_BINDINGS, ROLES,
+    USERS,
+};
+use crate::store::{CatalogStore, read_error};
+
+/// The largest size of such an object in bytes. Every node reads all of them after each change.
+const OBJECT_BYTES_MAX: usize = 64 * 1024;
+/// The most roles, bindings and quotas of a namespace, each. Its users must not fill the meta group.
+const OF_NAMESPACE_MAX: usize = 100;
+/// The most single rights of a role.
+const RIGHTS_MAX: usize = 2_000;
+
+/// Adds the checks of users and their rights to all others.
+#[derive(Debug)]
+pub struct AccessAdmission {
+    /// The other checks.
+    pub inner: KrakeAdmission,
+    /// The federation.
+    pub federation: Federation,
+    /// The store, which knows the quotas.
+    pub store: Arc<CatalogStore>,
+}
+
+/// The right to read the Secrets in the applications of a namespace.
+pub fn reading_secrets(namespace: &str) -> Wanted {
+    Wanted::new("get", "", "secrets").of(namespace, "")
+}
+
+fn names(object: &Value) -> (String, String) {
+    let text = |field: &str| {
+        object["metadata"][field]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    (text("namespace"), text("name"))
+}
+
+fn read<T: DeserializeOwned + Default>(spec: &Value) -> Result<T, Cause> {
+    let read = serde_json::from_value::<Option<T>>(spec.clone());
+    let read = read.map_err(|error| Cause::new("spec", error.to_string()))?;
+    Ok(read.unwrap_or_default())
+}
+
+fn check_user(name: &str, object: &Value) -> Result<(), Cause> {
+    const RESERVED: &str = "must not begin with `system:` or `krake:`";
+    let spec: UserSpec = read(&object["spec"])?;
+    if is_reserved(name) {
+        Err(Cause::new("metadata.name", RESERVED))
+    } else if spec.groups.iter().any(|group| is_reserved(group)) {
+        Err(Cause::new("spec.groups", RESERVED))
+    } else if spec.tokens.iter().any(|one| !token::is_hash(&one.hash)) {
+        let text = "must have hashes of tokens: `krakectl user token` makes one";
+        Err(Cause::new("spec.tokens", text))
+    } else {
+        Ok(())
+    }
+}
+
+fn check_issuer(object: &Value) -> Result<(), Cause> {
+    let spec: IssuerSpec = read(&object["spec"])?;
+    let readable = |field: &str, pem: &str| {
+        let roots = certificates::roots(pem);
+        roots.map(drop).map_err(|why| Cause::new(field, why))
+    };
+    match (&spec.oidc, &spec.client_certificate_authority) {
+        (None, Some(pem)) => readable("spec.clientCertificateAuthority", pem),
+        (Some(oidc), None) if !oidc::is_safe(&oidc.url) => {
+            let text =
+                "must be an https:// address, such as https://login.example.org/realms/staff";
+            Err(Cause::new("spec.oidc.url", text))
+        }
+        (Some(oidc), None) if oidc.client_id.is_empty() => {
+            Err(Cause::required("spec.oidc.clientId"))
+        }
+        (Some(oidc), None) => {
+            let pem = oidc.certificate_authority.as_deref();
+            pem.map_or(Ok(()), |pem| {
+                readable("spec.oidc.certificateAuthority", pem)
+            })
+        }
+        _ => Err(Cause::new(
+            "spec",
+            "must have either oidc or clientCertificateAuthority",
+        )),
+    }
+}
+
+fn check_role(namespace: &str, role: &Role) -> Result<(), Cause> {
+    for (index, rule) in role.rules.iter().enumerate() {
+        let objects = [&rule.api_groups, &rule.resources].map(|list| !list.is_empty());
+        let problem = match (objects, rule.paths.is_empty()) {
+            _ if rule.verbs.is_empty() => "must have verbs",
+            ([true, true], true) => continue,
+            ([false, false], false) if namespace.is_empty() => continue,
+            _ => "must have apiGroups and resources, or only nonResourceURLs in a ClusterRole",
+        };
+        return Err(Cause::new(format!("rules[{index}]"), problem));
+    }
+    let rights = role
+        .rules
+        .iter()
+        .map(Rule::size)
+        .fold(0, usize::saturating_add);
+    if rights > RIGHTS_MAX {
+        let text = format!("must give at most {RIGHTS_MAX} single rights: split the role");
+        return Err(Cause::new("rules", text));
+    }
+    Ok(())
+}
+
+fn check_binding(namespace: &str, object: &Value, old: Option<&Value>) -> Result<Binding, Cause> {
+    let binding: Binding = serde_json::from_value(object.clone())
+        .map_err(|error| Cause::new("roleRef", error.to_string()))?;
+    let role = |object: &Value| ["kind", "name"].map(|field| object["roleRef"][field].clone());
+    let mut subjects = binding.subjects.iter();
+    if let Some(index) = subjects.position(|one| !["User", "Group"].contains(&&*one.kind)) {
+        let text = "must be User or Group. A binding for a service account belongs among the manifests of its application";
+        return Err(Cause::new(format!("subjects[{index}].kind"), text));
+    }
+    match binding.role_ref.kind.as_str() {
+        _ if old.is_some_and(|old| role(old) != role(object)) => Err(Cause::new(
+            "roleRef",
+            "cannot be changed: delete the binding, and create it again",
+        )),
+        "ClusterRole" => Ok(binding),
+        "Role" if !namespace.is_empty() => Ok(binding),
+        _ => Err(Cause::new(
+            "roleRef.kind",
+            "must be ClusterRole, or Role in a RoleBinding",
+        )),
+    }
+}
+
+fn check_quota(object: &Value) -> Result<(), Cause> {
+    for (key, quantity) in object["spec"]["hard"].as_object().into_iter().flatten() {
+        let problem = match quota::resource_of(key) {
+            Some(resource) if quota::amount(resource, quantity).is_some() => continue,
+            Some(_) => format!("{quantity} is not a quantity, such as 8, 500m or 64Gi"),
+            None => format!(
+                "is not counted by the federation: write requests.cpu, requests.memory, requests.nvidia.com/gpu or the like, pods, or {}",
+                quota::APPLICATIONS
+            ),
+        };
+        return Err(Cause::new(
+            format!("spec.hard[{}]", key.escape_debug()),
+            problem,
+        ));
+    }
+    Ok(())
+}
+
+/// Notes in an application who has created it, and who has changed its spec last.
+fn sign(object: &mut Value, old: Option<&Value>, user: &str) {
+    let is_changed = old.is_none_or(|old| old["spec"] != object["spec"]);
+    for (annotation, is_new) in [(CREATED_BY, old.is_none()), (CHANGED_BY, is_changed)] {
+        let kept = old.and_then(|old| old["metadata"]["annotations"].get(annotation).cloned());
+        if let Some(user) = if is_new { Some(user.into()) } else { kept } {
+            object["metadata"]["annotations"][annotation] = user;
+        } else if let Some(Value::Object(all)) = object.pointer_mut("/metadata/annotations") {
+            all.remove(annotation);
+        }
+    }
+}
+
+fn built_in(kind: &Kind, name: &str) -> Result<(), ApiError> {
+    match kind.plural == CLUSTER_ROLES && roles::built_in(name).is_some() {
+        true => Err(ApiError::forbidden(format!(
+            "the role {name} is built in and cannot be changed: create one with another name"
+        ))),
+        false => Ok(()),
+    }
+}
+
+impl AccessAdmission {
+    async fn catch_up(&self) -> Result<(), ApiError> {
+        let read = self
+            .federation
+            .catalog
+            .host
+            .read_barrier(&[GroupId::META], PATIENCE);
+        read.await.map_err(|error| read_error(&error))
+    }
+
+    fn count(&self, plural: &str, namespace: &str) -> usize {
+        let prefix = format!("{plural}/{namespace}/");
+        let part = Part {
+            most: 0,
+            ..Part::all(&prefix)
+        };
+        self.federation
+            .catalog
+            .host
+            .list_part(GroupId::META, part)
+            .0
+            .more
+    }
+
+    fn application(
+        &self,
+        caller: &Caller,
+        old: Option<&Value>,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        // Such a client sees `(hidden)` for the values, and would write that back.
+        if old.is_some_and(secrets::has_secrets) {
+            caller.require(&reading_secrets(&names(object).0))?;
+        }
+        if self.federation.all_read(formats::ACCESS) {
+            sign(object, old, &caller.principal.name);
+        }
+        Ok(())
+    }
+
+    /// Checks that the caller passes on only rights that it has, unless `exempt` allows more.
+    async fn check_escalation(
+        &self,
+        exempt: Wanted,
+        rules: impl FnOnce(&Directory) -> Option<Arc<[Rule]>> + Send,
+    ) -> Result<(), ApiError> {
+        let Some(caller) = Caller::current().filter(|caller| !caller.may(&exempt)) else {
+            return Ok(());
+        };
+        // The role may have been created a moment ago, at any node.
+        self.catch_up().await?;
+        let directory = Directory::read(&self.federation.catalog);
+        let why = match rules(&directory) {
+            None => format!("there is no role {:?}: create it first", exempt.name),
+            Some(rules) => {
+                match directory
+                    .policy
+                    .lacks(&caller.principal, &exempt.namespace, &rules)
+                {
+                    None => return Ok(()),
+                    Some(right) => format!(
+                        "User {:?} cannot give a right that it does not have: {right}",
+                        caller.principal.name
+                    ),
+                }
+            }
+        };
+        Err(ApiError::forbidden(why))
+    }
+
+    async fn giving_rights(
+        &self,
+        kind: &Kind,
+        old: Option<&Value>,
+        object: &mut Value,
+    ) -> Result<(), ApiError> {
+        let (namespace, name) = names(object);
+        let invalid = |cause| ApiError::invalid(&kind.group, &kind.kind, &name, vec![cause]);
+        if !self.federation.all_read(formats::ACCESS) {
+            self.catch_up().await?;
+        }
+        if let old @ [_, ..] = &self.federation.not_reading(formats::ACCESS)[..] {
+            return Err(ApiError::forbidden(format!(
+                "users, rights and quotas hold only when every node knows them, and these nodes are too old or have not started yet: {}",
+                old.join(", ")
+            )));
+        }
+        if object.to_string().len() > OBJECT_BYTES_MAX {
+            return Err(ApiError::too_large(format!(
+                "a {} has at most {OBJECT_BYTES_MAX} bytes",
+                kind.kind
+            )));
+        }
+        if kind.namespaced
+            && old.is_none()
+            && self.count(&kind.plural, &namespace) >= OF_NAMESPACE_MAX
+        {
+            let text = format!("a namespace has at most {OF_NAMESPACE_MAX} {}", kind.plural);
+            return Err(ApiError::forbidden(text));
+        }
+        if kind.namespaced && !crate::config::check::is_dns_label(&namespace) {
+            return Err(invalid(Cause::new(
+                "metadata.namespace",
+                "cannot be the name of a namespace",
+            )));
+        }
+        match kind.plural.as_str() {
+            USERS => check_user(&name, object).map_err(invalid),
+            ISSUERS => check_issuer(object).map_err(invalid),
+            QUOTAS => {
+                // The status is computed, so one that a client sends back is no change.
+                object["status"] = old.map_or(Value::Null, |old| old["status"].clone());
+                check_quota(object).map_err(invalid)
+            }
+            ROLES | CLUSTER_ROLES => {
+                built_in(kind, &name)?;
+                let role: Role = read(object).map_err(invalid)?;
+                check_role(&namespace, &role).map_err(invalid)?;
+                let exempt =
+                    Wanted::new("escalate", rbac::GROUP, &kind.plural).of(&namespace, &name);
+                self.check_escalation(exempt, |_| Some(role.rules.into()))
+                    .await
+            }
+            _ => {
+                let role = check_binding(&namespace, object, old)
+                    .map_err(invalid)?
+                    .role_ref;
+                let plural = if role.kind == "Role" {
+                    ROLES
+                } else {
+                    CLUSTER_ROLES
+                };
+                let exempt = Wanted::new("bind", rbac::GROUP, plural).of(&namespace, &role.name);
+                self.check_escalation(exempt, |known| known.policy.role(&namespace, &role))
+                    .await
+            }
+        }
+    }
+}
+
+#[async_trait]
+impl Admission for AccessAdmission {
+    async fn admit(
+        &self,
+        kind: &Kind,
+        old: Option<&Value>,
+        object: &mut Value,
+        subresource: &str,
+        dry_run: bool,
+    ) -> Result<(), ApiError> {
+        let ((namespace, name), caller) = (names(object), Caller::current());
+        // A server-side apply is a patch, also if it creates the object.
+        if let (Some(caller), None) = (&caller, old) {
+            caller
+                .require(&Wanted::new("create", &kind.group, &kind.plural).of(&namespace, &name))?;
+        }
+        self.inner
+            .admit(kind, old, object, subresource, dry_run)
+            .await?;
+        match kind.plural.as_str() {
+            "applications" => {
+                if let Some(caller) = &caller {
+                    self.application(caller, old, object)?;
+                }
+                let app = AppKey::new(namespace, name);
+                let refusal = dry_run.then(|| self.store.quotas.refusal(&app, object));
+                refusal
+                    .flatten()
+                    .map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
+            }
+            USERS
+            | ISSUERS
+            | QUOTAS
+            | ROLES
+            | CLUSTER_ROLES
+            | ROLE_BINDINGS
+            | CLUSTER_ROLE_BINDINGS => self.giving_rights(kind, old, object).await,
+            _ => Ok(()),
+        }
+    }
+
+    fn warnings(&self, kind: &Kind, object: &Value) -> Vec<Cause> {
+        self.inner.warnings(kind, object)
+    }
+
+    fn never(&self, kind: &Kind, verb: &str, subresource: &str) -> Option<String> {
+        self.inner.never(kind, verb, subresource)
+    }
+
+    async fn admit_delete(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
+        self.inner.admit_delete(kind, object).await?;
+        let (_, name) = names(object);
+        // They would count for the next namespace of this name.
+        let is_left = |plural: &&str| kind.plural == "namespaces" && self.count(plural, &name) > 0;
+        if let Some(plural) = OF_NAMESPACES.into_iter().find(is_left) {
+            return Err(ApiError::forbidden(format!(
+                "the namespace {name} has {plural}: delete them first with `kubectl delete {} --all -n {name}`",
+                OF_NAMESPACES.join(",")
+            )));
+        }
+        built_in(kind, &name)
+    }
+
+    fn hold(&self, kind: &Kind, object: &Value, options: &Value) -> Result<Hold, ApiError> {
+        self.inner.hold(kind, object, options)
+    }
+}

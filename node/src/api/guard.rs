@@ -1,0 +1,311 @@
+//! The one place where requests are admitted: who asks, whether it may, and the audit record.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::Next;
+use axum::response::Response;
+use futures::StreamExt as _;
+use http::{HeaderMap, Method, StatusCode, header};
+use krake_access::audit::{Record, Verdict};
+use krake_access::identity::Principal;
+use krake_access::rbac::Wanted;
+use krake_access::{roles, secrets};
+use krake_kube_api::serve::Peer;
+use krake_kube_api::service::asked::{Asked, Hide};
+use krake_kube_api::{ApiError, Rights};
+use parking_lot::Mutex;
+
+use super::json::refuse;
+use super::{ApiState, LEAVING, Shared, WHY, Way, backup};
+use crate::access::admission::reading_secrets;
+use crate::access::{Caller, Proof};
+use crate::audit;
+use crate::formats;
+use crate::kinds::{GROUP, is_of_kubernetes};
+use crate::site::pods::right_to;
+
+/// Wrong credentials that an address may show within [`WINDOW`] before its refusals are slowed.
+const FAILURES_FREE: u32 = 60;
+const WINDOW: Duration = Duration::from_secs(60);
+/// How long each further refusal takes.
+const DELAY: Duration = Duration::from_secs(1);
+/// The most addresses whose failures are counted.
+const ADDRESSES_MAX: usize = 10_000;
+
+/// A request that has passed. It is an extension of the request, in an [`Arc`].
+pub(super) struct Admitted {
+    pub(super) caller: Arc<Caller>,
+    /// The right that it has needed.
+    pub(super) wanted: Wanted,
+    /// What it asks for, if it is for objects.
+    pub(super) asked: Option<Asked>,
+    /// `None` while nodes of earlier versions are members: they would never remove old records.
+    pub(super) audit: Option<Record>,
+}
+
+/// The failed logins of each address, since a time.
+#[derive(Default)]
+pub(super) struct Failures(Mutex<Option<(Instant, HashMap<IpAddr, u32>)>>);
+
+impl Failures {
+    /// Counts a failure. Returns whether the address has had too many.
+    fn is_one_too_many(&self, address: IpAddr, now: Instant) -> bool {
+        let mut known = self.0.lock();
+        known.take_if(|(since, _)| now.duration_since(*since) >= WINDOW);
+        let (_, counts) = known.get_or_insert_with(|| (now, HashMap::new()));
+        if counts.len() >= ADDRESSES_MAX && !counts.contains_key(&address) {
+            return true;
+        }
+        let count = counts.entry(address).or_default();
+        *count = count.saturating_add(1);
+        *count > FAILURES_FREE
+    }
+}
+
+/// The bearer token of a request, or nothing. The scheme has no case (RFC 9110, 11.1).
+fn bearer(headers: &HeaderMap) -> &str {
+    let value = headers
+        .get(header::AUTHORIZATION)
+        .and_then(|value| value.to_str().ok());
+    match value.and_then(|value| value.split_once(' ')) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
+        _ => "",
+    }
+}
+
+/// The right that a request for objects needs.
+fn right_for(asked: &Asked) -> Wanted {
+    // There are no such objects, and the advice is for everybody who may ask what there is.
+    if is_of_kubernetes(&asked.group, &asked.resource) {
+        return Wanted::new("get", "", "/api");
+    }
+    let name = asked
+        .name
+        .as_deref()
+        .or(asked.fields.name())
+        .unwrap_or_default();
+    let namespace = match asked.resource.as_str() {
+        // As in Kubernetes, a role in a namespace can give rights to the Namespace itself.
+        "namespaces" if asked.name.is_some() => name,
+        _ => asked.namespace.as_deref().unwrap_or_default(),
+    };
+    let wanted = |resource: &str| Wanted::new(&asked.verb, &asked.group, resource);
+    let wanted = match (asked.resource.as_str(), asked.subresource.as_str()) {
+        (resource, "") => wanted(resource),
+        // A shell is created, also if its WebSocket begins with GET.
+        ("pods", part) if let Some(right) = right_to(part) => right,
+        (resource, part) => wanted(&format!("{resource}/{part}")),
+    };
+    wanted.of(namespace, name)
+}
+
+/// The right that a request for one of the node's own paths needs.
+fn right_for_path(request: &Request) -> Wanted {
+    let path = request.uri().path();
+    let part = |index: usize| {
+        let part = path.split('/').nth(index).unwrap_or_default();
+        percent_encoding::percent_decode_str(part).decode_utf8_lossy()
+    };
+    match request
+        .extensions()
+        .get::<MatchedPath>()
+        .map(MatchedPath::as_str)
+    {
+        Some(WHY) => Wanted::new("get", GROUP, "applications").of(&part(3), &part(4)),
+        Some(LEAVING) => Wanted::new("patch", GROUP, "sites").of("", &part(3)),
+        _ if request.method() == Method::HEAD => Wanted::new("get", "", path),
+        _ => Wanted::new(&request.method().as_str().to_lowercase(), "", path),
+    }
+}
+
+/// The other right with which a site's operator may list the applications at that site.
+fn right_of_operator(asked: &Asked) -> Option<Wanted> {
+    let site = asked.fields.required("status.copies.site")?;
+    let wanted = Wanted::new(&asked.verb, GROUP, roles::APPLICATIONS_OF_SITE).of("", site);
+    (asked.resource == "applications").then_some(wanted)
+}
+
+/// Whether a request that succeeds is recorded, although it writes nothing to the catalog.
+fn is_notable(Wanted { verb, resource, .. }: &Wanted) -> bool {
+    [backup::PATH, krake_catalog_client::protocol::PATH].contains(&resource.as_str())
+        || verb == "post" && resource.starts_with("/v1/consensus/")
+}
+
+fn record(shared: &Shared, peer: &Peer, caller: Option<&Caller>, wanted: &Wanted) -> Record {
+    let address = peer.address.map(|address| address.to_string());
+    Record {
+        user: caller
+            .map(|caller| caller.principal.name.clone())
+            .unwrap_or_default(),
+        credential: caller
+            .map(|caller| caller.proof.to_string())
+            .unwrap_or_default(),
+        site: shared.parts.federation.site.to_string(),
+        address: address
+            .or(peer.uid.map(|uid| format!("uid {uid}")))
+            .unwrap_or_default(),
+        verb: wanted.verb.clone(),
+        resource: wanted.resource.clone(),
+        namespace: wanted.namespace.clone(),
+        name: wanted.name.clone(),
+        ..Record::default()
+    }
+}
+
+fn refusal(record: Record, detail: String) -> Record {
+    Record {
+        verdict: Verdict::Refused,
+        detail,
+        ..record
+    }
+}
+
+/// Lets a request pass if its caller has the right to it. At the socket, the file mode has admitted
+/// the site's operator already.
+pub(super) async fn admit(
+    State((shared, way)): State<(ApiState, Way)>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let (parts, uri) = (&shared.parts, request.uri().clone());
+    let peer = request
+        .extensions()
+        .get::<Arc<Peer>>()
+        .cloned()
+        .unwrap_or_default();
+    let asked = parts.service.asked(request.method(), &uri);
+    let mut wanted = asked
+        .as_ref()
+        .map_or_else(|| right_for_path(&request), right_for);
+    let is_audited = parts.federation.all_read(formats::ACCESS);
+    let token = bearer(request.headers());
+    let is_attempt = !token.is_empty() || !peer.certificates.is_empty();
+    let caller = match way {
+        Way::Socket => {
+            let name = format!("krake:operator:{}", parts.federation.site);
+            Ok(parts
+                .access
+                .caller(Principal::unlimited(name), Proof::Socket))
+        }
+        Way::Tcp => parts.access.authenticate(token, &peer.certificates).await,
+    };
+    let caller = match caller {
+        Ok(caller) => Arc::new(caller),
+        Err(error) if error.code != 401 => return refuse(uri.path(), error),
+        Err(error) => {
+            let address = peer.remote().or(peer.address.map(|address| address.ip()));
+            // A request without credentials from this machine is a probe, not a login.
+            let address = address.filter(|_| is_attempt || peer.remote().is_some());
+            if address.is_some_and(|one| shared.failures.is_one_too_many(one, Instant::now())) {
+                tokio::time::sleep(DELAY).await;
+            } else if is_audited {
+                let why = if is_attempt {
+                    &error.message
+                } else {
+                    "no credentials"
+                };
+                parts.trail.note(refusal(
+                    record(&shared, &peer, None, &wanted),
+                    format!("401 {why}"),
+                ));
+            }
+            return refuse(uri.path(), error);
+        }
+    };
+    let other = asked.as_ref().and_then(right_of_operator);
+    if let Some(other) = other.filter(|other| !caller.may(&wanted) && caller.may(other)) {
+        wanted = other;
+    }
+    let audit = is_audited.then(|| record(&shared, &peer, Some(&caller), &wanted));
+    let admitted = Arc::new(Admitted {
+        caller,
+        wanted,
+        asked,
+        audit,
+    });
+    let response = match allow(&admitted, &mut request) {
+        Ok(()) => next.run(request).await,
+        Err(error) => refuse(uri.path(), error),
+    };
+    let status = response.status();
+    match &admitted.audit {
+        Some(pending) if status == StatusCode::FORBIDDEN => {
+            parts
+                .trail
+                .note(refusal(pending.clone(), status.to_string()));
+        }
+        Some(pending) if status.as_u16() < 400 && is_notable(&admitted.wanted) => {
+            parts.trail.note(pending.clone());
+        }
+        _ => {}
+    }
+    if admitted.wanted.verb != "watch"
+        || !status.is_success()
+        || admitted.caller.principal.unlimited
+    {
+        return response;
+    }
+    let refused = Arc::clone(&admitted.caller).until_refused(admitted.wanted.clone());
+    response.map(|body| Body::from_stream(body.into_data_stream().take_until(refused)))
+}
+
+/// Checks the right, and tells the handlers who asks.
+fn allow(admitted: &Arc<Admitted>, request: &mut Request) -> Result<(), ApiError> {
+    let (caller, wanted) = (&admitted.caller, &admitted.wanted);
+    if request
+        .headers()
+        .keys()
+        .any(|name| name.as_str().starts_with("impersonate-"))
+    {
+        return Err(ApiError::forbidden(
+            "requests cannot be made as another one: leave --as and --as-group out",
+        ));
+    }
+    caller.require(wanted)?;
+    let extensions = request.extensions_mut();
+    let is_for_apps = admitted
+        .asked
+        .as_ref()
+        .is_some_and(|asked| asked.resource == "applications");
+    if is_for_apps && !caller.may(&reading_secrets(&wanted.namespace)) {
+        extensions.insert(Hide(secrets::hide));
+    }
+    extensions.insert(Arc::clone(caller) as Arc<dyn Rights>);
+    extensions.insert(Arc::clone(admitted));
+    Ok(())
+}
+
+/// Makes the caller and the audit record known to the admission and the store. This must run in the
+/// task that works on the request.
+pub(super) async fn accompany(request: Request, next: Next) -> Response {
+    let Some(admitted) = request.extensions().get::<Arc<Admitted>>().cloned() else {
+        return refuse(
+            request.uri().path(),
+            ApiError::internal("the request was not admitted"),
+        );
+    };
+    let work = Arc::clone(&admitted.caller).during(next.run(request));
+    match admitted.audit.clone() {
+        Some(pending) => audit::during(pending, work).await,
+        None => work.await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_with_many_failures_is_slowed_for_a_while_and_others_are_not() {
+        let (failures, now) = (Failures::default(), Instant::now());
+        let fails = |last: u8, at| failures.is_one_too_many([192, 0, 2, last].into(), at);
+        assert!((0..FAILURES_FREE).all(|_| !fails(1, now)));
+        assert!(fails(1, now) && !fails(2, now));
+        assert!(!fails(1, now + WINDOW));
+    }
+}

@@ -1,0 +1,269 @@
+//! `v1/pods`: lists and watches from the mirror, and logs, shells and ports from the pod's site.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::Response;
+use futures::StreamExt as _;
+use http::{HeaderValue, Method, header};
+use hyper::upgrade::OnUpgrade;
+use krake_access::audit::Record;
+use krake_kube_api::serve::Stopping;
+use krake_kube_api::service::asked::Asked;
+use krake_kube_api::{
+    AdmitAll, ApiError, FieldValidation, MemoryStore, Registry, Service, Store, Waiting,
+};
+use krake_model::AppKey;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::Shared;
+use super::guard::Admitted;
+use super::limits::hold;
+use crate::kinds::{self, ADVICE};
+use crate::pods::{Origin, Pods};
+use crate::site::pods::{PRINCIPAL, SHELLS, negotiating, relay, right_to, shown_names};
+use crate::store::write_error;
+
+/// The shortest time between two looks at the sites for a watch.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a look is at least this many times as long as the look took.
+const DUTY: u32 = 5;
+/// The most logs, shells and forwarded connections of one user at one node.
+const STREAMS_MAX: usize = 64;
+/// The largest size of the events of a pod, in bytes.
+const EVENTS_BYTES_MAX: usize = 1024 * 1024;
+
+/// What the API keeps for pods.
+pub(super) struct PodApi {
+    pods: Arc<Pods>,
+    service: Arc<Service>,
+    /// By user. Each stream has a reference.
+    streams: Mutex<BTreeMap<String, Arc<()>>>,
+}
+
+fn service(registry: &Arc<Registry>, store: Arc<dyn Store>) -> Arc<Service> {
+    Arc::new(Service {
+        registry: Arc::clone(registry),
+        store,
+        admission: Arc::new(AdmitAll),
+        version: Value::Null,
+        field_validation: FieldValidation::Strict,
+        waiting: Waiting::default(),
+    })
+}
+
+fn parameters(request: &Request) -> Vec<(String, String)> {
+    serde_urlencoded::from_str(request.uri().query().unwrap_or_default()).unwrap_or_default()
+}
+
+impl PodApi {
+    pub(super) fn new(pods: Arc<Pods>, registry: &Arc<Registry>) -> Self {
+        Self {
+            service: service(registry, Arc::clone(&pods.store) as _),
+            pods,
+            streams: Mutex::default(),
+        }
+    }
+
+    /// Finds a pod by the name that is shown, or by one with its site.
+    async fn find(&self, namespace: &str, name: &str) -> Result<Origin, ApiError> {
+        self.pods.refresh(Some(namespace), Instant::now()).await?;
+        let (pods, _) = self.pods.mirrored(Some(namespace)).await?;
+        let found = pods.iter().find_map(|pod| {
+            let origin = Origin::of(pod)?;
+            let [.., longest] = shown_names(&origin.name, &origin.site, &origin.backend);
+            (pod["metadata"]["name"] == name || longest == name).then_some(origin)
+        });
+        found.ok_or_else(|| ApiError::not_found("", "pods", name))
+    }
+
+    /// Sends a request for a part of a pod to its site.
+    async fn pass(
+        &self,
+        admitted: &Admitted,
+        (origin, part): (&Origin, &str),
+        request: &http::request::Parts,
+    ) -> Result<Response, ApiError> {
+        let Origin {
+            node,
+            site,
+            backend,
+            name,
+        } = origin;
+        let (namespace, query) = (
+            &admitted.wanted.namespace,
+            request.uri.query().unwrap_or_default(),
+        );
+        let principal = serde_json::json!(admitted.caller.principal).to_string();
+        let mut passed = Request::builder()
+            .method(&request.method)
+            .uri(format!("/pods/{backend}/{namespace}/{name}/{part}?{query}"))
+            .header(PRINCIPAL, hex::encode(principal))
+            .body(Body::empty())
+            .map_err(|error| ApiError::bad_request(error.to_string()))?;
+        passed.headers_mut().extend(negotiating(&request.headers));
+        let answer = self.pods.ask(*node, passed).await;
+        answer.map_err(|why| ApiError::unavailable(format!("{site} cannot be reached: {why}")))
+    }
+
+    fn stream_of(&self, user: &str) -> Result<Arc<()>, ApiError> {
+        let mut streams = self.streams.lock();
+        streams.retain(|_, open| Arc::strong_count(open) > 1);
+        let open = streams.entry(user.to_owned()).or_default();
+        if Arc::strong_count(open) > STREAMS_MAX {
+            let text =
+                format!("a user has at most {STREAMS_MAX} logs, shells and ports open at a node");
+            return Err(ApiError::new(429, "TooManyRequests", text));
+        }
+        Ok(Arc::clone(open))
+    }
+}
+
+/// Answers a request for pods.
+pub(super) async fn answer(
+    shared: &Shared,
+    admitted: &Admitted,
+    asked: &Asked,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (api, namespace) = (&shared.pods, asked.namespace.as_deref());
+    if !asked.subresource.is_empty() {
+        return enter(shared, admitted, asked, request).await;
+    }
+    if request.method() != Method::GET {
+        return Err(ApiError::method_not_allowed(ADVICE));
+    }
+    let warnings = api.pods.refresh(namespace, Instant::now()).await?;
+    let (_, newest) = api.pods.mirrored(Some("")).await?;
+    let mut from = parameters(&request)
+        .into_iter()
+        .filter(|(key, _)| key == "resourceVersion");
+    if from.any(|(_, revision)| {
+        revision
+            .parse()
+            .is_ok_and(|revision: u64| revision > newest)
+    }) {
+        return Err(ApiError::gone(
+            "this resourceVersion of pods is from another node: list again",
+        ));
+    }
+    let mut response = api.service.handle(request).await;
+    for warning in warnings {
+        let warning = HeaderValue::from_str(&format!("299 - {warning:?}"));
+        response
+            .headers_mut()
+            .extend(warning.ok().map(|text| (header::WARNING, text)));
+    }
+    if asked.verb != "watch" {
+        return Ok(response);
+    }
+    let (pods, namespace) = (Arc::clone(&api.pods), asked.namespace.clone());
+    let looking = AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut pause = WATCH_INTERVAL;
+        loop {
+            let since = Instant::now();
+            tokio::time::sleep(pause).await;
+            let begun = Instant::now();
+            // The watch gets the changes from the mirror.
+            let _ = pods.refresh(namespace.as_deref(), since).await;
+            pause = WATCH_INTERVAL.max(begun.elapsed() * DUTY);
+        }
+    }));
+    Ok(response.map(|body| hold(body, looking)))
+}
+
+/// Answers a request for a log, a shell or a port.
+async fn enter(
+    shared: &Shared,
+    admitted: &Admitted,
+    asked: &Asked,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (api, part, wanted) = (&shared.pods, asked.subresource.as_str(), &admitted.wanted);
+    let is_shell = SHELLS.contains(&part);
+    let is_possible =
+        request.method() == Method::GET || is_shell && request.method() == Method::POST;
+    if part == "events" || right_to(part).is_none() || !is_possible {
+        let text = "pods have log, exec, attach and portforward here, and cannot be changed";
+        return Err(ApiError::method_not_allowed(text));
+    }
+    let place = api.stream_of(&admitted.caller.principal.name)?;
+    let origin = api.find(&wanted.namespace, &wanted.name).await?;
+    if let (true, Some(pending)) = (is_shell, &admitted.audit) {
+        let words = parameters(&request).into_iter();
+        let words = words.filter(|(key, _)| key == "command" || key == "ports");
+        let words: Vec<String> = words.map(|(_, word)| word).collect();
+        let record = Record {
+            detail: format!("at {}: {}", origin.site, words.join(" ")),
+            ..pending.clone()
+        };
+        let recorded = shared.parts.trail.commit(record).await;
+        recorded.map_err(|error| write_error(&error))?;
+    }
+    let (mut request, _) = request.into_parts();
+    let answer = api.pass(admitted, (&origin, part), &request).await?;
+    let Stopping(stopping) = request.extensions.remove().unwrap_or_default();
+    let refused = Arc::clone(&admitted.caller).until_refused(wanted.clone());
+    let end = async move {
+        stopping.run_until_cancelled(refused).await;
+        drop(place);
+    };
+    if is_shell {
+        return Ok(relay(request.extensions.remove::<OnUpgrade>(), answer, end));
+    }
+    Ok(answer.map(|body| Body::from_stream(body.into_data_stream().take_until(end))))
+}
+
+/// A service with the events of the pod that a request selects, as `kubectl describe pod` does.
+/// `None` if it selects no pod.
+pub(super) async fn events(
+    shared: &Shared,
+    admitted: &Admitted,
+    asked: &Asked,
+) -> Option<Arc<Service>> {
+    let selected = |field: &str| asked.fields.required(&format!("involvedObject.{field}"));
+    let (namespace, name) = (asked.namespace.as_deref()?, selected("name")?);
+    let is_pod = match (selected("kind"), selected("uid")) {
+        (Some(kind), _) => kind == "Pod",
+        (None, uid) => {
+            let catalog = &shared.parts.federation.catalog;
+            let (group, key) = (
+                catalog.group_of(&AppKey::new(namespace, name)),
+                format!("applications/{namespace}/{name}"),
+            );
+            let app = catalog.read::<Value>(group, &key);
+            uid.is_some_and(|uid| app.is_none_or(|(app, _)| app["metadata"]["uid"] != uid))
+        }
+    };
+    if !is_pod || asked.verb != "list" {
+        return None;
+    }
+    let origin = shared.pods.find(namespace, name).await.ok()?;
+    let (request, ()) = http::Request::new(()).into_parts();
+    let answer = shared
+        .pods
+        .pass(admitted, (&origin, "events"), &request)
+        .await
+        .ok()?;
+    let bytes = axum::body::to_bytes(answer.into_body(), EVENTS_BYTES_MAX)
+        .await
+        .ok()?;
+    let mut list: Value = serde_json::from_slice(&bytes).ok()?;
+    let registry = &shared.parts.service.registry;
+    let (kind, store) = (
+        registry.find(&asked.group, kinds::VERSION, "events")?,
+        MemoryStore::default(),
+    );
+    for mut event in list.get_mut("items")?.as_array_mut()?.drain(..) {
+        event["metadata"]["namespace"] = namespace.into();
+        event["involvedObject"]["namespace"] = namespace.into();
+        event["involvedObject"]["name"] = name.into();
+        store.create(&kind, event).await.ok()?;
+    }
+    Some(service(registry, Arc::new(store)))
+}

@@ -1,0 +1,421 @@
+//! Every route and kind, for every built-in role, on own and on others' objects.
+
+use std::collections::BTreeSet;
+
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use krake_access::token;
+
+use super::*;
+use crate::{formats, kinds};
+
+const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+const KRAKE: &str = "/apis/krake.dev/v1";
+const NEVER: &str = "2100-01-01T00:00:00Z";
+/// A letter for each user, and its role: in the namespace `own`, or else everywhere.
+const USERS: [(char, &str, bool); 6] = [
+    ('n', "basic-user", false),
+    ('v', "view", true),
+    ('e', "edit", true),
+    ('a', "admin", true),
+    ('s', "site-operator:own", false),
+    ('f', "federation-admin", false),
+];
+const ALL: &str = "nveasf";
+
+/// Each route, a method, and who may use it for what is named `own`. For other names, only `f` may.
+const ROUTES: [(&str, &str, &str); 21] = [
+    ("/livez", "GET", ALL),
+    ("/healthz", "GET", ALL),
+    ("/readyz", "GET", ALL),
+    (problems::PATH, "GET", ALL),
+    (ENTRANCE_PATH, "GET", ALL),
+    ("/v1/status", "GET", ALL),
+    ("/v1/whoami", "GET", ALL),
+    ("/v1/plan", "POST", ALL),
+    (WHY, "GET", "veaf"),
+    (LEAVING, "DELETE", "sf"),
+    ("/v1/checks", "GET", "sf"),
+    ("/v1/consensus", "GET", "sf"),
+    ("/v1/consensus/peers", "GET", "sf"),
+    ("/metrics", "GET", "sf"),
+    ("/v1/audit", "GET", "f"),
+    ("/v1/tokens", "GET", "f"),
+    ("/v1/tokens", "POST", "f"),
+    ("/v1/tokens/{id}", "DELETE", "f"),
+    ("/v1/consensus/groups/{group}/transfer", "POST", "f"),
+    (backup::PATH, "GET", "f"),
+    (krake_catalog_client::protocol::PATH, "GET", "f"),
+];
+
+/// Each kind, and who may list, get, create, and change or delete its objects in or named `own`.
+const KINDS: [(&str, [&str; 4]); 16] = [
+    ("applications", ["veaf", "veaf", "eaf", "eaf"]),
+    ("placements", ["veaf", "veaf", "f", "f"]),
+    ("events", ["veaf", "veaf", "f", "f"]),
+    ("pods", ["veaf", "veaf", "f", "f"]),
+    ("resourcequotas", ["veaf", "veaf", "f", "f"]),
+    ("roles", ["af"; 4]),
+    ("rolebindings", ["af"; 4]),
+    ("namespaces", ["f", "veaf", "f", "f"]),
+    ("sites", [ALL, ALL, "f", "sf"]),
+    ("nodes", [ALL, ALL, "f", "f"]),
+    ("metrics", [ALL, ALL, "f", "f"]),
+    ("placementdefaults", [ALL, ALL, "f", "f"]),
+    ("users", ["f"; 4]),
+    ("issuers", ["f"; 4]),
+    ("clusterroles", ["f"; 4]),
+    ("clusterrolebindings", ["f"; 4]),
+];
+
+fn binding(name: &str, user: &str, role: &str, is_namespaced: bool) -> Value {
+    let kind = ["ClusterRoleBinding", "RoleBinding"][usize::from(is_namespaced)];
+    json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": name},
+        "roleRef": {"kind": "ClusterRole", "name": role},
+        "subjects": [{"kind": "User", "name": user}]})
+}
+
+fn object(kind: &str, name: &str, spec: &Value) -> Value {
+    json!({"apiVersion": "krake.dev/v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
+}
+
+impl Node {
+    fn token_of(&self, user: char) -> String {
+        let id = self.shared.parts.federation.genesis.federation_id();
+        token::new(&id.unwrap().to_string(), [user as u8; _])
+    }
+
+    async fn create(&self, path: &str, object: &Value) {
+        let answer = self.ask(Method::POST, path, object).await;
+        assert_eq!(answer.status, 201, "{}", answer.text);
+    }
+
+    async fn ask_as(&self, user: char, method: &str, path: &str, body: &Value) -> Answered {
+        let token = format!("bearer {}", self.token_of(user));
+        let request = Request::builder().method(method).uri(path);
+        self.send(Way::Tcp, request.header(header::AUTHORIZATION, token), body)
+            .await
+    }
+
+    /// A node whose record says that it knows users. Until then they are refused.
+    async fn knowing_users() -> Self {
+        let node = Self::start(Limits::default()).await;
+        let (users, user) = (
+            format!("{KRAKE}/users"),
+            object("User", "early", &json!({})),
+        );
+        let early = node.ask(Method::POST, &users, &user).await;
+        assert!(
+            early.status == 403 && early.text.contains("oslo"),
+            "{}",
+            early.text
+        );
+        let federation = &node.shared.parts.federation;
+        let spec = json!({"site": "oslo", "node": federation.own, "reads": formats::READS});
+        let record = object("Node", "oslo", &spec).to_string();
+        let record = put(
+            records::object_key("nodes", "", "oslo"),
+            record.into(),
+            Expect::Any,
+        );
+        let written =
+            federation
+                .catalog
+                .host
+                .propose(GroupId::META, Command::new(vec![record]), LIMIT);
+        written.await.unwrap();
+        until("all read it", async || {
+            federation.all_read(formats::ACCESS).then_some(())
+        })
+        .await;
+        node
+    }
+
+    async fn with_users() -> Self {
+        let node = Self::knowing_users().await;
+        for (user, role, is_namespaced) in USERS {
+            let (name, hash) = (user.to_string(), token::hash(&node.token_of(user)));
+            let spec = json!({"tokens": [{"hash": hash, "expiresAt": NEVER}]});
+            node.create(&format!("{KRAKE}/users"), &object("User", &name, &spec))
+                .await;
+            let path = ["clusterrolebindings", "namespaces/own/rolebindings"];
+            let path = format!("{RBAC}/{}", path[usize::from(is_namespaced)]);
+            node.create(&path, &binding(&name, &name, role, is_namespaced))
+                .await;
+        }
+        node.until_answer(&node.token_of('f'), "/v1/audit", 200)
+            .await;
+        node
+    }
+
+    async fn until_answer(&self, token: &str, path: &str, status: u16) -> Answered {
+        let waited = async {
+            loop {
+                match self.get_with(token, path).await {
+                    answer if answer.status == status => return answer,
+                    _ => tokio::time::sleep(Duration::from_millis(10)).await,
+                }
+            }
+        };
+        tokio::time::timeout(LIMIT, waited).await.expect(path)
+    }
+
+    /// The letters of the users whom the rights let pass.
+    async fn who_may(&self, method: &str, path: &str) -> String {
+        let mut allowed = String::new();
+        for (user, ..) in USERS {
+            let answer = self.ask_as(user, method, path, &Value::Null).await;
+            assert_ne!(answer.status, 401, "{}", answer.text);
+            if !(answer.status == 403 && answer.text.contains(&format!("User \\\"{user}\\\""))) {
+                allowed.push(user);
+            }
+        }
+        allowed
+    }
+}
+
+/// Who may do it with the objects of others, given who may with own ones.
+fn on_others(own: &str) -> &str {
+    if own == ALL { ALL } else { "f" }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_route_has_a_row_and_lets_pass_whom_it_names() {
+    let served = open_routes().into_iter().chain(guarded_routes(Way::Tcp));
+    let served = served.map(|(path, _)| path);
+    let served: BTreeSet<_> = served
+        .chain([krake_catalog_client::protocol::PATH])
+        .collect();
+    assert_eq!(served, ROUTES.iter().map(|row| row.0).collect());
+    let node = Node::with_users().await;
+    for (route, method, allowed) in ROUTES {
+        for (name, allowed) in [("own", allowed), ("other", on_others(allowed))] {
+            let parts = route.split('/');
+            let parts = parts.map(|part| if part.starts_with('{') { name } else { part });
+            let path = parts.collect::<Vec<_>>().join("/");
+            if name == "own" || path != route {
+                assert_eq!(
+                    node.who_may(method, &path).await,
+                    allowed,
+                    "{method} {path}"
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_kind_has_a_row_and_lets_pass_whom_it_names() {
+    let node = Node::with_users().await;
+    for base in ["/api/v1", KRAKE, RBAC] {
+        for kind in node.get(base).await.json()["resources"].as_array().unwrap() {
+            let plural = kind["name"].as_str().unwrap();
+            if plural.contains('/') {
+                continue;
+            }
+            if kinds::is_of_kubernetes("", plural) {
+                let path = format!("{base}/namespaces/other/{plural}");
+                let answer = node.ask_as('n', "GET", &path, &Value::Null).await;
+                assert!(answer.text.contains("krakectl apply"), "{}", answer.text);
+                continue;
+            }
+            let row = KINDS.iter().find(|row| row.0 == plural);
+            let [list, get, create, change] = row.unwrap_or_else(|| panic!("no row: {plural}")).1;
+            for name in ["own", "other"] {
+                let all = match kind["namespaced"] == true {
+                    true => format!("{base}/namespaces/{name}/{plural}"),
+                    false => format!("{base}/{plural}"),
+                };
+                let one = format!("{all}/{name}");
+                for (method, path, allowed) in [
+                    ("GET", &all, list),
+                    ("GET", &format!("{all}?watch=true&resourceVersion=x"), list),
+                    ("GET", &one, get),
+                    ("POST", &all, create),
+                    ("PUT", &one, change),
+                    ("PATCH", &one, change),
+                    ("DELETE", &one, change),
+                ] {
+                    if plural == "pods" && path.contains("watch") {
+                        continue;
+                    }
+                    let allowed = if name == "own" {
+                        allowed
+                    } else {
+                        on_others(allowed)
+                    };
+                    assert_eq!(node.who_may(method, path).await, allowed, "{method} {path}");
+                }
+            }
+            // A selector does not turn a list of all namespaces into one that is allowed.
+            if kind["namespaced"] == true {
+                let path = format!("{base}/{plural}?fieldSelector=metadata.namespace%3Down");
+                assert_eq!(node.who_may("GET", &path).await, "f", "{path}");
+            }
+        }
+    }
+    let shell = ["exec", "attach", "portforward"].map(|part| (part, "eaf"));
+    for (part, allowed) in shell.into_iter().chain([("log", "veaf")]) {
+        for (name, allowed) in [("own", allowed), ("other", "f")] {
+            let path = format!("/api/v1/namespaces/{name}/pods/web/{part}");
+            assert_eq!(node.who_may("GET", &path).await, allowed, "{path}");
+        }
+    }
+    for (site, allowed) in [("own", "sf"), ("other", "f")] {
+        let path = format!("{KRAKE}/applications?fieldSelector=status.copies.site%3D{site}");
+        assert_eq!(node.who_may("GET", &path).await, allowed, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn secrets_need_their_own_right_and_the_audit_says_who_wrote() {
+    let node = Node::with_users().await;
+    let apps = format!("{KRAKE}/namespaces/own/applications");
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"},
+        "stringData": {"password": "swordfish"}});
+    let mut app = object(
+        "Application",
+        "db",
+        &json!({"source": {"manifests": [secret]}}),
+    );
+    let copy = "kubectl.kubernetes.io/last-applied-configuration";
+    app["metadata"]["annotations"] = json!({copy: app.to_string()});
+    assert_eq!(node.ask_as('v', "POST", &apps, &app).await.status, 403);
+    let created = node.ask_as('e', "POST", &apps, &app).await;
+    let annotations = &created.json()["metadata"]["annotations"];
+    assert_eq!(annotations["krake.dev/created-by"], "e", "{}", created.text);
+    let watch = format!("{apps}?watch=true&timeoutSeconds=1");
+    for path in [
+        &apps,
+        &format!("{apps}/db"),
+        &format!("{apps}/db/status"),
+        &watch,
+    ] {
+        let seen = node.ask_as('v', "GET", path, &Value::Null).await.text;
+        assert!(
+            seen.contains("password") && !seen.contains("swordfish"),
+            "{seen}"
+        );
+    }
+    let seen = node.ask_as('e', "GET", &apps, &Value::Null).await.text;
+    assert!(seen.contains("swordfish"), "{seen}");
+
+    node.shared.parts.trail.flush().await;
+    for (query, user) in [("user=e", "e"), ("verdict=refused&user=v", "v")] {
+        let path = format!("/v1/audit?namespace=own&{query}");
+        let record = &node.get(&path).await.json()["records"][0];
+        let told = ["user", "verb", "resource", "site"].map(|field| record[field].clone());
+        assert_eq!(told, [user, "create", "applications", "oslo"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nobody_gives_a_right_that_they_do_not_have() {
+    let node = Node::with_users().await;
+    let bindings = format!("{RBAC}/namespaces/own/rolebindings");
+    for (role, status) in [("edit", 201), ("federation-admin", 403), ("later", 403)] {
+        let asked = binding(role, "n", role, true);
+        let answer = node.ask_as('a', "POST", &bindings, &asked).await;
+        assert_eq!(answer.status, status, "{}", answer.text);
+    }
+    let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role",
+        "metadata": {"name": "more"},
+        "rules": [{"apiGroups": [""], "resources": ["resourcequotas"], "verbs": ["delete"]}]});
+    let roles = format!("{RBAC}/namespaces/own/roles");
+    let answer = node.ask_as('a', "POST", &roles, &role).await;
+    assert!(
+        answer.text.contains("cannot give a right"),
+        "{}",
+        answer.text
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_tokens_are_told_apart_and_a_revoked_one_ends_its_watch() {
+    let node = Node::with_users().await;
+    let spec = json!({"tokens": [
+        {"hash": token::hash(&node.token_of('x')), "expiresAt": "2020-01-01T00:00:00Z"}]});
+    node.create(&format!("{KRAKE}/users"), &object("User", "x", &spec))
+        .await;
+    let watch = format!("{KRAKE}/namespaces/own/applications?watch=true");
+    let request = Request::get(watch);
+    let request = request.header(
+        header::AUTHORIZATION,
+        format!("Bearer {}", node.token_of('v')),
+    );
+    let router = router(&node.shared, &Handle::current(), Way::Tcp);
+    let watch = router.oneshot(request.body(Body::empty()).unwrap()).await;
+    let user = format!("{KRAKE}/users/v");
+    assert_eq!(
+        node.ask(Method::DELETE, &user, &Value::Null).await.status,
+        200
+    );
+    let ended = tokio::time::timeout(LIMIT, watch.unwrap().into_body().collect());
+    ended.await.unwrap().unwrap();
+    for (token, why) in [
+        (node.token_of('v'), "revoked"),
+        (node.token_of('x'), "expired at 2020"),
+        (node.token_of('e')[..30].to_owned(), "damaged"),
+        (token::new(&"0".repeat(32), [1; _]), "another federation"),
+    ] {
+        let answer = node.until_answer(&token, "/v1/whoami", 401).await;
+        assert!(answer.text.contains(why), "{}", answer.text);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_token_needs_the_right_issuer_audience_key_and_time_but_no_running_provider() {
+    use base64::Engine as _;
+
+    let node = Node::knowing_users().await;
+    let key = || rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let (own, other) = (key(), key());
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let public = base64::prelude::BASE64_URL_SAFE_NO_PAD.encode(own.public_key_raw());
+    let answer = json!({"issuer": url, "jwks_uri": format!("{url}/keys"),
+        "keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "one", "x": public}]});
+    let provider = Router::new().fallback(async move || axum::Json(answer));
+    let provider = tokio::spawn(axum::serve(listener, provider).into_future());
+    let spec = json!({"oidc": {"url": url, "clientId": "krake"}});
+    node.create(
+        &format!("{KRAKE}/issuers"),
+        &object("Issuer", "campus", &spec),
+    )
+    .await;
+    let token = |key: &rcgen::KeyPair, claim: &str, value: Value| {
+        let mut claims =
+            json!({"iss": url, "aud": "krake", "sub": "anna", "exp": 4_000_000_000_u64});
+        claims[claim] = value;
+        let header = Header {
+            kid: Some("one".to_owned()),
+            ..Header::new(Algorithm::EdDSA)
+        };
+        let key = EncodingKey::from_ed_der(&key.serialize_der());
+        jsonwebtoken::encode(&header, &claims, &key).unwrap()
+    };
+    let good = token(&own, "groups", json!(["lab"]));
+    let seen = node.until_answer(&good, "/v1/whoami", 200).await.json();
+    assert_eq!(
+        [&seen["name"], &seen["groups"][0]],
+        ["campus:anna", "campus:lab"]
+    );
+    provider.abort();
+    let unseen = token(&own, "sub", json!("ben"));
+    assert_eq!(node.get_with(&unseen, "/v1/whoami").await.status, 200);
+    for (bad, why) in [
+        (
+            token(&own, "iss", json!("https://elsewhere.invalid")),
+            "elsewhere.invalid",
+        ),
+        (token(&own, "aud", json!("other")), "krake"),
+        (token(&own, "exp", json!(1000)), "expired"),
+        (token(&other, "sub", json!("anna")), "has not signed"),
+    ] {
+        let answer = node.get_with(&bad, "/v1/whoami").await;
+        assert!(
+            answer.status == 401 && answer.text.contains(why),
+            "{}",
+            answer.text
+        );
+    }
+}

@@ -1,0 +1,343 @@
+//! Keeps the applications of a namespace within its quotas, although they are in many shards.
+//!
+//! Before an application grows, its node adds a *claim* to the namespace's usage record, by
+//! compare-and-swap. The claim names the revision of the namespace's *fence* in the application's
+//! shard, and the application's write replaces exactly that revision. So once the fence has another
+//! one, the claim is settled: the application is stored and counts itself, or it can never be
+//! stored. Any node ends a claim that is not used by writing the fence. No clock is involved.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_access::quota::{self, Amounts, Demand, Limit};
+use krake_consensus::{Command, Entry, Expect, Operation, ProposeError, ReadError};
+use krake_model::{AppKey, GroupId, Revision};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+
+use crate::catalog::{self, Catalog, PATIENCE, put};
+use crate::kinds::access::QUOTAS;
+use crate::records::{self, FENCE, USAGE};
+
+/// How long a write waits for claims that are in its way, before it ends them.
+const CLAIM_TIME: Duration = Duration::from_secs(1);
+/// The longest pause before another attempt, in milliseconds.
+const PAUSE_MAX: u64 = 30;
+/// The most claims of a usage record. More are only there if their nodes have died.
+const CLAIMS_MAX: usize = 256;
+
+/// The intention to store an application with these amounts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Claim {
+    app: String,
+    amounts: Amounts,
+    /// The revision of the fence. `None` if there is no fence yet.
+    fence: Option<Revision>,
+}
+
+/// The right to store an application once.
+#[derive(Debug)]
+pub struct Permit {
+    /// The operation that must be part of the same command.
+    pub fence: Operation,
+    _turn: OwnedMutexGuard<()>,
+}
+
+/// Why an application may not be stored.
+#[derive(Debug)]
+pub enum Denial {
+    /// A quota forbids it, for this reason.
+    Exceeded(String),
+    /// Other writes of the namespace came first for too long.
+    Busy,
+    /// The application's own write would fail like this, or the claim has.
+    Unwritten(ProposeError),
+    /// The catalog cannot be read.
+    Unread(ReadError),
+}
+
+/// What each application of a namespace takes, with the revision that this was computed from.
+type Demands = BTreeMap<String, (Revision, Demand)>;
+
+/// The quotas of all namespaces, as one node keeps them.
+#[derive(Debug)]
+pub struct Quotas {
+    catalog: Catalog,
+    /// By namespace. Parsing all applications for each write would take too long.
+    demands: Mutex<BTreeMap<String, Arc<Demands>>>,
+    /// This node writes one application of a namespace at a time, so only nodes race each other.
+    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+}
+
+fn expecting(revision: Option<Revision>) -> Expect {
+    revision.map_or(Expect::Absent, Expect::Revision)
+}
+
+fn fence(namespace: &str, revision: Option<Revision>) -> Operation {
+    put(
+        format!("{FENCE}{namespace}"),
+        "{}".into(),
+        expecting(revision),
+    )
+}
+
+fn demand_of(key: &str, entry: &Entry) -> Demand {
+    quota::demand(&catalog::parse(key, entry).unwrap_or_default())
+}
+
+/// What all applications but one take. One with a claim counts with the larger amounts.
+fn others(demands: &Demands, claims: &[Claim], but: &str) -> Amounts {
+    let stored = demands
+        .iter()
+        .map(|(app, (_, demand))| (app, &demand.amounts));
+    let mut each = BTreeMap::<&String, Amounts>::new();
+    for (app, amounts) in stored.chain(claims.iter().map(|one| (&one.app, &one.amounts))) {
+        quota::combine(each.entry(app).or_default(), amounts, u64::max);
+    }
+    let mut sum = Amounts::new();
+    for (_, amounts) in each.iter().filter(|(app, _)| **app != but) {
+        quota::combine(&mut sum, amounts, u64::saturating_add);
+    }
+    sum
+}
+
+impl Quotas {
+    /// The quotas in this catalog.
+    pub fn new(catalog: Catalog) -> Self {
+        Self {
+            catalog,
+            demands: Mutex::default(),
+            turns: Mutex::default(),
+        }
+    }
+
+    fn limits(&self, namespace: &str) -> Vec<Limit> {
+        let prefix = format!("{QUOTAS}/{namespace}/");
+        let quotas = self.catalog.read_all::<Value>(GroupId::META, &prefix);
+        quotas
+            .iter()
+            .flat_map(|(_, one, _)| quota::limits(one))
+            .collect()
+    }
+
+    fn demands(&self, namespace: &str) -> Arc<Demands> {
+        let known = self
+            .demands
+            .lock()
+            .get(namespace)
+            .cloned()
+            .unwrap_or_default();
+        let prefix = format!("applications/{namespace}/");
+        let groups = self.catalog.shard_groups().into_iter();
+        let stored = groups.flat_map(|group| self.catalog.host.list(group, &prefix).0);
+        let demands = stored.map(|(key, entry)| {
+            let app = key[prefix.len()..].to_owned();
+            let same = known
+                .get(&app)
+                .filter(|(revision, _)| *revision == entry.modified);
+            let demand = same.cloned();
+            (
+                app,
+                demand.unwrap_or_else(|| (entry.modified, demand_of(&key, &entry))),
+            )
+        });
+        let demands = Arc::new(demands.collect::<Demands>());
+        let mut all = self.demands.lock();
+        all.insert(namespace.to_owned(), Arc::clone(&demands));
+        all.retain(|_, demands| !demands.is_empty());
+        demands
+    }
+
+    /// The `status` of a ResourceQuota.
+    pub fn status(&self, object: &Value) -> Value {
+        let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+        let all = others(&self.demands(namespace), &[], "");
+        let (mut hard, mut used) = (Map::new(), Map::new());
+        for Limit {
+            key,
+            resource,
+            most,
+            ..
+        } in quota::limits(object)
+        {
+            let amount = all.get(&resource).copied().unwrap_or(0);
+            hard.insert(key.clone(), quota::quantity(&resource, most).into());
+            used.insert(key, quota::quantity(&resource, amount).into());
+        }
+        json!({"hard": hard, "used": used})
+    }
+
+    /// Why an application would be refused now, as far as this node knows. For dry runs.
+    pub fn refusal(&self, app: &AppKey, object: &Value) -> Option<String> {
+        let limits = Some(self.limits(&app.namespace)).filter(|limits| !limits.is_empty())?;
+        let demands = self.demands(&app.namespace);
+        let old = demands.get(&app.name).cloned().map(|(_, old)| old);
+        let others = others(&demands, &[], &app.name);
+        quota::refusal(
+            &limits,
+            &others,
+            &old.unwrap_or_default(),
+            &quota::demand(object),
+        )
+    }
+
+    fn fence_of(&self, namespace: &str, app: &str) -> Option<Revision> {
+        let group = self.catalog.group_of(&AppKey::new(namespace, app));
+        let entry = self.catalog.host.get(group, &format!("{FENCE}{namespace}"));
+        entry.map(|entry| entry.modified)
+    }
+
+    /// Claims room for an application that replaces the revision `replaces`, or is new. `None` if it
+    /// needs none: its namespace has no quota, or it does not grow.
+    ///
+    /// # Errors
+    /// Why it may not be stored.
+    pub async fn claim(
+        &self,
+        app: &AppKey,
+        object: &Value,
+        replaces: Option<Revision>,
+        deadline: Instant,
+    ) -> Result<Option<Permit>, Denial> {
+        let limits = self.limits(&app.namespace);
+        if limits.is_empty() {
+            return Ok(None);
+        }
+        let (new, group) = (quota::demand(object), self.catalog.group_of(app));
+        let key = records::object_key("applications", &app.namespace, &app.name);
+        let stored = self.catalog.host.get(group, &key);
+        let stored = stored.filter(|stored| Some(stored.modified) == replaces);
+        if stored.is_some_and(|old| !quota::grows(&limits, &demand_of(&key, &old), &new)) {
+            return Ok(None);
+        }
+        let turn = {
+            let mut turns = self.turns.lock();
+            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            Arc::clone(turns.entry(app.namespace.clone()).or_default())
+        };
+        let turn = tokio::time::timeout_at(deadline, turn.lock_owned()).await;
+        let turn = turn.map_err(|_| Denial::Busy)?;
+        let patient_until = Instant::now() + CLAIM_TIME;
+        while Instant::now() < deadline {
+            let is_patient = Instant::now() < patient_until;
+            if let Some(fence) = self.try_claim(app, &new, replaces, is_patient).await? {
+                return Ok(Some(Permit { fence, _turn: turn }));
+            }
+            tokio::time::sleep(Duration::from_millis(rand::random_range(0..PAUSE_MAX))).await;
+        }
+        Err(Denial::Busy)
+    }
+
+    /// One attempt. `None` if another node was faster, or has a claim that is in the way.
+    async fn try_claim(
+        &self,
+        app: &AppKey,
+        new: &Demand,
+        replaces: Option<Revision>,
+        is_patient: bool,
+    ) -> Result<Option<Operation>, Denial> {
+        let (host, namespace) = (&self.catalog.host, app.namespace.as_str());
+        let home = self.catalog.group_of(&AppKey::new(namespace, ""));
+        let key = format!("{USAGE}{namespace}");
+        // The order matters. A claim that an earlier writer has removed from the record was settled
+        // before the barrier, and one whose fence has moved is among the applications read later.
+        // An outdated record does no harm: it cannot be replaced.
+        let (mut claims, revision) = match self.catalog.read::<Vec<Claim>>(home, &key) {
+            Some((claims, entry)) => (claims, Some(entry.modified)),
+            None => (Vec::new(), None),
+        };
+        let groups = Catalog::all_groups(self.catalog.shards);
+        host.read_barrier(&groups, PATIENCE)
+            .await
+            .map_err(Denial::Unread)?;
+        claims.retain(|claim| self.fence_of(namespace, &claim.app) == claim.fence);
+        let own = self.fence_of(namespace, &app.name);
+        let (demands, limits) = (self.demands(namespace), self.limits(namespace));
+        let (actual, old) = demands.get(&app.name).cloned().unzip();
+        if actual != replaces {
+            let key = app.to_string();
+            return Err(Denial::Unwritten(ProposeError::Conflict { key, actual }));
+        }
+        let old = old.unwrap_or_default();
+        let refusal =
+            |claims| quota::refusal(&limits, &others(&demands, claims, &app.name), &old, new);
+        if let Some(why) = refusal(&[]) {
+            return Err(Denial::Exceeded(why));
+        }
+        if claims.len() >= CLAIMS_MAX || refusal(&claims).is_some() {
+            for claim in claims.iter().filter(|_| !is_patient) {
+                let app = AppKey::new(namespace, &claim.app);
+                self.end(&app, fence(namespace, claim.fence)).await;
+            }
+            return Ok(None);
+        }
+        claims.push(Claim {
+            app: app.name.clone(),
+            amounts: new.amounts.clone(),
+            fence: own,
+        });
+        let command = Command::new(vec![put(key, records::write(&claims), expecting(revision))]);
+        match host.propose(home, command, PATIENCE).await {
+            Ok(_) => Ok(Some(fence(namespace, own))),
+            Err(ProposeError::Conflict { .. }) => Ok(None),
+            Err(error) => Err(Denial::Unwritten(error)),
+        }
+    }
+
+    /// Ends a claim that will not be used. If this fails, the next write that it hinders ends it.
+    pub async fn end(&self, app: &AppKey, fence: Operation) {
+        let (group, command) = (self.catalog.group_of(app), Command::new(vec![fence]));
+        let _ = self.catalog.host.propose(group, command, CLAIM_TIME).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::alone;
+
+    #[test]
+    fn a_usage_record_is_stored_as_this_json() {
+        let stored = r#"[{"amounts":{"cpu":500},"app":"shop","fence":null}]"#;
+        let claims: Vec<Claim> = records::read("usage", stored.as_bytes()).unwrap();
+        assert_eq!(records::write(&claims), stored);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_claim_that_is_not_used_makes_room_and_cannot_be_used_later() {
+        let directory = tempfile::tempdir().unwrap();
+        let catalog = alone(directory.path()).await.catalog;
+        let write = async |group, operations| {
+            let written = catalog
+                .host
+                .propose(group, Command::new(operations), PATIENCE)
+                .await;
+            catalog.host.read_barrier(&[group], PATIENCE).await.unwrap();
+            written
+        };
+        let limit =
+            json!({"metadata": {"name": "one"}, "spec": {"hard": {quota::APPLICATIONS: 1}}});
+        let limit = put("resourcequotas/a/one", records::write(&limit), Expect::Any);
+        write(GroupId::META, vec![limit]).await.unwrap();
+        let claim = async |name: &str| {
+            let (node, app) = (Quotas::new(catalog.clone()), AppKey::new("a", name));
+            let permit = node
+                .claim(&app, &json!({}), None, Instant::now() + PATIENCE)
+                .await?;
+            let stored = put(format!("applications/{app}"), "{}".into(), Expect::Absent);
+            Ok((catalog.group_of(&app), vec![stored, permit.unwrap().fence]))
+        };
+        let (slow, fast) = (claim("slow").await.unwrap(), claim("fast").await.unwrap());
+        let late = write(slow.0, slow.1).await;
+        assert!(
+            matches!(late, Err(ProposeError::Conflict { .. })),
+            "{late:?}"
+        );
+        write(fast.0, fast.1).await.unwrap();
+        assert!(matches!(claim("third").await, Err(Denial::Exceeded(_))));
+    }
+}

@@ -1,0 +1,235 @@
+//! Serves the pods of this site to the nodes of the federation, as HTTP through a tunnel.
+//!
+//! `/pods` lists them. `/pods/BACKEND/NAMESPACE/NAME/PART` reaches one, if the principal in the
+//! request has the right to and the site's operator allows it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Path, Query, Request, State};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{any, get};
+use axum::{Json, Router};
+use http::{HeaderMap, StatusCode};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use krake_access::identity::Principal;
+use krake_access::rbac::Wanted;
+use krake_driver::{BackendError, Code};
+use krake_kube_api::ApiError;
+use krake_kube_api::service::failure;
+use krake_model::AppKey;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::io::DuplexStream;
+use tracing::info;
+
+use super::agent::SiteBackend;
+use crate::access::{Access, forbidden};
+
+/// The header with the principal, as JSON in hexadecimal digits.
+pub const PRINCIPAL: &str = "krake-principal";
+/// The parts of a pod that let a user into it.
+pub const SHELLS: [&str; 3] = ["exec", "attach", "portforward"];
+/// The size of the buffers with which bytes are passed on.
+const BUFFER_BYTES: usize = 64 * 1024;
+
+/// The pods of a site.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Listed {
+    /// Each pod with its backend and its application.
+    pub pods: Vec<(String, AppKey, Value)>,
+    /// The backends that did not answer, with the reason.
+    pub failed: Vec<(String, String)>,
+}
+
+/// The names under which users may see a pod. The first one that no other pod has is shown.
+pub fn shown_names(pod: &str, site: &str, backend: &str) -> [String; 3] {
+    [
+        pod.to_owned(),
+        format!("{pod}.{site}"),
+        format!("{pod}.{site}.{backend}"),
+    ]
+}
+
+/// The right that a part of a pod needs. `None` if pods have no such part.
+pub fn right_to(part: &str) -> Option<Wanted> {
+    match part {
+        "events" => Some(Wanted::new("list", "", "events")),
+        "log" => Some(Wanted::new("get", "", "pods/log")),
+        _ if SHELLS.contains(&part) => Some(Wanted::new("create", "", &format!("pods/{part}"))),
+        _ => None,
+    }
+}
+
+/// The headers that negotiate a stream. No others go on, least of all the user's credentials.
+pub fn negotiating(headers: &HeaderMap) -> HeaderMap {
+    let passed = headers.iter().filter(|(name, _)| {
+        matches!(
+            name.as_str(),
+            "connection" | "upgrade" | "x-stream-protocol-version"
+        ) || name.as_str().starts_with("sec-websocket-")
+    });
+    passed
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
+}
+
+/// Passes an answer on to a client. After a switch of protocols, it carries bytes in both directions
+/// until `end`.
+pub fn relay(
+    client: Option<OnUpgrade>,
+    mut answer: Response,
+    end: impl Future<Output = ()> + Send + 'static,
+) -> Response {
+    let server = answer.extensions_mut().remove::<OnUpgrade>();
+    if let (Some(client), Some(server), StatusCode::SWITCHING_PROTOCOLS) =
+        (client, server, answer.status())
+    {
+        let carry = async {
+            let (client, server) = tokio::try_join!(client, server).ok()?;
+            let (client, server) = (&mut TokioIo::new(client), &mut TokioIo::new(server));
+            tokio::io::copy_bidirectional_with_sizes(client, server, BUFFER_BYTES, BUFFER_BYTES)
+                .await
+                .ok()
+        };
+        tokio::spawn(async move {
+            tokio::select! {
+                _ = carry => {}
+                () = end => {}
+            }
+        });
+    }
+    answer
+}
+
+struct Site {
+    name: Arc<str>,
+    backends: Vec<Arc<SiteBackend>>,
+    /// The backends whose operator refuses shells.
+    closed: BTreeSet<String>,
+    access: Access,
+}
+
+/// The server for the pods of this site. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct SitePods(Router);
+
+impl SitePods {
+    /// Makes the server. `closed` has the names of the backends that refuse shells.
+    pub fn new(
+        name: Arc<str>,
+        backends: Vec<Arc<SiteBackend>>,
+        closed: BTreeSet<String>,
+        access: Access,
+    ) -> Self {
+        let site = Site {
+            name,
+            backends,
+            closed,
+            access,
+        };
+        let reach = async |State(site): State<Arc<Site>>, Path(path), request| {
+            let reached = site.reach(path, request).await;
+            reached.unwrap_or_else(|error| failure(&error))
+        };
+        let router = Router::new()
+            .route("/pods", get(list))
+            .route("/pods/{backend}/{namespace}/{name}/{part}", any(reach));
+        Self(router.with_state(Arc::new(site)))
+    }
+
+    /// Answers the request in a tunnel.
+    pub async fn serve(self, tunnel: DuplexStream) {
+        let (tunnel, service) = (TokioIo::new(tunnel), TowerToHyperService::new(self.0));
+        let talk = hyper::server::conn::http1::Builder::new().serve_connection(tunnel, service);
+        // The other node notices a broken tunnel itself.
+        let _ = talk.with_upgrades().await;
+    }
+}
+
+#[derive(Deserialize)]
+struct Scope {
+    namespace: Option<String>,
+}
+
+async fn list(State(site): State<Arc<Site>>, Query(scope): Query<Scope>) -> Response {
+    let mut listed = Listed::default();
+    for backend in &site.backends {
+        let name = || backend.name.clone();
+        match backend.driver.pods(scope.namespace.as_deref(), None).await {
+            Ok(pods) => listed
+                .pods
+                .extend(pods.into_iter().map(|one| (name(), one.app, one.pod))),
+            Err(error) => listed.failed.push((name(), error.message)),
+        }
+    }
+    Json(listed).into_response()
+}
+
+impl Site {
+    async fn reach(
+        &self,
+        (backend, namespace, name, part): (String, String, String, String),
+        mut request: Request,
+    ) -> Result<Response, ApiError> {
+        let site = &self.name;
+        let principal = request
+            .headers()
+            .get(PRINCIPAL)
+            .and_then(|text| hex::decode(text).ok());
+        let principal = principal.and_then(|json| serde_json::from_slice::<Principal>(&json).ok());
+        let (Some(principal), Some(right)) = (principal, right_to(&part)) else {
+            return Err(ApiError::bad_request(
+                "the request names no user, or no part of a pod",
+            ));
+        };
+        let directory = self.access.directory();
+        let wanted =
+            shown_names(&name, site, &backend).map(|name| right.clone().of(&namespace, &name));
+        if !wanted
+            .iter()
+            .any(|wanted| directory.allows(&principal, wanted))
+        {
+            return Err(forbidden(&principal, &wanted[0]));
+        }
+        let is_shell = SHELLS.contains(&&*part);
+        if is_shell && self.closed.contains(&backend) {
+            return Err(ApiError::forbidden(format!(
+                "the operator of {site} allows no shells and no forwarded ports; logs can be read"
+            )));
+        }
+        let failed = |error: BackendError| match error.code {
+            Code::Forbidden | Code::Unsupported => ApiError::forbidden(format!("{site}: {error}")),
+            _ => ApiError::unavailable(format!("{site}: {error}")),
+        };
+        let missing = || ApiError::not_found("", "pods", &name);
+        let mut backends = self.backends.iter();
+        let driver = &backends
+            .find(|one| one.name == backend)
+            .ok_or_else(missing)?
+            .driver;
+        let pods = driver
+            .pods(Some(&namespace), Some(&name))
+            .await
+            .map_err(failed)?;
+        let pod = pods.first().ok_or_else(missing)?;
+        if is_shell {
+            info!(user = ?principal.name, namespace, pod = name, part, "a user enters a pod");
+        }
+        let mut passed = http::Request::new(());
+        *passed.method_mut() = request.method().clone();
+        *passed.uri_mut() = request.uri().clone();
+        *passed.headers_mut() = negotiating(request.headers());
+        let answer = driver.reach(pod, &part, passed).await.map_err(failed)?;
+        if answer.status() == StatusCode::FORBIDDEN || answer.status() == StatusCode::UNAUTHORIZED {
+            return Err(ApiError::forbidden(format!(
+                "the cluster of {site} does not allow pods/{part} to its node; the site's operator can add this right"
+            )));
+        }
+        let client = request.extensions_mut().remove::<OnUpgrade>();
+        Ok(relay(client, answer.map(Body::new), std::future::pending()))
+    }
+}

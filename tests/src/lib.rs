@@ -8,6 +8,9 @@
 pub mod contract;
 pub mod debian;
 pub mod differential;
+pub mod kubelet;
+pub mod lab;
+pub mod openid;
 pub mod terminal;
 pub mod testnet;
 

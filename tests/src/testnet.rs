@@ -298,7 +298,7 @@ impl Drop for Testnet {
 }
 
 #[allow(clippy::print_stderr, reason = "a failing test shows the nodes' logs")]
-fn eprintln_block(title: &str, text: &str) {
+pub(crate) fn eprintln_block(title: &str, text: &str) {
     eprintln!("--- {title}\n{text}");
 }
 

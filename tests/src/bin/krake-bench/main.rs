@@ -20,6 +20,7 @@ mod rest;
 mod scale;
 mod sources;
 mod transfer;
+mod users;
 mod wan;
 
 use std::collections::BTreeMap;
@@ -576,6 +577,8 @@ enum Scenario {
     Rest,
     /// CPU time for reading metrics from a Prometheus.
     Sources,
+    /// Cost of rights, time to revoke a token, and logs and ports through another site.
+    Users,
     /// CPU and memory of idle nodes.
     Idle,
     /// Time from a submitted application to its objects in the cluster, compared with a direct
@@ -635,6 +638,7 @@ async fn main() {
             Scenario::Crowd => assignment::run(&arguments.crowd).await,
             Scenario::Rest => rest::run().await,
             Scenario::Sources => sources::run().await,
+            Scenario::Users => users::run().await,
             Scenario::Idle => five(&mut shared).await.idle().await,
             Scenario::Latency => five(&mut shared).await.latency(100).await,
             Scenario::Burst => five(&mut shared).await.burst(500).await,

@@ -289,9 +289,9 @@ fn specimen() -> Kind {
 }
 
 fn kinds() -> Vec<Kind> {
-    // Real Kubernetes has its own Namespace.
+    // The generated requests have the fields of these.
     let mut kinds = krake_node::kinds::all();
-    kinds.retain(|kind| !kind.read_only && !kind.group.is_empty());
+    kinds.retain(|kind| ["applications", "sites"].contains(&kind.plural.as_str()));
     assert!(kinds.iter().any(|kind| kind.namespaced) && kinds.iter().any(|kind| !kind.namespaced));
     // A definition can only describe columns that have a path.
     for kind in &mut kinds {

@@ -17,6 +17,8 @@ const TEXTS: [&str; 6] = [
 const TEXT_LISTS: [&str; 2] = ["args", "command"];
 /// The fields of a ConfigMap or Secret whose values are texts.
 const DATA: [&str; 2] = ["data", "stringData"];
+/// The longest tag that is recognised before a scalar, with the space after it, in bytes.
+const TAG_MAX: usize = 256;
 
 /// What the values below a field are.
 #[derive(Clone, Copy, PartialEq)]
@@ -78,7 +80,9 @@ fn retype_below(node: &mut Node, source: &str, below: Below) {
 fn plain(source: &str, start: usize, end: usize) -> Option<&str> {
     let raw = source.get(start..end)?.trim();
     let is_marked = raw.starts_with(['"', '\'', '|', '>', '*', '&', '!']);
-    let line = source[..start].rsplit('\n').next().unwrap_or_default();
+    // A file may be a single line, so the search goes back only as far as a tag can reach.
+    let reach = source.floor_char_boundary(start.saturating_sub(TAG_MAX));
+    let line = source[reach..start].rsplit('\n').next().unwrap_or_default();
     let before = line.split_whitespace().next_back().unwrap_or_default();
     let is_tagged = before.trim_start_matches(['[', '{', '-']).starts_with('!');
     (!raw.is_empty() && !is_marked && !is_tagged).then_some(raw)

@@ -135,6 +135,17 @@ impl View {
             .take_while(move |(key, _)| key.0 == resource)
     }
 
+    /// The objects of a resource in a namespace.
+    pub(crate) fn all_inside<'a>(
+        &'a self,
+        resource: &Resource,
+        namespace: &str,
+    ) -> impl Iterator<Item = (&'a Key, &'a Arc<Value>)> + use<'a> {
+        let from = (resource.clone(), namespace.to_owned(), String::new());
+        let objects = self.objects.range(from.clone()..);
+        objects.take_while(move |(key, _)| key.0 == from.0 && key.1 == from.1)
+    }
+
     #[cfg(test)]
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
         self.objects.keys()
@@ -170,8 +181,8 @@ impl View {
                         .all(|(key, value)| label(pod, key) == value.as_str())
             })
         };
-        self.inside(namespace(pod))
-            .filter(|(key, service)| key.0.1 == "services" && is_selected(service))
+        self.all_inside(&resource("", "services"), namespace(pod))
+            .filter(|(_, service)| is_selected(service))
             .map(|(key, _)| key.clone())
             .collect()
     }

@@ -52,10 +52,9 @@ pub(crate) fn endpoints(view: &View, service: &Value) -> Outcome {
 
 fn subsets(view: &View, service: &Value, selector: &serde_json::Map<String, Value>) -> Value {
     let addresses: Vec<Value> = view
-        .inside(namespace(service))
-        .filter(|(key, pod)| {
-            key.0.1 == "pods"
-                && !is_dying(pod)
+        .all_inside(&resource("", "pods"), namespace(service))
+        .filter(|(_, pod)| {
+            !is_dying(pod)
                 && is_true(pod, "Ready")
                 && selector
                     .iter()

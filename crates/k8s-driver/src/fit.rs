@@ -79,9 +79,14 @@ fn answer(question: &Question<'_>) -> Result<(), NoRoom> {
         (0..question.coming.len()).partition(|index| question.coming[*index].promised_to.is_none());
     let is_several = own.len() > 1;
     let wanted = |index: &usize| question.coming[*index].group.is_some();
+    // The machines to which pods of the workload may go.
+    let mut is_wanted = vec![false; question.spots.len()];
     for index in own.into_iter().filter(wanted) {
         let found = find(question, index);
         let coming = &question.coming[index];
+        for (is_wanted, refusal) in is_wanted.iter_mut().zip(&found.refusals) {
+            *is_wanted |= coming.count > 0 && refusal.is_none();
+        }
         if found.sure < coming.count {
             let mut why = explain(question, coming, &found);
             if is_several && let Some(group) = coming.group {
@@ -93,15 +98,21 @@ fn answer(question: &Question<'_>) -> Result<(), NoRoom> {
             return Err(NoRoom(why));
         }
     }
-    // A promise that could not be kept anyway is no reason to refuse.
-    let mut alone = None;
+    let mut without_own = None;
     for index in others {
         let coming = &question.coming[index];
-        if find(question, index).sure >= coming.count {
+        let found = find(question, index);
+        if found.sure >= coming.count {
             continue;
         }
-        let alone = alone.get_or_insert_with(|| question.without_own());
-        if find(alone, index).sure >= coming.count {
+        let is_sure = |question: &Question<'_>| find(question, index).sure >= coming.count;
+        let mut machines = found.refusals.iter().zip(&is_wanted);
+        let competes = machines.any(|(refusal, is_wanted)| refusal.is_none() && *is_wanted);
+        // A promise that could not be kept anyway is no reason to refuse. But `sure` is only a
+        // bound: a promise that was sure may seem at risk after other pods have started.
+        if is_sure(without_own.get_or_insert_with(|| question.without_own()))
+            || competes && is_sure(&question.only(index))
+        {
             let whom = coming.promised_to.unwrap_or_default();
             let why =
                 format!("the room that it needs is promised to {whom}, which is about to start");

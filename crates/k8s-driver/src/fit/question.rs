@@ -423,6 +423,17 @@ impl<'a> Question<'a> {
         question
     }
 
+    /// The same question if only these pods came. Indices stay the same.
+    pub(super) fn only(&self, pods: usize) -> Self {
+        let mut question = self.clone();
+        for (index, coming) in question.coming.iter_mut().enumerate() {
+            if index != pods {
+                coming.count = 0;
+            }
+        }
+        question
+    }
+
     /// What each machine has free.
     pub(super) fn free(&self) -> Vec<Vec<u64>> {
         self.spots.iter().map(Spot::free).collect()

@@ -511,3 +511,32 @@ fn a_no_is_seldom_too_careful() {
         );
     }
 }
+
+#[test]
+fn a_promise_holds_while_later_pods_start_before_it() {
+    let nodes = ["a", "b", "c", "d", "e"].map(|name| node(name, "9600m"));
+    let large = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "large"},
+        "spec": pod_of("8")});
+    for seed in 0..1000 {
+        let (mut dice, mut cluster) = (Dice::new(seed), Owned::new(&nodes, &[]));
+        let mut promised = vec![demand("large", &[set("large", 1, &pod_of("8"))])];
+        let mut coming = Vec::new();
+        for number in 0..60 {
+            let sizes = ["500m", "750m", "1", "2", "3", "4", "8"];
+            let (name, pod) = (format!("app{number}"), pod_of(dice.one_of(&sizes)));
+            let next = demand(&name, &[set(&name, 1, &pod)]);
+            if fits(&cluster.view(), &next, &promised).is_ok() {
+                promised.push(next);
+                coming.push((name, pod));
+            }
+            while !coming.is_empty() && dice.once_in(3) {
+                let (name, pod) = coming.remove(dice.below(coming.len()));
+                let open = cluster.open(&set(&name, 1, &pod));
+                assert!(!open.is_empty(), "seed {seed}: {name}");
+                let machine = &dice.one_of(&open);
+                cluster.add(&running(&name, &name, machine, &pod));
+            }
+            assert!(!cluster.open(&large).is_empty(), "seed {seed}");
+        }
+    }
+}

@@ -27,8 +27,10 @@ pub const EXCLUSIVE: &str = "application/exclusive";
 pub const METRICS: &str = "metrics";
 /// Users, roles, quotas and audit records, and tunnels to the pods of a site.
 pub const ACCESS: &str = "access";
+/// Site reports with 64 given metrics beside the two that the node measures.
+pub const MORE_METRICS: &str = "report/66-metrics";
 /// The formats that this version reads.
-pub const READS: [&str; 8] = [
+pub const READS: [&str; 9] = [
     REPORT_4,
     ASK_ROOM,
     HOME,
@@ -37,6 +39,7 @@ pub const READS: [&str; 8] = [
     EXCHANGE,
     METRICS,
     ACCESS,
+    MORE_METRICS,
 ];
 
 /// The nodes that read a format, by the Node objects in the catalog.

@@ -25,7 +25,9 @@ const REPORT_VERSION_2: u8 = 2;
 /// An empty `rooms`, `prices` or `readings` as it is encoded.
 const NONE: [u8; 8] = [0; 8];
 /// The largest number of metrics of a site, those of single backends included.
-pub const METRICS_MAX: usize = 64;
+pub const METRICS_MAX: usize = 66;
+/// The same for nodes that do not read the format `report/66-metrics`.
+pub const METRICS_MAX_OF_ALL: usize = 64;
 /// The largest size of an encoded report.
 pub const REPORT_BYTES_MAX: usize = 64 * 1024;
 /// The largest number of backends of a site.

@@ -14,10 +14,10 @@ use serde::{Deserialize, Deserializer};
 use super::check::{LABEL_FORM, is_dns_label};
 use super::{Config, ConfigError, duration, some_duration};
 
-/// Metrics that the node measures itself unless the site gives them: `latency` and `load`.
-const OWN_METRICS: usize = 2;
+/// Metrics that the node measures itself unless the site gives them.
+pub const OWN: [&str; 2] = ["latency", "load"];
 /// The largest number of metrics that a site can give. Its report has no room for more.
-pub const GIVEN_MAX: usize = METRICS_MAX - OWN_METRICS;
+pub const GIVEN_MAX: usize = METRICS_MAX - OWN.len();
 /// The longest query in bytes.
 const QUERY_BYTES_MAX: usize = 4096;
 /// The longest name of a metric in bytes, without its backend.

@@ -1,17 +1,20 @@
 //! Builds, signs and gossips the site's report, after changes and at regular intervals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_model::report::{BackendReport, RTTS_MAX, RoomReport, SiteReport};
+use krake_model::metric::default_definitions;
+use krake_model::report::{
+    BackendReport, METRICS_MAX_OF_ALL, RTTS_MAX, Reading, RoomReport, SiteReport,
+};
 use krake_model::{NodeId, Resources, SignedReport};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::clock::now;
-use crate::config::metric_sources::MetricSource;
+use crate::config::metric_sources::{MetricSource, OWN};
 use crate::datadir::Identity;
 use crate::federation::Federation;
 use crate::formats;
@@ -50,6 +53,25 @@ fn in_turns(
     let turns = rtts.len().div_ceil(RTTS_MAX).max(1) as u64;
     let first = (sequence % turns) as usize * RTTS_MAX;
     rtts.iter().skip(first).take(RTTS_MAX)
+}
+
+/// Leaves out the operator's last metrics by name, if earlier versions would refuse the report for
+/// their number.
+fn leave_out_the_last(
+    metrics: &mut BTreeMap<String, f64>,
+    readings: &mut BTreeMap<String, Reading>,
+) {
+    let built_in = default_definitions();
+    let given = metrics.keys().chain(readings.keys());
+    let names: BTreeSet<String> = given.cloned().chain(OWN.map(str::to_owned)).collect();
+    let own = names.iter().filter(|name| !built_in.contains_key(*name));
+    for name in own
+        .rev()
+        .take(names.len().saturating_sub(METRICS_MAX_OF_ALL))
+    {
+        metrics.remove(name);
+        readings.remove(name);
+    }
 }
 
 impl std::fmt::Debug for Reporter {
@@ -195,11 +217,14 @@ impl Reporter {
         let values = self.values();
         let mut metrics = values.metrics();
         let tells_readings = self.federation.all_read(formats::METRICS);
-        let readings = if tells_readings {
+        let mut readings = if tells_readings {
             values.readings()
         } else {
             BTreeMap::new()
         };
+        if !self.federation.all_read(formats::MORE_METRICS) {
+            leave_out_the_last(&mut metrics, &mut readings);
+        }
         let rtts = self.federation.network.rtts();
         let mut sorted: Vec<Duration> = rtts.values().copied().collect();
         sorted.sort();
@@ -278,5 +303,24 @@ impl Reporter {
             prices,
             readings,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_for_earlier_versions_has_no_more_metrics_than_they_take() {
+        let left = |own: usize| {
+            let own = (0..own).map(|number| format!("m{number:02}"));
+            let names = own.chain(["price".to_owned(), "load".to_owned()]);
+            let mut metrics = names.map(|name| (name, 1.0)).collect();
+            leave_out_the_last(&mut metrics, &mut BTreeMap::new());
+            metrics.into_keys().collect::<Vec<String>>()
+        };
+        // The node adds `latency`.
+        assert_eq!(left(61).len(), 63);
+        assert_eq!(left(63), left(61));
     }
 }

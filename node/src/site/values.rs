@@ -413,7 +413,7 @@ mod tests {
         assert!(problem.len() <= PROBLEM_BYTES_MAX && problem.ends_with("é…"));
         let many = (0..GIVEN_MAX).map(|number| (format!("m{number}"), 1.0));
         let refused = values.push(many.collect(), NOON).unwrap_err();
-        assert!(refused.contains("63 metrics: 62 are possible"), "{refused}");
+        assert!(refused.contains("65 metrics: 64 are possible"), "{refused}");
         assert_eq!(values.metrics(), configured(&[]));
     }
 }

@@ -508,6 +508,18 @@ mod tests {
     }
 
     #[test]
+    fn the_default_stickiness_is_between_0_and_1() {
+        let errors = [0.0, 1.0, 1.1].map(|stickiness| {
+            let spec = PlacementDefaultsSpec {
+                stickiness,
+                weights: [("carbon".to_owned(), 1.0)].into(),
+            };
+            check_defaults(&spec, &default_definitions()).len()
+        });
+        assert_eq!(errors, [0, 0, 1]);
+    }
+
+    #[test]
     fn a_wrong_metric_is_refused_with_its_field() {
         let wrong = |name: &str, change: &dyn Fn(&mut MetricSpec)| {
             let mut spec = MetricSpec {

@@ -161,6 +161,13 @@ pub struct Bid<'a> {
     pub reach: usize,
 }
 
+impl Bid<'_> {
+    /// Whether the application calls the site home.
+    pub fn leads_home(&self) -> bool {
+        self.budget >= HOME
+    }
+}
+
 /// The exchanges that may succeed, the most promising first.
 ///
 /// `cost` says what it takes to get into a site with this reach (see [`cost`](fn@cost)). A site
@@ -273,6 +280,17 @@ impl Residents {
         busy.filter(|until| *until > now).min()
     }
 
+    /// The copies that could leave for less than `budget`, with what each costs, the cheapest first.
+    pub fn able(&self, reach: usize, budget: f64, now: Timestamp) -> Vec<(f64, AppUid)> {
+        let mut able: Vec<(f64, AppUid)> = (self.known.iter())
+            .filter(|(_, resident)| resident.busy_until <= now)
+            .filter_map(|(uid, resident)| Some((cost_of(&resident.stake, reach)?, *uid)))
+            .filter(|(cost, _)| *cost < budget)
+            .collect();
+        able.sort_by(|(a, one), (b, other)| a.total_cmp(b).then_with(|| one.cmp(other)));
+        able
+    }
+
     /// Chooses the copies that should leave so that a newcomer fits, and says what this costs.
     ///
     /// With `reach` 0, those that leave only go to free room. `fits` says whether the newcomer
@@ -287,12 +305,7 @@ impl Residents {
         now: Timestamp,
         mut fits: impl FnMut(&[AppUid]) -> bool,
     ) -> Option<(Vec<Leaver>, f64)> {
-        let mut able: Vec<(f64, AppUid)> = (self.known.iter())
-            .filter(|(_, resident)| resident.busy_until <= now)
-            .filter_map(|(uid, resident)| Some((cost_of(&resident.stake, reach)?, *uid)))
-            .filter(|(cost, _)| *cost < budget)
-            .collect();
-        able.sort_by(|(a, one), (b, other)| a.total_cmp(b).then_with(|| one.cmp(other)));
+        let able = self.able(reach, budget, now);
         let uids: Vec<AppUid> = able.iter().map(|(_, uid)| *uid).collect();
         // No copy before this one can be the most expensive that leaves.
         let (mut first, mut end) = (0, able.len());

@@ -341,6 +341,32 @@ mod tests {
     }
 
     #[test]
+    fn conditions_hold_as_in_cel() {
+        let holds = |condition: &str| value(&format!("{condition} ? 1 : 0")) == Some(1.0);
+        // Whether each holds for a number below, at and above the other.
+        for (comparison, expected) in [
+            ("==", [false, true, false]),
+            ("!=", [true, false, true]),
+            ("<", [true, false, false]),
+            ("<=", [true, true, false]),
+            (">", [false, false, true]),
+            (">=", [false, true, true]),
+        ] {
+            let found = [1, 2, 3].map(|number| holds(&format!("{number} {comparison} 2u")));
+            assert_eq!(found, expected, "{comparison}");
+        }
+        assert!(holds("true && true") && !holds("true && false") && !holds("false && true"));
+        assert!(holds("true || false") && holds("false || true") && !holds("false || false"));
+    }
+
+    #[test]
+    fn expressions_with_the_same_text_are_equal() {
+        let parse = |text| Expression::parse(text).unwrap();
+        assert!(parse("pue") == parse("pue") && parse("pue") != parse("erf"));
+        assert_eq!(parse("pue  * 2").to_string(), "pue  * 2");
+    }
+
+    #[test]
     fn what_is_no_number_is_refused_with_advice() {
         for (text, part) in [
             ("carbon *", "at character"),
@@ -351,14 +377,19 @@ mod tests {
             ("carbon % 2", "`%` is not supported"),
             ("site.carbon", "`.carbon` is not supported"),
             ("least(1, 2)", "`least` is not supported"),
+            ("greatest(1, 2)", "`greatest` is not supported"),
+            ("pue > 1 && erf > 0", "write `c ? 1 : 0`"),
             ("true", "must be a number"),
             ("", "at character"),
         ] {
             let error = Expression::parse(text).unwrap_err();
             assert!(error.contains(part), "{text}: {error}");
         }
-        let long = "1+".repeat(EXPRESSION_BYTES_MAX);
-        assert!(Expression::parse(&long).is_err());
+        let longest = "a".repeat(EXPRESSION_BYTES_MAX);
+        assert!(Expression::parse(&longest).is_ok());
+        for more in ["a", "aa"] {
+            assert!(Expression::parse(&format!("{longest}{more}")).is_err());
+        }
     }
 
     proptest! {

@@ -242,7 +242,10 @@ pub fn set_latency(
 
 #[cfg(test)]
 mod tests {
+    use krake_model::metric::{PlacementDefaultsSpec, built_in, default_definitions};
+
     use super::*;
+    use crate::exchange::tests::problem;
 
     const PARIS: Position = Position {
         latitude: 48.86,
@@ -297,6 +300,27 @@ mod tests {
         assert!((from(1) - from(2) - 21.0).abs() < 1e-9);
         // Nothing has been measured between Madrid and Stockholm, so the distance counts.
         assert!((45.0..60.0).contains(&from(3)), "{}", from(3));
+    }
+
+    #[test]
+    fn a_site_has_the_latency_of_the_farthest_place_and_derived_metrics_follow() {
+        let mut specs = built_in(&default_definitions());
+        let mut twice = specs["emissions"].clone();
+        twice.expression = Some("2 * latency".to_owned());
+        specs.insert("twice".to_owned(), twice);
+        let definitions = Definitions::new(specs, PlacementDefaultsSpec::default());
+        let mut geography = geography();
+        Arc::make_mut(&mut geography.rtts_micros).insert((node(1), node(3)), 32_140);
+        let latencies = |near: &[&str]| {
+            let mut sites = problem(&[(1.0, 0); 3]).sites;
+            let near: Vec<Place> = near.iter().map(|one| Place::parse(one).unwrap()).collect();
+            set_latency(&mut sites, &near, &geography, &definitions);
+            [LATENCY, "twice"].map(|name| sites[0].metrics.get(name).copied())
+        };
+        assert_eq!(latencies(&["site/site2"]), [Some(21.0), Some(42.0)]);
+        let both = ["site/site2", "site/site3"];
+        assert_eq!(latencies(&both), [Some(32.1), Some(64.2)]);
+        assert_eq!(latencies(&["site/site2", "site/unknown"]), [None; 2]);
     }
 
     #[test]

@@ -358,6 +358,48 @@ mod tests {
         assert_eq!(taken, [4100, 4100, 5000]);
     }
 
+    fn workload_of(kind: &str, replicas: u64) -> Value {
+        let container = json!({"name": "c", "resources": {"requests": {"cpu": "100m"}}});
+        json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": "web"},
+            "spec": {"replicas": replicas, "template": {"spec": {"containers": [container]}}}})
+    }
+
+    #[test]
+    fn pods_are_counted_by_kind_and_by_what_an_autoscaler_allows() {
+        let count = |kind| pods_of(&workload_of(kind, 3)).map(|(_, count)| count);
+        let counts = ["Deployment", "DaemonSet", "Other"].map(count);
+        assert_eq!(counts, [Some(3), Some(1), None]);
+        let scaler = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
+            "spec": {"maxReplicas": 9, "scaleTargetRef": {"kind": "Deployment", "name": "web"}}});
+        let both = [workload_of("Deployment", 2), scaler];
+        assert_eq!(most_pods(&both[0], &both), 9);
+        assert_eq!(most_pods(&both[0], &both[..1]), 0);
+        assert_eq!(needs_of(&both).unwrap().with_pods(6).cpu_millis, 600);
+    }
+
+    #[test]
+    fn only_a_job_can_be_marked_to_run_once() {
+        let is_once = |kind: &str, mark: &str| {
+            let marked = json!({"apiVersion": "batch/v1", "kind": kind,
+                "metadata": {"annotations": {RUN_ONCE: mark}}});
+            let needs = needs_of(&[marked, workload_of("Deployment", 1)]);
+            needs.unwrap().once
+        };
+        assert!(is_once("Job", "true"));
+        assert!(!is_once("Job", "false") && !is_once("CronJob", "true"));
+    }
+
+    #[test]
+    fn volumes_are_where_the_active_copy_is() {
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim"});
+        let copies = [("oslo", "active"), ("lund", "deleting")];
+        let copies = copies.map(|(site, role)| json!({"site": site, "role": role}));
+        let app = json!({"metadata": {"namespace": "team", "name": "db"},
+            "spec": {"source": {"manifests": [claim]}}, "status": {"copies": copies}});
+        let found = ["oslo", "lund"].map(|site| with_volumes_at(&app, site));
+        assert_eq!(found, [Some(AppKey::new("team", "db")), None]);
+    }
+
     #[test]
     fn a_job_needs_room_for_the_pods_that_it_can_have_at_once() {
         let pods = |kind: &str, spec: Value| {

@@ -8,6 +8,7 @@
 //! again.
 
 mod record;
+mod round;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +27,7 @@ use crate::exchange::{
 use crate::pace::{Limit, Pace};
 
 pub use self::record::exchanged;
+use self::round::Round;
 
 /// How long an owner waits for the answer of a site, or of another owner with a reach of 0.
 const ANSWER_MS: i64 = 6_000;
@@ -44,12 +46,12 @@ const GRACE_MS: u64 = 15_000;
 const PLACES_MAX: usize = 4;
 /// How long a site is not asked again that had no room for an application that should leave its
 /// own.
-const REFUSED_MS: i64 = 30_000;
+const REFUSED_MS: i64 = 10_000;
 /// After each bid that fails, the pause doubles, up to this many times the first one.
-const PAUSES_MAX: i64 = 6;
+const PAUSES_MAX: i64 = 2;
 /// By how much the least step of an application rises with each of its recent moves. So exchanges
 /// that gain little end soon.
-const RISE: f64 = 0.05;
+const RISE: f64 = 0.01;
 /// How long a move counts for that.
 const RISEN_FOR: Duration = Duration::from_secs(3600);
 /// How often an application may move of its own accord, or for others.
@@ -202,8 +204,10 @@ pub struct Trade {
     task: Task,
     /// When the task ends at the latest.
     until: Timestamp,
-    /// Since when the application would gain from an exchange.
+    /// Since when a full site is better than the application's own.
     gains_since: Option<Timestamp>,
+    /// Whether the last look found an exchange to bid for.
+    is_bidding: bool,
     /// It does not bid before this time.
     next_bid: Timestamp,
     /// What the last bid promised.
@@ -211,6 +215,8 @@ pub struct Trade {
     /// How long it pauses after the next bid that fails, in milliseconds. 0 stands for the first
     /// pause.
     pause: i64,
+    /// The time in which it bids for small gains.
+    round: Option<Round>,
     /// Its moves.
     pace: Pace,
     /// Sites that had no room, and until when they are not asked.
@@ -228,6 +234,11 @@ impl Trade {
     /// Whether nothing is going on.
     pub fn is_idle(&self) -> bool {
         self.task == Task::Idle
+    }
+
+    /// Whether the application waits for the time of its next bid.
+    pub const fn is_bidding(&self) -> bool {
+        self.is_bidding
     }
 
     /// Where the application goes, or would go.
@@ -259,20 +270,33 @@ impl Trade {
     /// Notes such a move. It ends the trade.
     pub fn moved(&mut self, now: Timestamp) {
         self.pace.note(APP_LIMIT, now);
+        // Its own moves do not give it more time.
+        let round = self.round;
         self.placed();
+        self.round = round;
     }
 
     /// The application was assigned to a site, so the trade has ended.
     pub fn placed(&mut self) {
         self.task = Task::Idle;
         self.gains_since = None;
+        self.is_bidding = false;
+        self.round = None;
         self.pause = 0;
+        self.refused.clear();
     }
 
-    /// Whether a site has lately had no room for the application.
-    pub fn is_refused(&self, site: &Target, now: Timestamp) -> bool {
-        let until = self.refused.get(site);
-        until.is_some_and(|until| now < *until && *until <= now.plus_millis(REFUSED_MS))
+    /// Leaves out the sites that have lately had no room for the application. Their reports may
+    /// still show some.
+    fn without_refusing<'a>(&self, all: &[Appraisal<'a>], now: Timestamp) -> Vec<Appraisal<'a>> {
+        let has_refused = |one: &Appraisal<'_>| {
+            let until = self.refused.get(&one.site.target);
+            until.is_some_and(|until| now < *until && *until <= now.plus_millis(REFUSED_MS))
+        };
+        all.iter()
+            .copied()
+            .filter(|one| !has_refused(one))
+            .collect()
     }
 
     fn set(&mut self, task: Task, until: Timestamp) {
@@ -289,12 +313,14 @@ impl Trade {
         let appraised = appraise(problem);
         let may_move = self.may_move(problem.now);
         let told = problem.current.as_ref().map(|_| {
-            let mut stake = stake(problem, &appraised, |site| cost_of(problem, site, 0));
+            let refuges = self.without_refusing(&appraised, problem.now);
+            let mut stake = stake(problem, &refuges, |site| cost_of(problem, site, 0));
             if !may_move {
                 stake.losses = [None; REACH];
             }
             stake
         });
+        self.is_bidding = false;
         if may_move {
             self.bid(problem, &appraised);
         }
@@ -305,11 +331,22 @@ impl Trade {
         let now = problem.now;
         let weight = weight(&problem.needs.resources);
         let rise = RISE * weight * self.pace.count(RISEN_FOR, now) as f64;
+        let wanted = bids(problem, appraised, |_, _| Some(0.0));
         let bids = bids(problem, appraised, |site, reach| {
             Some(cost_of(problem, site, reach)? + rise)
         });
-        let Some(surplus) = bids.first().map(|bid| bid.budget - bid.cost) else {
-            self.gains_since = None;
+        let surplus = bids.first().map(|bid| bid.budget - bid.cost);
+        let gain = surplus.unwrap_or_default() / weight;
+        let round = Round::after(self.round, appraised, gain, &problem.policy, now);
+        self.round = Some(round);
+        // The search for a first place, or for the way home, does not end.
+        let is_needed = problem.current.is_none() || bids.first().is_some_and(Bid::leads_home);
+        let may_bid = is_needed || round.is_open(&problem.policy, now);
+        // Prices change with every promise of room. Only the site has to stay the better one.
+        let since = self.gains_since.filter(|since| *since <= now);
+        self.gains_since = (!wanted.is_empty()).then(|| since.unwrap_or(now));
+        self.is_bidding = may_bid && surplus.is_some();
+        let Some((surplus, since)) = surplus.zip(self.gains_since).filter(|_| may_bid) else {
             return;
         };
         let first = problem.policy.reschedule_interval.as_millis() as i64;
@@ -321,8 +358,6 @@ impl Trade {
             self.next_bid = self.next_bid.min(now.plus_millis(first));
         }
         self.surplus = surplus;
-        let since = self.gains_since.filter(|since| *since <= now);
-        let since = *self.gains_since.insert(since.unwrap_or(now));
         let has_lasted = problem.current.is_none() || now.millis_since(since) >= hold;
         let is_due = now >= self.next_bid || self.next_bid > now.plus_millis(longest);
         if !has_lasted || !is_due {
@@ -350,16 +385,14 @@ impl Trade {
         let now = problem.now;
         let may_move = self.may_move(now);
         let cost = |site: &SiteState| cost_of(problem, site, 0).filter(|_| newcomer.reach > 0);
-        let refuges = refuges(problem, &appraise(problem), cost);
-        let suits = refuges.iter().filter(|refuge| {
-            may_move
-                && refuge.loss + refuge.cost <= newcomer.budget
-                && !self.is_refused(&refuge.site.target, now)
-        });
+        let appraised = self.without_refusing(&appraise(problem), now);
+        let refuges = refuges(problem, &appraised, cost);
+        let suits = refuges.iter();
+        let suits = suits.filter(|refuge| may_move && refuge.loss + refuge.cost <= newcomer.budget);
         let place = suits.map(|refuge| Place {
             site: refuge.site.target.clone(),
             loss: refuge.loss,
-            budget: (refuge.cost > 0.0).then(|| newcomer.budget - refuge.loss.max(0.0)),
+            budget: (refuge.cost > 0.0).then(|| newcomer.budget - refuge.loss),
             reach: 0,
         });
         let places = place.take(PLACES_MAX).collect();
@@ -494,7 +527,8 @@ impl Trade {
         let Some(newcomer) = destination.newcomer.clone() else {
             return self.go(destination, now);
         };
-        let cost = search.place.loss.max(0.0) + spent;
+        // What the application gains at its new site pays for those that leave for it there.
+        let cost = search.place.loss + spent;
         self.actions.push(Action::Offer(Some(cost)));
         let until = now.plus_millis(OFFER_MS);
         self.set(Task::Offered(newcomer, destination), until);

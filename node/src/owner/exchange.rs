@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{FutureExt as _, OptionFuture};
 use krake_model::decision::Target;
 use krake_model::{AppKey, AppUid, NodeId, Timestamp};
 use krake_placement::trade::{Action, Answer, Newcomer, Terms, Trade};
@@ -99,12 +100,24 @@ impl Owner {
                 copies.insert(told.uid, (app.clone(), told));
             }
         }
+        // A site has to get its promise back before it is asked for the next one. Otherwise the
+        // release could end that one.
+        let mut releases = BTreeMap::new();
         for action in actions {
-            if let Action::Offer(cost) = action {
-                let waiting = self.inner.trades.lock().offers.remove(app);
-                let _ = waiting.map(|waiting| waiting.send(cost));
-            } else {
-                tokio::spawn(self.clone().act(app.clone(), action));
+            let (owner, key) = (self.clone(), app.clone());
+            match &action {
+                Action::Offer(cost) => {
+                    let waiting = self.inner.trades.lock().offers.remove(app);
+                    let _ = waiting.map(|waiting| waiting.send(*cost));
+                }
+                Action::Release { site, .. } => {
+                    releases.insert(site.clone(), tokio::spawn(owner.act(key, action)));
+                }
+                Action::Ask { site, .. } => {
+                    let release = OptionFuture::from(releases.remove(site));
+                    tokio::spawn(release.then(|_| owner.act(key, action)));
+                }
+                _ => drop(tokio::spawn(owner.act(key, action))),
             }
         }
     }

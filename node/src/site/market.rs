@@ -2,6 +2,7 @@
 //!
 //! Without IO: the agent asks the backend, and keeps the promises.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ impl Market {
     pub fn occupy(&mut self, leavers: &[Leaver], until: Timestamp) {
         let uids = leavers.iter().map(|leaver| &leaver.uid);
         self.residents.occupy(uids, until);
-        self.changes += 1;
+        self.changes += u64::from(!leavers.is_empty());
     }
 
     /// Notes copies that could not leave.
@@ -142,6 +143,21 @@ pub struct Applicant {
 }
 
 impl Applicant {
+    /// The copies about which [`Applicant::find_room`] may ask the backend.
+    pub fn may_go(&self, residents: &Residents, now: Timestamp) -> BTreeSet<AppUid> {
+        let mut uids: BTreeSet<AppUid> = self.waiting.iter().flatten().copied().collect();
+        uids.extend(self.leavers.iter().map(|leaver| leaver.uid));
+        if let Some(budget) = self.terms.budget {
+            let able = residents.able(self.reach(), budget, now);
+            uids.extend(able.into_iter().map(|(_, uid)| uid));
+        }
+        uids
+    }
+
+    fn reach(&self) -> usize {
+        usize::from(self.terms.reach).min(krake_placement::exchange::REACH - 1)
+    }
+
     /// Finds room for the application. Returns the copies that have to leave first, or `None` if
     /// there is no room.
     ///
@@ -170,8 +186,7 @@ impl Applicant {
             let may_come = !self.have_left || has_room(&gone);
             return may_come.then(|| self.leavers.clone());
         }
-        let reach = usize::from(self.terms.reach).min(krake_placement::exchange::REACH - 1);
-        let found = residents.leaving(reach, self.terms.budget?, now, has_room)?;
+        let found = residents.leaving(self.reach(), self.terms.budget?, now, has_room)?;
         Some(found.0)
     }
 }
@@ -218,6 +233,10 @@ mod tests {
             have_left: false,
             waiting: vec![],
         };
+        applicant.terms.budget = Some(0.3);
+        let may_go = applicant.may_go(market.residents(), at(0));
+        assert_eq!(may_go, [uid(1), uid(2)].into(), "the third costs too much");
+        applicant.terms.budget = Some(0.5);
         // Two copies have to leave, whichever they are.
         let fits = |_: usize, gone: &[AppUid]| gone.len() >= 2;
         let found = applicant.find_room(market.residents(), &fits, |_| true, at(0));

@@ -1,6 +1,9 @@
 use krake_model::application::{FailoverMode, MigrationStrategy};
 use krake_model::ids::NodeId;
-use krake_model::metric::{Direction, MetricDefinition, default_weights};
+use krake_model::metric::{
+    Direction, MetricDefinition, PlacementDefaultsSpec, WhenMissing, built_in, default_definitions,
+    default_weights,
+};
 use proptest::bool::weighted;
 use proptest::option;
 use proptest::prelude::*;
@@ -946,4 +949,50 @@ fn a_site_that_lacks_several_resources_is_only_full() {
     let mut problem = problem(vec![site("de", 100.0)]);
     problem.sites[0].free = Resources::ZERO;
     assert_eq!(appraise(&problem)[0].entry, Entry::Full);
+}
+
+#[test]
+fn a_metric_that_excludes_unknown_sites_keeps_only_new_applications_away() {
+    let with = |excluding: &str| {
+        let mut specs = built_in(&default_definitions());
+        specs.get_mut(excluding).unwrap().when_missing = WhenMissing::Exclude;
+        let mut sites = vec![site("de", 10.0), site("no", 900.0)];
+        sites[0].metrics.remove("price");
+        let mut problem = problem(sites);
+        problem.policy.weights = [("carbon".to_owned(), 1.0), ("price".to_owned(), 0.01)].into();
+        problem.definitions = Arc::new(Definitions::new(specs, PlacementDefaultsSpec::default()));
+        problem
+    };
+    assert_eq!(chosen(&with("carbon")).as_deref(), Some("de"));
+    let mut problem = with("price");
+    assert_eq!(chosen(&problem).as_deref(), Some("no"));
+    problem.current = Some(target("de"));
+    problem.trigger = Trigger::SpecChanged;
+    assert_eq!(chosen(&problem).as_deref(), Some("de"));
+}
+
+#[test]
+fn a_report_counts_up_to_the_largest_age() {
+    let mut problem = problem(vec![site("de", 10.0), site("no", 900.0)]);
+    for (beyond, expected) in [(0, "de"), (1, "no")] {
+        let age = problem.policy.max_metric_age + Duration::from_millis(beyond);
+        problem.sites[0].report_age = Some(age);
+        assert_eq!(chosen(&problem).as_deref(), Some(expected));
+    }
+}
+
+#[test]
+fn a_site_that_is_closed_and_full_is_closed_and_has_no_price() {
+    let mut problem = problem(vec![site("de", 10.0), site("no", 900.0)]);
+    let price = Price {
+        needs: problem.sites[0].free,
+        costs: [Some(0.1); REACH],
+    };
+    problem.sites[0].prices = Arc::new(vec![price]);
+    problem.sites[0].free = Resources::ZERO;
+    let shown = |problem: &Problem| decide(problem).record.candidates[1].room_price;
+    assert_eq!(shown(&problem), Some(0.2), "for each of its 0.5 cores");
+    problem.sites[0].cordoned = true;
+    assert_eq!(shown(&problem), None);
+    assert_eq!(appraise(&problem)[0].entry, Entry::Closed);
 }

@@ -122,7 +122,7 @@ fn an_exchange_that_costs_too_much_is_called_off_and_the_others_stay() {
         ];
         assert_eq!(trade.drain(), actions);
         assert!(trade.is_idle());
-        // The pause before the next bid doubles.
+        // The pause before the next bid doubles once.
         let begun = at.now;
         let mut asked_after = Vec::new();
         for second in 0..400 {
@@ -133,7 +133,7 @@ fn an_exchange_that_costs_too_much_is_called_off_and_the_others_stay() {
                 trade.answered(&site, Answer::Refused, at.now);
             }
         }
-        assert_eq!(asked_after, [0, 120, 360]);
+        assert_eq!(asked_after, [0, 120, 240, 360]);
     }
 }
 
@@ -186,12 +186,14 @@ fn an_application_keeps_another_place_until_the_newcomer_has_decided() {
 
 #[test]
 fn an_application_that_has_moved_often_stays_and_gains_need_to_be_larger() {
-    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.6)));
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.75)));
     trade.moved(at.now);
     at.now = at.now.plus_millis(60_000);
     trade.moved(at.now);
-    assert_eq!(asked(&bid(&mut trade, &mut at)), [], "0.78 - 0.2 is less");
+    assert_eq!(asked(&bid(&mut trade, &mut at)), [], "0.78 - 0.04 is less");
     at.now = at.now.plus_millis(3_600_000);
+    // This begins a new round, and keeps the count of its moves.
+    trade.placed();
     assert_eq!(asked(&bid(&mut trade, &mut at)).len(), 1);
     trade.abort(at.now);
     let stake = trade.look(&at).unwrap();
@@ -220,4 +222,116 @@ fn a_clock_that_is_set_back_stops_nothing() {
     at.now = before;
     trade.drain();
     assert_eq!(asked(&bid(&mut trade, &mut at)).len(), 1);
+}
+
+/// Looks once a minute for this many minutes. The site refuses every bid. Returns the last minute
+/// with one.
+fn last_bid(trade: &mut Trade, at: &mut Problem, minutes: u32) -> Option<u32> {
+    let mut bids = (0..minutes).filter(|_| {
+        trade.look(at);
+        let has_asked = !asked(&trade.drain()).is_empty();
+        trade.answered(&at.sites[1].target, Answer::Refused, at.now);
+        at.now = at.now.plus_millis(60_000);
+        has_asked
+    });
+    bids.by_ref().fold(None, |_, minute| Some(minute))
+}
+
+#[test]
+fn bids_end_with_the_round_and_begin_again_after_a_change() {
+    // A round has 40 minutes here, and bids are two minutes apart.
+    let rested = || {
+        let (mut trade, mut at) = (Trade::default(), crowded(Some(0.5)));
+        let last = last_bid(&mut trade, &mut at, 100).unwrap();
+        assert!((38..40).contains(&last) && !trade.is_bidding(), "{last}");
+        (trade, at)
+    };
+    let bids_after = |change: &dyn Fn(&mut Trade, &mut Problem)| {
+        let (mut trade, mut at) = rested();
+        change(&mut trade, &mut at);
+        last_bid(&mut trade, &mut at, 5).is_some()
+    };
+    let price =
+        |price: f64| move |_: &mut Trade, at: &mut Problem| at.sites = crowded(Some(price)).sites;
+    // The stickiness of its two cores is worth 0.2.
+    assert!(!bids_after(&price(0.32)) && bids_after(&price(0.28)));
+    let carbon = |site: usize, value: f64| {
+        move |_: &mut Trade, at: &mut Problem| {
+            at.sites[site].metrics.insert("carbon".to_owned(), value);
+        }
+    };
+    assert!(!bids_after(&carbon(1, 92.0)) && bids_after(&carbon(1, 88.0)));
+    assert!(!bids_after(&carbon(2, 575.0)) && bids_after(&carbon(2, 585.0)));
+    assert!(!bids_after(&|trade, at| trade.moved(at.now)));
+    assert!(bids_after(&|trade, _| trade.placed()));
+    assert!(bids_after(&|_, at| at.now = at.now.plus_millis(-86_400_000)));
+}
+
+#[test]
+fn the_search_for_a_first_place_or_for_home_has_no_end() {
+    let mut homeless = crowded(Some(0.5));
+    homeless.current = None;
+    homeless.sites[2].free = Resources::ZERO;
+    let mut away = crowded(Some(0.5));
+    away.policy.home = vec![crate::home::Home::Site("site2".to_owned())];
+    for mut at in [homeless, away] {
+        let mut trade = Trade::default();
+        assert!(last_bid(&mut trade, &mut at, 100) >= Some(98) && trade.is_bidding());
+    }
+}
+
+#[test]
+fn a_price_that_comes_and_goes_does_not_delay_the_bid() {
+    let (mut trade, mut at) = (Trade::default(), crowded(None));
+    trade.look(&at);
+    at.sites = crowded(Some(0.1)).sites;
+    at.now = at.now.plus_millis(30_000);
+    trade.look(&at);
+    assert_eq!(asked(&trade.drain()).len(), 1);
+}
+
+#[test]
+fn the_gain_of_a_copy_that_leaves_pays_for_those_that_leave_for_it() {
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.9)));
+    at.sites[2].free = Resources::ZERO;
+    let newcomer = Newcomer {
+        app: key("new"),
+        budget: 0.2,
+        reach: 1,
+    };
+    assert!(trade.displace(newcomer, &at));
+    // It gains 0.8 there.
+    assert_eq!(
+        asked(&trade.drain()),
+        [("site2".to_owned(), Some(1.0), false)]
+    );
+    let answer = Answer::IfTheseLeave(vec![leaver(1)]);
+    trade.answered(&at.sites[1].target, answer, at.now);
+    trade.drain();
+    trade.heard(&uid(1), Some(0.89), at.now);
+    let offer = trade.drain();
+    assert!(matches!(offer[..], [Action::Offer(Some(cost))] if (cost - 0.1).abs() < 1e-9));
+}
+
+#[test]
+fn a_site_that_has_refused_is_no_refuge_for_a_while() {
+    let (mut trade, mut at) = (Trade::default(), problem(&[(100.0, 0), (200.0, 2000)]));
+    let newcomer = Newcomer {
+        app: key("new"),
+        budget: 1.0,
+        reach: 0,
+    };
+    trade.displace(newcomer, &at);
+    trade.answered(&at.sites[1].target, Answer::Refused, at.now);
+    let refused = at.now;
+    for (after, can_leave) in [
+        (0, false),
+        (REFUSED_MS - 1, false),
+        (REFUSED_MS, true),
+        (-1, true),
+    ] {
+        at.now = refused.plus_millis(after);
+        let stake = trade.look(&at).unwrap();
+        assert_eq!(stake.losses[0].is_some(), can_leave, "{after}");
+    }
 }

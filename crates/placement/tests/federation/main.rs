@@ -15,7 +15,7 @@ mod site;
 
 use crate::bound::bound;
 use crate::crowd::{Crowd, Random};
-use crate::simulation::{HOLD, Simulation};
+use crate::simulation::{FIRST_ARRIVAL, HOLD, Simulation};
 
 const MINUTE: u64 = 60_000;
 
@@ -26,34 +26,28 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
         .unwrap_or(default)
 }
 
-/// Lets crowds arrive within a minute, and returns how far each is from the best assignment at the
-/// end, in percent. Nothing may move in the last quarter of the time.
-fn settle(sites: usize, load: f64, minutes: u64, seeds: std::ops::Range<u64>) -> Vec<f64> {
+/// Lets crowds arrive, and returns how far each is from the best assignment at the end, in percent.
+/// Those of even seeds arrive within two seconds, the others within a minute. Nothing may move
+/// after five minutes.
+fn settle(sites: usize, load: f64, seeds: std::ops::Range<u64>) -> Vec<f64> {
     let gap = |seed| {
         let crowd = Crowd::new(seed, sites, load);
         let (best, count) = (bound(&crowd), crowd.apps.len());
-        let mut simulation = Simulation::new(crowd, seed, MINUTE / count as u64, 2);
-        let mut gaps = Vec::new();
-        for minute in [5, 10, minutes] {
-            simulation.run(minute * MINUTE);
-            gaps.push(100.0 * (1.0 - simulation.total() / best));
-        }
+        let within = if seed % 2 == 0 { 2_000 } else { MINUTE };
+        let mut simulation = Simulation::new(crowd, seed, within / count as u64, 2);
+        simulation.run(15 * MINUTE);
+        let gap = 100.0 * (1.0 - simulation.total() / best);
         let counts = &simulation.counts;
-        let after = |time| counts.moves.iter().filter(|(at, _)| *at >= time).count();
+        let last = counts.moves.last().map_or(0, |(at, _)| at - FIRST_ARRIVAL);
         println!(
-            "{sites} sites, load {load}, seed {seed}: {count} applications; {:.2}, {:.2}, {:.2} % below the bound after 5, 10, {minutes} minutes; {} moves, {} after 5 and {} after 10 minutes; {} exchanges, {} messages",
-            gaps[0],
-            gaps[1],
-            gaps[2],
+            "{sites} sites, load {load}, seed {seed}: {count} applications, {gap:.2} % below the bound; {} moves, the last after {} s; {} exchanges, {} messages",
             counts.moves.len(),
-            after(5 * MINUTE),
-            after(10 * MINUTE),
+            last / 1000,
             counts.exchanges,
             counts.messages,
         );
         assert_eq!(simulation.unplaced(), 0, "all of them fit");
-        let late = after(minutes * MINUTE * 3 / 4);
-        assert_eq!(late, 0, "they have come to rest");
+        assert!(last < 5 * MINUTE, "they have come to rest");
         assert!(
             counts.least_rise >= -1e-9,
             "an exchange has lowered the total"
@@ -62,7 +56,7 @@ fn settle(sites: usize, load: f64, minutes: u64, seeds: std::ops::Range<u64>) ->
             counts.pending, 0,
             "a site has promised room that it does not have"
         );
-        gaps[2]
+        gap
     };
     seeds.map(gap).collect()
 }
@@ -76,12 +70,12 @@ fn assert_near(gaps: &[f64], mean: f64, most: f64) {
 
 #[test]
 fn a_crowd_at_85_percent_comes_to_rest_near_the_best_assignment() {
-    assert_near(&settle(5, 0.85, 40, seeds(3)), 2.0, 2.5);
+    assert_near(&settle(5, 0.85, seeds(6)), 2.0, 2.5);
 }
 
 #[test]
 fn a_crowd_at_70_percent_comes_to_rest_near_the_best_assignment() {
-    assert_near(&settle(5, 0.7, 40, seeds(3)), 1.0, 2.0);
+    assert_near(&settle(5, 0.7, seeds(6)), 1.0, 2.0);
 }
 
 #[test]
@@ -93,7 +87,7 @@ fn a_crowd_at_many_sites_comes_to_rest() {
         (sites, load.parse().expect("a load such as 0.7"))
     });
     let (sites, load) = given.unwrap_or((20, 0.85));
-    assert_near(&settle(sites, load, 40, 0..1), 2.0, 2.0);
+    assert_near(&settle(sites, load, 0..1), 2.0, 2.0);
 }
 
 #[test]

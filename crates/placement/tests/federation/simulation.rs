@@ -28,6 +28,8 @@ const REPORT_MS: u64 = 2_000;
 const ANSWER_MS: u64 = 3_000;
 /// How often an owner continues a trade.
 const TICK_MS: u64 = 1_000;
+/// When the first application arrives. All sites have reported by then.
+pub const FIRST_ARRIVAL: u64 = 10_000;
 /// How long another site must be better: as in a testnet.
 pub const HOLD: Duration = Duration::from_secs(10);
 
@@ -51,6 +53,8 @@ struct App {
     told: Option<(usize, Stake)>,
     /// Sites that have refused, and until when they are not asked.
     refused: BTreeMap<usize, u64>,
+    /// The site of its last release, and when that arrives.
+    released: (usize, u64),
     trade: Trade,
     /// The application that wants its place.
     wanted_by: Option<usize>,
@@ -289,6 +293,7 @@ impl Simulation {
             better_since: None,
             told: None,
             refused: BTreeMap::new(),
+            released: (0, 0),
             trade: Trade::default(),
             wanted_by: None,
             is_counted: false,
@@ -313,7 +318,7 @@ impl Simulation {
             simulation.after(site as u64 * 37, Event::Report(site));
         }
         for app in 0..simulation.apps.len() {
-            simulation.after(10_000 + app as u64 * pause, Event::Arrive(app));
+            simulation.after(FIRST_ARRIVAL + app as u64 * pause, Event::Arrive(app));
         }
         simulation
     }
@@ -336,7 +341,15 @@ impl Simulation {
         } else {
             100
         };
-        let delay = 5 + self.random.below(most);
+        let mut delay = 5 + self.random.below(most);
+        // An owner asks a site again only when its release has arrived, or is lost.
+        match event {
+            Event::Release { app, site, .. } => self.apps[app].released = (site, self.now + delay),
+            Event::Reserve { app, site, .. } if self.apps[app].released.0 == site => {
+                delay += self.apps[app].released.1.saturating_sub(self.now);
+            }
+            _ => {}
+        }
         self.after(delay, event);
     }
 
@@ -526,8 +539,7 @@ impl Simulation {
         problem.now = time;
         for (index, site) in problem.sites.iter_mut().enumerate() {
             site.refusals.clear();
-            let is_refused = app.trade.is_refused(&site.target, time);
-            if is_refused || app.refused.contains_key(&index) || app.old == Some(index) {
+            if app.refused.contains_key(&index) || app.old == Some(index) {
                 site.refusals.push("refused".to_owned());
             }
         }

@@ -226,9 +226,11 @@ impl Site {
     /// An owner no longer needs a promise, or a copy is gone. Copies that were `stuck` are not
     /// chosen again for a while.
     pub fn release(&mut self, uid: &AppUid, stuck: &[AppUid], now: Timestamp) {
+        let leavers = self.leaving.remove(uid).unwrap_or_default();
+        let leavers = leavers.iter().map(|leaver| &leaver.uid);
+        self.residents.occupy(leavers, now);
         self.residents.occupy(stuck, now.plus_millis(STUCK_MS));
         self.rooms.remove(uid);
-        self.leaving.remove(uid);
     }
 
     /// Forgets what it knows of copies that are gone.

@@ -33,8 +33,10 @@ pub(super) fn plan_placement(
         .map(|c| c.target.clone());
     let problem = problem_for(app, memory, world, current, trigger);
     let rests = rests(app, &problem);
-    // No news tell of the end of a refusal, or of the way to the places in `near`.
-    let is_calm = rests && memory.refusals.is_empty() && app.policy.near.is_empty();
+    // No news tell of the end of a refusal or of a pause between bids, or of the way to the places
+    // in `near`.
+    let waits = !memory.refusals.is_empty() || memory.trade.is_bidding();
+    let is_calm = rests && !waits && app.policy.near.is_empty();
     memory.rested = if is_calm {
         memory.rested.saturating_add(1)
     } else {

@@ -1,12 +1,13 @@
 //! Room that others have to leave first, and the prices for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code, Survey, Trial, Workload};
 use krake_model::report::Price;
 use krake_model::{AppKey, AppUid, Epoch, Resources, Timestamp};
-use krake_placement::exchange::{Leaver, Stake};
+use krake_placement::exchange::{Leaver, REACH, Stake};
 use krake_placement::trade::Terms;
 use serde_json::json;
 use tracing::debug;
@@ -91,10 +92,6 @@ impl Agent {
         for one in &waiting {
             trials.push(trial(&one.workload, Some(workload)));
         }
-        let residents = self.residents(&backend.name);
-        let survey = backend.driver.survey(&trials, &residents).await?;
-        let full = || BackendError::new(Code::NoCapacity, "it is full, and nothing leaves it");
-        let survey = survey.ok_or_else(full)?;
         let has_left = |leaver: &Leaver| !self.inner.ledger.runs(&leaver.uid, &backend.name);
         let applicant = Applicant {
             terms,
@@ -102,9 +99,17 @@ impl Agent {
             leavers,
             waiting: waiting.into_iter().map(|one| one.leavers).collect(),
         };
+        let now = now();
+        let full = || BackendError::new(Code::NoCapacity, "it is full, and nothing leaves it");
+        let may_go = applicant.may_go(backend.market.lock().residents(), now);
+        if may_go.is_empty() && fits.is_err() {
+            return Err(full());
+        }
+        let there = self.workloads(may_go);
+        let survey = backend.driver.survey(&trials, &there).await?;
+        let survey = survey.ok_or_else(full)?;
         let residents = backend.market.lock().residents().clone();
         let is_allowed = self.limit_without(backend, workload.uid, needs);
-        let now = now();
         let found = computed(survey, move |fits| {
             applicant.find_room(&residents, fits, is_allowed, now)
         });
@@ -134,11 +139,11 @@ impl Agent {
         }
     }
 
-    /// The workloads that run in a backend.
-    fn residents(&self, backend: &str) -> Vec<Arc<Workload>> {
-        let assigned = self.inner.ledger.at(backend);
-        let workloads = assigned.iter().map(|one| Arc::new(workload_of(one)));
-        workloads.collect()
+    /// The workloads of those applications that run here.
+    fn workloads(&self, uids: impl IntoIterator<Item = AppUid>) -> Vec<Arc<Workload>> {
+        let uids = uids.into_iter();
+        let assigned = uids.filter_map(|uid| self.inner.ledger.get(&uid).filter(|one| !one.delete));
+        assigned.map(|one| Arc::new(workload_of(&one))).collect()
     }
 
     /// Notes what owners say of their copies here. Returns which of these copies the site has.
@@ -162,7 +167,10 @@ impl Agent {
         };
         let assigned = self.inner.ledger.get(&release.uid);
         if assigned.is_none_or(|assigned| assigned.delete) {
+            let leavers = backend.reservations.lock().leavers(&release.uid);
             backend.reservations.lock().release(&release.uid);
+            // The copies that were to leave for it can take part in other exchanges again.
+            backend.market.lock().occupy(&leavers, now());
         }
         backend.market.lock().avoid(&release.stuck, now());
     }
@@ -211,7 +219,9 @@ impl Agent {
                 promised: promised.clone(),
             })
             .collect();
-        let there = self.residents(&backend.name);
+        let begun = now();
+        let able = (0..REACH).flat_map(|reach| residents.able(reach, f64::MAX, begun));
+        let there = self.workloads(able.map(|(_, uid)| uid).collect::<BTreeSet<_>>());
         let Some(survey) = backend.driver.survey(&trials, &there).await? else {
             return Ok(());
         };
@@ -219,7 +229,6 @@ impl Agent {
             .iter()
             .map(|size| self.limit_without(backend, NOBODY, Resources { pods: 1, ..*size }))
             .collect();
-        let begun = now();
         let prices = computed(survey, move |fits| {
             let fits = |needs: &Resources, gone: &[AppUid]| {
                 let trial = sizes.iter().position(|size| size == needs);

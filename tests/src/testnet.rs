@@ -105,11 +105,13 @@ fn programs() -> &'static Path {
         let mut build = krake_testnet::programs::cargo();
         build
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-            .args(["build", "--quiet", "--locked"])
-            .args(["-p", "krake-node", "-p", "krake-cli", "-p", "krake-testnet"]);
+            .args(["build", "--quiet", "--locked"]);
         let profile = directory.file_name().and_then(std::ffi::OsStr::to_str);
         if let Some(profile) = profile.filter(|profile| *profile != "debug") {
             build.args(["--profile", profile]);
+            build.args(["-p", "krake-node", "-p", "krake-cli", "-p", "krake-testnet"]);
+        } else {
+            build.args(krake_testnet::programs::AS_FOR_TESTS);
         }
         let built = build.status().expect("cargo can be started");
         assert!(built.success(), "the programs could not be built");

@@ -43,7 +43,7 @@ async fn send(site: &Site, token: &str, method: Method, path: &str, body: Value)
 
 #[test]
 fn a_quota_holds_exactly_when_all_nodes_accept_at_once_and_a_token_ends_everywhere() {
-    let net = Testnet::up(&["--sites", "5"]);
+    let net = Testnet::up(&["--sites", "10", "--shards", "4"]);
     let (sites, runtime) = (net.sites(), tokio::runtime::Runtime::new().unwrap());
     let created = net.krakectl(&["user", "create", "anna", "--ttl", "1h"]);
     succeeded(&created);

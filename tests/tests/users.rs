@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 const SOON: Duration = Duration::from_secs(120);
 /// Has a directory if the test only has to start a cluster there.
 const CLUSTER: &str = "KRAKE_TEST_CLUSTER";
+const EXITS_WITH_2: &str = "grep -q nothing /no/such/file";
 const SHOP: &str = include_str!("../../examples/shop.yaml");
 
 fn authority(name: &str) -> CertifiedKey {
@@ -75,6 +76,7 @@ struct Lab {
     /// oslo and bergen have a cluster. lund has none, and is the node that users know.
     sites: [Machine; 3],
     nodes: Vec<Running>,
+    kubelets: Vec<Running>,
     campus: CertifiedKey,
     laptop: Machine,
 }
@@ -86,6 +88,7 @@ impl Lab {
             directory: directory.to_owned(),
             sites: sites.map(|(name, number)| Machine::new(directory, name, number)),
             nodes: Vec::new(),
+            kubelets: Vec::new(),
             campus: authority("campus"),
             laptop: Machine::new(directory, "laptop", 100),
         };
@@ -100,7 +103,7 @@ impl Lab {
                 certify(&lab.campus, site, "elsewhere.example");
                 config += "api.tls_cert_file = 'tls.crt'\napi.tls_key_file = 'tls.key'\n";
             } else {
-                kubelet::simulate(&site.home, name, 10250, 7443);
+                kubelet::simulate(&site.home, name, [10250, 10251], 7443);
                 let mut cluster = site.command(std::env::current_exe().unwrap());
                 cluster.args(lab::only_this_test()).env(CLUSTER, &site.home);
                 cluster.env(
@@ -108,6 +111,9 @@ impl Lab {
                     kubectls().last().unwrap().parent().unwrap(),
                 );
                 succeeded(&run_within(&mut cluster, SOON * 2));
+                let line = "127.0.0.1:10250 127.0.0.1:10251 certificates/apiserver.crt certificates/apiserver.key";
+                let mut front = command(site, &directory.join("kubelet"), line);
+                lab.kubelets.push(Running::start(front.env("SITE", name)));
                 let shells = name == "oslo";
                 config += &format!("backends = [{{kubeconfig = 'kubeconfig', shells = {shells}}}]");
             }
@@ -239,16 +245,11 @@ impl Lab {
             .collect();
         std::fs::write(self.laptop.home.join("sent"), &content).unwrap();
         let there = self.sites[0].home.join("arrived");
-        // kwok never ends the input of a command, so `cp` cannot upload.
-        let upload = format!(
-            "--kubeconfig kubeconfig exec -i {pod} -- dd bs=3000000 count=1 iflag=fullblock of={}",
-            there.display()
-        );
-        let mut upload = command(&self.laptop, kubectls().last().unwrap(), &upload);
-        upload.stdin(std::fs::File::open(self.laptop.home.join("sent")).unwrap());
-        Running::start(&mut upload).word("copied");
+        kubectl(&format!("cp sent {pod}:{}", there.display()));
         kubectl(&format!("cp {pod}:{} back", there.display()));
         assert!(std::fs::read(self.laptop.home.join("back")).unwrap() == content);
+        let failing = self.kubectl(&format!("exec {pod} -- {EXITS_WITH_2}"));
+        assert_eq!(failing.status.code(), Some(2), "{failing:?}");
         refused(&self.kubectl(&format!("delete pod {pod}")), &["Forbidden"]);
         let forward = format!("--kubeconfig kubeconfig port-forward {pod} :80");
         let kubectl = kubectls().last().unwrap();
@@ -257,6 +258,61 @@ impl Lab {
             kubectl,
             &forward,
         )));
+    }
+
+    /// Gives all nodes one name, with lund first, and writes a kubeconfig for it.
+    fn share_a_name(&self) {
+        let lines = self.sites.iter().rev();
+        let lines = lines.map(|site| format!("{} krake.example\n", site.address));
+        let hosts = self.directory.join("hosts");
+        std::fs::write(
+            &hosts,
+            "127.0.0.1 localhost\n".to_owned() + &lines.collect::<String>(),
+        )
+        .unwrap();
+        // The lab has mounts of its own.
+        let mut mount = Command::new("mount");
+        succeeded(&run_within(
+            mount.arg("--bind").arg(hosts).arg("/etc/hosts"),
+            SOON,
+        ));
+        let config = self.user("config kubeconfig --shared-name krake.example:7443");
+        std::fs::write(self.laptop.home.join("shared"), config.stdout).unwrap();
+    }
+
+    fn pods_are_there_by_the_shared_name(&self) {
+        let pods = run(&self.laptop, "kubectl", "--kubeconfig shared get pods");
+        assert!(succeeded(&pods).contains("shop-"));
+    }
+
+    /// Sends thousands of wrong tokens from another machine, while the user works.
+    fn a_stranger_is_slowed(&self) {
+        let stranger = Machine::new(&self.directory, "stranger", 200);
+        let line = "--no-progress-meter --insecure --parallel --parallel-max 250 --parallel-immediate \
+                    --oauth2-bearer wrong --output /dev/null --write-out %{stderr}%{http_code}\n \
+                    https://192.0.2.1:7443/v1/status?try=[1-2000]";
+        let begun = Instant::now();
+        let mut flood = Running::start(&mut command(&stranger, Path::new("curl"), line));
+        wait_for("the stranger gives up", SOON, || {
+            succeeded(&self.kubectl("--context krake-oslo get pods"));
+            flood.child.try_wait().unwrap()
+        });
+        let said = flood.said();
+        let refusals = said.lines().filter(|line| *line == "401");
+        assert_eq!(refusals.count(), 2000, "{said}");
+        // Each of its connections waits a second for nearly every answer.
+        assert!(begun.elapsed() > Duration::from_secs(7));
+    }
+
+    /// The ID token that `krakectl` has stored.
+    fn id_token(&self) -> String {
+        let logins = self.laptop.home.join(".config/krake/logins");
+        let mut files = std::fs::read_dir(logins).unwrap().flatten();
+        let token = files.find_map(|file| {
+            let login: Value = serde_json::from_slice(&std::fs::read(file.path()).ok()?).ok()?;
+            Some(login["idToken"].as_str()?.to_owned())
+        });
+        token.unwrap()
     }
 
     /// The ports of pods lead to the node of their site, on its loopback address.
@@ -269,9 +325,13 @@ impl Lab {
     }
 
     fn a_shell_opens(&self) {
-        let exit = self.user("exec shop -- grep -q nothing /no/such/file");
-        refused(&exit, &["No such file"]);
+        let failing = self.user(&format!("exec shop -- {EXITS_WITH_2}"));
+        refused(&failing, &["No such file"]);
+        assert_eq!(failing.status.code(), Some(2));
         let krakectl = program("krakectl");
+        let mut count = command(&self.laptop, &krakectl, "exec -i shop -- wc -c");
+        count.stdin(std::fs::File::open(self.laptop.home.join("sent")).unwrap());
+        Running::start(&mut count).word("3000000");
         let line = format!(
             "nsenter --net=/run/netns/laptop {} exec -it shop -- sh",
             krakectl.display()
@@ -310,7 +370,12 @@ fn a_day_of_a_user(directory: &Path) {
         lab.log_in("ben", "browser")
             .contains("edit in the namespace team-b")
     );
+    let first = lab.id_token();
     succeeded(&lab.user("apply -f diary.yaml --wait"));
+    wait_for("krakectl renews the login", SOON, || {
+        succeeded(&lab.user("get apps"));
+        (lab.id_token() != first).then_some(())
+    });
     assert!(
         lab.log_in("anna", "device")
             .contains("edit in the namespace team-a")
@@ -340,6 +405,9 @@ fn a_day_of_a_user(directory: &Path) {
     }
     lab.kubectl_reaches_the_pods();
     lab.a_shell_opens();
+    lab.a_stranger_is_slowed();
+    lab.share_a_name();
+    lab.pods_are_there_by_the_shared_name();
 
     let (logs, forward) = (
         lab.beside("logs -f shop"),
@@ -359,6 +427,7 @@ fn a_day_of_a_user(directory: &Path) {
     lab.leads_to(&forward);
     assert!(succeeded(&lab.user("get apps")).contains("Running"));
     succeeded(&lab.kubectl("--context krake-bergen get pods"));
+    lab.pods_are_there_by_the_shared_name();
 
     // It never ends, since the catalog needs the vote of oslo.
     let _drain = Running::start(&mut command(
@@ -385,6 +454,7 @@ fn a_user_logs_in_from_elsewhere_looks_into_pods_and_outlives_a_node() {
         let prepare = |directory: &Path| {
             openid::install(directory);
             kubectls();
+            kubelet::build_front(directory);
         };
         lab::run(prepare, a_day_of_a_user);
     } else {

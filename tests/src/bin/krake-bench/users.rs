@@ -137,7 +137,7 @@ pub async fn run() {
         .local_addr()
         .unwrap()
         .port();
-    kubelet::simulate(cluster, &home.name, port, target);
+    kubelet::simulate(cluster, &home.name, [port; 2], target);
     // Only new machines get the kubelet's address.
     succeeded(&home.cluster(&["delete", "nodes", "--all"]));
     net.start_again(&[]);

@@ -122,7 +122,7 @@ pub enum Action {
     /// Answer the owner of a newcomer what it costs if this application leaves its place. `None` if
     /// it cannot leave.
     Offer(Option<f64>),
-    /// Tell the owner of a copy to leave.
+    /// Tell the owner of a copy to leave. If it does not, [`Trade::let_down`] follows.
     Leave(Leaver),
     /// Tell the owner of a copy that it need not leave.
     Stay(Leaver),
@@ -217,6 +217,8 @@ pub struct Trade {
     pause: i64,
     /// The time in which it bids for small gains.
     round: Option<Round>,
+    /// The newcomer for which it has made its last move.
+    left_for: Option<AppKey>,
     /// Its moves.
     pace: Pace,
     /// Sites that had no room, and until when they are not asked.
@@ -270,6 +272,7 @@ impl Trade {
     /// Notes such a move. It ends the trade.
     pub fn moved(&mut self, now: Timestamp) {
         self.pace.note(APP_LIMIT, now);
+        self.left_for = self.destination().and_then(|to| to.newcomer.clone());
         // Its own moves do not give it more time.
         let round = self.round;
         self.placed();
@@ -382,6 +385,7 @@ impl Trade {
         if !self.is_idle() {
             return false;
         }
+        self.left_for = None;
         let now = problem.now;
         let may_move = self.may_move(now);
         let cost = |site: &SiteState| cost_of(problem, site, 0).filter(|_| newcomer.reach > 0);
@@ -392,7 +396,7 @@ impl Trade {
         let place = suits.map(|refuge| Place {
             site: refuge.site.target.clone(),
             loss: refuge.loss,
-            budget: (refuge.cost > 0.0).then(|| newcomer.budget - refuge.loss),
+            budget: (refuge.cost > 0.0).then_some(newcomer.budget - refuge.loss),
             reach: 0,
         });
         let places = place.take(PLACES_MAX).collect();
@@ -567,6 +571,27 @@ impl Trade {
         match std::mem::take(&mut self.task) {
             Task::Offered(by, destination) if by == *newcomer => self.go(destination, now),
             task => self.task = task,
+        }
+    }
+
+    /// Whether the application is on its way for a newcomer, or has left for it.
+    pub fn leaves_for(&self, newcomer: &AppKey) -> bool {
+        let going = self.destination().and_then(|to| to.newcomer.as_ref());
+        going == Some(newcomer) || self.left_for.as_ref() == Some(newcomer)
+    }
+
+    /// The owner of a copy that was to leave says that it stays after all. The promise of its room
+    /// would only keep others out.
+    pub fn let_down(&mut self, leaver: &AppUid) {
+        let Task::Awaiting(destination, _) = &self.task else {
+            return;
+        };
+        if destination.leavers.iter().any(|one| one.uid == *leaver) {
+            self.actions.push(Action::Release {
+                site: destination.site.clone(),
+                stuck: vec![*leaver],
+            });
+            self.task = Task::Idle;
         }
     }
 

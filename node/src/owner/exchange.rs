@@ -162,8 +162,11 @@ impl Owner {
                 self.happen(&app, |trade, now| trade.heard(&leaver.uid, cost, now));
             }
             Action::Leave(leaver) => {
-                let request = Request::Leave(leaver.app.clone(), app);
-                let _ = self.ask_owner(&leaver.app, request).await;
+                let request = Request::Leave(leaver.app.clone(), app.clone());
+                let reply = self.ask_owner(&leaver.app, request).await;
+                if matches!(reply, Ok(Reply::Noted(leaves)) if leaves == [false]) {
+                    self.happen(&app, |trade, _| trade.let_down(&leaver.uid));
+                }
             }
             Action::Stay(leaver) => {
                 let request = Request::Stay(leaver.app.clone(), app);
@@ -241,8 +244,12 @@ impl Owner {
         match request {
             Request::Displace(request) => Reply::Cost(self.offer(request).await),
             Request::Leave(app, newcomer) => {
-                self.happen(&app, |trade, now| trade.leave(&newcomer, now));
-                Reply::Noted(Vec::new())
+                let mut leaves = Vec::new();
+                self.happen(&app, |trade, now| {
+                    trade.leave(&newcomer, now);
+                    leaves.push(trade.leaves_for(&newcomer));
+                });
+                Reply::Noted(leaves)
             }
             Request::Stay(app, newcomer) => {
                 self.happen(&app, |trade, now| trade.stay(&newcomer, now));

@@ -138,7 +138,8 @@ pub struct Applicant {
     /// Whether all of them have left.
     pub have_left: bool,
     /// The copies that leave for others which wait. For the one at `n`, trial `n + 1` is whether it
-    /// fits beside this application.
+    /// fits beside this application. If several wait, a last trial is whether this application fits
+    /// beside all of them.
     pub waiting: Vec<Vec<AppUid>>,
 }
 
@@ -173,9 +174,15 @@ impl Applicant {
         let keeps = |(index, theirs): (usize, &Vec<AppUid>), gone: &[AppUid]| {
             fits(index + 1, &[theirs, gone].concat())
         };
+        // Each of them may count on the same spare room.
+        let (count, theirs) = (self.waiting.len(), self.waiting.concat());
+        let keeps_all = |gone: &[AppUid]| count < 2 || keeps((count, &theirs), gone);
         let has_room = |gone: &[AppUid]| {
             let mut waiting = self.waiting.iter().enumerate();
-            is_allowed(gone) && fits(0, gone) && waiting.all(|one| keeps(one, gone))
+            is_allowed(gone)
+                && fits(0, gone)
+                && waiting.all(|one| keeps(one, gone))
+                && keeps_all(gone)
         };
         if has_room(&[]) {
             return Some(Vec::new());
@@ -219,6 +226,23 @@ mod tests {
 
     fn names(found: Option<Vec<Leaver>>) -> Option<Vec<String>> {
         found.map(|leavers| leavers.into_iter().map(|leaver| leaver.app.name).collect())
+    }
+
+    #[test]
+    fn an_application_must_fit_beside_all_that_wait_and_not_only_beside_each() {
+        let applicant = Applicant {
+            terms: Terms::default(),
+            leavers: vec![],
+            have_left: false,
+            waiting: vec![vec![uid(1)], vec![uid(2)]],
+        };
+        for fits_beside_all in [true, false] {
+            let fits = |trial: usize, gone: &[AppUid]| {
+                trial < 3 || fits_beside_all && gone == [uid(1), uid(2)]
+            };
+            let found = applicant.find_room(market(2).residents(), &fits, |_| true, at(0));
+            assert_eq!(found.is_some(), fits_beside_all);
+        }
     }
 
     #[test]

@@ -167,6 +167,8 @@ fn an_application_keeps_another_place_until_the_newcomer_has_decided() {
         stuck: vec![],
     }];
     let mut trade = offered();
+    trade.stay(&key("other"), at.now);
+    assert_eq!(trade.drain(), []);
     trade.stay(&key("new"), at.now);
     assert_eq!(trade.drain(), release);
     // The newcomer's owner may fail.
@@ -334,4 +336,160 @@ fn a_site_that_has_refused_is_no_refuge_for_a_while() {
         let stake = trade.look(&at).unwrap();
         assert_eq!(stake.losses[0].is_some(), can_leave, "{after}");
     }
+}
+
+#[test]
+fn a_newcomer_stops_waiting_for_a_copy_that_stays() {
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.1)));
+    bid(&mut trade, &mut at);
+    let site = at.sites[1].target.clone();
+    trade.answered(&site, Answer::IfTheseLeave(vec![leaver(1)]), at.now);
+    trade.heard(&uid(1), Some(0.1), at.now);
+    trade.drain();
+    trade.let_down(&uid(2));
+    assert!(!trade.is_idle());
+    trade.let_down(&uid(1));
+    let stuck = vec![uid(1)];
+    assert_eq!(trade.drain(), [Action::Release { site, stuck }]);
+    assert!(trade.is_idle());
+}
+
+#[test]
+fn a_copy_says_whether_it_still_leaves() {
+    let at = problem(&[(100.0, 0), (200.0, 2000)]);
+    let going = || {
+        let mut trade = Trade::default();
+        let newcomer = Newcomer {
+            app: key("new"),
+            budget: 1.0,
+            reach: 0,
+        };
+        trade.displace(newcomer, &at);
+        trade.answered(&at.sites[1].target, Answer::Reserved, at.now);
+        trade.leave(&key("new"), at.now);
+        assert!(trade.leaves_for(&key("new")) && !trade.leaves_for(&key("other")));
+        trade
+    };
+    let (mut arrived, mut failed) = (going(), going());
+    arrived.moved(at.now);
+    failed.abort(at.now);
+    assert!(arrived.leaves_for(&key("new")) && !failed.leaves_for(&key("new")));
+}
+
+#[test]
+fn a_bid_comes_sooner_after_a_new_price_or_when_the_site_said_later() {
+    let seconds_to_the_next = |answer: Answer, price: f64| {
+        let (mut trade, mut at) = (Trade::default(), crowded(Some(0.1)));
+        let site = at.sites[1].target.clone();
+        let wait = |trade: &mut Trade, at: &mut Problem| {
+            (1..1000).find(|_| {
+                at.now = at.now.plus_millis(1000);
+                trade.look(at);
+                !asked(&trade.drain()).is_empty()
+            })
+        };
+        wait(&mut trade, &mut at);
+        trade.answered(&site, answer, at.now);
+        wait(&mut trade, &mut at);
+        trade.answered(&site, Answer::Refused, at.now);
+        at.sites = crowded(Some(price)).sites;
+        wait(&mut trade, &mut at).unwrap()
+    };
+    assert_eq!(seconds_to_the_next(Answer::Refused, 0.115), 120);
+    assert_eq!(seconds_to_the_next(Answer::Refused, 0.125), 61);
+    assert_eq!(seconds_to_the_next(Answer::Later, 0.1), 60);
+}
+
+#[test]
+fn a_recent_move_leaves_less_for_those_that_make_way() {
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.1)));
+    trade.moved(at.now);
+    assert_eq!(asked(&bid(&mut trade, &mut at))[0].1, Some(0.76));
+}
+
+#[test]
+fn a_copy_displaces_others_only_with_a_reach_and_within_the_budget() {
+    let mut at = crowded(Some(0.9));
+    at.sites[2].free = Resources::ZERO;
+    // It gains 0.8 at the full site.
+    for (reach, budget, count) in [(1, 0.11, 1), (1, 0.09, 0), (0, 5.0, 0)] {
+        let mut trade = Trade::default();
+        let app = key("new");
+        trade.displace(Newcomer { app, budget, reach }, &at);
+        assert_eq!(asked(&trade.drain()).len(), count, "{reach} {budget}");
+    }
+    // It has only asked for free room.
+    let (mut trade, at) = (Trade::default(), problem(&[(100.0, 0), (200.0, 2000)]));
+    let (app, budget, reach) = (key("new"), 1.0, 0);
+    trade.displace(Newcomer { app, budget, reach }, &at);
+    trade.drain();
+    let answer = Answer::IfTheseLeave(vec![leaver(1)]);
+    trade.answered(&at.sites[1].target, answer, at.now);
+    assert_eq!(trade.drain(), [Action::Offer(None)]);
+}
+
+#[test]
+fn a_newcomer_waits_longer_for_owners_that_have_to_ask_others() {
+    for (reach, costs, millis) in [(0, [Some(0.1); 2], 6_000), (1, [None, Some(0.1)], 18_000)] {
+        let (mut trade, mut at) = (Trade::default(), crowded(None));
+        Arc::make_mut(&mut at.sites[1].prices)[0].costs = costs;
+        bid(&mut trade, &mut at);
+        let answer = Answer::IfTheseLeave(vec![leaver(1)]);
+        trade.answered(&at.sites[1].target, answer, at.now);
+        trade.tick(at.now.plus_millis(millis - 1));
+        assert!(!trade.is_idle(), "{reach}");
+        trade.tick(at.now.plus_millis(millis));
+        assert!(trade.is_idle(), "{reach}");
+    }
+}
+
+#[test]
+fn a_newcomer_that_waits_asks_once_a_second() {
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.1)));
+    bid(&mut trade, &mut at);
+    let site = at.sites[1].target.clone();
+    trade.answered(&site, Answer::IfTheseLeave(vec![leaver(1)]), at.now);
+    trade.heard(&uid(1), Some(0.1), at.now);
+    let terms = Terms {
+        is_agreed: true,
+        is_voluntary: true,
+        ..Terms::default()
+    };
+    assert_eq!(trade.drain().last(), Some(&Action::Ask { site, terms }));
+    for (millis, count) in [(0, 0), (999, 0), (1000, 1)] {
+        trade.tick(at.now.plus_millis(millis));
+        assert_eq!(asked(&trade.drain()).len(), count, "{millis}");
+    }
+}
+
+#[test]
+fn a_copy_remembers_every_refuge_that_refused_and_a_refused_bid_is_none() {
+    let newcomer = Newcomer {
+        app: key("new"),
+        budget: 1.0,
+        reach: 0,
+    };
+    let at = problem(&[(100.0, 0), (200.0, 2000), (300.0, 2000)]);
+    let mut trade = Trade::default();
+    trade.displace(newcomer, &at);
+    for site in &at.sites[1..] {
+        trade.answered(&site.target, Answer::Refused, at.now);
+    }
+    assert_eq!(trade.look(&at).unwrap().losses, [None; REACH]);
+
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.1)));
+    bid(&mut trade, &mut at);
+    trade.answered(&at.sites[1].target, Answer::Refused, at.now);
+    assert!(trade.look(&at).unwrap().losses[1] < Some(0.0));
+}
+
+#[test]
+fn a_price_that_the_round_has_seen_does_not_begin_another() {
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.5)));
+    for (price, minutes) in [(0.5, 5), (0.35, 5), (0.5, 90)] {
+        at.sites = crowded(Some(price)).sites;
+        last_bid(&mut trade, &mut at, minutes);
+    }
+    at.sites = crowded(Some(0.2)).sites;
+    assert_eq!(last_bid(&mut trade, &mut at, 5), None);
 }

@@ -108,6 +108,10 @@ enum Event {
         app: usize,
         newcomer: usize,
     },
+    LetDown {
+        app: usize,
+        newcomer: usize,
+    },
     Stay {
         app: usize,
         newcomer: usize,
@@ -483,6 +487,12 @@ impl Simulation {
             Event::Leave { app, newcomer } => {
                 let now = self.time();
                 self.trade(app, |trade| trade.leave(&key(newcomer), now));
+                if !self.apps[app].trade.leaves_for(&key(newcomer)) {
+                    self.send(Event::LetDown { app, newcomer });
+                }
+            }
+            Event::LetDown { app, newcomer } => {
+                self.trade(newcomer, |trade| trade.let_down(&uid(app)));
             }
             Event::Stay { app, newcomer } => {
                 let now = self.time();

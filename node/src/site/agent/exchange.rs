@@ -84,13 +84,20 @@ impl Agent {
             Err(error) if !may_wait => return Err(error),
             _ => {}
         }
-        let trial = |workload: &Arc<Workload>, beside: Option<&Arc<Workload>>| Trial {
+        let trial = |workload: &Arc<Workload>, beside: &[Arc<Workload>]| Trial {
             workload: Arc::clone(workload),
             promised: promised.iter().chain(beside).cloned().collect(),
         };
-        let mut trials = vec![trial(workload, None)];
-        for one in &waiting {
-            trials.push(trial(&one.workload, Some(workload)));
+        let others: Vec<_> = waiting
+            .iter()
+            .map(|one| Arc::clone(&one.workload))
+            .collect();
+        let mut trials = vec![trial(workload, &[])];
+        for other in &others {
+            trials.push(trial(other, std::slice::from_ref(workload)));
+        }
+        if others.len() > 1 {
+            trials.push(trial(workload, &others));
         }
         let has_left = |leaver: &Leaver| !self.inner.ledger.runs(&leaver.uid, &backend.name);
         let applicant = Applicant {

@@ -650,6 +650,27 @@ mod tests {
     }
 
     #[test]
+    fn the_places_metrics_and_cluster_kinds_of_a_spec_are_known() {
+        let of_cluster =
+            |kind| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "b"}});
+        let manifests = [
+            manifest("a"),
+            of_cluster("Namespace"),
+            of_cluster("PersistentVolume"),
+        ];
+        let placement = json!({"near": ["PT"], "weights": {"carbon": 1}, "require": ["pue < 2"]});
+        let spec = json!({"source": {"manifests": manifests}, "placement": placement});
+        let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
+        let definitions = Definitions::default();
+        let (policy, ..) = resolve(&spec, "shop", &definitions, &defaults());
+        assert_eq!(policy.near, [Place::parse("PT").unwrap()]);
+        let metrics = ["carbon", "pue"].map(str::to_owned);
+        assert_eq!(metrics_of(&spec, &definitions), metrics.into());
+        let found = cluster_kinds(&spec);
+        assert!(matches!(&found[..], [one] if one.message.starts_with("PersistentVolume belongs")));
+    }
+
+    #[test]
     fn with_volumes_an_app_waits_for_its_site_unless_its_user_says_otherwise() {
         let mode = |field: &str, value: Value| {
             let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}});

@@ -175,6 +175,9 @@ fn a_bid_goes_where_most_is_left_after_the_price() {
     assert_eq!(bids(&at, [None, Some(0.0), Some(0.0), None]), both);
     let turned = [both[1].clone(), both[0].clone()];
     assert_eq!(bids(&at, [None, Some(0.3), Some(0.0), None]), turned);
+    assert_eq!(bids(&at, [None, Some(0.1), Some(0.0), None]), both);
+    assert_eq!(bids(&at, [None, Some(0.6), Some(0.45), None]), both);
+    assert_eq!(bids(&at, [None, Some(0.5), Some(0.25), None]), turned);
     assert_eq!(bids(&at, [None, Some(0.78), None, None]), []);
     // One that runs nowhere gains a point for each core.
     at.current = None;
@@ -322,8 +325,11 @@ fn a_copy_takes_part_in_one_exchange_at_a_time() {
     };
     residents.note(uid(0), AppKey::new("default", "0"), stake);
     assert_eq!(chosen(&residents, at(9)), Some(uid(1)));
+    let next_free = [9, 10, 11].map(|now| residents.next_free(at(now)));
+    assert_eq!(next_free, [Some(at(10)), None, None]);
     assert_eq!(chosen(&residents, at(10)), Some(uid(0)));
-    residents.retain(|one| *one == uid(1));
+    assert!(!residents.retain(|_| true));
+    assert!(residents.retain(|one| *one == uid(1)));
     assert_eq!(chosen(&residents, at(10)), Some(uid(1)));
 }
 
@@ -417,4 +423,36 @@ proptest! {
         let least = machines.cheapest(size).unwrap();
         prop_assert!(cost >= least - 1e-9 && cost <= 2.0 * least + 1e-9, "{cost} {least}");
     }
+}
+
+#[test]
+fn an_application_with_data_does_not_bid_for_its_home() {
+    let mut at = problem(&[(100.0, 0), (200.0, 0)]);
+    at.policy.home = vec![Home::Site("site2".to_owned())];
+    for (has_data, count) in [(false, 1), (true, 0)] {
+        at.needs.has_data = has_data;
+        assert_eq!(bids(&at, &appraise(&at), |_, _| Some(0.0)).len(), count);
+    }
+}
+
+#[test]
+fn limits_hold_exactly() {
+    let stake = |loss| Stake {
+        weight: 100.0,
+        losses: [Some(loss); REACH],
+    };
+    assert!(!stake(0.0).differs(&stake(1.0)), "one least step");
+    let (mut residents, now) = (Residents::default(), Timestamp::default());
+    let app = AppKey::new("default", "a");
+    residents.note(uid(0), app.clone(), stake(1.0));
+    assert_eq!(residents.able(0, 2.0, now), []);
+    residents.note(uid(1), app.clone(), stake(1.0));
+    assert_eq!(residents.leaving(0, 4.0, now, |gone| gone.len() == 2), None);
+    let leaver = Leaver {
+        app,
+        uid: uid(0),
+        weight: 100.0,
+    };
+    let mut exchange = Exchange::new(2.0, &[leaver]);
+    assert_eq!(exchange.answer(&uid(0), Some(1.0)), Verdict::Agreed);
 }

@@ -419,6 +419,9 @@ fn kubectl_of(
         .arg("--kubeconfig")
         .arg(kubeconfig)
         .arg("--request-timeout=20s")
+        // The user's cache may know another server that had this port.
+        .arg("--cache-dir")
+        .arg(kubeconfig.with_extension("cache"))
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())

@@ -484,13 +484,7 @@ impl Simulation {
                 let now = self.time();
                 self.trade(newcomer, |trade| trade.heard(&uid(app), loss, now));
             }
-            Event::Leave { app, newcomer } => {
-                let now = self.time();
-                self.trade(app, |trade| trade.leave(&key(newcomer), now));
-                if !self.apps[app].trade.leaves_for(&key(newcomer)) {
-                    self.send(Event::LetDown { app, newcomer });
-                }
-            }
+            Event::Leave { app, newcomer } => self.leave(app, newcomer),
             Event::LetDown { app, newcomer } => {
                 self.trade(newcomer, |trade| trade.let_down(&uid(app)));
             }
@@ -503,6 +497,14 @@ impl Simulation {
                 self.send(Event::StakeNoted { app, site, stake });
             }
             Event::StakeNoted { app, site, stake } => self.apps[app].told = Some((site, stake)),
+        }
+    }
+
+    fn leave(&mut self, app: usize, newcomer: usize) {
+        let now = self.time();
+        self.trade(app, |trade| trade.leave(&key(newcomer), now));
+        if !self.apps[app].trade.leaves_for(&key(newcomer)) {
+            self.send(Event::LetDown { app, newcomer });
         }
     }
 

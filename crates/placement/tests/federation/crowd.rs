@@ -2,8 +2,8 @@
 
 use krake_model::metric::default_definitions;
 
-/// How many machines a site of the simulation has.
-const MACHINES: u64 = 5;
+/// The most cores of a machine, as in the testnet.
+const MACHINE_CORES: u64 = 11;
 /// The metrics that sites report and applications weigh.
 pub const METRICS: [&str; 3] = ["carbon", "latency", "price"];
 /// The sites of the testnet: carbon (g/kWh), price (EUR/kWh), cores.
@@ -75,9 +75,10 @@ pub struct Crowd {
 }
 
 impl Crowd {
-    /// A crowd that requests the share `load` of all CPU.
+    /// A crowd that requests the share `load` of all CPU. With five sites it is the one that
+    /// `krake-bench crowd` runs with the same seed.
     pub fn new(seed: u64, sites: usize, load: f64) -> Self {
-        let mut random = Random(seed.wrapping_mul(7919));
+        let mut random = Random(seed);
         let sites: Vec<SiteShape> = (0..sites)
             .map(|index| {
                 let (carbon, price, cores) = match TESTNET.get(index) {
@@ -89,9 +90,9 @@ impl Crowd {
                     ),
                 };
                 SiteShape {
-                    metrics: [carbon, random.between(5.0, 150.0), price],
-                    all: cores * 1000 / MACHINES * MACHINES,
-                    machine: cores * 1000 / MACHINES,
+                    metrics: [carbon, random.between(5.0, 150.0).round(), price],
+                    all: cores * 1000,
+                    machine: cores * 1000 / cores.div_ceil(MACHINE_CORES),
                 }
             })
             .collect();

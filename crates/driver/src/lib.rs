@@ -176,7 +176,8 @@ pub struct Trial {
 }
 
 /// Whether the workload of a trial would fit if some others were gone. The trial is given by its
-/// index.
+/// index. One of the others that is not among the survey's residents has been deleted, and what
+/// still ends of it counts as gone.
 pub type Fits<'a> = dyn Fn(usize, &[AppUid]) -> bool + 'a;
 
 /// What a backend knows of its room at one moment. It answers many questions without the backend.

@@ -51,9 +51,11 @@ impl Survey for Snapshot {
         let owners = self.owners();
         look(&|trial, gone| {
             let gone: HashSet<&AppUid> = gone.iter().collect();
+            // The pods of a deleted application may take their whole grace period to end.
+            let is_one_deleted = gone.iter().any(|uid| !self.residents.contains_key(uid));
             let goes = |pod: &Footprint| {
                 let owner = owners.get(&std::ptr::from_ref(pod)).copied().flatten();
-                owner.is_some_and(|uid| gone.contains(uid))
+                owner.map_or(pod.leaving && is_one_deleted, |uid| gone.contains(uid))
             };
             let question = questions.get(trial);
             question.is_some_and(|question| answer(&question.without(goes)).is_ok())

@@ -392,6 +392,22 @@ fn an_application_fits_where_others_have_left() {
     assert_eq!(answers, expected);
 }
 
+#[test]
+fn the_room_of_a_deleted_application_counts_while_its_pods_end() {
+    let deleted: AppUid = "00000000-0000-0000-0000-000000000001".parse().unwrap();
+    for is_ending in [true, false] {
+        let mut pod = running("old", "old", "a", &pod_of("3"));
+        if is_ending {
+            pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:30Z".into();
+        }
+        let mut snapshot = Snapshot::new(&Owned::new(&[node("a", "4")], &[pod]).view());
+        snapshot.trials = vec![(demand("new", &[set("new", 1, &pod_of("3"))]), vec![])];
+        let mut answers = None;
+        snapshot.look(&mut |fits| answers = Some((fits(0, &[]), fits(0, &[deleted]))));
+        assert_eq!(answers, Some((false, is_ending)));
+    }
+}
+
 /// The pods that a controller makes from a manifest.
 fn made(manifest: &Value, cluster: &Owned) -> Vec<Value> {
     let name = manifest["metadata"]["name"].as_str().unwrap();

@@ -111,6 +111,7 @@ fn candidates(record: &DecisionRecord, past: bool) -> String {
             }));
             if has_prices {
                 let price = candidate.room_price.map(|price| format!("-{price:.2}"));
+                let price = price.map(|price| price.replace("-0.00", "0.00"));
                 row.push(price.unwrap_or_else(|| "-".to_owned()));
             }
             row.push(if candidate.stickiness > 0.0 {

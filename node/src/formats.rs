@@ -16,8 +16,9 @@ pub const ASK_ROOM: &str = "ask-room";
 /// Applications with the field `spec.placement.home`.
 pub const HOME: &str = "application/home";
 /// Exchanges of applications between sites: the requests between owners and sites, and the prices
-/// in site reports.
-pub const EXCHANGE: &str = "exchange";
+/// in site reports. Nodes that read only `exchange` know no swaps, and encode the requests without
+/// them.
+pub const EXCHANGE: &str = "exchange/2";
 /// Applications with kinds that belong to a whole cluster. Each site's policy decides about them.
 pub const CLUSTER_KINDS: &str = "application/cluster-kinds";
 /// Applications with `spec.failover.mode: exclusive`, and their leases.

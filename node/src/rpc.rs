@@ -238,6 +238,8 @@ pub const fn accepted_until(expires_at: Timestamp) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
+    use krake_placement::swap::{Swaps, Vacancy};
+    use krake_placement::trade::Origin;
     use std::fmt::Debug;
 
     use serde::de::DeserializeOwned;
@@ -327,22 +329,29 @@ mod tests {
     }
 
     fn requests_of_exchanges(reserve: &Reserve, fields: &str) {
+        let uid = "100000000000000000000000000000000000000000000007";
+        let target = Target {
+            node: node(2),
+            site: "o".to_owned(),
+            backend: "b".to_owned(),
+        };
         let terms = Terms {
             budget: Some(0.5),
             reach: 1,
             is_agreed: false,
             is_voluntary: true,
+            vacancy: Some(Vacancy::new(&target, 2.0)),
+            after: Some(reserve.uid),
         };
         is(
             &Request::Bid(reserve.clone(), terms),
-            &format!("0108000000{fields}01000000000000e03f010001"),
+            &format!("0108000000{fields}01000000000000e03f010001013b5045bc000000000000004001{uid}"),
         );
         let release = Release {
             uid: reserve.uid,
             backend: "b".to_owned(),
             stuck: vec![reserve.uid],
         };
-        let uid = "100000000000000000000000000000000000000000000007";
         is(
             &Request::Release(release),
             &format!("0109000000{uid}0100000000000000620100000000000000{uid}"),
@@ -350,28 +359,34 @@ mod tests {
         let stake = Stake {
             weight: 2.0,
             losses: [None, Some(0.5)],
+            swaps: Swaps::NONE,
         };
         is(
             &Request::Stakes(vec![(reserve.uid, stake)]),
-            &format!("010a0000000100000000000000{uid}00000000000000400001000000000000e03f"),
+            &format!("010a0000000100000000000000{uid}00000000000000400001000000000000e03f00000000"),
         );
         let (shop, blog) = (AppKey::new("a", "shop"), AppKey::new("a", "blog"));
         let (one, other) = (
             "010000000000000061040000000000000073686f70",
             "0100000000000000610400000000000000626c6f67",
         );
+        let leaver = Leaver {
+            app: shop.clone(),
+            uid: reserve.uid,
+            weight: 2.0,
+        };
         let displace = Displace {
             app: shop.clone(),
             uid: reserve.uid,
-            site: Target {
-                node: node(2),
-                site: "o".to_owned(),
-                backend: "b".to_owned(),
-            },
+            site: target.clone(),
             newcomer: Newcomer {
                 app: blog.clone(),
                 budget: 0.5,
                 reach: 1,
+                origin: Some(Origin {
+                    leaver: leaver.clone(),
+                    site: target,
+                }),
             },
         };
         let site = concat!(
@@ -380,21 +395,18 @@ mod tests {
         );
         is(
             &Request::Displace(displace),
-            &format!("010b000000{one}{uid}{site}{other}000000000000e03f01"),
+            &format!(
+                "010b000000{one}{uid}{site}{other}000000000000e03f0101{one}{uid}0000000000000040{site}"
+            ),
         );
         is(
             &Request::Leave(shop.clone(), blog.clone()),
             &format!("010c000000{one}{other}"),
         );
         is(
-            &Request::Stay(shop.clone(), blog),
+            &Request::Stay(shop, blog),
             &format!("010d000000{one}{other}"),
         );
-        let leaver = Leaver {
-            app: shop,
-            uid: reserve.uid,
-            weight: 2.0,
-        };
         is(
             &Reply::IfTheseLeave(vec![leaver]),
             &format!("01090000000100000000000000{one}{uid}0000000000000040"),

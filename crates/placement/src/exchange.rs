@@ -30,11 +30,14 @@ use serde::{Deserialize, Serialize};
 use crate::appraisal::{Appraisal, Entry};
 use crate::decide::preference::{home, is_at_home, rank};
 use crate::decide::{Problem, SiteState, depends_on_load};
+use crate::swap::{Swaps, Vacancy};
 
 pub use crate::price::{cost, weight};
 
 /// By how much an exchange must raise the mean score of the applications that move.
-pub const STEP: f64 = 0.01;
+pub const STEP: f64 = 0.005;
+/// A score that changes by no more than this causes no message and no new bid.
+pub const NEWS: f64 = 0.01;
 /// How far an exchange reaches: a copy that leaves may push out others, and these only go to free
 /// room.
 pub const REACH: usize = krake_model::report::REACH;
@@ -53,6 +56,8 @@ pub struct Stake {
     /// What the total score would lose if the application left: first if it only goes to free room,
     /// then if others may leave for it. `None` if it cannot leave.
     pub losses: [Option<f64>; REACH],
+    /// What it would lose if the application took the place of a newcomer instead.
+    pub swaps: Swaps,
 }
 
 impl Stake {
@@ -60,10 +65,12 @@ impl Stake {
     /// message.
     pub fn differs(&self, now: &Self) -> bool {
         let differs = |(before, now): (&Option<f64>, &Option<f64>)| match (before, now) {
-            (Some(before), Some(now)) => (before - now).abs() > STEP * self.weight,
+            (Some(before), Some(now)) => (before - now).abs() > NEWS * self.weight,
             (before, now) => before != now,
         };
-        self.weight != now.weight || self.losses.iter().zip(&now.losses).any(differs)
+        self.weight != now.weight
+            || self.losses.iter().zip(&now.losses).any(differs)
+            || self.swaps.differs(&now.swaps, NEWS * self.weight)
     }
 }
 
@@ -138,12 +145,12 @@ pub fn stake(
 ) -> Stake {
     let refuges = refuges(problem, appraised, cost);
     let loss = |one: &Refuge<'_>| one.loss + one.cost;
+    let open = refuges.iter().find(|one| one.cost == 0.0);
     Stake {
         weight: weight(&problem.needs.resources),
-        losses: [
-            refuges.iter().find(|one| one.cost == 0.0).map(loss),
-            refuges.first().map(loss),
-        ],
+        losses: [open.map(loss), refuges.first().map(loss)],
+        // A swap needs free room for a stopover.
+        swaps: open.map_or(Swaps::NONE, |_| Swaps::of(problem, appraised)),
     }
 }
 
@@ -232,6 +239,25 @@ pub struct Leaver {
     pub weight: f64,
 }
 
+/// Where the copies may go that leave for a newcomer.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Ways {
+    /// Whether others may leave for them (1) or not (0).
+    pub reach: usize,
+    /// The place that the newcomer leaves.
+    pub vacancy: Option<Vacancy>,
+}
+
+impl Ways {
+    /// The ways of a newcomer that leaves no place.
+    pub const fn within(reach: usize) -> Self {
+        Self {
+            reach,
+            vacancy: None,
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 struct Resident {
     app: AppKey,
@@ -281,10 +307,10 @@ impl Residents {
     }
 
     /// The copies that could leave for less than `budget`, with what each costs, the cheapest first.
-    pub fn able(&self, reach: usize, budget: f64, now: Timestamp) -> Vec<(f64, AppUid)> {
+    pub fn able(&self, ways: Ways, budget: f64, now: Timestamp) -> Vec<(f64, AppUid)> {
         let mut able: Vec<(f64, AppUid)> = (self.known.iter())
             .filter(|(_, resident)| resident.busy_until <= now)
-            .filter_map(|(uid, resident)| Some((cost_of(&resident.stake, reach)?, *uid)))
+            .filter_map(|(uid, resident)| Some((cost_of(&resident.stake, ways)?, *uid)))
             .filter(|(cost, _)| *cost < budget)
             .collect();
         able.sort_by(|(a, one), (b, other)| a.total_cmp(b).then_with(|| one.cmp(other)));
@@ -293,19 +319,19 @@ impl Residents {
 
     /// Chooses the copies that should leave so that a newcomer fits, and says what this costs.
     ///
-    /// With `reach` 0, those that leave only go to free room. `fits` says whether the newcomer
-    /// would fit if these copies were gone. `None` if no set makes room for less than `budget`.
+    /// `fits` says whether the newcomer would fit if these copies were gone. `None` if no set makes
+    /// room for less than `budget`.
     ///
     /// Kubernetes chooses the victims of a preemption in a similar way: it takes out all of them,
     /// and takes back as many as possible, the most important first.
     pub fn leaving(
         &self,
-        reach: usize,
+        ways: Ways,
         budget: f64,
         now: Timestamp,
         mut fits: impl FnMut(&[AppUid]) -> bool,
     ) -> Option<(Vec<Leaver>, f64)> {
-        let able = self.able(reach, budget, now);
+        let able = self.able(ways, budget, now);
         let uids: Vec<AppUid> = able.iter().map(|(_, uid)| *uid).collect();
         // No copy before this one can be the most expensive that leaves.
         let (mut first, mut end) = (0, able.len());
@@ -330,15 +356,18 @@ impl Residents {
             }
         }
         let (set, cost) = best?;
-        let leavers = set.iter().map(|at| {
-            let resident = &self.known[&uids[*at]];
-            Leaver {
-                app: resident.app.clone(),
-                uid: uids[*at],
-                weight: resident.stake.weight,
-            }
-        });
+        let leavers = set.iter().filter_map(|at| self.leaver(&uids[*at]));
         Some((leavers.collect(), cost))
+    }
+
+    /// A copy as one that leaves. `None` if its owner has said nothing of it.
+    pub fn leaver(&self, uid: &AppUid) -> Option<Leaver> {
+        let resident = self.known.get(uid)?;
+        Some(Leaver {
+            app: resident.app.clone(),
+            uid: *uid,
+            weight: resident.stake.weight,
+        })
     }
 
     /// The site's price list for newcomers of these sizes.
@@ -361,7 +390,7 @@ impl Residents {
                 true => Some(0.0),
                 false => {
                     let fits = |gone: &[AppUid]| fits(needs, gone);
-                    Some(self.leaving(reach, f64::MAX, now, fits)?.1)
+                    Some(self.leaving(Ways::within(reach), f64::MAX, now, fits)?.1)
                 }
             };
             Price {
@@ -375,8 +404,11 @@ impl Residents {
 
 /// What it costs the newcomer if a copy leaves. One that would be better off elsewhere costs no
 /// less than the least step: it stays for a reason that the site does not know.
-fn cost_of(stake: &Stake, reach: usize) -> Option<f64> {
-    Some(stake.losses[reach]?.max(0.0) + stake.weight * STEP)
+fn cost_of(stake: &Stake, ways: Ways) -> Option<f64> {
+    let vacancy = ways.vacancy.filter(|one| stake.weight <= one.weight);
+    let swap = vacancy.and_then(|one| stake.swaps.loss(&one));
+    let losses = stake.losses[ways.reach].into_iter().chain(swap);
+    Some(losses.min_by(f64::total_cmp)?.max(0.0) + stake.weight * STEP)
 }
 
 /// The copies up to `last` that have to leave, with `last` itself. The most expensive ones stay if

@@ -18,6 +18,7 @@
 //!
 //! - [`appraisal`] says what each site is worth to an application, without writing a record.
 //! - [`exchange`] lets an application into a full site if others can leave it at a smaller loss.
+//! - [`swap`] lets those that leave take the place of the application that comes.
 //! - [`trade`] is the part of one application in exchanges, step by step.
 //! - [`pace`] limits how often applications move.
 
@@ -33,4 +34,5 @@ pub mod needs;
 pub mod pace;
 pub mod price;
 pub mod spec;
+pub mod swap;
 pub mod trade;

@@ -7,8 +7,10 @@
 //! All of it is memory. If it is lost, promises of room end by themselves, and a new owner begins
 //! again.
 
+mod messages;
 mod record;
 mod round;
+mod search;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,17 +19,19 @@ use krake_model::application::AppKey;
 use krake_model::decision::Target;
 use krake_model::ids::AppUid;
 use krake_model::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use crate::appraisal::{Appraisal, appraise};
 use crate::decide::{Problem, SiteState};
 use crate::exchange::{
-    Bid, Exchange, Leaver, REACH, STEP, Stake, Verdict, bids, cost, refuges, stake, weight,
+    Bid, Exchange, Leaver, NEWS, REACH, Stake, Verdict, bids, refuges, stake, weight,
 };
 use crate::pace::{Limit, Pace};
+use crate::swap::{self, Swaps};
 
+pub use self::messages::{Action, Answer, Destination, Leg, Newcomer, Origin, Terms};
 pub use self::record::exchanged;
 use self::round::Round;
+use self::search::{Place, Search, cost_of, swap_bids};
 
 /// How long an owner waits for the answer of a site, or of another owner with a reach of 0.
 const ANSWER_MS: i64 = 6_000;
@@ -35,6 +39,8 @@ const ANSWER_MS: i64 = 6_000;
 const OFFER_MS: i64 = 20_000;
 /// How long a newcomer waits for those that leave. Their new copies have to start first.
 const LEAVE_MS: i64 = 180_000;
+/// How long an application waits at a stopover. Its own new copy has to start, then the newcomer's.
+const STOPOVER_MS: i64 = 2 * LEAVE_MS;
 /// How long the owner has to assign an application to a site that has promised room.
 const READY_MS: i64 = 20_000;
 /// How often a newcomer asks whether the others have left.
@@ -42,134 +48,23 @@ const AGAIN_MS: u64 = 1_000;
 /// How long a site may say that there is no room after the others have left. Pods that are about to
 /// start may only seem to take it.
 const GRACE_MS: u64 = 15_000;
-/// How many places an owner tries for an application before it gives up for a while.
-const PLACES_MAX: usize = 4;
 /// How long a site is not asked again that had no room for an application that should leave its
 /// own.
 const REFUSED_MS: i64 = 10_000;
 /// After each bid that fails, the pause doubles, up to this many times the first one.
 const PAUSES_MAX: i64 = 2;
+/// The same while only a swap could pay. No price promises that, so more of these bids fail.
+const SWAP_PAUSES_MAX: i64 = 4;
 /// By how much the least step of an application rises with each of its recent moves. So exchanges
 /// that gain little end soon.
-const RISE: f64 = 0.01;
+const RISE: f64 = 0.005;
 /// How long a move counts for that.
 const RISEN_FOR: Duration = Duration::from_secs(3600);
 /// How often an application may move of its own accord, or for others.
 pub const APP_LIMIT: Limit = Limit {
-    most: 4,
+    most: 8,
     within: Duration::from_secs(600),
 };
-
-/// What an owner asks a site for, besides room for an application.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Terms {
-    /// What the copies may lose that leave for it. `None` if no copy shall leave.
-    pub budget: Option<f64>,
-    /// Whether others may leave for those that leave (1) or not (0).
-    pub reach: u8,
-    /// The copies in the way are leaving.
-    pub is_agreed: bool,
-    /// The application could stay where it is.
-    pub is_voluntary: bool,
-}
-
-/// A site's answer to an owner that asks for room.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Answer {
-    /// The site keeps the room for a while.
-    Reserved,
-    /// The site keeps the room for a while, but these copies are still in it.
-    IfTheseLeave(Vec<Leaver>),
-    /// There is no room.
-    Refused,
-    /// Too many applications have come lately.
-    Later,
-}
-
-/// An application that wants the place of another one.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Newcomer {
-    /// Its namespace and name.
-    pub app: AppKey,
-    /// What others may lose for it.
-    pub budget: f64,
-    /// Whether others may leave for those that leave (1) or not (0).
-    pub reach: u8,
-}
-
-/// What an owner has to do for a trade.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Action {
-    /// Ask a site for room. The answer goes to [`Trade::answered`].
-    Ask {
-        /// The site.
-        site: Target,
-        /// What is asked for.
-        terms: Terms,
-    },
-    /// Ask the owner of a copy what it costs if the copy leaves. The answer goes to
-    /// [`Trade::heard`].
-    Displace {
-        /// The copy.
-        leaver: Leaver,
-        /// Where it runs.
-        site: Target,
-        /// What it may cost.
-        budget: f64,
-        /// Whether others may leave for it.
-        reach: u8,
-    },
-    /// Answer the owner of a newcomer what it costs if this application leaves its place. `None` if
-    /// it cannot leave.
-    Offer(Option<f64>),
-    /// Tell the owner of a copy to leave. If it does not, [`Trade::let_down`] follows.
-    Leave(Leaver),
-    /// Tell the owner of a copy that it need not leave.
-    Stay(Leaver),
-    /// Give a site its promise back. It should not choose the copies that are `stuck` again soon.
-    Release {
-        /// The site.
-        site: Target,
-        /// The copies that could not leave.
-        stuck: Vec<AppUid>,
-    },
-}
-
-/// A site that has room for an application, or will have some when others have left.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Destination {
-    /// The site.
-    pub site: Target,
-    /// What the total score loses through the copies that leave it.
-    pub cost: f64,
-    /// The application that wanted the place where this one ran.
-    pub newcomer: Option<AppKey>,
-    /// The applications that leave it.
-    pub leavers: Vec<Leaver>,
-}
-
-/// A place that an owner tries for an application.
-#[derive(Clone, Debug, PartialEq)]
-struct Place {
-    site: Target,
-    /// What the total score loses through the application itself.
-    loss: f64,
-    /// What others may lose. `None` if no other shall leave.
-    budget: Option<f64>,
-    reach: u8,
-}
-
-/// An owner's search for room.
-#[derive(Clone, Debug, PartialEq)]
-struct Search {
-    /// What it tries now.
-    place: Place,
-    /// What it tries next.
-    others: Vec<Place>,
-    /// Who wants the application's own place.
-    newcomer: Option<Newcomer>,
-    is_voluntary: bool,
-}
 
 /// A newcomer's wait for others to leave.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -187,9 +82,9 @@ enum Task {
     #[default]
     Idle,
     /// It waits for the answer of a site.
-    Asking(Search),
+    Asking(Search, Place),
     /// It waits for the owners of the copies that shall leave.
-    Negotiating(Search, Exchange, Vec<Leaver>),
+    Negotiating(Search, Place, Exchange, Vec<Leaver>),
     /// It has found another place for the application, because a newcomer wants its own.
     Offered(AppKey, Destination),
     /// It waits until others have left.
@@ -217,19 +112,16 @@ pub struct Trade {
     pause: i64,
     /// The time in which it bids for small gains.
     round: Option<Round>,
-    /// The newcomer for which it has made its last move.
-    left_for: Option<AppKey>,
+    /// Where an exchange has moved it last.
+    left: Option<Destination>,
+    /// When it stops waiting at a stopover.
+    stopover_until: Timestamp,
     /// Its moves.
     pace: Pace,
     /// Sites that had no room, and until when they are not asked.
     refused: BTreeMap<Target, Timestamp>,
     /// What the owner has to do.
     actions: Vec<Action>,
-}
-
-/// What it takes an application to get into a full site.
-fn cost_of(problem: &Problem, site: &SiteState, reach: usize) -> Option<f64> {
-    cost(&site.prices, &problem.needs.resources, reach)
 }
 
 impl Trade {
@@ -249,7 +141,7 @@ impl Trade {
             Task::Offered(_, destination)
             | Task::Awaiting(destination, _)
             | Task::Ready(destination) => Some(destination),
-            Task::Idle | Task::Asking(_) | Task::Negotiating(..) => None,
+            Task::Idle | Task::Asking(..) | Task::Negotiating(..) => None,
         }
     }
 
@@ -269,14 +161,35 @@ impl Trade {
         self.pace.allows(APP_LIMIT, now)
     }
 
-    /// Notes such a move. It ends the trade.
+    /// Whether it may make both moves of a swap.
+    fn may_swap(&self, now: Timestamp) -> bool {
+        self.pace.count(APP_LIMIT.within, now) + 2 <= APP_LIMIT.most
+    }
+
+    /// Notes such a move. It ends the trade, unless it leads to a stopover.
     pub fn moved(&mut self, now: Timestamp) {
         self.pace.note(APP_LIMIT, now);
-        self.left_for = self.destination().and_then(|to| to.newcomer.clone());
+        self.left = self.destination().cloned();
         // Its own moves do not give it more time.
         let round = self.round;
         self.placed();
         self.round = round;
+        if let Some(Destination {
+            leg: Some(Leg::Stopover(origin)),
+            newcomer,
+            ..
+        }) = self.left.clone()
+        {
+            self.stopover_until = now.plus_millis(STOPOVER_MS);
+            let onward = Destination {
+                site: origin.site,
+                cost: 0.0,
+                newcomer,
+                leavers: vec![origin.leaver],
+                leg: Some(Leg::Onward),
+            };
+            self.go(onward, now);
+        }
     }
 
     /// The application was assigned to a site, so the trade has ended.
@@ -321,6 +234,9 @@ impl Trade {
             if !may_move {
                 stake.losses = [None; REACH];
             }
+            if !self.may_swap(problem.now) {
+                stake.swaps = Swaps::NONE;
+            }
             stake
         });
         self.is_bidding = false;
@@ -335,27 +251,43 @@ impl Trade {
         let weight = weight(&problem.needs.resources);
         let rise = RISE * weight * self.pace.count(RISEN_FOR, now) as f64;
         let wanted = bids(problem, appraised, |_, _| Some(0.0));
-        let bids = bids(problem, appraised, |site, reach| {
+        let mut bids = bids(problem, appraised, |site, reach| {
             Some(cost_of(problem, site, reach)? + rise)
         });
-        let surplus = bids.first().map(|bid| bid.budget - bid.cost);
-        let gain = surplus.unwrap_or_default() / weight;
-        let round = Round::after(self.round, appraised, gain, &problem.policy, now);
+        let surplus = bids.first().map_or(0.0, |bid| bid.budget - bid.cost);
+        let round = Round::after(
+            self.round,
+            appraised,
+            surplus / weight,
+            &problem.policy,
+            now,
+        );
         self.round = Some(round);
         // The search for a first place, or for the way home, does not end.
         let is_needed = problem.current.is_none() || bids.first().is_some_and(Bid::leads_home);
         let may_bid = is_needed || round.is_open(&problem.policy, now);
+        let mut swaps = swap_bids(problem, appraised, rise);
         // Prices change with every promise of room. Only the site has to stay the better one.
         let since = self.gains_since.filter(|since| *since <= now);
         self.gains_since = (!wanted.is_empty()).then(|| since.unwrap_or(now));
-        self.is_bidding = may_bid && surplus.is_some();
-        let Some((surplus, since)) = surplus.zip(self.gains_since).filter(|_| may_bid) else {
+        self.is_bidding = may_bid && !(bids.is_empty() && swaps.is_empty());
+        let margin = match is_needed {
+            true => 0.0,
+            false => weight * round.margin(&problem.policy, now),
+        };
+        let pays = |bid: &Bid<'_>| bid.budget - bid.cost > margin;
+        bids.retain(pays);
+        let pauses = bids.first().map_or(SWAP_PAUSES_MAX, |_| PAUSES_MAX);
+        let is_new = |swap: &Bid<'_>| bids.iter().all(|bid| bid.site.target != swap.site.target);
+        swaps.retain(|swap| pays(swap) && is_new(swap));
+        bids.extend(swaps);
+        let Some(since) = self.gains_since.filter(|_| may_bid && !bids.is_empty()) else {
             return;
         };
         let first = problem.policy.reschedule_interval.as_millis() as i64;
-        let longest = first.saturating_mul(PAUSES_MAX);
+        let longest = first.saturating_mul(pauses);
         let hold = problem.policy.hold_for.as_millis() as u64;
-        if (surplus - self.surplus).abs() > STEP * weight {
+        if (surplus - self.surplus).abs() > NEWS * weight {
             // Something has changed since the last bid.
             self.pause = 0;
             self.next_bid = self.next_bid.min(now.plus_millis(first));
@@ -369,14 +301,7 @@ impl Trade {
         let pause = self.pause.clamp(first, longest);
         self.next_bid = now.plus_millis(pause);
         self.pause = pause.saturating_mul(2);
-        let place = |bid: &Bid<'_>| Place {
-            site: bid.site.target.clone(),
-            loss: 0.0,
-            budget: Some(bid.budget - rise),
-            reach: bid.reach as u8,
-        };
-        let places = bids.iter().take(PLACES_MAX).map(place).collect();
-        self.ask(places, None, problem.current.is_some(), now);
+        self.ask(Search::bidding(problem, &bids, rise + margin), now);
     }
 
     /// A newcomer wants the application's place. Returns `false` if the owner is busy with another
@@ -385,63 +310,48 @@ impl Trade {
         if !self.is_idle() {
             return false;
         }
-        self.left_for = None;
+        self.left = None;
         let now = problem.now;
-        let may_move = self.may_move(now);
         let cost = |site: &SiteState| cost_of(problem, site, 0).filter(|_| newcomer.reach > 0);
-        let appraised = self.without_refusing(&appraise(problem), now);
-        let refuges = refuges(problem, &appraised, cost);
-        let suits = refuges.iter();
-        let suits = suits.filter(|refuge| may_move && refuge.loss + refuge.cost <= newcomer.budget);
-        let place = suits.map(|refuge| Place {
-            site: refuge.site.target.clone(),
-            loss: refuge.loss,
-            budget: (refuge.cost > 0.0).then_some(newcomer.budget - refuge.loss),
-            reach: 0,
+        let appraised = appraise(problem);
+        let refuges = match self.may_move(now) {
+            true => refuges(problem, &self.without_refusing(&appraised, now), cost),
+            false => Vec::new(),
+        };
+        let origin = newcomer.origin.as_ref().filter(|_| self.may_swap(now));
+        let swap = origin.and_then(|origin| {
+            let mut losses = swap::losses(problem, &appraised);
+            losses.find_map(|(loss, site)| (*site == origin.site).then_some(loss))
         });
-        let places = place.take(PLACES_MAX).collect();
-        self.ask(places, Some(newcomer), false, now);
+        self.ask(Search::leaving(newcomer, &refuges, swap), now);
         true
     }
 
-    /// Asks the first of some sites for room.
-    fn ask(
-        &mut self,
-        mut places: Vec<Place>,
-        newcomer: Option<Newcomer>,
-        is_voluntary: bool,
-        now: Timestamp,
-    ) {
-        if places.is_empty() {
+    /// Asks the next site of a search for room.
+    fn ask(&mut self, mut search: Search, now: Timestamp) {
+        if let Some(site) = search.let_go() {
+            self.release(site, Vec::new());
+        }
+        let Some((place, terms)) = search.advance() else {
             self.task = Task::Idle;
-            if newcomer.is_some() {
+            if search.newcomer.is_some() {
                 self.actions.push(Action::Offer(None));
             }
             return;
-        }
-        let place = places.remove(0);
-        self.actions.push(Action::Ask {
-            site: place.site.clone(),
-            terms: Terms {
-                budget: place.budget,
-                reach: place.reach,
-                is_agreed: false,
-                is_voluntary,
-            },
-        });
-        let search = Search {
-            place,
-            others: places,
-            newcomer,
-            is_voluntary,
         };
-        self.set(Task::Asking(search), now.plus_millis(ANSWER_MS));
+        let site = place.site.clone();
+        self.actions.push(Action::Ask { site, terms });
+        self.set(Task::Asking(search, place), now.plus_millis(ANSWER_MS));
+    }
+
+    fn release(&mut self, site: Target, stuck: Vec<AppUid>) {
+        self.actions.push(Action::Release { site, stuck });
     }
 
     /// A site has answered.
     pub fn answered(&mut self, site: &Target, answer: Answer, now: Timestamp) {
         let is_ours = match &self.task {
-            Task::Asking(search) => search.place.site == *site,
+            Task::Asking(_, place) => place.site == *site,
             Task::Awaiting(destination, _) => destination.site == *site,
             _ => false,
         };
@@ -449,25 +359,32 @@ impl Trade {
             return;
         }
         match (std::mem::take(&mut self.task), answer) {
-            (Task::Asking(search), Answer::Reserved) => {
-                self.secured(search, 0.0, Vec::new(), now);
+            (Task::Asking(search, mut place), Answer::Reserved) => {
+                // Room that is free already needs no stopover.
+                place.leg.take_if(|leg| *leg == Leg::Onward);
+                self.secured(search, place, 0.0, Vec::new(), now);
             }
-            (Task::Asking(search), Answer::IfTheseLeave(leavers))
-                if search.place.budget.is_some() =>
+            (Task::Asking(mut search, place), Answer::IfTheseLeave(_))
+                if place.leg == Some(Leg::Onward) =>
             {
-                self.negotiate(search, leavers, now);
+                search.stop_over(&place);
+                self.ask(search, now);
             }
-            (Task::Asking(search), answer) => {
+            (Task::Asking(search, place), Answer::IfTheseLeave(leavers))
+                if place.budget.is_some() =>
+            {
+                self.negotiate(search, place, leavers, now);
+            }
+            (Task::Asking(search, place), answer) => {
                 match answer {
                     Answer::Refused if search.newcomer.is_some() => {
                         self.refused.retain(|_, until| now < *until);
-                        let until = now.plus_millis(REFUSED_MS);
-                        self.refused.insert(search.place.site, until);
+                        self.refused.insert(place.site, now.plus_millis(REFUSED_MS));
                     }
                     Answer::Later => self.pause = 0,
                     _ => {}
                 }
-                self.ask(search.others, search.newcomer, search.is_voluntary, now);
+                self.ask(search, now);
             }
             (Task::Awaiting(destination, _), Answer::Reserved) => {
                 self.set(Task::Ready(destination), now.plus_millis(READY_MS));
@@ -490,30 +407,30 @@ impl Trade {
     }
 
     /// Asks the owners of the copies that would have to leave.
-    fn negotiate(&mut self, search: Search, leavers: Vec<Leaver>, now: Timestamp) {
-        let exchange = Exchange::new(search.place.budget.unwrap_or_default(), &leavers);
-        let (site, reach) = (&search.place.site, search.place.reach);
+    fn negotiate(&mut self, search: Search, place: Place, leavers: Vec<Leaver>, now: Timestamp) {
+        let exchange = Exchange::new(place.budget.unwrap_or_default(), &leavers);
         for leaver in &leavers {
             self.actions.push(Action::Displace {
                 leaver: leaver.clone(),
-                site: site.clone(),
+                site: place.site.clone(),
                 budget: exchange.left(),
-                reach,
+                reach: place.reach,
+                origin: search.origin.clone(),
             });
         }
-        let until = now.plus_millis(ANSWER_MS * (2 * i64::from(reach) + 1));
-        self.set(Task::Negotiating(search, exchange, leavers), until);
+        let until = now.plus_millis(ANSWER_MS * (2 * i64::from(place.reach) + 1));
+        self.set(Task::Negotiating(search, place, exchange, leavers), until);
     }
 
     /// The owner of a copy says what it costs if the copy leaves, or that it cannot leave.
     pub fn heard(&mut self, leaver: &AppUid, cost: Option<f64>, now: Timestamp) {
-        let Task::Negotiating(_, exchange, _) = &mut self.task else {
+        let Task::Negotiating(_, _, exchange, _) = &mut self.task else {
             return;
         };
         let verdict = exchange.answer(leaver, cost);
         match (verdict, std::mem::take(&mut self.task)) {
-            (Verdict::Agreed, Task::Negotiating(search, exchange, leavers)) => {
-                self.secured(search, exchange.spent(), leavers, now);
+            (Verdict::Agreed, Task::Negotiating(search, place, exchange, leavers)) => {
+                self.secured(search, place, exchange.spent(), leavers, now);
             }
             (Verdict::CalledOff, task) => self.call_off(task, now),
             (_, task) => self.task = task,
@@ -521,19 +438,28 @@ impl Trade {
     }
 
     /// The application has a place, perhaps one that others have to leave first.
-    fn secured(&mut self, search: Search, spent: f64, leavers: Vec<Leaver>, now: Timestamp) {
+    fn secured(
+        &mut self,
+        search: Search,
+        place: Place,
+        spent: f64,
+        leavers: Vec<Leaver>,
+        now: Timestamp,
+    ) {
         let destination = Destination {
-            site: search.place.site,
+            site: place.site,
             cost: spent,
             newcomer: search.newcomer.map(|newcomer| newcomer.app),
             leavers,
+            leg: place.leg,
         };
         let Some(newcomer) = destination.newcomer.clone() else {
+            // Those that wait for its place ask about this move, not about the last one.
+            self.left = None;
             return self.go(destination, now);
         };
         // What the application gains at its new site pays for those that leave for it there.
-        let cost = search.place.loss + spent;
-        self.actions.push(Action::Offer(Some(cost)));
+        self.actions.push(Action::Offer(Some(place.loss + spent)));
         let until = now.plus_millis(OFFER_MS);
         self.set(Task::Offered(newcomer, destination), until);
     }
@@ -541,15 +467,18 @@ impl Trade {
     /// Moves the application as soon as others have left its place.
     fn go(&mut self, destination: Destination, now: Timestamp) {
         if destination.leavers.is_empty() {
-            self.set(Task::Ready(destination), now.plus_millis(READY_MS));
-        } else {
-            self.ask_again(&destination);
-            let wait = Wait {
-                asked: now,
-                refused: None,
-            };
-            self.set(Task::Awaiting(destination, wait), now.plus_millis(LEAVE_MS));
+            return self.set(Task::Ready(destination), now.plus_millis(READY_MS));
         }
+        self.ask_again(&destination);
+        let wait = Wait {
+            asked: now,
+            refused: None,
+        };
+        let until = match destination.leg {
+            Some(Leg::Onward) => self.stopover_until,
+            _ => now.plus_millis(LEAVE_MS),
+        };
+        self.set(Task::Awaiting(destination, wait), until);
     }
 
     /// Tells the others to leave, and asks the site whether they have. Messages may get lost.
@@ -574,10 +503,11 @@ impl Trade {
         }
     }
 
-    /// Whether the application is on its way for a newcomer, or has left for it.
-    pub fn leaves_for(&self, newcomer: &AppKey) -> bool {
-        let going = self.destination().and_then(|to| to.newcomer.as_ref());
-        going == Some(newcomer) || self.left_for.as_ref() == Some(newcomer)
+    /// Whether the application is on its way, or has left, so that another one gets its place. One
+    /// that began the exchange leaves for whichever takes its place in a swap.
+    pub fn leaves_for(&self, other: &AppKey) -> bool {
+        let mut moves = self.destination().into_iter().chain(&self.left);
+        moves.any(|to| to.newcomer.as_ref().is_none_or(|by| by == other))
     }
 
     /// The owner of a copy that was to leave says that it stays after all. The promise of its room
@@ -587,10 +517,7 @@ impl Trade {
             return;
         };
         if destination.leavers.iter().any(|one| one.uid == *leaver) {
-            self.actions.push(Action::Release {
-                site: destination.site.clone(),
-                stuck: vec![*leaver],
-            });
+            self.release(destination.site.clone(), vec![*leaver]);
             self.task = Task::Idle;
         }
     }
@@ -608,9 +535,14 @@ impl Trade {
     /// Time has passed. While the trade is not idle, this is called about once a second.
     pub fn tick(&mut self, now: Timestamp) {
         // A clock that was set back ends the task, too.
-        let is_over = now >= self.until || self.until > now.plus_millis(LEAVE_MS);
+        let is_over = |until: Timestamp| now >= until || until > now.plus_millis(STOPOVER_MS);
+        let (is_over, may_stop_over) = (is_over(self.until), !is_over(self.stopover_until));
         match std::mem::take(&mut self.task) {
             Task::Idle => {}
+            // The place is free, but the move to the stopover has not ended yet.
+            Task::Ready(to) if is_over && may_stop_over && to.leg == Some(Leg::Onward) => {
+                self.go(to, now);
+            }
             task if is_over => self.call_off(task, now),
             Task::Awaiting(destination, mut wait) if now.millis_since(wait.asked) >= AGAIN_MS => {
                 self.ask_again(&destination);
@@ -624,8 +556,8 @@ impl Trade {
     /// Ends the trade, because the application has to go elsewhere, or is deleted.
     pub fn abort(&mut self, now: Timestamp) {
         let mut task = std::mem::take(&mut self.task);
-        if let Task::Asking(search) | Task::Negotiating(search, ..) = &mut task {
-            search.others.clear();
+        if let Task::Asking(search, _) | Task::Negotiating(search, ..) = &mut task {
+            search.end();
         }
         self.call_off(task, now);
     }
@@ -633,28 +565,32 @@ impl Trade {
     /// Gives up a place, and tries the next one.
     fn call_off(&mut self, task: Task, now: Timestamp) {
         self.task = Task::Idle;
-        let (site, stuck, leavers, next) = match task {
-            Task::Idle => return,
-            Task::Asking(search) => {
-                let site = search.place.site.clone();
-                (site, Vec::new(), Vec::new(), Some(search))
+        match task {
+            Task::Idle => {}
+            Task::Asking(search, place) => {
+                self.release(place.site, Vec::new());
+                self.ask(search, now);
             }
-            Task::Negotiating(search, exchange, leavers) => {
-                let site = search.place.site.clone();
-                (site, exchange.stuck().to_vec(), leavers, Some(search))
+            Task::Negotiating(search, place, exchange, leavers) => {
+                self.actions.extend(leavers.into_iter().map(Action::Stay));
+                self.release(place.site, exchange.stuck().to_vec());
+                self.ask(search, now);
             }
             Task::Offered(_, destination) => {
-                (destination.site, Vec::new(), destination.leavers, None)
+                let leavers = destination.leavers.iter().cloned();
+                self.actions.extend(leavers.map(Action::Stay));
+                self.give_up(destination);
             }
             // The others have left.
-            Task::Awaiting(destination, _) | Task::Ready(destination) => {
-                (destination.site, Vec::new(), Vec::new(), None)
-            }
-        };
-        self.actions.extend(leavers.into_iter().map(Action::Stay));
-        self.actions.push(Action::Release { site, stuck });
-        if let Some(search) = next {
-            self.ask(search.others, search.newcomer, search.is_voluntary, now);
+            Task::Awaiting(destination, _) | Task::Ready(destination) => self.give_up(destination),
+        }
+    }
+
+    /// Gives back the room at a destination, and with a stopover the place of the swap.
+    fn give_up(&mut self, destination: Destination) {
+        self.release(destination.site, Vec::new());
+        if let Some(Leg::Stopover(origin)) = destination.leg {
+            self.release(origin.site, Vec::new());
         }
     }
 }

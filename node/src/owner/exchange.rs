@@ -140,6 +140,7 @@ impl Owner {
                 site,
                 budget,
                 reach,
+                origin,
             } => {
                 let request = Request::Displace(Displace {
                     app: leaver.app.clone(),
@@ -149,6 +150,7 @@ impl Owner {
                         app: app.clone(),
                         budget,
                         reach,
+                        origin,
                     },
                 });
                 let cost = match self.ask_owner(&leaver.app, request).await {

@@ -135,7 +135,9 @@ pub struct Applicant {
     pub terms: Terms,
     /// The copies that it waits for, if it was promised their room.
     pub leavers: Vec<Leaver>,
-    /// Whether all of them have left.
+    /// The copy whose place it asks for in a swap, if that still runs here.
+    pub after: Option<Leaver>,
+    /// Whether all of `leavers` have left.
     pub have_left: bool,
     /// The copies that leave for others which wait. For the one at `n`, trial `n + 1` is whether it
     /// fits beside this application. If several wait, a last trial is whether this application fits
@@ -147,16 +149,12 @@ impl Applicant {
     /// The copies about which [`Applicant::find_room`] may ask the backend.
     pub fn may_go(&self, residents: &Residents, now: Timestamp) -> BTreeSet<AppUid> {
         let mut uids: BTreeSet<AppUid> = self.waiting.iter().flatten().copied().collect();
-        uids.extend(self.leavers.iter().map(|leaver| leaver.uid));
+        uids.extend((self.leavers.iter().chain(&self.after)).map(|leaver| leaver.uid));
         if let Some(budget) = self.terms.budget {
-            let able = residents.able(self.reach(), budget, now);
+            let able = residents.able(self.terms.ways(), budget, now);
             uids.extend(able.into_iter().map(|(_, uid)| uid));
         }
         uids
-    }
-
-    fn reach(&self) -> usize {
-        usize::from(self.terms.reach).min(krake_placement::exchange::REACH - 1)
     }
 
     /// Finds room for the application. Returns the copies that have to leave first, or `None` if
@@ -193,13 +191,18 @@ impl Applicant {
             let may_come = !self.have_left || has_room(&gone);
             return may_come.then(|| self.leavers.clone());
         }
-        let found = residents.leaving(self.reach(), self.terms.budget?, now, has_room)?;
+        if let Some(after) = &self.after {
+            return has_room(&[after.uid]).then(|| vec![after.clone()]);
+        }
+        let found = residents.leaving(self.terms.ways(), self.terms.budget?, now, has_room)?;
         Some(found.0)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use krake_placement::swap::Swaps;
+
     use super::*;
 
     fn uid(number: u128) -> AppUid {
@@ -217,6 +220,7 @@ mod tests {
             let stake = Stake {
                 weight: 1.0,
                 losses: [Some(number as f64 / 10.0); 2],
+                swaps: Swaps::NONE,
             };
             let app = AppKey::new("default", number.to_string());
             market.note(uid(number), app, stake);
@@ -233,6 +237,7 @@ mod tests {
         let applicant = Applicant {
             terms: Terms::default(),
             leavers: vec![],
+            after: None,
             have_left: false,
             waiting: vec![vec![uid(1)], vec![uid(2)]],
         };
@@ -254,6 +259,7 @@ mod tests {
                 ..Terms::default()
             },
             leavers: vec![],
+            after: None,
             have_left: false,
             waiting: vec![],
         };
@@ -289,11 +295,30 @@ mod tests {
     }
 
     #[test]
+    fn the_place_of_a_swap_is_promised_only_if_it_is_large_enough() {
+        let market = market(2);
+        let applicant = Applicant {
+            terms: Terms::default(),
+            leavers: vec![],
+            after: market.residents().leaver(&uid(2)),
+            have_left: true,
+            waiting: vec![],
+        };
+        assert_eq!(applicant.may_go(market.residents(), at(0)), [uid(2)].into());
+        let ask =
+            |fits: &Fits<'_>| names(applicant.find_room(market.residents(), fits, |_| true, at(0)));
+        assert_eq!(ask(&|_, gone| gone == [uid(2)]).unwrap(), ["2"]);
+        assert_eq!(ask(&|_, _| true).unwrap(), [""; 0]);
+        assert_eq!(ask(&|_, gone| gone.contains(&uid(1))), None);
+    }
+
+    #[test]
     fn room_that_another_one_waits_for_is_not_given_away() {
         let market = market(1);
         let applicant = Applicant {
             terms: Terms::default(),
             leavers: vec![],
+            after: None,
             have_left: false,
             waiting: vec![vec![uid(1)]],
         };

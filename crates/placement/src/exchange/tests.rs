@@ -171,19 +171,19 @@ fn a_bid_goes_where_most_is_left_after_the_price() {
     };
     let mut at = problem(&[(500.0, 0), (100.0, 0), (200.0, 0), (0.0, 2000)]);
     let named = |site: &str, budget| (site.to_owned(), budget);
-    let both = [named("site2", 0.78), named("site3", 0.58)];
+    let both = [named("site2", 0.79), named("site3", 0.59)];
     assert_eq!(bids(&at, [None, Some(0.0), Some(0.0), None]), both);
     let turned = [both[1].clone(), both[0].clone()];
     assert_eq!(bids(&at, [None, Some(0.3), Some(0.0), None]), turned);
     assert_eq!(bids(&at, [None, Some(0.1), Some(0.0), None]), both);
     assert_eq!(bids(&at, [None, Some(0.6), Some(0.45), None]), both);
     assert_eq!(bids(&at, [None, Some(0.5), Some(0.25), None]), turned);
-    assert_eq!(bids(&at, [None, Some(0.78), None, None]), []);
+    assert_eq!(bids(&at, [None, Some(0.79), None, None]), []);
     // One that runs nowhere gains a point for each core.
     at.current = None;
     assert_eq!(
         bids(&at, [None, Some(2.0), None, None]),
-        [named("site2", 3.78)]
+        [named("site2", 3.79)]
     );
     // The load changes with each exchange.
     at.current = Some(at.sites[0].target.clone());
@@ -209,6 +209,7 @@ fn a_site_hears_of_a_stake_when_it_has_changed_noticeably() {
     let stake = |weight, first, second| Stake {
         weight,
         losses: [first, second],
+        swaps: Swaps::NONE,
     };
     let told = stake(2.0, Some(0.5), Some(0.3));
     for (now, differs) in [
@@ -236,6 +237,7 @@ impl Machines {
             let stake = Stake {
                 weight: *size as f64 / 1000.0,
                 losses: [Some(*loss); REACH],
+                swaps: Swaps::NONE,
             };
             residents.note(
                 uid(number),
@@ -258,9 +260,9 @@ impl Machines {
 
     fn leaving(&self, size: u64, budget: f64) -> Option<(Vec<u128>, f64)> {
         let fits = |gone: &[AppUid]| self.fits(size, gone);
-        let (leaving, cost) = self
-            .residents()
-            .leaving(0, budget, Timestamp::default(), fits)?;
+        let (leaving, cost) =
+            self.residents()
+                .leaving(Ways::within(0), budget, Timestamp::default(), fits)?;
         let numbers = leaving.iter().map(|leaver| leaver.uid.as_uuid().as_u128());
         Some((numbers.collect(), cost))
     }
@@ -297,8 +299,8 @@ fn as_few_leave_as_free_a_machine() {
     assert_eq!(leaving(4000, 1.0), Some(vec![2, 3]));
     assert_eq!(leaving(4001, 1.0), None);
     // The losses, and the least step for each core.
-    assert_eq!(leaving(4000, 0.29), None);
-    assert_eq!(leaving(4000, 0.291), Some(vec![2, 3]));
+    assert_eq!(leaving(4000, 0.27), None);
+    assert_eq!(leaving(4000, 0.271), Some(vec![2, 3]));
 }
 
 #[test]
@@ -312,7 +314,7 @@ fn a_copy_takes_part_in_one_exchange_at_a_time() {
     let chosen = |residents: &Residents, now| {
         let fits = |gone: &[AppUid]| machines.fits(2000, gone);
         residents
-            .leaving(1, 1.0, now, fits)
+            .leaving(Ways::within(1), 1.0, now, fits)
             .map(|(leaving, _)| leaving[0].uid)
     };
     assert_eq!(chosen(&residents, at(0)), Some(uid(0)));
@@ -322,6 +324,7 @@ fn a_copy_takes_part_in_one_exchange_at_a_time() {
     let stake = Stake {
         weight: 2.0,
         losses: [Some(0.0); REACH],
+        swaps: Swaps::NONE,
     };
     residents.note(uid(0), AppKey::new("default", "0"), stake);
     assert_eq!(chosen(&residents, at(9)), Some(uid(1)));
@@ -347,9 +350,9 @@ fn the_price_list_says_what_it_takes_to_get_in() {
     let at = |size| cost(&prices, &cpu(size), 0).map(|cost| (cost * 1000.0).round() / 1000.0);
     assert_eq!(
         [1000, 2000, 4000].map(at),
-        [Some(0.0), Some(0.11), Some(0.43)]
+        [Some(0.0), Some(0.105), Some(0.415)]
     );
-    assert_eq!(at(1001), Some(0.11), "the next larger size counts");
+    assert_eq!(at(1001), Some(0.105), "the next larger size counts");
     assert_eq!([8000, 9000].map(at), [None, None]);
 }
 
@@ -362,7 +365,7 @@ fn an_exchange_is_agreed_when_all_can_leave_and_the_total_rises() {
     };
     let leaving = [leaver(1), leaver(2)];
     let begin = || Exchange::new(0.5, &leaving);
-    assert!((begin().left() - 0.48).abs() < 1e-9);
+    assert!((begin().left() - 0.49).abs() < 1e-9);
 
     let mut agreed = begin();
     assert_eq!(agreed.answer(&uid(1), Some(0.2)), Verdict::Wait);
@@ -377,10 +380,10 @@ fn an_exchange_is_agreed_when_all_can_leave_and_the_total_rises() {
         "not asked"
     );
     assert_eq!(agreed.answer(&uid(2), Some(0.27)), Verdict::Agreed);
-    assert!((agreed.spent() - 0.49).abs() < 1e-9);
+    assert!((agreed.spent() - 0.48).abs() < 1e-9);
 
     let mut dear = begin();
-    assert_eq!(dear.answer(&uid(1), Some(0.49)), Verdict::CalledOff);
+    assert_eq!(dear.answer(&uid(1), Some(0.495)), Verdict::CalledOff);
     assert_eq!(dear.stuck(), []);
 
     let mut stuck = begin();
@@ -391,7 +394,7 @@ fn an_exchange_is_agreed_when_all_can_leave_and_the_total_rises() {
     // A copy that is better off elsewhere does not pay for the newcomer.
     let mut better = begin();
     better.answer(&uid(1), Some(-5.0));
-    assert_eq!(better.answer(&uid(2), Some(0.49)), Verdict::CalledOff);
+    assert_eq!(better.answer(&uid(2), Some(0.495)), Verdict::CalledOff);
 }
 
 proptest! {
@@ -440,19 +443,23 @@ fn limits_hold_exactly() {
     let stake = |loss| Stake {
         weight: 100.0,
         losses: [Some(loss); REACH],
+        swaps: Swaps::NONE,
     };
-    assert!(!stake(0.0).differs(&stake(1.0)), "one least step");
+    assert!(!stake(0.0).differs(&stake(1.0)), "no news");
     let (mut residents, now) = (Residents::default(), Timestamp::default());
     let app = AppKey::new("default", "a");
     residents.note(uid(0), app.clone(), stake(1.0));
-    assert_eq!(residents.able(0, 2.0, now), []);
+    assert_eq!(residents.able(Ways::within(0), 1.5, now), []);
     residents.note(uid(1), app.clone(), stake(1.0));
-    assert_eq!(residents.leaving(0, 4.0, now, |gone| gone.len() == 2), None);
+    assert_eq!(
+        residents.leaving(Ways::within(0), 3.0, now, |gone| gone.len() == 2),
+        None
+    );
     let leaver = Leaver {
         app,
         uid: uid(0),
         weight: 100.0,
     };
-    let mut exchange = Exchange::new(2.0, &[leaver]);
+    let mut exchange = Exchange::new(1.5, &[leaver]);
     assert_eq!(exchange.answer(&uid(0), Some(1.0)), Verdict::Agreed);
 }

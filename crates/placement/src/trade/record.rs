@@ -3,7 +3,7 @@
 use krake_model::application::AppKey;
 use krake_model::decision::{DecisionRecord, Outcome, Verdict};
 
-use super::Destination;
+use super::{Destination, Leg};
 use crate::decide::{Choice, Judged, Problem, judge, order, record_of};
 use crate::price::weight;
 
@@ -77,12 +77,21 @@ fn reason(namespace: &str, destination: &Destination, price: f64, gain: Option<f
         Some(gain) => format!("its score is {gain:.3} higher"),
         None => "it had no site".to_owned(),
     };
-    match &destination.newcomer {
-        Some(newcomer) => {
-            let newcomer = named(newcomer);
-            format!("it makes way for {newcomer}, which gains more; at {site} {changes}{others}")
-        }
-        None => format!("at {site} {changes}{others}"),
+    let Some(newcomer) = destination.newcomer.as_ref().map(named) else {
+        return format!("at {site} {changes}{others}");
+    };
+    let makes_way = format!("it makes way for {newcomer}, which gains more");
+    match (&destination.leg, destination.leavers.first()) {
+        (Some(Leg::Stopover(origin)), _) => format!(
+            "{makes_way}; it stays at {site} only until {} has left {}, and then goes there",
+            named(&origin.leaver.app),
+            origin.site
+        ),
+        (Some(Leg::Onward), Some(leaver)) => format!(
+            "it made way for {newcomer}, and now takes the place that {} has left at {site}",
+            named(&leaver.app)
+        ),
+        _ => format!("{makes_way}; at {site} {changes}{others}"),
     }
 }
 
@@ -91,6 +100,7 @@ mod tests {
     use super::*;
     use crate::exchange::Leaver;
     use crate::exchange::tests::{problem, uid};
+    use crate::trade::Origin;
 
     #[test]
     fn the_record_says_for_whom_an_application_left_and_at_which_price() {
@@ -104,6 +114,7 @@ mod tests {
                 uid: uid(1),
                 weight: 1.0,
             }],
+            leg: None,
         };
         let record = exchanged(&at, &destination);
         let why = "at site2 its score is 0.400 higher; default/blog left site2 for it, at a price of 0.100";
@@ -129,5 +140,32 @@ mod tests {
             reason.contains("for an application of another namespace,"),
             "{reason}"
         );
+    }
+
+    #[test]
+    fn the_records_of_a_swap_say_where_the_application_stays_in_the_end() {
+        let at = problem(&[(100.0, 0), (200.0, 0), (500.0, 2000)]);
+        let leaver = Leaver {
+            app: AppKey::new("default", "shop"),
+            uid: uid(1),
+            weight: 2.0,
+        };
+        let origin = Origin {
+            leaver: leaver.clone(),
+            site: at.sites[1].target.clone(),
+        };
+        let mut destination = Destination {
+            site: at.sites[2].target.clone(),
+            cost: 0.0,
+            newcomer: Some(leaver.app.clone()),
+            leavers: Vec::new(),
+            leg: Some(Leg::Stopover(origin.clone())),
+        };
+        let why = "it makes way for default/shop, which gains more; it stays at site3 only until default/shop has left site2, and then goes there";
+        assert_eq!(exchanged(&at, &destination).reason, why);
+        (destination.site, destination.leg) = (origin.site, Some(Leg::Onward));
+        destination.leavers.push(leaver);
+        let why = "it made way for default/shop, and now takes the place that default/shop has left at site2";
+        assert_eq!(exchanged(&at, &destination).reason, why);
     }
 }

@@ -3,15 +3,24 @@
 //! Each exchange changes the prices, and so makes other exchanges possible. The least step ends
 //! such a chain, but not at a time that an operator could foresee. A round does: it begins when the
 //! application's scores change, and has a fixed length.
+//!
+//! Large gains come first in a round. An exchange for a small gain would otherwise use up moves, and
+//! often be undone by a later one.
 
 use krake_model::time::Timestamp;
 
 use crate::appraisal::Appraisal;
-use crate::exchange::STEP;
+use crate::exchange::NEWS;
 use crate::spec::ResolvedPolicy;
 
 /// The length of a round, in multiples of `holdFor`.
 const HOLDS: u64 = 20;
+/// The same for a round that begins because a price has fallen. It is for that gain only.
+const HOLDS_FOR_PRICE: u64 = 3;
+/// What an application must gain for each core at the beginning of a round, beyond all least steps.
+const MARGIN: f64 = 0.04;
+/// The time in which that falls to 0, in multiples of `holdFor`.
+const MARGIN_HOLDS: f64 = 14.0;
 
 /// The time after a change in which an application bids for any gain.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -19,6 +28,8 @@ pub(super) struct Round {
     began: Timestamp,
     /// The application's highest and mean score of all sites at that time.
     scores: [f64; 2],
+    /// Its length, in multiples of `holdFor`.
+    holds: u64,
     /// The highest gain that prices have promised in it, for each core.
     offered: f64,
 }
@@ -33,8 +44,9 @@ impl Round {
     /// The round in which an application is now, given the last one. `gain` is what prices promise
     /// it for each core.
     ///
-    /// A new round begins when its scores have changed, or when `gain` exceeds all gains of the
-    /// last round by its stickiness.
+    /// A new round begins when its scores have changed, and a short one when `gain` exceeds all
+    /// gains of the last round by twice its stickiness. The last exchanges of a round may by
+    /// themselves lower a price by less.
     pub(super) fn after(
         last: Option<Self>,
         appraised: &[Appraisal<'_>],
@@ -45,26 +57,42 @@ impl Round {
         let new = Self {
             began: now,
             scores: scores(appraised),
+            holds: HOLDS,
             offered: gain,
         };
         let is_same = |last: &Self| {
             let mut both = last.scores.iter().zip(new.scores);
-            last.began <= now && both.all(|(before, now)| (before - now).abs() <= STEP)
+            last.began <= now && both.all(|(before, now)| (before - now).abs() <= NEWS)
         };
         match last.filter(is_same) {
             Some(last) if last.is_open(policy, now) => Self {
                 offered: last.offered.max(gain),
                 ..last
             },
-            Some(last) if gain <= last.offered + policy.stickiness.max(STEP) => last,
-            _ => new,
+            Some(last) if gain <= last.offered + 2.0 * policy.stickiness.max(NEWS) => last,
+            Some(_) => Self {
+                holds: HOLDS_FOR_PRICE,
+                ..new
+            },
+            None => new,
         }
     }
 
     /// Whether the round lasts.
     pub(super) fn is_open(&self, policy: &ResolvedPolicy, now: Timestamp) -> bool {
-        // Without a `holdFor`, an application still needs a few looks to get through an exchange.
-        let hold = policy.hold_for.max(2 * policy.reschedule_interval);
-        now.millis_since(self.began) < HOLDS.saturating_mul(hold.as_millis() as u64)
+        now.millis_since(self.began) < self.holds.saturating_mul(hold(policy))
     }
+
+    /// What an application must gain now for each core, beyond all least steps.
+    pub(super) fn margin(&self, policy: &ResolvedPolicy, now: Timestamp) -> f64 {
+        let holds = now.millis_since(self.began) as f64 / hold(policy).max(1) as f64;
+        MARGIN * (1.0 - holds / MARGIN_HOLDS).max(0.0)
+    }
+}
+
+/// The `holdFor` by which rounds are measured, in milliseconds.
+fn hold(policy: &ResolvedPolicy) -> u64 {
+    // Without a `holdFor`, an application still needs a few looks to get through an exchange.
+    let hold = policy.hold_for.max(2 * policy.reschedule_interval);
+    hold.as_millis() as u64
 }

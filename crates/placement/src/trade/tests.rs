@@ -6,6 +6,8 @@ use krake_model::resources::Resources;
 use super::*;
 use crate::exchange::tests::{cpu, problem, uid};
 
+mod swaps;
+
 fn key(name: &str) -> AppKey {
     AppKey::new("default", name)
 }
@@ -22,6 +24,9 @@ fn crowded(price: Option<f64>) -> Problem {
         costs: [price; REACH],
     };
     problem.sites[1].prices = Arc::new(vec![price]);
+    // Its own site has room for another one, so no swap is cheaper than the price.
+    let costs = [Some(0.0); REACH];
+    problem.sites[0].prices = Arc::new(vec![Price { costs, ..price }]);
     problem
 }
 
@@ -59,7 +64,7 @@ fn a_newcomer_gets_in_when_the_others_have_left() {
     trade.look(&at);
     assert_eq!(trade.drain(), [], "the gain must last");
     let actions = bid(&mut trade, &mut at);
-    assert_eq!(asked(&actions), [("site2".to_owned(), Some(0.78), false)]);
+    assert_eq!(asked(&actions), [("site2".to_owned(), Some(0.71), false)]);
     let (now, site) = (at.now, at.sites[1].target.clone());
     trade.answered(&site, Answer::IfTheseLeave(vec![leaver(1), leaver(2)]), now);
     let displaced = trade.drain();
@@ -144,6 +149,7 @@ fn an_application_keeps_another_place_until_the_newcomer_has_decided() {
         app: key("new"),
         budget,
         reach: 0,
+        origin: None,
     };
     let offered = || {
         let mut trade = Trade::default();
@@ -188,11 +194,11 @@ fn an_application_keeps_another_place_until_the_newcomer_has_decided() {
 
 #[test]
 fn an_application_that_has_moved_often_stays_and_gains_need_to_be_larger() {
-    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.75)));
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.7)));
     trade.moved(at.now);
     at.now = at.now.plus_millis(60_000);
     trade.moved(at.now);
-    assert_eq!(asked(&bid(&mut trade, &mut at)), [], "0.78 - 0.04 is less");
+    assert_eq!(asked(&bid(&mut trade, &mut at)), [], "0.71 - 0.02 is less");
     at.now = at.now.plus_millis(3_600_000);
     // This begins a new round, and keeps the count of its moves.
     trade.placed();
@@ -200,7 +206,7 @@ fn an_application_that_has_moved_often_stays_and_gains_need_to_be_larger() {
     trade.abort(at.now);
     let stake = trade.look(&at).unwrap();
     assert!(stake.losses[0].is_some());
-    for _ in 0..4 {
+    for _ in 0..APP_LIMIT.most {
         trade.moved(at.now);
     }
     assert_eq!(trade.look(&at).unwrap().losses, [None; REACH]);
@@ -256,7 +262,7 @@ fn bids_end_with_the_round_and_begin_again_after_a_change() {
     let price =
         |price: f64| move |_: &mut Trade, at: &mut Problem| at.sites = crowded(Some(price)).sites;
     // The stickiness of its two cores is worth 0.2.
-    assert!(!bids_after(&price(0.32)) && bids_after(&price(0.28)));
+    assert!(!bids_after(&price(0.12)) && bids_after(&price(0.08)));
     let carbon = |site: usize, value: f64| {
         move |_: &mut Trade, at: &mut Problem| {
             at.sites[site].metrics.insert("carbon".to_owned(), value);
@@ -274,6 +280,7 @@ fn the_search_for_a_first_place_or_for_home_has_no_end() {
     let mut homeless = crowded(Some(0.5));
     homeless.current = None;
     homeless.sites[2].free = Resources::ZERO;
+    homeless.sites[0].prices = Arc::default();
     let mut away = crowded(Some(0.5));
     away.policy.home = vec![crate::home::Home::Site("site2".to_owned())];
     for mut at in [homeless, away] {
@@ -300,6 +307,7 @@ fn the_gain_of_a_copy_that_leaves_pays_for_those_that_leave_for_it() {
         app: key("new"),
         budget: 0.2,
         reach: 1,
+        origin: None,
     };
     assert!(trade.displace(newcomer, &at));
     // It gains 0.8 there.
@@ -312,7 +320,7 @@ fn the_gain_of_a_copy_that_leaves_pays_for_those_that_leave_for_it() {
     trade.drain();
     trade.heard(&uid(1), Some(0.89), at.now);
     let offer = trade.drain();
-    assert!(matches!(offer[..], [Action::Offer(Some(cost))] if (cost - 0.1).abs() < 1e-9));
+    assert!(matches!(offer[..], [Action::Offer(Some(cost))] if (cost - 0.095).abs() < 1e-9));
 }
 
 #[test]
@@ -322,6 +330,7 @@ fn a_site_that_has_refused_is_no_refuge_for_a_while() {
         app: key("new"),
         budget: 1.0,
         reach: 0,
+        origin: None,
     };
     trade.displace(newcomer, &at);
     trade.answered(&at.sites[1].target, Answer::Refused, at.now);
@@ -363,6 +372,7 @@ fn a_copy_says_whether_it_still_leaves() {
             app: key("new"),
             budget: 1.0,
             reach: 0,
+            origin: None,
         };
         trade.displace(newcomer, &at);
         trade.answered(&at.sites[1].target, Answer::Reserved, at.now);
@@ -404,7 +414,7 @@ fn a_bid_comes_sooner_after_a_new_price_or_when_the_site_said_later() {
 fn a_recent_move_leaves_less_for_those_that_make_way() {
     let (mut trade, mut at) = (Trade::default(), crowded(Some(0.1)));
     trade.moved(at.now);
-    assert_eq!(asked(&bid(&mut trade, &mut at))[0].1, Some(0.76));
+    assert_eq!(asked(&bid(&mut trade, &mut at))[0].1, Some(0.7));
 }
 
 #[test]
@@ -415,13 +425,29 @@ fn a_copy_displaces_others_only_with_a_reach_and_within_the_budget() {
     for (reach, budget, count) in [(1, 0.11, 1), (1, 0.09, 0), (0, 5.0, 0)] {
         let mut trade = Trade::default();
         let app = key("new");
-        trade.displace(Newcomer { app, budget, reach }, &at);
+        trade.displace(
+            Newcomer {
+                app,
+                budget,
+                reach,
+                origin: None,
+            },
+            &at,
+        );
         assert_eq!(asked(&trade.drain()).len(), count, "{reach} {budget}");
     }
     // It has only asked for free room.
     let (mut trade, at) = (Trade::default(), problem(&[(100.0, 0), (200.0, 2000)]));
     let (app, budget, reach) = (key("new"), 1.0, 0);
-    trade.displace(Newcomer { app, budget, reach }, &at);
+    trade.displace(
+        Newcomer {
+            app,
+            budget,
+            reach,
+            origin: None,
+        },
+        &at,
+    );
     trade.drain();
     let answer = Answer::IfTheseLeave(vec![leaver(1)]);
     trade.answered(&at.sites[1].target, answer, at.now);
@@ -468,6 +494,7 @@ fn a_copy_remembers_every_refuge_that_refused_and_a_refused_bid_is_none() {
         app: key("new"),
         budget: 1.0,
         reach: 0,
+        origin: None,
     };
     let at = problem(&[(100.0, 0), (200.0, 2000), (300.0, 2000)]);
     let mut trade = Trade::default();
@@ -490,6 +517,27 @@ fn a_price_that_the_round_has_seen_does_not_begin_another() {
         at.sites = crowded(Some(price)).sites;
         last_bid(&mut trade, &mut at, minutes);
     }
-    at.sites = crowded(Some(0.2)).sites;
+    at.sites = crowded(Some(0.05)).sites;
     assert_eq!(last_bid(&mut trade, &mut at, 5), None);
+}
+
+#[test]
+fn a_round_that_a_price_begins_is_short() {
+    let (mut trade, mut at) = (Trade::default(), crowded(Some(0.5)));
+    last_bid(&mut trade, &mut at, 100);
+    at.sites = crowded(Some(0.05)).sites;
+    let last = last_bid(&mut trade, &mut at, 100).unwrap();
+    assert!((4..6).contains(&last), "{last}");
+}
+
+#[test]
+fn a_small_gain_waits_until_larger_ones_have_had_their_turn() {
+    // It gains 0.79. The margin of its two cores falls from 0.08 to 0 within 28 minutes here.
+    for (price, first) in [(0.7, 1), (0.751, 15), (0.789, 28)] {
+        let (mut trade, mut at) = (Trade::default(), crowded(Some(price)));
+        trade.look(&at);
+        assert!(trade.is_bidding(), "it must not doze meanwhile");
+        let bids = (0..40).find(|_| last_bid(&mut trade, &mut at, 1).is_some());
+        assert_eq!(bids, Some(first), "{price}");
+    }
 }

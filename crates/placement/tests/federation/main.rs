@@ -3,9 +3,9 @@
 //! Many owners decide with views of different age. Messages take time, and some get lost.
 //! Everything that decides is the code that nodes run.
 //!
-//! `KRAKE_SEEDS=100 cargo test -p krake-placement --test federation -- --nocapture` tries more
-//! seeds and prints the figures. `KRAKE_CROWD=50,0.7` has another number of sites and load for the
-//! test with many sites.
+//! `KRAKE_SEEDS=100 cargo test -p krake-placement --test federation near_the_best -- --nocapture`
+//! tries more seeds and prints the figures. `KRAKE_CROWD=50,0.7` has another number of sites and
+//! load for the test with many sites.
 #![allow(clippy::print_stdout, reason = "the figures")]
 
 mod bound;
@@ -29,18 +29,18 @@ fn seeds(default: u64) -> std::ops::Range<u64> {
 /// Lets crowds arrive, and returns how far each is from the best assignment at the end, in percent.
 /// Those of even seeds arrive within two seconds, the others within a minute. Nothing may move
 /// after five minutes.
-fn settle(sites: usize, load: f64, seeds: std::ops::Range<u64>) -> Vec<f64> {
+fn settle(sites: usize, load: f64, loss_percent: u64, seeds: std::ops::Range<u64>) -> Vec<f64> {
     let gap = |seed| {
         let crowd = Crowd::new(seed, sites, load);
         let (best, count) = (bound(&crowd), crowd.apps.len());
         let within = if seed % 2 == 0 { 2_000 } else { MINUTE };
-        let mut simulation = Simulation::new(crowd, seed, within / count as u64, 2);
+        let mut simulation = Simulation::new(crowd, seed, within / count as u64, loss_percent);
         simulation.run(15 * MINUTE);
         let gap = 100.0 * (1.0 - simulation.total() / best);
         let counts = &simulation.counts;
         let last = counts.moves.last().map_or(0, |(at, _)| at - FIRST_ARRIVAL);
         println!(
-            "{sites} sites, load {load}, seed {seed}: {count} applications, {gap:.2} % below the bound; {} moves, the last after {} s; {} exchanges, {} messages",
+            "{sites} sites, load {load}, {loss_percent} % lost, seed {seed}: {count} applications, {gap:.2} % below the bound; {} moves, the last after {} s; {} exchanges, {} messages",
             counts.moves.len(),
             last / 1000,
             counts.exchanges,
@@ -70,12 +70,18 @@ fn assert_near(gaps: &[f64], mean: f64, most: f64) {
 
 #[test]
 fn a_crowd_at_85_percent_comes_to_rest_near_the_best_assignment() {
-    assert_near(&settle(5, 0.85, seeds(6)), 2.0, 2.5);
+    assert_near(&settle(5, 0.85, 0, seeds(6)), 1.0, 2.0);
 }
 
 #[test]
 fn a_crowd_at_70_percent_comes_to_rest_near_the_best_assignment() {
-    assert_near(&settle(5, 0.7, seeds(6)), 1.0, 2.0);
+    assert_near(&settle(5, 0.7, 0, seeds(6)), 0.6, 1.0);
+}
+
+#[test]
+fn a_crowd_comes_to_rest_although_messages_get_lost() {
+    assert_near(&settle(5, 0.85, 2, seeds(6)), 1.5, 3.0);
+    assert_near(&settle(5, 0.7, 2, seeds(6)), 0.7, 1.5);
 }
 
 #[test]
@@ -87,7 +93,7 @@ fn a_crowd_at_many_sites_comes_to_rest() {
         (sites, load.parse().expect("a load such as 0.7"))
     });
     let (sites, load) = given.unwrap_or((20, 0.85));
-    assert_near(&settle(sites, load, 0..1), 2.0, 2.0);
+    assert_near(&settle(sites, load, 2, 0..1), 2.0, 2.0);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use krake_placement::exchange::{Leaver, Price, Stake, weight};
 use krake_placement::needs::Needs;
 use krake_placement::pace::Limit;
 use krake_placement::spec::ResolvedPolicy;
-use krake_placement::trade::{Action, Answer, Newcomer, Terms, Trade};
+use krake_placement::trade::{Action, Answer, Leg, Newcomer, Terms, Trade};
 
 use crate::crowd::{Crowd, METRICS, Random};
 use crate::site::Site;
@@ -539,10 +539,11 @@ impl Simulation {
 
     /// The problem of an application, with the view of its owner.
     fn problem(&mut self, app: usize) -> &Problem {
-        let (now, time) = (self.now, self.time());
+        let (now, time, name) = (self.now, self.time(), key(app));
         let app = &mut self.apps[app];
         app.refused.retain(|_, until| *until > now);
         let problem = &mut self.views[app.owner];
+        problem.app = name;
         problem.uid = Some(app.uid);
         problem.needs.clone_from(&app.needs);
         problem.policy.clone_from(&app.policy);
@@ -623,6 +624,7 @@ impl Simulation {
                     site,
                     budget,
                     reach,
+                    origin,
                 } => self.send(Event::Displace {
                     app: app_of(&leaver),
                     site: index_of(&site),
@@ -630,6 +632,7 @@ impl Simulation {
                         app: key(app),
                         budget,
                         reach,
+                        origin,
                     },
                 }),
                 Action::Offer(loss) => {
@@ -657,7 +660,8 @@ impl Simulation {
             }
         }
         self.count(app);
-        let ready = self.apps[app].trade.ready();
+        let state = &self.apps[app];
+        let ready = state.trade.ready().filter(|_| !state.is_moving);
         if let Some(site) = ready.map(|destination| index_of(&destination.site)) {
             self.begin(app, site);
         }
@@ -684,7 +688,10 @@ impl Simulation {
         let (mut rise, mut moved) = (weight * (self.values[app][site] - now), weight);
         for leaver in leavers {
             if let Some(next) = self.apps[app_of(leaver)].trade.destination() {
-                let site = index_of(&next.site);
+                let site = match &next.leg {
+                    Some(Leg::Stopover(onward)) => index_of(&onward.site),
+                    _ => index_of(&next.site),
+                };
                 let (more, also) = self.rise(app_of(leaver), site, &next.leavers);
                 (rise, moved) = (rise + more, moved + also);
             }

@@ -167,26 +167,12 @@ impl Site {
         if request.is_voluntary && !self.arrivals.allows(self.limit, now) {
             return Answer::Later;
         }
-        let (machine, leavers) = match self.machine_for(needs, &[]) {
-            Some(machine) => (machine, Vec::new()),
-            None => {
-                let Some(budget) = request.budget else {
-                    return Answer::Refused;
-                };
-                let fits = |gone: &[AppUid]| self.machine_for(needs, gone).is_some();
-                let Some((leavers, _)) =
-                    self.residents
-                        .leaving(usize::from(request.reach), budget, now, fits)
-                else {
-                    return Answer::Refused;
-                };
-                let gone: Vec<AppUid> = leavers.iter().map(|leaver| leaver.uid).collect();
-                let machine = self.machine_for(needs, &gone).expect("it fits");
-                let busy = now.plus_millis(PROMISE_MS);
-                self.residents.occupy(&gone, busy);
-                (machine, leavers)
-            }
+        let Some(leavers) = self.in_the_way(needs, request, now) else {
+            return Answer::Refused;
         };
+        let gone: Vec<AppUid> = leavers.iter().map(|leaver| leaver.uid).collect();
+        let machine = self.machine_for(needs, &gone).expect("it fits");
+        self.residents.occupy(&gone, now.plus_millis(PROMISE_MS));
         let room = Room {
             machine,
             cpu_millis: needs.cpu_millis,
@@ -202,6 +188,20 @@ impl Site {
         }
         self.leaving.insert(*uid, leavers.clone());
         Answer::IfTheseLeave(leavers)
+    }
+
+    /// The copies that have to leave before an application fits.
+    fn in_the_way(&self, needs: &Resources, terms: Terms, now: Timestamp) -> Option<Vec<Leaver>> {
+        let fits = |gone: &[AppUid]| self.machine_for(needs, gone).is_some();
+        if fits(&[]) {
+            return Some(Vec::new());
+        }
+        if let Some(after) = terms.after {
+            let leaver = self.residents.leaver(&after).filter(|_| fits(&[after]))?;
+            return Some(vec![leaver]);
+        }
+        let found = (self.residents).leaving(terms.ways(), terms.budget?, now, fits)?;
+        Some(found.0)
     }
 
     /// A copy is to start. Returns whether its pod finds a machine.

@@ -297,6 +297,7 @@ mod tests {
                 app: AppKey::new("default", "new"),
                 budget: 1.0,
                 reach: 0,
+                origin: None,
             },
         };
         let ask =
@@ -325,6 +326,7 @@ mod tests {
             app: AppKey::new("default", "new"),
             budget: 1.0,
             reach: 0,
+            origin: None,
         };
         let current = Some(play.world.sites[0].target.clone());
         let problem = problem_for(

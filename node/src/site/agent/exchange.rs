@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use krake_driver::{BackendError, Code, Survey, Trial, Workload};
 use krake_model::report::Price;
 use krake_model::{AppKey, AppUid, Epoch, Resources, Timestamp};
-use krake_placement::exchange::{Leaver, REACH, Stake};
+use krake_placement::exchange::{Leaver, REACH, Stake, Ways};
 use krake_placement::trade::Terms;
 use serde_json::json;
 use tracing::debug;
@@ -75,7 +75,8 @@ impl Agent {
             (table.leavers(&workload.uid), waiting, left)
         };
         let fits = backend.driver.fits(workload, promised).await;
-        let may_wait = terms.budget.is_some() || !leavers.is_empty();
+        let after = self.in_the_way(backend, terms);
+        let may_wait = terms.budget.is_some() || after.is_some() || !leavers.is_empty();
         match fits {
             // The operator's limit may still be in the way.
             Ok(()) if waiting.is_empty() && (needs.fits(&left) || !may_wait) => {
@@ -104,6 +105,7 @@ impl Agent {
             terms,
             have_left: leavers.iter().all(has_left),
             leavers,
+            after,
             waiting: waiting.into_iter().map(|one| one.leavers).collect(),
         };
         let now = now();
@@ -127,6 +129,17 @@ impl Agent {
             BackendError::new(Code::NoCapacity, taken)
         };
         found.await?.ok_or(why)
+    }
+
+    /// The copy whose place an application asks for in a swap, if it runs on this backend.
+    fn in_the_way(&self, backend: &SiteBackend, terms: Terms) -> Option<Leaver> {
+        let ledger = &self.inner.ledger;
+        let uid = terms.after.filter(|uid| ledger.runs(uid, &backend.name))?;
+        Some(Leaver {
+            app: ledger.get(&uid)?.app,
+            uid,
+            weight: terms.vacancy?.weight,
+        })
     }
 
     /// Whether the operator's limit leaves enough for an application if others are gone.
@@ -227,7 +240,8 @@ impl Agent {
             })
             .collect();
         let begun = now();
-        let able = (0..REACH).flat_map(|reach| residents.able(reach, f64::MAX, begun));
+        let able =
+            (0..REACH).flat_map(|reach| residents.able(Ways::within(reach), f64::MAX, begun));
         let there = self.workloads(able.map(|(_, uid)| uid).collect::<BTreeSet<_>>());
         let Some(survey) = backend.driver.survey(&trials, &there).await? else {
             return Ok(());

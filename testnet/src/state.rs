@@ -58,6 +58,8 @@ pub enum Wish {
     Killed,
     /// Only the node killed, with `chaos kill --node-only`.
     NodeKilled,
+    /// Only the cluster killed, with `chaos kill --cluster-only`.
+    ClusterKilled,
     /// Paused with `chaos pause`.
     Paused,
 }

@@ -382,6 +382,7 @@ fn deaths(directory: &Directory, state: &State) -> Vec<Death> {
         let (node, cluster) = match site.wish {
             Wish::Running => (site.node, &site.cluster[..]),
             Wish::NodeKilled => (None, &site.cluster[..]),
+            Wish::ClusterKilled => (site.node, &[][..]),
             Wish::Stopped | Wish::Killed | Wish::Paused => (None, &[][..]),
         };
         let node = node.map(|node| ("node".to_owned(), node));

@@ -142,6 +142,9 @@ pub enum Chaos {
         /// Kill only the node; its cluster keeps running
         #[arg(long)]
         node_only: bool,
+        /// Kill only the cluster; its node keeps running
+        #[arg(long, conflicts_with = "node_only")]
+        cluster_only: bool,
     },
     /// Start a killed site again, with its data
     Restart {

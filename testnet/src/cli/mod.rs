@@ -85,7 +85,17 @@ async fn down(directory: &Directory, purge: bool) -> anyhow::Result<ExitCode> {
 async fn cause(directory: Directory, chaos: Chaos) -> anyhow::Result<ExitCode> {
     let testnet = Testnet::open(directory, &Progress::default()).await?;
     match chaos {
-        Chaos::Kill { site, node_only } => {
+        Chaos::Kill {
+            site,
+            cluster_only: true,
+            ..
+        } => {
+            testnet.kill_cluster(&site).await?;
+            print(&format!("killed the cluster of {site}"));
+        }
+        Chaos::Kill {
+            site, node_only, ..
+        } => {
             testnet.kill(&site, node_only).await?;
             let what = if node_only { "the node of " } else { "" };
             print(&format!("killed {what}{site}"));

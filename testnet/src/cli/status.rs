@@ -119,6 +119,7 @@ fn doing(directory: &Directory, site: &SiteState) -> &'static str {
         (_, true, true) => "running",
         (Wish::Killed, false, _) => "killed",
         (Wish::NodeKilled, false, true) => "node killed",
+        (Wish::ClusterKilled, true, false) => "cluster killed",
         (Wish::Stopped, false, _) => "stopped",
         (_, true, false) => "cluster died",
         (_, false, true) if has_left() => "left",

@@ -47,6 +47,31 @@ impl Testnet {
         Ok(())
     }
 
+    /// Kills the cluster of a site, and leaves its node running.
+    ///
+    /// # Errors
+    /// When there is no such site, or its cluster does not run.
+    pub async fn kill_cluster(&self, site: &str) -> anyhow::Result<()> {
+        let processes = self.directory.update(|state| {
+            let site = state.site_mut(site)?;
+            if site.cluster_alive().is_empty() {
+                let name = &site.profile.name;
+                bail!("the cluster of {name} does not run; start it with chaos restart {name}");
+            }
+            site.wish = match site.wish {
+                // Its node stays frozen until it is resumed.
+                Wish::Paused => Wish::Paused,
+                _ if site.node_alive() => Wish::ClusterKilled,
+                _ => Wish::Killed,
+            };
+            // The guard runs in the cluster.
+            let guard = site.guard.filter(|guard| guard.is_alive());
+            Ok([site.cluster_alive(), Vec::from_iter(guard)].concat())
+        })?;
+        process::kill_now(&processes).await;
+        Ok(())
+    }
+
     /// Restarts a killed site, first the cluster and then the node, and waits until the node
     /// answers. It then waits a while until the node is ready, and returns whether it is. A node is
     /// not ready while its groups have no majority, or their leaders are behind a partition.

@@ -15,6 +15,7 @@ mod catalog;
 #[allow(dead_code, reason = "the simulation makes sites, too")]
 mod crowd;
 mod etcd;
+mod machine;
 mod measure;
 mod rest;
 mod scale;
@@ -346,7 +347,7 @@ impl Bench {
         }
     }
 
-    async fn failover(&mut self, rounds: usize, failover: Value, label: &str) {
+    async fn failover(&mut self, rounds: usize, failover: Value, kill: &[&str], label: &str) {
         let home = HOME;
         let witness = self.site_where(|name| name != home);
         let mut times = Vec::new();
@@ -374,7 +375,7 @@ impl Bench {
             })
             .await;
             let start = Instant::now();
-            self.net.run(&["chaos", "kill", home]);
+            self.net.run(&[&["chaos", "kill", home], kill].concat());
             let end = self.running_elsewhere(&names, home).await;
             times.push((end - start).as_secs_f64());
             eprintln!("{label}: {:.1} s", (end - start).as_secs_f64());
@@ -573,6 +574,8 @@ enum Scenario {
     /// A crowd of applications that nearly fills five sites: how long they move, and how good the
     /// result is.
     Crowd,
+    /// Time until an application is ready that needs a machine of the worst of six sites.
+    Machine,
     /// 300 and 3,000 applications at rest: CPU of the nodes, and the time to submit them
     Rest,
     /// CPU time for reading metrics from a Prometheus.
@@ -594,6 +597,8 @@ enum Scenario {
     FailoverFast,
     /// The same with default settings.
     Failover,
+    /// The same when only the site's cluster dies, and its node lives.
+    FailoverCluster,
 }
 
 /// Returns the federation of five sites that several scenarios share, and starts it at first use.
@@ -636,6 +641,7 @@ async fn main() {
             Scenario::Wan => wan::run().await,
             Scenario::Asleep => scale::asleep().await,
             Scenario::Crowd => assignment::run(&arguments.crowd).await,
+            Scenario::Machine => machine::run().await,
             Scenario::Rest => rest::run().await,
             Scenario::Sources => sources::run().await,
             Scenario::Users => users::run().await,
@@ -646,11 +652,17 @@ async fn main() {
             Scenario::Leader => five(&mut shared).await.leader(100).await,
             Scenario::FailoverFast => {
                 let (bench, fast) = (five(&mut shared).await, json!({"detectAfter": "5s"}));
-                bench.failover(20, fast, "detectAfter 5 s").await;
+                bench.failover(20, fast, &[], "detectAfter 5 s").await;
             }
             Scenario::Failover => {
                 let bench = five(&mut shared).await;
-                bench.failover(20, json!({}), "default").await;
+                bench.failover(20, json!({}), &[], "default").await;
+            }
+            Scenario::FailoverCluster => {
+                let (bench, kill) = (five(&mut shared).await, ["--cluster-only"]);
+                bench
+                    .failover(10, json!({}), &kill, "only its cluster")
+                    .await;
             }
         }
         // The remaining applications would disturb the next scenario, because they move or keep its

@@ -217,6 +217,12 @@ pub trait Backend: Send + Sync + 'static {
     /// [`Code::Unreachable`] with the reason when the backend does not answer.
     async fn inventory(&self) -> Result<Inventory, BackendError>;
 
+    /// Whether the backend still answers. It is asked between two inventories, and must cost much
+    /// less than one.
+    async fn answers(&self) -> bool {
+        true
+    }
+
     /// Checks whether the site's policy admits a workload. Changes nothing.
     ///
     /// # Errors

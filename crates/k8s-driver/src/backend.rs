@@ -647,6 +647,10 @@ impl Backend for KubernetesBackend {
         })
     }
 
+    async fn answers(&self) -> bool {
+        self.inner().goes_on().await.is_ok()
+    }
+
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
         let inner = &self.inner();
         admit_namespace(&self.admitted, &workload.app.namespace)?;

@@ -115,7 +115,7 @@ impl Inner {
     ///
     /// `false` means that the version is older than before: the cluster's etcd was restored from a
     /// backup, or this is another cluster. Existing watches would then stay silent.
-    async fn goes_on(&self) -> Result<bool, BackendError> {
+    pub(super) async fn goes_on(&self) -> Result<bool, BackendError> {
         let (namespaces, _) = self.cluster.resource("v1", "Namespace").await?;
         let api = self.api(&namespaces, None);
         let params = ListParams::default().limit(1);

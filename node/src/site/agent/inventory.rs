@@ -23,6 +23,20 @@ use crate::site::reservations::{Room, UNLIMITED, shown};
 
 /// How often a backend's inventory is read.
 const INVENTORY_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a backend is asked in between whether it answers. `failover.detectAfter` counts from
+/// the first question that fails.
+const PROBE_INTERVAL: Duration = Duration::from_millis(1700);
+
+/// Returns when a backend that had an inventory no longer answers.
+async fn falls_silent(backend: &SiteBackend) {
+    loop {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let has_answered = backend.inventory.lock().is_ok();
+        if has_answered && !backend.driver.answers().await {
+            return;
+        }
+    }
+}
 
 impl Agent {
     /// The API kinds of each backend that answers.
@@ -273,7 +287,10 @@ impl Agent {
         let mut interval = tokio::time::interval(INVENTORY_INTERVAL);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            interval.tick().await;
+            tokio::select! {
+                _ = interval.tick() => {}
+                () = falls_silent(&backend) => {}
+            }
             let settled: BTreeSet<CopyKey> = {
                 let mut work = self.inner.work.lock();
                 let all = std::mem::take(&mut work.settled).into_iter();

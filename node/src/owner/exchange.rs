@@ -70,6 +70,10 @@ impl Owner {
         let is_ready = {
             let mut memory = memory.lock();
             happen(&mut memory.trade, now());
+            // Under the lock, so that no exchange begins in between.
+            if memory.trade.is_idle() {
+                self.inner.trades.lock().active.remove(app);
+            }
             memory.trade.ready().is_some()
         };
         self.carry_out(app, &memory);
@@ -90,9 +94,7 @@ impl Owner {
         }
         {
             let mut trades = self.inner.trades.lock();
-            if is_idle {
-                trades.active.remove(app);
-            } else {
+            if !is_idle {
                 trades.active.insert(app.clone());
             }
             if let Some(told) = untold {

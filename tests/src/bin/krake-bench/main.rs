@@ -350,6 +350,10 @@ impl Bench {
     async fn failover(&mut self, rounds: usize, failover: Value, kill: &[&str], label: &str) {
         let home = HOME;
         let witness = self.site_where(|name| name != home);
+        // Otherwise a round may wait until the next best site has removed the last one's namespace.
+        let mut keeper = application("keeper", &json!({}));
+        keeper["spec"]["placement"] = json!({"require": ["site is paris"]});
+        apply(&self.nodes[witness], &applications(), &keeper).await;
         let mut times = Vec::new();
         for _ in 0..rounds {
             let names: Vec<String> = (0..20).map(|_| self.name("failover")).collect();

@@ -163,8 +163,8 @@ fn the_wait_at_a_stopover_ends_when_the_newcomer_stays_or_after_a_while() {
             trade.answered(&at.sites[1].target, answer.clone(), now);
             trade.is_idle()
         };
-        let ended = (0..1000).find(is_over).unwrap() * 1000;
-        assert!((STOPOVER_MS..=STOPOVER_MS + READY_MS).contains(&ended));
+        let ended = (0..1000).find(is_over).unwrap();
+        assert!((360..=380).contains(&ended), "{ended}");
     }
 }
 
@@ -174,7 +174,18 @@ fn a_newcomer_names_its_place_and_leaves_it_for_whoever_takes_it() {
     at.uid = Some(uid(9));
     let actions = bid(&mut trade, &mut at);
     let vacancy = Some(Vacancy::new(&at.sites[0].target, 2.0));
-    assert!(matches!(&actions[..], [Action::Ask { terms, .. }] if terms.vacancy == vacancy));
+    let [Action::Ask { terms, .. }] = actions[..] else {
+        panic!("{actions:?}");
+    };
+    assert!(terms.is_voluntary);
+    // A reach that this version does not know counts as the longest.
+    for (asked, reach) in [(0, 0), (1, 1), (9, 1)] {
+        let terms = Terms {
+            reach: asked,
+            ..terms
+        };
+        assert_eq!(terms.ways(), Ways { reach, vacancy });
+    }
     let actions = answer(&mut trade, &at, 1, Answer::IfTheseLeave(vec![leaver(1)]));
     let [
         Action::Displace {
@@ -207,6 +218,17 @@ fn a_price_above_the_gain_gets_a_bid_if_the_own_place_is_worth_the_difference() 
         let (mut trade, mut at) = (Trade::default(), crowded(Some(1.0)));
         Arc::make_mut(&mut at.sites[0].prices)[0].costs = [here; REACH];
         assert_eq!(!bid(&mut trade, &mut at).is_empty(), bids, "{here:?}");
+    }
+}
+
+#[test]
+fn a_swap_must_at_least_pay_for_the_two_moves_of_the_copy_that_leaves() {
+    // The two moves cost 0.02, the margin nearly 0.08, and its own move 0.01.
+    for (carbon, bids) in [(447.0, false), (445.0, true)] {
+        let (mut trade, mut at) = (Trade::default(), crowded(Some(1.0)));
+        at.sites[0].prices = Arc::default();
+        at.sites[1].metrics.insert("carbon".to_owned(), carbon);
+        assert_eq!(!bid(&mut trade, &mut at).is_empty(), bids, "{carbon}");
     }
 }
 

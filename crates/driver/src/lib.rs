@@ -223,6 +223,12 @@ pub trait Backend: Send + Sync + 'static {
         true
     }
 
+    /// Returns at a sign that the backend may no longer answer, such as a broken connection. The
+    /// agent then checks at once whether it [`Backend::answers`].
+    async fn disturbed(&self) {
+        std::future::pending::<()>().await;
+    }
+
     /// Checks whether the site's policy admits a workload. Changes nothing.
     ///
     /// # Errors

@@ -651,6 +651,10 @@ impl Backend for KubernetesBackend {
         self.inner().goes_on().await.is_ok()
     }
 
+    async fn disturbed(&self) {
+        self.inner().capacity().watch_broke().await;
+    }
+
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
         let inner = &self.inner();
         admit_namespace(&self.admitted, &workload.app.namespace)?;

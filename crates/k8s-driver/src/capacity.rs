@@ -13,42 +13,60 @@ use kube::api::{Api, DynamicObject};
 use kube::core::ApiResource;
 use kube::runtime::watcher::{self, Event};
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tracing::debug;
 
 use crate::cluster::{CALL_TIME, WATCH_PAUSE, WATCH_PAUSE_MAX, WATCH_SECONDS};
-use crate::fit::{ClusterState, Growth, Machine, Placed, Shared};
+use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
 use crate::ledger::ObjectRef;
 
 /// Objects of one kind by name, or by `namespace/name`.
-#[derive(Debug)]
+trait Objects: Default {
+    type One;
+    /// Sets the object of a name. `None` removes it.
+    fn set(&mut self, name: String, one: Option<Self::One>);
+}
+
+impl<T> Objects for BTreeMap<String, T> {
+    type One = T;
+
+    fn set(&mut self, name: String, one: Option<T>) {
+        match one {
+            Some(one) => self.insert(name, one),
+            None => self.remove(&name),
+        };
+    }
+}
+
+impl Objects for Pods {
+    type One = Placed;
+
+    fn set(&mut self, name: String, one: Option<Placed>) {
+        match one {
+            Some(one) => self.insert(name, one),
+            None => self.remove(&name),
+        }
+    }
+}
+
+/// What the watch of one kind has told.
+#[derive(Debug, Default)]
 struct Part<T> {
-    known: BTreeMap<String, T>,
+    known: T,
     /// Entries of a list that is still being read.
-    listed: BTreeMap<String, T>,
+    listed: T,
     synced: bool,
     /// Why the last attempt to read them failed.
     failure: Option<String>,
-}
-
-impl<T> Default for Part<T> {
-    fn default() -> Self {
-        Self {
-            known: BTreeMap::new(),
-            listed: BTreeMap::new(),
-            synced: false,
-            failure: None,
-        }
-    }
 }
 
 /// What a watch tells, or why it broke.
 type News = Result<Event<DynamicObject>, String>;
 type Take = fn(&mut State, News);
 
-impl<T> Part<T> {
+impl<T: Objects> Part<T> {
     /// Takes news in. `read` returns `None` for an object that does not matter.
-    fn take(&mut self, news: News, mut read: impl FnMut(&DynamicObject) -> Option<T>) {
+    fn take(&mut self, news: News, mut read: impl FnMut(&DynamicObject) -> Option<T::One>) {
         let key = |object: &DynamicObject| {
             let metadata = &object.metadata;
             let name = metadata.name.clone().unwrap_or_default();
@@ -58,25 +76,14 @@ impl<T> Part<T> {
             }
         };
         match news {
-            Ok(Event::Init) => self.listed.clear(),
-            Ok(Event::InitApply(object)) => {
-                if let Some(one) = read(&object) {
-                    self.listed.insert(key(&object), one);
-                }
-            }
+            Ok(Event::Init) => self.listed = T::default(),
+            Ok(Event::InitApply(object)) => self.listed.set(key(&object), read(&object)),
             Ok(Event::InitDone) => {
                 self.known = std::mem::take(&mut self.listed);
                 self.synced = true;
             }
-            Ok(Event::Apply(object)) => {
-                match read(&object) {
-                    Some(one) => self.known.insert(key(&object), one),
-                    None => self.known.remove(&key(&object)),
-                };
-            }
-            Ok(Event::Delete(object)) => {
-                self.known.remove(&key(&object));
-            }
+            Ok(Event::Apply(object)) => self.known.set(key(&object), read(&object)),
+            Ok(Event::Delete(object)) => self.known.set(key(&object), None),
             Err(failure) => self.failure = Some(failure),
         }
     }
@@ -84,11 +91,11 @@ impl<T> Part<T> {
 
 #[derive(Debug, Default)]
 struct State {
-    machines: Part<Machine>,
-    pods: Part<Placed>,
+    machines: Part<BTreeMap<String, Machine>>,
+    pods: Part<Pods>,
     shared: Shared,
     /// The volumes of claims that are bound to one.
-    volumes: Part<String>,
+    volumes: Part<BTreeMap<String, String>>,
 }
 
 impl State {
@@ -125,17 +132,16 @@ impl State {
 }
 
 /// The capacity of a cluster. Its watches end when it is dropped.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Capacity {
     state: watch::Sender<State>,
+    broken: Notify,
 }
 
 impl Capacity {
     /// Starts the watches.
     pub(crate) fn follow(client: &kube::Client) -> Arc<Self> {
-        let capacity = Arc::new(Self {
-            state: watch::channel(State::default()).0,
-        });
+        let capacity = Arc::new(Self::default());
         let takes: [(ApiResource, Take); 3] = [
             (ApiResource::erase::<Node>(&()), State::take_node),
             (ApiResource::erase::<Pod>(&()), State::take_pod),
@@ -149,6 +155,11 @@ impl Capacity {
             tokio::spawn(follow(api, Arc::downgrade(&capacity), take));
         }
         capacity
+    }
+
+    /// Returns when a watch has broken since the last call.
+    pub(crate) async fn watch_broke(&self) {
+        self.broken.notified().await;
     }
 
     /// Asks a question about the cluster as it is now.
@@ -208,7 +219,7 @@ impl Capacity {
     /// Why a pod of this object fits on no node, if there is such a pod.
     pub(crate) fn why_unplaced(&self, object: &ObjectRef, namespace: &str) -> Option<String> {
         let state = self.state.borrow();
-        let mut pods = state.pods.known.values();
+        let mut pods = state.pods.known.notable();
         pods.find_map(|pod| {
             let why = pod.refusal()?;
             let is_of = pod.is_of(namespace, &object.kind, &object.name);
@@ -236,6 +247,7 @@ async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
                 debug!(%error, "a watch for capacity broke and is restarted");
                 let error = error.to_string();
                 capacity.state.send_modify(|state| take(state, Err(error)));
+                capacity.broken.notify_one();
                 drop(capacity);
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(WATCH_PAUSE_MAX);
@@ -298,9 +310,7 @@ mod tests {
 
     #[test]
     fn one_node_is_known_by_its_address_as_long_as_it_takes_pods() {
-        let capacity = Capacity {
-            state: watch::channel(State::default()).0,
-        };
+        let capacity = Capacity::default();
         let seen = |name: &str, cordoned: bool, addresses: Value| {
             let node = json!({"metadata": {"name": name}, "spec": {"unschedulable": cordoned}, "status": {
                 "conditions": [{"type": "Ready", "status": "True"}], "addresses": addresses}});
@@ -320,9 +330,7 @@ mod tests {
 
     #[test]
     fn only_claims_with_a_volume_hold_data_and_unread_ones_may() {
-        let capacity = Capacity {
-            state: watch::channel(State::default()).0,
-        };
+        let capacity = Capacity::default();
         let take = |event: Event<DynamicObject>| {
             let take = |state: &mut State| state.take_claim(Ok(event));
             capacity.state.send_modify(take);
@@ -355,9 +363,7 @@ mod tests {
                 {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d4", "uid": "1"}]},
             "status": {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable",
                 "message": "0/3 nodes are available: 3 Insufficient cpu."}]}});
-        let capacity = Capacity {
-            state: watch::channel(State::default()).0,
-        };
+        let capacity = Capacity::default();
         let pod: DynamicObject = serde_json::from_value(pod).unwrap();
         let apply = |state: &mut State| state.take_pod(Ok(Event::Apply(pod)));
         capacity.state.send_modify(apply);

@@ -17,6 +17,7 @@ mod cluster;
 mod exchange;
 mod explain;
 mod growth;
+mod pods;
 mod question;
 mod selector;
 mod summary;
@@ -30,6 +31,7 @@ use std::collections::BTreeSet;
 pub use self::cluster::{ClusterState, Machine, Placed, Shared};
 pub use self::exchange::Snapshot;
 pub use self::growth::Growth;
+pub use self::pods::Pods;
 pub use self::summary::{Summary, summary};
 pub use self::workload::{Demand, Reach, Volumes, uses};
 

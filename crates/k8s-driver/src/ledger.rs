@@ -60,7 +60,7 @@ impl ObjectRef {
             let group = object.api_version.split_once('/');
             group.map_or(String::new(), |(group, _)| group.to_owned())
         };
-        self.kind == other.kind && self.name == other.name && group(self) == group(other)
+        self.name == other.name && self.kind == other.kind && group(self) == group(other)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use krake_driver::{BackendError, Workload};
+use serde_json::Value;
 
 use super::Inner;
 use super::objects::taken;
@@ -17,11 +18,19 @@ impl Inner {
         promised: &[Arc<Workload>],
     ) -> Result<(), BackendError> {
         let place = self.place_of(workload);
+        let own = workload.components.iter().filter_map(ObjectRef::of);
+        let own: Vec<ObjectRef> = own.collect();
+        // Names nearly always differ, so they are compared before anything is copied.
+        let is_namesake = |manifest: &&Value| {
+            let name = manifest["metadata"]["name"].as_str();
+            own.iter().any(|object| name == Some(&object.name))
+        };
         let others = promised.iter().filter(|other| other.uid != workload.uid);
-        let others = others.filter(|other| self.place_of(other) == place);
         let coming: Vec<(ObjectRef, String)> = others
             .flat_map(|other| {
-                let objects = other.components.iter().filter_map(ObjectRef::of);
+                let namesakes = other.components.iter().filter(is_namesake);
+                let here = namesakes.filter(|_| self.place_of(other) == place);
+                let objects = here.filter_map(ObjectRef::of);
                 objects.map(|object| (object, other.app.to_string()))
             })
             .collect();
@@ -33,13 +42,13 @@ impl Inner {
             stays && ledger.uid != workload.uid && ledger.namespace == place
         });
         let there: Vec<_> = there.map(|known| &known.ledger).collect();
-        for object in workload.components.iter().filter_map(ObjectRef::of) {
-            let has = |one: &ObjectRef| one.is(&object);
+        for object in &own {
+            let has = |one: &ObjectRef| one.is(object);
             if let Some(other) = there.iter().find(|ledger| ledger.objects.iter().any(has)) {
-                return Err(taken(&object, &other.app.to_string()));
+                return Err(taken(object, &other.app.to_string()));
             }
             if let Some((_, other)) = coming.iter().find(|(one, _)| has(one)) {
-                return Err(taken(&object, other));
+                return Err(taken(object, other));
             }
         }
         Ok(())

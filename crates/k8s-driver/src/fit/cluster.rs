@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::amounts::{Amounts, is_sidecar, list, offered, requests};
 use super::growth::Growth;
+use super::pods::Pods;
 use super::selector::{Labels, Near};
 
 /// Labels that differ between all pods of an object. Without them, these pods share one
@@ -319,7 +320,7 @@ impl Placed {
         self.footprint.is_of(namespace, kind, name)
     }
 
-    pub(super) fn footprint(&self) -> &Footprint {
+    pub(super) const fn footprint(&self) -> &Arc<Footprint> {
         &self.footprint
     }
 }
@@ -352,8 +353,8 @@ impl Shared {
 pub struct ClusterState<'a> {
     /// Its machines by name.
     pub machines: &'a BTreeMap<String, Machine>,
-    /// Its pods as `namespace/name`.
-    pub pods: &'a BTreeMap<String, Placed>,
+    /// Its pods.
+    pub pods: &'a Pods,
     /// What it may add by itself.
     pub growth: Option<&'a Growth>,
 }

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use krake_driver::{Fits, Survey};
 use krake_model::AppUid;
 
-use super::cluster::{Footprint, Machine, Placed};
+use super::cluster::{Footprint, Machine};
 use super::growth::Growth;
+use super::pods::Pods;
 use super::question::Question;
 use super::workload::Demand;
 use super::{ClusterState, answer, future};
@@ -15,7 +16,7 @@ use super::{ClusterState, answer, future};
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     machines: BTreeMap<String, Machine>,
-    pods: BTreeMap<String, Placed>,
+    pods: Pods,
     growth: Option<Growth>,
     /// Workloads in question, each with those to which room is promised.
     pub trials: Vec<(Demand, Vec<Demand>)>,
@@ -46,7 +47,7 @@ impl Survey for Snapshot {
         let future = future(&cluster);
         let trials = self.trials.iter();
         let questions: Vec<Question<'_>> = trials
-            .map(|(demand, promised)| Question::new(&cluster, &future, demand, promised))
+            .map(|(demand, promised)| Question::of_each_pod(&cluster, &future, demand, promised))
             .collect();
         let owners = self.owners();
         look(&|trial, gone| {
@@ -76,8 +77,8 @@ impl Snapshot {
             }
         }
         let mut owners = HashMap::new();
-        for pod in self.pods.values() {
-            let footprint = pod.footprint();
+        for pod in self.pods.all() {
+            let footprint: &Footprint = pod.footprint();
             owners
                 .entry(std::ptr::from_ref(footprint))
                 .or_insert_with(|| {

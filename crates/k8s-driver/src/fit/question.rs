@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::amounts::{Amounts, PODS};
 use super::cluster::{ClusterState, Footprint, Machine};
+use super::pods::Pods;
 use super::selector::Near;
 use super::workload::{Demand, Group, Pod, Spread};
 
@@ -14,7 +15,7 @@ pub(super) struct Spot<'a> {
     pub(super) machine: &'a Machine,
     pub(super) offers: Vec<u64>,
     used: Vec<u64>,
-    /// The pods on it, as indices of [`Question::known`].
+    /// The pods on it that the question's [`Detail`] includes, as indices of [`Question::known`].
     on: Vec<usize>,
 }
 
@@ -136,75 +137,72 @@ fn dense(names: &[Arc<str>], amounts: &Amounts) -> Vec<u64> {
     names.iter().map(amount).collect()
 }
 
-/// Pods that run, counted by what they have in common.
-struct Running<'a> {
-    cluster: ClusterState<'a>,
-    /// By namespace and the name of the object above. Some names have a part after the last dash
-    /// that is not the object's.
-    counts: HashMap<(&'a str, &'a str), Vec<(&'a Footprint, u64)>>,
+/// How many pods of `group` run, and whether they will be replaced because they request something
+/// else.
+fn running(pods: &Pods, group: &Group, demand: &Demand) -> (u64, bool) {
+    let is_same = |pod: &Footprint| pod.requests == group.pod.footprint.requests;
+    let by_name = |group: &Group| {
+        let named = group.names.iter().filter_map(|name| {
+            let pod = pods.get(&demand.namespace, name)?;
+            let runs = pod.machine().is_some() && !pod.footprint().leaving;
+            runs.then(|| &**pod.footprint())
+        });
+        named.collect::<Vec<&Footprint>>()
+    };
+    if !group.names.is_empty() {
+        let pods = by_name(group);
+        return (pods.len() as u64, !pods.into_iter().all(is_same));
+    }
+    let (kind, name) = &group.object;
+    let all: Vec<_> = pods.running(&demand.namespace, kind, name).collect();
+    let count: u64 = all.iter().map(|(_, count)| count).sum();
+    let others = demand.groups.iter();
+    let others = others.filter(|other| other.object == group.object);
+    let named: usize = others.map(|other| by_name(other).len()).sum();
+    let is_changed = !all.iter().all(|(pod, _)| is_same(pod));
+    (count.saturating_sub(named as u64), is_changed)
 }
 
-impl<'a> Running<'a> {
-    fn new(cluster: ClusterState<'a>) -> Self {
-        let mut counts: HashMap<*const Footprint, (&Footprint, u64)> = HashMap::new();
-        for pod in cluster.pods.values().filter(|pod| pod.machine().is_some()) {
-            let footprint = pod.footprint();
-            counts.entry(footprint).or_insert((footprint, 0)).1 += 1;
-        }
-        let mut by_owner: HashMap<_, Vec<_>> = HashMap::new();
-        for (footprint, count) in counts.into_values() {
-            let name = footprint.owner.1.as_str();
-            let above = name.rsplit_once('-').map(|(above, _)| above);
-            for name in std::iter::once(name).chain(above) {
-                let key = (footprint.namespace.as_str(), name);
-                by_owner.entry(key).or_default().push((footprint, count));
-            }
-        }
-        Self {
-            cluster,
-            counts: by_owner,
-        }
-    }
+/// What a question knows of the pods that run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    /// What they request of each machine, and those of them that keep other pods away.
+    Sums,
+    /// Each of them.
+    EachPod,
+}
 
-    /// How many pods of `group` run, and whether they will be replaced because they request
-    /// something else.
-    fn of(&self, group: &Group, demand: &Demand) -> (u64, bool) {
-        let is_same = |pod: &Footprint| pod.requests == group.pod.footprint.requests;
-        let by_name = |group: &Group| {
-            let pods = group.names.iter();
-            let pods = pods.filter_map(|name| {
-                let pod = self
-                    .cluster
-                    .pods
-                    .get(&format!("{}/{name}", demand.namespace))?;
-                let runs = pod.machine().is_some() && !pod.footprint().leaving;
-                runs.then(|| pod.footprint())
-            });
-            pods.collect::<Vec<_>>()
-        };
-        if !group.names.is_empty() {
-            let pods = by_name(group);
-            return (pods.len() as u64, !pods.into_iter().all(is_same));
-        }
-        let (kind, name) = &group.object;
-        let is_of = |(pod, _): &&(&Footprint, u64)| {
-            !pod.leaving && pod.is_of(&demand.namespace, kind, name)
-        };
-        let owned = self.counts.get(&(demand.namespace.as_str(), name.as_str()));
-        let all: Vec<_> = owned.into_iter().flatten().filter(is_of).collect();
-        let count: u64 = all.iter().map(|(_, count)| count).sum();
-        let others = demand.groups.iter();
-        let others = others.filter(|other| other.object == group.object);
-        let named: usize = others.map(|other| by_name(other).len()).sum();
-        let is_changed = !all.iter().all(|(pod, _)| is_same(pod));
-        (count.saturating_sub(named as u64), is_changed)
-    }
+/// Whether the place of a pod depends on which pods run there, and not only on what they request.
+fn has_rules(footprint: &Footprint, pod: Option<&Pod>) -> bool {
+    !footprint.rejects.is_empty()
+        || !footprint.ports.is_empty()
+        || pod.is_some_and(|pod| !pod.attracts.is_empty() || !pod.spreads.is_empty())
 }
 
 impl<'a> Question<'a> {
     /// Prepares the question whether `demand` fits beside `promised`. `future` are machines that
     /// the cluster can add.
     pub(super) fn new(
+        cluster: &ClusterState<'a>,
+        future: &'a [Machine],
+        demand: &'a Demand,
+        promised: &'a [Demand],
+    ) -> Self {
+        Self::with_at_least(Detail::Sums, cluster, future, demand, promised)
+    }
+
+    /// As [`Question::new`], for a question that is asked [`Question::without`] some pods.
+    pub(super) fn of_each_pod(
+        cluster: &ClusterState<'a>,
+        future: &'a [Machine],
+        demand: &'a Demand,
+        promised: &'a [Demand],
+    ) -> Self {
+        Self::with_at_least(Detail::EachPod, cluster, future, demand, promised)
+    }
+
+    fn with_at_least(
+        least: Detail,
         cluster: &ClusterState<'a>,
         future: &'a [Machine],
         demand: &'a Demand,
@@ -219,14 +217,13 @@ impl<'a> Question<'a> {
         // The pods of these objects that wait for the scheduler are counted with their workload.
         let mut objects = Vec::new();
         let mut replaced = Vec::new();
-        let running = Running::new(*cluster);
         for demand in all {
             let is_own = objects.is_empty();
             let promised_to = (!is_own).then_some(demand.name.as_str());
             for group in demand.groups.iter() {
                 let (kind, name) = &group.object;
                 let object = (demand.namespace.as_str(), kind.as_str(), name.as_str());
-                let (there, changes) = running.of(group, demand);
+                let (there, changes) = running(cluster.pods, group, demand);
                 let is_replaced = is_own && changes;
                 if is_replaced {
                     replaced.push(object);
@@ -248,7 +245,13 @@ impl<'a> Question<'a> {
             // A workload without pods comes first, too.
             objects.push(("", "", ""));
         }
-        question.add_pods(cluster, &objects, &replaced);
+        let minds = |one: &Coming<'_>| one.is_everywhere() || has_rules(one.footprint, one.pod());
+        let mut waiting = cluster.pods.notable().filter(|pod| pod.machine().is_none());
+        let needs_each = !replaced.is_empty()
+            || question.coming.iter().any(minds)
+            || waiting.any(|pod| pod.refusal().is_none() && has_rules(pod.footprint(), None));
+        let detail = if needs_each { Detail::EachPod } else { least };
+        question.add_pods(cluster, detail, &objects, &replaced);
         question.add_up_promised();
         question
     }
@@ -268,15 +271,12 @@ impl<'a> Question<'a> {
         }
         let is_free = |pod: &Pod| {
             let own = &pod.footprint;
-            let is_free = own.rejects.is_empty()
-                && own.ports.is_empty()
-                && pod.attracts.is_empty()
-                && pod.spreads.is_empty();
-            let has_rules = !is_free;
             let counts = |(namespace, spread): &(&str, &Spread)| {
                 *namespace == own.namespace && spread.counts(&own.labels)
             };
-            !has_rules && !near.iter().any(|near| meets(near, own)) && !spreads.iter().any(counts)
+            !has_rules(own, Some(pod))
+                && !near.iter().any(|near| meets(near, own))
+                && !spreads.iter().any(counts)
         };
         let mut alike: Vec<usize> = Vec::new();
         for one in std::mem::take(&mut self.coming) {
@@ -300,14 +300,14 @@ impl<'a> Question<'a> {
         }
     }
 
-    /// Looks only at what exists, and at these resources.
+    /// Looks only at what the existing pods request of these resources.
     pub(super) fn of_pods(
         cluster: &ClusterState<'a>,
         future: &'a [Machine],
         names: BTreeSet<Arc<str>>,
     ) -> Self {
         let mut question = Self::empty(cluster, future, names);
-        question.add_pods(cluster, &[], &[]);
+        question.add_pods(cluster, Detail::Sums, &[], &[]);
         question
     }
 
@@ -330,6 +330,7 @@ impl<'a> Question<'a> {
     fn add_pods(
         &mut self,
         cluster: &ClusterState<'a>,
+        detail: Detail,
         objects: &[(&str, &str, &str)],
         replaced: &[(&str, &str, &str)],
     ) {
@@ -344,8 +345,12 @@ impl<'a> Question<'a> {
         // Pods share their footprints, so each one is looked at once. `None` for one that goes.
         let mut seen: HashMap<*const Footprint, Option<usize>> = HashMap::new();
         let mut waiting: HashMap<*const Footprint, u64> = HashMap::new();
-        for pod in cluster.pods.values() {
-            let footprint = pod.footprint();
+        let pods: Vec<_> = match detail {
+            Detail::Sums => cluster.pods.notable().collect(),
+            Detail::EachPod => cluster.pods.all().collect(),
+        };
+        for pod in pods {
+            let footprint: &Footprint = pod.footprint();
             let Some(machine) = pod.machine() else {
                 // A pod that fits nowhere takes no room from others.
                 if pod.refusal().is_none() {
@@ -382,13 +387,19 @@ impl<'a> Question<'a> {
                 spot.on.push(known);
             }
         }
+        if detail == Detail::Sums {
+            for spot in &mut self.spots {
+                let used = |name: &Arc<str>| cluster.pods.used(&spot.machine.name, name);
+                spot.used = self.names.iter().map(used).collect();
+            }
+        }
         for coming in self.coming.iter_mut().filter(|one| one.group.is_none()) {
             let footprint: *const Footprint = coming.footprint;
             coming.count = waiting[&footprint];
         }
     }
 
-    /// The same question after the pods of these objects have gone.
+    /// The same question after some pods have gone. It must be one [`Question::of_each_pod`].
     pub(super) fn without(&self, goes: impl Fn(&Footprint) -> bool) -> Self {
         let mut question = self.clone();
         let gone: Vec<bool> = self.known.iter().map(|one| goes(one.footprint)).collect();

@@ -22,7 +22,7 @@ use super::*;
 #[derive(Clone, Default)]
 struct Owned {
     machines: BTreeMap<String, Machine>,
-    pods: BTreeMap<String, Placed>,
+    pods: Pods,
     growth: Option<Growth>,
 }
 
@@ -45,8 +45,9 @@ impl Owned {
             pod["metadata"]["namespace"] = "n".into();
         }
         let name = format!("n/{}", pod["metadata"]["name"].as_str().unwrap());
-        let pod = Placed::read(&serde_json::from_value(pod).unwrap());
-        self.pods.extend(pod.map(|pod| (name, pod)));
+        if let Some(pod) = Placed::read(&serde_json::from_value(pod).unwrap()) {
+            self.pods.insert(name, pod);
+        }
     }
 
     fn view(&self) -> ClusterState<'_> {
@@ -505,6 +506,18 @@ proptest! {
         let _unused = check(seed, Level::Mixed, 5);
         let (answer, always) = check(seed, Level::Single, 5);
         prop_assert_eq!(answer.is_ok(), always);
+    }
+
+    #[test]
+    fn sums_give_the_same_answer_as_a_look_at_each_pod(seed in any::<u64>()) {
+        for level in [Level::Single, Level::Equal, Level::Mixed] {
+            let round = round(seed, level, "r");
+            let there = Owned::new(&round.nodes, &round.pods);
+            let (first, others) = round.manifests.split_at(1);
+            let (own, promised) = (demand("x", first), [demand("y", others)]);
+            let each = Question::of_each_pod(&there.view(), &[], &own, &promised);
+            prop_assert_eq!(fits(&there.view(), &own, &promised), answer(&each));
+        }
     }
 }
 

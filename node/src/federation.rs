@@ -79,6 +79,8 @@ pub struct Scene {
     geography: Geography,
     /// How often each node has started, and the number of its newest report.
     reports: BTreeMap<NodeId, (u64, u64)>,
+    /// How long the backends of each node have been silent, in milliseconds.
+    silences: BTreeMap<NodeId, BTreeMap<String, u64>>,
     committed: Arc<Committed>,
     at: Instant,
 }
@@ -174,6 +176,12 @@ impl World for Moment {
         let site = sites.find(|site| site.node == target.node);
         let told = site.and_then(|site| site.lost_after.get(&target.backend));
         told.copied().unwrap_or_default()
+    }
+
+    fn silence(&self, target: &Target) -> Duration {
+        let silences = self.scene.silences.get(&target.node);
+        let told = silences.and_then(|silences| silences.get(&target.backend));
+        Duration::from_millis(told.copied().unwrap_or_default())
     }
 
     fn has_left(&self, node: &NodeId) -> bool {
@@ -449,6 +457,10 @@ impl Federation {
         let reports = view
             .iter()
             .map(|(node, seen)| (*node, seen.report.freshness()));
+        let silent = view
+            .iter()
+            .filter(|(_, seen)| !seen.report.silences.is_empty());
+        let silences = silent.map(|(node, seen)| (*node, seen.report.silences.clone()));
         let sites = committed.sites.iter();
         let positions = sites.filter_map(|site| Some((site.node, site.position?)));
         let scene = Arc::new(Scene {
@@ -458,6 +470,7 @@ impl Federation {
                 rtts_micros: judged.rtts(&view),
             },
             reports: reports.collect(),
+            silences: silences.collect(),
             committed: Arc::clone(committed),
             at,
         });
@@ -804,6 +817,7 @@ mod tests {
                 rooms: BTreeMap::new(),
                 prices: BTreeMap::new(),
                 readings: BTreeMap::new(),
+                silences: BTreeMap::new(),
                 rtts_micros: BTreeMap::new(),
                 unreachable: BTreeMap::new(),
                 version: String::new(),

@@ -30,8 +30,10 @@ pub const METRICS: &str = "metrics";
 pub const ACCESS: &str = "access";
 /// Site reports with 64 given metrics beside the two that the node measures.
 pub const MORE_METRICS: &str = "report/66-metrics";
+/// Site reports that say how long a backend has been silent.
+pub const REPORT_7: &str = "report/7";
 /// The formats that this version reads.
-pub const READS: [&str; 9] = [
+pub const READS: [&str; 10] = [
     REPORT_4,
     ASK_ROOM,
     HOME,
@@ -41,6 +43,7 @@ pub const READS: [&str; 9] = [
     METRICS,
     ACCESS,
     MORE_METRICS,
+    REPORT_7,
 ];
 
 /// The nodes that read a format, by the Node objects in the catalog.

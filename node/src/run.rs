@@ -7,13 +7,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use krake_consensus::DiskError;
-use krake_driver::{Backend, Inventory};
 use krake_gossip::{Network, NetworkConfig};
 use krake_k8s_driver::KubernetesBackend;
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
 use krake_model::{AppKey, FederationId};
 use krake_placement::spec::Defaults;
-use parking_lot::Mutex;
 use serde_json::json;
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -31,7 +29,7 @@ use crate::catalog::Catalog;
 use crate::clock;
 use crate::config::{BackendConfig, Config};
 use crate::datadir::{DataDir, Membership};
-use crate::federation::{Federation, NOT_ASKED};
+use crate::federation::Federation;
 use crate::health_log;
 use crate::membership::{self, Follower, departure, joining, own_record};
 use crate::namespaces;
@@ -100,15 +98,8 @@ async fn open_backend(
     let driver = driver
         .admitting(config.namespaces.clone())
         .growing_to(config.grows_to.clone());
-    Ok(Arc::new(SiteBackend {
-        name: config.name.clone(),
-        driver: Arc::new(driver) as Arc<dyn Backend>,
-        inventory: Mutex::new(Err::<Inventory, _>(NOT_ASKED.to_owned())),
-        own: Mutex::default(),
-        reservations: Mutex::default(),
-        market: Mutex::default(),
-        promising: tokio::sync::Mutex::default(),
-    }))
+    let backend = SiteBackend::new(config.name.clone(), Arc::new(driver));
+    Ok(Arc::new(backend))
 }
 
 fn peer_addresses(config: &Config) -> anyhow::Result<Vec<SocketAddr>> {

@@ -43,6 +43,8 @@ pub trait World {
     /// How long the cluster of a backend may be silent before it counts as lost, by the wish of its
     /// operator. Applications may give it more time.
     fn lost_after(&self, target: &Target) -> Duration;
+    /// How long the cluster of a backend has been silent at least, as its site has reported.
+    fn silence(&self, target: &Target) -> Duration;
     /// Whether the node left the federation permanently. It reports nothing about its copies any
     /// more, and its operator decides what happens to them.
     fn has_left(&self, node: &NodeId) -> bool;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use krake_catalog_client::Endpoint;
 use krake_testnet::state::Directory;
+use nix::sys::signal::Signal;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -258,6 +259,15 @@ impl Testnet {
             arguments.join(" "),
             text(&output)
         );
+    }
+
+    /// Freezes the cluster of a site, so that calls to it hang. `chaos kill` ends that.
+    pub fn freeze_cluster(&self, site: &str) {
+        let directory = Directory::new(&self.up.dir).expect("the directory");
+        let state = directory.require().expect("the testnet's state");
+        for process in state.site(site).expect("the site").cluster_alive() {
+            process.signal(Signal::SIGSTOP);
+        }
     }
 
     /// Runs `krakectl` with the testnet's context and `arguments`.

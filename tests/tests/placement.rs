@@ -1,7 +1,7 @@
 //! Where applications go and stay on real Kubernetes, whose scheduler has the last word.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use krake_tests::{Site, Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
@@ -183,4 +183,19 @@ fn applications_go_only_where_they_fit_and_lose_nothing_on_the_way() {
     let now = deployment(net.site("dresden"), "model").unwrap();
     let why = "other sites were greener all the time, but none has its machine";
     assert_eq!(now["metadata"]["uid"], model, "{why}");
+}
+
+#[test]
+fn the_time_in_which_a_call_to_a_cluster_hangs_counts_as_silence() {
+    let net = Testnet::up(&["--sites", "3"]);
+    let mut app = app("shop", "100m", "carbon");
+    app["spec"]["failover"] = json!({"detectAfter": "12s"});
+    deploy(&net, &app, "stockholm");
+    let frozen = Instant::now();
+    net.freeze_cluster("stockholm");
+    runs_at(&net, "shop", "paris");
+    let took = frozen.elapsed().as_secs_f64();
+    // A call times out after 10 s. If the silence began only then, it would take more than 22 s.
+    assert!((11.5..22.0).contains(&took), "{took} s");
+    net.run(&["chaos", "kill", "stockholm", "--cluster-only"]);
 }

@@ -110,6 +110,7 @@ mod tests {
             rooms: BTreeMap::new(),
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
+            silences: BTreeMap::new(),
         };
         let signed = SignedReport {
             payload: vec![0; 100],

@@ -135,6 +135,7 @@ fn report(member: &Member, sequence: u64) -> SignedReport {
         rooms: BTreeMap::new(),
         prices: BTreeMap::new(),
         readings: BTreeMap::new(),
+        silences: BTreeMap::new(),
     };
     SignedReport::sign(&report, &FEDERATION, |bytes| {
         member.key.sign(bytes).to_bytes()

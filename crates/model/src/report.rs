@@ -12,9 +12,11 @@ use crate::resources::Resources;
 use crate::time::Timestamp;
 
 /// The version byte of a report, on the wire and on disk.
-const REPORT_VERSION: u8 = 6;
-/// The previous version. It lacks the last field, `readings`. A report without readings is still
+const REPORT_VERSION: u8 = 7;
+/// The previous version. It lacks the last field, `silences`. A report without silences is still
 /// written in it, because nodes of earlier versions read no other.
+const REPORT_VERSION_6: u8 = 6;
+/// The version before. It also lacks `readings`, and is written if there are none.
 const REPORT_VERSION_5: u8 = 5;
 /// The version before. It also lacks `prices`, and is written if there are none.
 const REPORT_VERSION_4: u8 = 4;
@@ -22,7 +24,7 @@ const REPORT_VERSION_4: u8 = 4;
 const REPORT_VERSION_3: u8 = 3;
 /// The version before that one. It also lacks `read_only`.
 const REPORT_VERSION_2: u8 = 2;
-/// An empty `rooms`, `prices` or `readings` as it is encoded.
+/// An empty `rooms`, `prices`, `readings` or `silences` as it is encoded.
 const NONE: [u8; 8] = [0; 8];
 /// The largest number of metrics of a site, those of single backends included.
 pub const METRICS_MAX: usize = 66;
@@ -79,6 +81,9 @@ pub struct SiteReport {
     /// Where values of `metrics` come from, by the same names. Values without an entry are written
     /// in the site's configuration. Only sent when all members read it.
     pub readings: BTreeMap<String, Reading>,
+    /// How long each backend that does not answer has been silent, in milliseconds. Only sent when
+    /// all members read it.
+    pub silences: BTreeMap<String, u64>,
 }
 
 /// Where the value of a metric comes from, and how old it is. The value itself is in
@@ -229,7 +234,8 @@ impl SignedReport {
 impl SiteReport {
     fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let newer = [
-            (REPORT_VERSION, self.readings.is_empty()),
+            (REPORT_VERSION, self.silences.is_empty()),
+            (REPORT_VERSION_6, self.readings.is_empty()),
             (REPORT_VERSION_5, self.prices.is_empty()),
             (REPORT_VERSION_4, self.rooms.is_empty()),
             (REPORT_VERSION_3, false),
@@ -242,18 +248,17 @@ impl SiteReport {
     }
 
     fn decode(payload: &[u8]) -> Result<Self, CodecError> {
-        let not_read_only: &[u8] = &[u8::from(false)];
-        let whole = match payload {
-            [REPORT_VERSION_5, rest @ ..] => [&[REPORT_VERSION], rest, &NONE].concat(),
-            [REPORT_VERSION_4, rest @ ..] => [&[REPORT_VERSION], rest, &NONE, &NONE].concat(),
-            [REPORT_VERSION_3, rest @ ..] => {
-                [&[REPORT_VERSION], rest, &NONE, &NONE, &NONE].concat()
-            }
-            [REPORT_VERSION_2, rest @ ..] => {
-                [&[REPORT_VERSION], rest, not_read_only, &NONE, &NONE, &NONE].concat()
-            }
-            _ => return codec::decode(REPORT_VERSION, payload, REPORT_BYTES_MAX),
+        let [version @ REPORT_VERSION_2..REPORT_VERSION, rest @ ..] = payload else {
+            return codec::decode(REPORT_VERSION, payload, REPORT_BYTES_MAX);
         };
+        let mut whole = [&[REPORT_VERSION], rest].concat();
+        if *version == REPORT_VERSION_2 {
+            whole.push(u8::from(false));
+        }
+        // Each later version has one more collection.
+        for _ in REPORT_VERSION_3.max(*version)..REPORT_VERSION {
+            whole.extend(NONE);
+        }
         codec::decode(REPORT_VERSION, &whole, REPORT_BYTES_MAX)
     }
 
@@ -267,7 +272,8 @@ impl SiteReport {
         // Every decision copies the metrics of all sites. The size of a report alone would allow
         // thousands.
         let metrics = self.metrics.len().max(self.readings.len());
-        if metrics > METRICS_MAX || self.backends.len() > BACKENDS_MAX {
+        let backends = self.backends.len().max(self.silences.len());
+        if metrics > METRICS_MAX || backends > BACKENDS_MAX {
             return error(format!(
                 "more than {METRICS_MAX} metrics or {BACKENDS_MAX} backends"
             ));
@@ -315,6 +321,7 @@ mod tests {
             rooms: BTreeMap::new(),
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
+            silences: BTreeMap::new(),
         }
     }
 
@@ -408,6 +415,16 @@ mod tests {
         let whole = format!("06{STORED}01{rooms}{prices}{readings}");
         assert_eq!(hex::encode(&encoded), whole);
         assert_eq!(SiteReport::decode(&encoded).unwrap(), with_reading);
+
+        let with_silence = SiteReport {
+            silences: BTreeMap::from([("b".to_owned(), 9)]),
+            ..with_reading
+        };
+        let encoded = with_silence.encode().unwrap();
+        let silences = "01000000000000000100000000000000620900000000000000";
+        let whole = format!("07{STORED}01{rooms}{prices}{readings}{silences}");
+        assert_eq!(hex::encode(&encoded), whole);
+        assert_eq!(SiteReport::decode(&encoded).unwrap(), with_silence);
 
         let wrong = Price {
             costs: [Some(f64::INFINITY), None],

@@ -585,6 +585,7 @@ mod tests {
             rooms: BTreeMap::new(),
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
+            silences: BTreeMap::new(),
         };
         let id = federation.genesis.federation_id().unwrap();
         let signed = SignedReport::sign(&report, &id, |bytes| identity.sign(bytes));

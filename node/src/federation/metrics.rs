@@ -210,6 +210,7 @@ mod tests {
             rooms: BTreeMap::new(),
             prices: BTreeMap::new(),
             readings: measured.iter().map(reading).collect(),
+            silences: BTreeMap::new(),
             rtts_micros: BTreeMap::new(),
             unreachable: BTreeMap::new(),
             version: String::new(),

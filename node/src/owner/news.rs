@@ -202,6 +202,7 @@ mod tests {
             rooms: BTreeMap::new(),
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
+            silences: BTreeMap::new(),
         })
     }
 

@@ -37,6 +37,8 @@ pub(super) struct Sky {
     pub(super) boot: u64,
     /// How long the operators give each cluster.
     pub(super) lost_after: Duration,
+    /// How long the clusters that do not answer have been silent, as their sites report.
+    pub(super) silence: Duration,
     definitions: Arc<Definitions>,
     pub(super) geography: Geography,
     pub(super) now: Timestamp,
@@ -57,6 +59,9 @@ impl World for Sky {
     }
     fn lost_after(&self, _: &Target) -> Duration {
         self.lost_after
+    }
+    fn silence(&self, _: &Target) -> Duration {
+        self.silence
     }
     fn has_left(&self, node: &NodeId) -> bool {
         self.left.contains(node)
@@ -207,6 +212,7 @@ impl Play {
                 exchanges: false,
                 boot: 1,
                 lost_after: Duration::ZERO,
+                silence: Duration::ZERO,
                 definitions,
                 geography: Geography::default(),
                 now: Timestamp::from_millis(1_000_000),

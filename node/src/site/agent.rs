@@ -7,6 +7,7 @@ mod copy_reports;
 mod exchange;
 mod inventory;
 mod leases;
+mod probe;
 mod reconcile;
 mod replicas;
 #[cfg(test)]
@@ -54,6 +55,8 @@ pub struct SiteBackend {
     pub driver: Arc<dyn Backend>,
     /// Its last inventory, or the reason why it did not answer.
     pub inventory: Mutex<Result<Inventory, String>>,
+    /// When the first question was asked that it has not answered, while there is no inventory.
+    pub silent_since: Mutex<Option<tokio::time::Instant>>,
     /// What each of the federation's applications needed there at that time. Only kept when the
     /// operator has set a limit.
     pub own: Mutex<BTreeMap<AppUid, Resources>>,
@@ -64,6 +67,25 @@ pub struct SiteBackend {
     /// Held from the question whether an application fits to the promise of its room. Otherwise two
     /// applications could get the same room.
     pub promising: tokio::sync::Mutex<()>,
+    /// Tells that the next inventory will end many reservations.
+    many_settled: Notify,
+}
+
+impl SiteBackend {
+    /// A backend that has not been asked yet.
+    pub fn new(name: String, driver: Arc<dyn Backend>) -> Self {
+        Self {
+            name,
+            driver,
+            inventory: Mutex::new(Err(NOT_ASKED.to_owned())),
+            silent_since: Mutex::default(),
+            own: Mutex::default(),
+            reservations: Mutex::default(),
+            market: Mutex::default(),
+            promising: tokio::sync::Mutex::default(),
+            many_settled: Notify::new(),
+        }
+    }
 }
 
 impl std::fmt::Debug for SiteBackend {

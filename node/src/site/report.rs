@@ -302,7 +302,21 @@ impl Reporter {
             rooms,
             prices,
             readings,
+            silences: self.silences(),
         }
+    }
+
+    /// How long the backends that do not answer have been silent, in milliseconds.
+    fn silences(&self) -> BTreeMap<String, u64> {
+        if !self.federation.all_read(formats::REPORT_7) {
+            return BTreeMap::new();
+        }
+        let backends = self.agent.backends().iter();
+        let silences = backends.filter_map(|backend| {
+            let since = (*backend.silent_since.lock())?;
+            Some((backend.name.clone(), since.elapsed().as_millis() as u64))
+        });
+        silences.collect()
     }
 }
 

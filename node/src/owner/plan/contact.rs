@@ -13,6 +13,9 @@ use super::{Memory, StoredApp};
 use crate::records::AssignedCopy;
 use crate::world::{Sight, World};
 
+/// A reported silence counts up to this length, which is beyond every limit that can be set.
+const SILENCE_MAX: Duration = Duration::from_secs(365 * 86_400);
+
 /// What is known about the place of a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contact {
@@ -117,7 +120,13 @@ pub(super) fn note_silence(app: &StoredApp, memory: &mut Memory, world: &dyn Wor
     let before = std::mem::take(&mut memory.silent_since);
     let since = |copy: &AssignedCopy| {
         let known = before.get(&copy.target).filter(|since| **since <= now);
-        (copy.target.clone(), known.copied().unwrap_or(now))
+        // A cluster that hangs is reported only when a call to it has timed out.
+        let silence = world.silence(&copy.target).min(SILENCE_MAX);
+        let told = now.plus_millis(-(silence.as_millis() as i64));
+        (
+            copy.target.clone(),
+            known.map_or(told, |known| told.min(*known)),
+        )
     };
     memory.silent_since = silent.map(since).collect();
     let later = memory.silent_since.iter().flat_map(|(target, since)| {

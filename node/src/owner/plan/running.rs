@@ -210,6 +210,22 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_that_hangs_is_lost_when_it_has_been_silent_for_detect_after() {
+        let mut play = Play::new(&[20.0, 300.0]);
+        play.settle();
+        play.report(1, ReportedState::Ready);
+        play.world.sites[0].unhealthy = Some("no answer within 10 s".to_owned());
+        play.world.silence = std::time::Duration::from_secs(11);
+        play.settle();
+        play.pass(3_999);
+        play.settle();
+        assert_eq!(play.copies(), "site1:active");
+        play.pass(1);
+        play.settle();
+        assert!(play.copies().contains("site2"), "{}", play.copies());
+    }
+
+    #[test]
     fn with_failover_never_the_app_waits_for_its_site() {
         let mut play = Play::with(&[300.0, 20.0], json!({"failover": {"mode": "never"}}));
         play.settle();

@@ -11,9 +11,11 @@ use krake_placement::decide::JOB;
 use krake_placement::needs::{kind_of, needs_of};
 use krake_placement::trade::Terms;
 use serde_json::Value;
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::exchange::Asking;
+use super::probe::until_inventory_is_due;
 use super::reconcile::{COUNTED_WITHIN_MS, workload_of};
 use super::{Agent, CopyKey, SiteBackend};
 use crate::clock::now;
@@ -21,22 +23,9 @@ use crate::records::ReportedState;
 use crate::rpc::{Reply, Reserve};
 use crate::site::reservations::{Room, UNLIMITED, shown};
 
-/// How often a backend's inventory is read.
-const INVENTORY_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a backend is asked in between whether it answers. `failover.detectAfter` counts from
-/// the first question that fails.
-const PROBE_INTERVAL: Duration = Duration::from_millis(1700);
-
-/// Returns when a backend that had an inventory no longer answers.
-async fn falls_silent(backend: &SiteBackend) {
-    loop {
-        tokio::time::sleep(PROBE_INTERVAL).await;
-        let has_answered = backend.inventory.lock().is_ok();
-        if has_answered && !backend.driver.answers().await {
-            return;
-        }
-    }
-}
+/// How long before its first failure a backend may have fallen silent. An inventory that fails
+/// after a longer time was held up in this node, for example by a pause of its machine.
+const UNNOTICED_MAX: Duration = Duration::from_secs(12);
 
 impl Agent {
     /// The API kinds of each backend that answers.
@@ -284,13 +273,13 @@ impl Agent {
 
     pub(super) async fn follow_inventory(self, backend: Arc<SiteBackend>) {
         let mut begun = None;
-        let mut interval = tokio::time::interval(INVENTORY_INTERVAL);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut last = None;
         loop {
-            tokio::select! {
-                _ = interval.tick() => {}
-                () = falls_silent(&backend) => {}
-            }
+            let asked = match last {
+                Some(last) => until_inventory_is_due(&backend, last).await,
+                None => Instant::now(),
+            };
+            last = Some(Instant::now());
             let settled: BTreeSet<CopyKey> = {
                 let mut work = self.inner.work.lock();
                 let all = std::mem::take(&mut work.settled).into_iter();
@@ -303,6 +292,11 @@ impl Agent {
                 *backend.own.lock() = self.own_shares(&backend.name);
             }
             let healthy = read.is_ok();
+            {
+                let mut since = backend.silent_since.lock();
+                let asked = asked + asked.elapsed().saturating_sub(UNNOTICED_MAX);
+                *since = (!healthy).then(|| since.unwrap_or(asked));
+            }
             let now_begun = read.as_ref().ok().map(|inventory| inventory.begun);
             let news = {
                 let mut known = backend.inventory.lock();

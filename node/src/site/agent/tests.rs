@@ -2,6 +2,7 @@
 //! has.
 
 mod capacity;
+mod probes;
 
 use std::path::Path;
 
@@ -37,6 +38,16 @@ struct Probe {
     applied: Arc<Mutex<Vec<Vec<Value>>>>,
     /// For how many applications it has room, if it can tell.
     room: Option<usize>,
+    health: Health,
+}
+
+/// What becomes of the question whether a backend answers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Health {
+    Answers,
+    /// Its connections have broken, and new ones are refused.
+    Dead,
+    Hangs,
 }
 
 /// A backend that accepts the application, and never has any of it.
@@ -49,6 +60,7 @@ fn probe(federation: &Federation) -> Probe {
         refusal: None,
         applied: Arc::default(),
         room: None,
+        health: Health::Answers,
     }
 }
 
@@ -70,6 +82,19 @@ impl Backend for Probe {
 
     async fn inventory(&self) -> Result<Inventory, BackendError> {
         Ok(Inventory::default())
+    }
+
+    async fn answers(&self) -> bool {
+        if self.health == Health::Hangs {
+            std::future::pending::<()>().await;
+        }
+        self.health == Health::Answers
+    }
+
+    async fn disturbed(&self) {
+        if self.health != Health::Dead {
+            std::future::pending::<()>().await;
+        }
     }
 
     async fn admit(&self, _: &Workload) -> Result<(), BackendError> {
@@ -193,15 +218,7 @@ fn agent(
     driver: Probe,
     limit: Resources,
 ) -> (Agent, mpsc::Receiver<CopyReport>) {
-    let backend = SiteBackend {
-        name: "default".to_owned(),
-        driver: Arc::new(driver),
-        inventory: Mutex::new(Err("it has not been asked yet".to_owned())),
-        own: Mutex::default(),
-        reservations: Mutex::default(),
-        market: Mutex::default(),
-        promising: tokio::sync::Mutex::default(),
-    };
+    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver));
     let (owner, reports) = mpsc::channel(100);
     let agent = Agent::new(
         federation.clone(),

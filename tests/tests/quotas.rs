@@ -107,3 +107,37 @@ fn a_quota_holds_exactly_when_all_nodes_accept_at_once_and_a_token_ends_everywhe
     succeeded(&net.krakectl(&["user", "revoke", "anna"]));
     everywhere(401);
 }
+
+#[test]
+fn krakectl_says_which_of_many_applications_a_quota_has_kept_out() {
+    let net = Testnet::up(&["--sites", "1", "--shards", "4"]);
+    let kubectl = |line: &str| net.sites()[0].kubectl(&line.split(' ').collect::<Vec<_>>());
+    succeeded(&kubectl(
+        "create quota most -n team-a --hard requests.cpu=30",
+    ));
+    let names: Vec<String> = (0..70).map(|number| format!("app-{number:02}")).collect();
+    let items: Vec<Value> = names.iter().map(|name| app(name, &[])).collect();
+    let file = net.directory().join("apps.json");
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+    std::fs::write(&file, list.to_string()).unwrap();
+    let file = file.to_str().unwrap();
+    let applied = net.krakectl(&["apply", "-n", "team-a", "-f", file, "-o", "name"]);
+    refused(&applied, &["use 30 of 30", "not applied"]);
+
+    let among = |text: &str| {
+        let named = names.iter().filter(|name| text.contains(*name));
+        named.cloned().collect::<Vec<String>>()
+    };
+    let stored = among(&succeeded(&kubectl("get applications -n team-a -o name")));
+    assert_eq!(stored.len(), 30);
+    let printed = String::from_utf8(applied.stdout).unwrap();
+    let printed: Vec<&str> = printed
+        .lines()
+        .filter_map(|line| line.rsplit('/').next())
+        .collect();
+    assert_eq!(printed, stored);
+    let told = String::from_utf8(applied.stderr).unwrap();
+    let left = among(told.split_once("not applied").unwrap().1);
+    assert_eq!(left.len(), 40, "{told}");
+    assert!(left.iter().all(|name| !stored.contains(name)), "{told}");
+}

@@ -10,12 +10,10 @@ use super::format::Format;
 use super::kinds;
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
+use super::submit::{CONCURRENT, Item, progress, submit};
 use super::wait::{self, Goal, Target};
 use crate::client::{Applied, ApplyOptions, ApplyOutcome, ClientError, Resource};
 use crate::manifest::{Document, Wrap, check, krake, load, unresolved};
-
-/// Dry-run requests that are sent at the same time.
-const CONCURRENT: usize = 8;
 
 /// Reads and checks the manifests that `-f` names.
 ///
@@ -167,6 +165,7 @@ pub async fn rehearse(
         dry_run: true,
         ..options
     };
+    let bar = progress(session.ui, "checked", work.len());
     let results: Vec<Result<Applied, Failure>> = futures::stream::iter(work)
         .map(|(resource, document)| async move {
             let client = &session.client;
@@ -177,6 +176,7 @@ pub async fn rehearse(
                 .and_then(|applied| stays(resource, document, applied))
         })
         .buffered(CONCURRENT)
+        .inspect(|_| bar.inc(1))
         .collect()
         .await;
     let (good, bad): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
@@ -221,34 +221,34 @@ async fn apply(session: &Session, arguments: &ApplyArgs, documents: Vec<Document
         force: arguments.force_conflicts,
         dry_run: false,
     };
-    let mut done: Vec<Applied> = Vec::new();
     if arguments.dry_run == DryRun::Server {
-        done = rehearse(session, &work, options).await?;
-        print(session, arguments, &work, &done)?;
-        return Ok(());
+        let rehearsed = rehearse(session, &work, options).await?;
+        let done: Vec<_> = work.iter().zip(&rehearsed).collect();
+        return print(session, arguments, work.len(), &done);
     }
     if work.len() > 1 {
         rehearse(session, &work, options).await?;
     }
-    for (resource, document) in &work {
+    let (answers, failure) = submit(session.ui, &work, |(resource, document)| async move {
         let client = &session.client;
         let applied = client.apply_object(resource, &document.object, options);
-        let applied = applied.await.map_err(|error| explain(document, error));
-        match applied.and_then(|applied| stays(resource, document, applied)) {
-            Ok(applied) => done.push(applied),
-            Err(failure) => {
-                print(session, arguments, &work, &done)?;
-                return Err(half_done(&work, done.len(), failure));
-            }
-        }
+        let applied = applied.await.map_err(|error| explain(document, error))?;
+        stays(resource, document, applied)
+    })
+    .await;
+    let all = work.iter().zip(&answers);
+    let done: Vec<(&Item, &Applied)> = all
+        .filter_map(|(item, answer)| Some((item, answer.as_ref()?)))
+        .collect();
+    print(session, arguments, work.len(), &done)?;
+    if let Some(failure) = failure {
+        return Err(half_done(&work, &answers, failure));
     }
-    print(session, arguments, &work, &done)?;
     if arguments.wait.is_none() {
         return Ok(());
     }
-    let targets = work
+    let targets = done
         .iter()
-        .zip(&done)
         .filter(|((resource, _), _)| resource.kind == "Application")
         .map(|((resource, document), applied)| Target {
             resource: resource.clone(),
@@ -266,14 +266,15 @@ fn uid(object: &Value) -> Option<String> {
 }
 
 /// Adds to a failure which objects were applied and which were not.
-fn half_done(work: &[(Resource, Document)], done: usize, mut failure: Failure) -> Failure {
+fn half_done(work: &[Item], answers: &[Option<Applied>], mut failure: Failure) -> Failure {
     if work.len() < 2 {
         return failure;
     }
-    let names = |part: &[(Resource, Document)]| {
-        let names: Vec<String> = part
-            .iter()
-            .map(|(_, document)| format!("{}/{}", document.namespace(), document.name()))
+    let names = |is_applied: bool| {
+        let all = work.iter().zip(answers);
+        let names: Vec<String> = all
+            .filter(|(_, answer)| answer.is_some() == is_applied)
+            .map(|((_, document), _)| format!("{}/{}", document.namespace(), document.name()))
             .collect();
         if names.is_empty() {
             "none".to_owned()
@@ -282,12 +283,8 @@ fn half_done(work: &[(Resource, Document)], done: usize, mut failure: Failure) -
         }
     };
     if let Some(report) = failure.reports.last_mut() {
-        report
-            .notes
-            .push(format!("applied: {}", names(&work[..done])));
-        report
-            .notes
-            .push(format!("not applied: {}", names(&work[done..])));
+        report.notes.push(format!("applied: {}", names(true)));
+        report.notes.push(format!("not applied: {}", names(false)));
         report.help.push(
             "fix the error and apply again: objects that are applied already do not change"
                 .to_owned(),
@@ -296,21 +293,21 @@ fn half_done(work: &[(Resource, Document)], done: usize, mut failure: Failure) -
     failure
 }
 
+/// Prints the objects that are `done`, of `total`.
 fn print(
     session: &Session,
     arguments: &ApplyArgs,
-    work: &[(Resource, Document)],
-    done: &[Applied],
+    total: usize,
+    done: &[(&Item, &Applied)],
 ) -> Outcome {
-    for warning in done.iter().flat_map(|applied| &applied.warnings) {
+    for warning in done.iter().flat_map(|(_, applied)| &applied.warnings) {
         session.ui.note(&format!("warning: {warning}"));
     }
     let output = &arguments.output;
     match output {
         Format::Table | Format::Wide => {
-            let lines: Vec<String> = work
+            let lines: Vec<String> = done
                 .iter()
-                .zip(done)
                 .map(|((resource, document), applied)| {
                     line(resource, document, word(applied.outcome), arguments.dry_run)
                 })
@@ -318,17 +315,16 @@ fn print(
             session.ui.out(&lines.join("\n"))
         }
         Format::Name => {
-            let lines: Vec<String> = work
+            let lines: Vec<String> = done
                 .iter()
-                .take(done.len())
-                .map(|(resource, document)| resource.title(document.name()))
+                .map(|((resource, document), _)| resource.title(document.name()))
                 .collect();
             session.ui.out(&lines.join("\n"))
         }
         _ => {
-            let objects: Vec<&Value> = done.iter().map(|applied| &applied.object).collect();
+            let objects: Vec<&Value> = done.iter().map(|(_, applied)| &applied.object).collect();
             let value = match objects[..] {
-                [one] if work.len() == 1 => one.clone(),
+                [one] if total == 1 => one.clone(),
                 _ => json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": objects}),
             };
             session.ui.out(&output.print(&value))

@@ -128,6 +128,9 @@ pub enum Command {
     /// Show where applications would run and why, without changing anything
     Plan(PlanArgs),
     /// Apply manifests to the federation (server-side apply)
+    ///
+    /// All objects are checked first, and then applied in their order. More than 50 applications in
+    /// a row are applied eight at a time.
     Apply(ApplyArgs),
     /// Explain why an application runs where it runs
     Why(WhyArgs),

@@ -22,6 +22,7 @@ mod pods;
 pub(crate) mod report;
 mod session;
 mod status;
+mod submit;
 mod terminal;
 mod topics;
 mod user;

@@ -347,7 +347,7 @@ impl Bench {
         }
     }
 
-    async fn failover(&mut self, rounds: usize, failover: Value, kill: &[&str], label: &str) {
+    async fn failover(&mut self, rounds: usize, failover: Value, death: Death, label: &str) {
         let home = HOME;
         let witness = self.site_where(|name| name != home);
         // Otherwise a round may wait until the next best site has removed the last one's namespace.
@@ -379,10 +379,18 @@ impl Bench {
             })
             .await;
             let start = Instant::now();
-            self.net.run(&[&["chaos", "kill", home], kill].concat());
+            let kill_cluster = ["chaos", "kill", home, "--cluster-only"];
+            match death {
+                Death::Site => self.net.run(&["chaos", "kill", home]),
+                Death::Cluster => self.net.run(&kill_cluster),
+                Death::ClusterHangs => self.net.freeze_cluster(home),
+            }
             let end = self.running_elsewhere(&names, home).await;
             times.push((end - start).as_secs_f64());
             eprintln!("{label}: {:.1} s", (end - start).as_secs_f64());
+            if death == Death::ClusterHangs {
+                self.net.run(&kill_cluster);
+            }
             self.net.run(&["chaos", "restart", home]);
             for name in &names {
                 let _ = api.delete(name, &DeleteParams::default()).await;
@@ -603,6 +611,16 @@ enum Scenario {
     Failover,
     /// The same when only the site's cluster dies, and its node lives.
     FailoverCluster,
+    /// The same when the cluster hangs, so that calls to it time out.
+    FailoverHang,
+}
+
+/// What fails before a failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Death {
+    Site,
+    Cluster,
+    ClusterHangs,
 }
 
 /// Returns the federation of five sites that several scenarios share, and starts it at first use.
@@ -656,16 +674,22 @@ async fn main() {
             Scenario::Leader => five(&mut shared).await.leader(100).await,
             Scenario::FailoverFast => {
                 let (bench, fast) = (five(&mut shared).await, json!({"detectAfter": "5s"}));
-                bench.failover(20, fast, &[], "detectAfter 5 s").await;
+                bench
+                    .failover(20, fast, Death::Site, "detectAfter 5 s")
+                    .await;
             }
             Scenario::Failover => {
                 let bench = five(&mut shared).await;
-                bench.failover(20, json!({}), &[], "default").await;
+                bench.failover(20, json!({}), Death::Site, "default").await;
             }
             Scenario::FailoverCluster => {
-                let (bench, kill) = (five(&mut shared).await, ["--cluster-only"]);
+                let (bench, label) = (five(&mut shared).await, "only its cluster");
+                bench.failover(10, json!({}), Death::Cluster, label).await;
+            }
+            Scenario::FailoverHang => {
+                let (bench, label) = (five(&mut shared).await, "its cluster hangs");
                 bench
-                    .failover(10, json!({}), &kill, "only its cluster")
+                    .failover(10, json!({}), Death::ClusterHangs, label)
                     .await;
             }
         }

@@ -6,11 +6,13 @@ use std::time::{Duration, Instant};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
-use super::measure::{processor, spread};
+use super::measure::{median, processor, spread};
 use super::{IDLE_TIME, deployment};
 
 /// The numbers of applications.
 const APPS: [usize; 2] = [300, 3000];
+/// How often each number is submitted.
+const ROUNDS: usize = 3;
 /// How long the nodes may take to submit and run them.
 const LIMIT: Duration = Duration::from_secs(600);
 /// Time for what follows the last change, such as price lists.
@@ -25,31 +27,53 @@ fn application(number: usize) -> Value {
         "spec": {"source": {"manifests": [deployment]}}})
 }
 
-/// Measures both numbers of applications, each in a federation of its own.
+/// Measures both numbers of applications, each time in a new federation.
 pub async fn run() {
-    for apps in APPS {
-        measure(apps).await;
+    let mut medians = Vec::new();
+    for count in APPS {
+        let (mut accepted, mut running) = (Vec::new(), Vec::new());
+        for round in 1..=ROUNDS {
+            let net = Testnet::up(&["--sites", "5"]);
+            let times = submit(&net, count);
+            accepted.push(times.0);
+            running.push(times.1);
+            if round == ROUNDS {
+                at_rest(&net, count).await;
+            }
+        }
+        let (accepted, running) = (median(accepted), median(running));
+        println!(
+            "| {count} applications submitted by one krakectl, median of {ROUNDS}: until accepted; until all run, s | {accepted:.1}; {running:.1} |"
+        );
+        medians.push(running);
     }
+    println!(
+        "| {} over {} applications, until all run (goal: at most 10) | {:.1} |",
+        APPS[1],
+        APPS[0],
+        medians[1] / medians[0]
+    );
 }
 
-async fn measure(count: usize) {
-    let net = Testnet::up(&["--sites", "5"]);
+/// Returns the seconds until the applications are accepted, and until they all run.
+fn submit(net: &Testnet, count: usize) -> (f64, f64) {
     let items: Vec<Value> = (0..count).map(application).collect();
     let file = net.directory().join("apps.json");
     let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
     std::fs::write(&file, list.to_string()).unwrap();
     let begun = Instant::now();
     succeeded(&net.krakectl(&["apply", "-f", &file.display().to_string()]));
+    let accepted = begun.elapsed().as_secs_f64();
     wait_for("all applications run", LIMIT, || {
         let apps = net.krakectl(&["get", "apps", "--no-headers"]);
         let apps = String::from_utf8_lossy(&apps.stdout).into_owned();
         let running = apps.lines().filter(|line| line.contains(" Running "));
         (running.count() == count).then_some(())
     });
-    println!(
-        "| {count} applications submitted by one krakectl, until all run, s | {:.1} |",
-        begun.elapsed().as_secs_f64()
-    );
+    (accepted, begun.elapsed().as_secs_f64())
+}
+
+async fn at_rest(net: &Testnet, count: usize) {
     // These measure a rate, so they need a fixed time.
     tokio::time::sleep(SETTLES).await;
     let pids = net.sites().iter().map(|site| site.pid);

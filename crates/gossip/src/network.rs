@@ -9,6 +9,7 @@ mod frames;
 mod joins;
 mod pinger;
 mod queue;
+mod round_trips;
 mod shared;
 mod swarm;
 mod task;
@@ -364,9 +365,12 @@ impl Network {
         self.shared.connected.subscribe()
     }
 
-    /// The smoothed round-trip time to each member that was measured.
+    /// The shortest recent round-trip time to each member that was measured.
     pub fn rtts(&self) -> BTreeMap<NodeId, Duration> {
-        self.shared.rtts.read().clone()
+        let rtts = self.shared.rtts.read();
+        let rtts = rtts.iter();
+        rtts.map(|(node, trips)| (*node, trips.shortest()))
+            .collect()
     }
 
     /// Which members this node hears, and which members the others say they do not hear.

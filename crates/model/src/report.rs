@@ -63,7 +63,7 @@ pub struct SiteReport {
     pub metrics: BTreeMap<String, f64>,
     /// Backends with their capacity, by name. `default` always exists.
     pub backends: BTreeMap<String, BackendReport>,
-    /// Smoothed round-trip times to other nodes, in microseconds. Each report has at most
+    /// Recent round-trip times to other nodes, in microseconds. Each report has at most
     /// [`RTTS_MAX`] of them; the nodes take turns.
     pub rtts_micros: BTreeMap<NodeId, u64>,
     /// Members that this node has not heard from recently, with the length of the silence in

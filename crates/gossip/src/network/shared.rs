@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 use tracing::debug;
 
+use super::round_trips::RoundTrips;
 use crate::behaviour::MemberSet;
 use crate::types::{Peer, Traffic, node_id, peer_id};
 use crate::verdict::Opinions;
@@ -33,7 +34,7 @@ pub(super) struct Shared {
     pub(super) peers: RwLock<Vec<Peer>>,
     pub(super) view: watch::Sender<View>,
     pub(super) heard: RwLock<BTreeMap<NodeId, Heard>>,
-    pub(super) rtts: RwLock<BTreeMap<NodeId, Duration>>,
+    pub(super) rtts: RwLock<BTreeMap<NodeId, RoundTrips>>,
     pub(super) connected: watch::Sender<BTreeSet<NodeId>>,
     /// The peers that asked to join within [`OUTSIDER_TIME`], and the time of the last request.
     joining: Mutex<BTreeMap<PeerId, Instant>>,
@@ -112,11 +113,7 @@ impl Shared {
     /// Records that a ping was answered after `rtt`.
     pub(super) fn measured(&self, node: NodeId, rtt: Duration) {
         self.heard(node);
-        let mut rtts = self.rtts.write();
-        // Smoothed as in RFC 6298 §2.
-        rtts.entry(node)
-            .and_modify(|old| *old = (*old * 7 + rtt) / 8)
-            .or_insert(rtt);
+        self.rtts.write().entry(node).or_default().note(rtt);
     }
 
     pub(super) fn asks_to_join(&self, peer: PeerId) {

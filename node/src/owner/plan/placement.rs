@@ -173,6 +173,12 @@ fn sites_for(
             // The last report of a lost node says nothing about its cluster now.
             site.unhealthy = None;
         }
+        let reserved = memory.reserved.as_deref();
+        if let Some((_, record)) = reserved.filter(|(target, _)| *target == site.target) {
+            // Its report may count this very reservation as taken.
+            site.free = site.free.max(&record.needs);
+            site.room = None;
+        }
         if let Some(refusal) = memory.refusals.get(&site.target) {
             site.refusals.push(refusal.reason.clone());
         }
@@ -359,6 +365,21 @@ mod tests {
         assert_eq!(rest(&mut play, HOLD - 1), "site2:active");
         assert_eq!(rest(&mut play, 1), "site2:outgoing site1:active");
         assert_eq!(play.app.decision.unwrap().reason, "site1 is home");
+    }
+
+    #[test]
+    fn it_takes_the_room_that_it_has_reserved_although_the_site_is_full_now() {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
+            "spec": {"containers": [{"name": "c", "image": "nginx"}]}});
+        let mut play = Play::with(&[20.0, 300.0], json!({"source": {"manifests": [pod]}}));
+        let step = super::super::plan(&play.app, &mut play.memory, &play.world);
+        let Step::Reserve(target, record) = step else {
+            panic!("it does not ask for room");
+        };
+        play.memory.reserved = Some(Box::new((target, *record)));
+        play.world.sites[0].free = krake_model::Resources::ZERO;
+        play.settle();
+        assert_eq!(play.copies(), "site1:active");
     }
 
     #[test]

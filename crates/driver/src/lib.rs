@@ -229,6 +229,12 @@ pub trait Backend: Send + Sync + 'static {
         std::future::pending::<()>().await;
     }
 
+    /// Whether inventories and [`Backend::fits`] already count all the room of a workload that is
+    /// ready. A driver may learn of the room later than of the readiness.
+    async fn counts(&self, _workload: &Workload) -> bool {
+        true
+    }
+
     /// Checks whether the site's policy admits a workload. Changes nothing.
     ///
     /// # Errors

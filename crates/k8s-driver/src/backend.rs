@@ -655,6 +655,15 @@ impl Backend for KubernetesBackend {
         self.inner().capacity().watch_broke().await;
     }
 
+    async fn counts(&self, workload: &Workload) -> bool {
+        let inner = &self.inner();
+        let Ok(demand) = inner.demand(workload, &Volumes::new()) else {
+            return true;
+        };
+        let has_all = |cluster: &ClusterState<'_>| fit::has_all(cluster, &demand);
+        inner.capacity().ask(None, has_all).await.unwrap_or(false)
+    }
+
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
         let inner = &self.inner();
         admit_namespace(&self.admitted, &workload.app.namespace)?;

@@ -61,6 +61,15 @@ pub fn fits(
     answer(&Question::new(cluster, &future, demand, promised))
 }
 
+/// Whether all pods of `demand` are known to have a machine. For a `DaemonSet` that is never
+/// certain.
+pub fn has_all(cluster: &ClusterState<'_>, demand: &Demand) -> bool {
+    demand.groups.iter().all(|group| {
+        let (there, are_older) = question::running(cluster.pods, group, demand);
+        !group.everywhere && !are_older && there >= group.count
+    })
+}
+
 /// The machines that the cluster can add by itself.
 fn future(cluster: &ClusterState<'_>) -> Vec<Machine> {
     let growth = cluster.growth;

@@ -67,8 +67,8 @@ pub struct SiteBackend {
     /// Held from the question whether an application fits to the promise of its room. Otherwise two
     /// applications could get the same room.
     pub promising: tokio::sync::Mutex<()>,
-    /// Tells that the next inventory will end many reservations.
-    many_settled: Notify,
+    /// Tells that the next inventory will end a reservation.
+    has_settled: Notify,
 }
 
 impl SiteBackend {
@@ -83,7 +83,7 @@ impl SiteBackend {
             reservations: Mutex::default(),
             market: Mutex::default(),
             promising: tokio::sync::Mutex::default(),
-            many_settled: Notify::new(),
+            has_settled: Notify::new(),
         }
     }
 }
@@ -122,9 +122,9 @@ struct Work {
     /// Copies outside the federation's view that were logged once. The restored catalog does not
     /// know them here, or they are in a former cluster of the site.
     unknown: BTreeSet<AppUid>,
-    /// Ready copies. Their reservations end when the inventory is read next, since it counts their
-    /// pods.
-    settled: BTreeSet<CopyKey>,
+    /// Ready copies with a reservation, and since when. It ends with the first inventory that counts
+    /// their pods.
+    settled: BTreeMap<CopyKey, Instant>,
     /// Groups whose newest state is not known since the start, with the applications that wait for
     /// it.
     unheard: BTreeMap<GroupId, BTreeSet<AppKey>>,

@@ -19,6 +19,11 @@ const ARRIVALS: Limit = Limit {
     most: 3,
     within: Duration::from_secs(10),
 };
+/// How many pods a site looks at in a millisecond, on average, to answer bids. Each answer looks at
+/// all pods of the cluster, and one free place may make thousands of applications bid.
+const PODS_PER_MS: u64 = 2;
+/// For how long a site may answer bids in advance.
+const BIDS_AHEAD_MS: i64 = 10_000;
 /// How long a site does not choose a copy again that could not leave.
 const STUCK_MS: i64 = 60_000;
 /// The sizes of newcomers in the price list, in thousandths of a core.
@@ -35,6 +40,8 @@ type Basis = (u64, Resources, Resources, Resources);
 pub struct Market {
     residents: Residents,
     arrivals: Pace,
+    /// The answers to bids have used up the time until then.
+    bids_until: Timestamp,
     /// Counts the changes of `residents`.
     changes: u64,
     prices: Arc<Vec<Price>>,
@@ -94,6 +101,20 @@ impl Market {
     /// Notes such an arrival.
     pub fn comes(&mut self, now: Timestamp) {
         self.arrivals.note(ARRIVALS, now);
+    }
+
+    /// Whether the site has time for another bid of an application that could stay where it is. If
+    /// so, the bid is counted.
+    pub fn takes_bid(&mut self, pods: u64, now: Timestamp) -> bool {
+        let cost = (pods / PODS_PER_MS) as i64;
+        let limit = now.plus_millis(BIDS_AHEAD_MS);
+        // The clock may have been set back.
+        self.bids_until = self.bids_until.clamp(now, limit.plus_millis(cost));
+        let has_time = self.bids_until <= limit;
+        if has_time {
+            self.bids_until = self.bids_until.plus_millis(cost);
+        }
+        has_time
     }
 
     /// The last price list.
@@ -230,6 +251,22 @@ mod tests {
 
     fn names(found: Option<Vec<Leaver>>) -> Option<Vec<String>> {
         found.map(|leavers| leavers.into_iter().map(|leaver| leaver.app.name).collect())
+    }
+
+    #[test]
+    fn the_more_pods_a_cluster_has_the_fewer_bids_it_takes() {
+        let taken = |market: &mut Market, pods, now| {
+            let bids = 0..1000;
+            bids.filter(|_| market.takes_bid(pods, at(now))).count()
+        };
+        assert_eq!(taken(&mut market(0), 20, 0), 1000);
+        let large = &mut market(0);
+        assert_eq!(taken(large, 2000, 500_000), 11);
+        assert_eq!(taken(large, 2000, 503_000), 3);
+        // Unused time is not saved up beyond the limit.
+        assert_eq!(taken(large, 2000, 900_000), 11);
+        // The clock was set back.
+        assert_eq!([taken(large, 2000, 0), taken(large, 2000, 1000)], [0, 1]);
     }
 
     #[test]

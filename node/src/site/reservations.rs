@@ -216,6 +216,11 @@ impl Reservations {
         self.promises.contains_key(uid)
     }
 
+    /// The workload to which room is promised.
+    pub fn workload(&self, uid: &AppUid) -> Option<Arc<Workload>> {
+        self.promises.get(uid)?.workload.clone()
+    }
+
     /// The copies that an application waits for.
     pub fn leavers(&self, uid: &AppUid) -> Vec<Leaver> {
         let promise = self.promises.get(uid);
@@ -290,6 +295,15 @@ impl Reservations {
     pub fn expire(&mut self, now: Timestamp) {
         self.promises
             .retain(|_, promise| promise.deadline.is_none_or(|deadline| deadline > now));
+    }
+
+    /// Drops the promises that `is_overtaken` says no owner will use, given the term of the owner
+    /// that asked.
+    pub fn drop_overtaken(&mut self, is_overtaken: impl Fn(&Workload, u64) -> bool) {
+        self.promises.retain(|_, promise| {
+            let workload = promise.workload.as_ref();
+            !workload.is_some_and(|workload| is_overtaken(workload, promise.term))
+        });
     }
 
     /// The workloads to which free room is promised, apart from this application.

@@ -139,7 +139,7 @@ fn dense(names: &[Arc<str>], amounts: &Amounts) -> Vec<u64> {
 
 /// How many pods of `group` run, and whether they will be replaced because they request something
 /// else.
-fn running(pods: &Pods, group: &Group, demand: &Demand) -> (u64, bool) {
+pub(super) fn running(pods: &Pods, group: &Group, demand: &Demand) -> (u64, bool) {
     let is_same = |pod: &Footprint| pod.requests == group.pod.footprint.requests;
     let by_name = |group: &Group| {
         let named = group.names.iter().filter_map(|name| {

@@ -1,7 +1,7 @@
 //! Reports about copies. They are sent to the owners until these have taken them.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use krake_driver::{Observed, Phase};
 use krake_model::NodeId;
@@ -17,9 +17,6 @@ use crate::rpc::{Reply, Request};
 const SEND_INTERVAL: Duration = Duration::from_millis(500);
 /// Reports in one request.
 const REPORTS_AT_ONCE: usize = 100;
-/// When so many copies have become ready, their reservations are ended early. Each of them makes
-/// the answer to the next owner slower.
-const SETTLED_MANY: usize = 32;
 
 /// A report that is being sent, and the term of its owner.
 type Sent = (CopyKey, CopyReport, u64);
@@ -38,10 +35,10 @@ impl Agent {
         };
         if observed.phase == Phase::Ready {
             let key = (assignment.uid, backend.name.clone());
-            let is_promised = backend.reservations.lock().has(&assignment.uid);
-            let settled = &mut self.inner.work.lock().settled;
-            if is_promised && settled.insert(key) && settled.len() >= SETTLED_MANY {
-                backend.many_settled.notify_one();
+            if backend.reservations.lock().has(&assignment.uid) {
+                let settled = &mut self.inner.work.lock().settled;
+                settled.entry(key).or_insert_with(Instant::now);
+                backend.has_settled.notify_one();
             }
         }
         self.note(

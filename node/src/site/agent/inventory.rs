@@ -19,13 +19,18 @@ use super::probe::until_inventory_is_due;
 use super::reconcile::{COUNTED_WITHIN_MS, workload_of};
 use super::{Agent, CopyKey, SiteBackend};
 use crate::clock::now;
-use crate::records::ReportedState;
+use crate::records::{self, Assigned, ReportedState};
 use crate::rpc::{Reply, Reserve};
 use crate::site::reservations::{Room, UNLIMITED, shown};
 
 /// How long before its first failure a backend may have fallen silent. An inventory that fails
 /// after a longer time was held up in this node, for example by a pause of its machine.
 const UNNOTICED_MAX: Duration = Duration::from_secs(12);
+/// The least time between two calls that tidy a backend. Inventories may be read more often.
+const TIDY_PAUSE: Duration = Duration::from_secs(4);
+/// How long a ready copy keeps its reservation while the driver is not sure that it counts all pods.
+/// An autoscaler may want fewer than the manifests describe.
+const UNSURE_MAX: Duration = Duration::from_secs(4);
 
 impl Agent {
     /// The API kinds of each backend that answers.
@@ -184,6 +189,13 @@ impl Agent {
         if terms.is_voluntary && !is_known && !backend.market.lock().may_come(now()) {
             return Ok(Reply::Later);
         }
+        let is_bid = terms.is_voluntary && !is_known && terms.budget.is_some();
+        let pods = inventory.total.pods.saturating_sub(inventory.free.pods);
+        if is_bid && !backend.market.lock().takes_bid(pods, now()) {
+            return Err(refused(
+                "too many applications bid for room here".to_owned(),
+            ));
+        }
         let asking = Asking {
             backend,
             workload: &workload,
@@ -271,22 +283,53 @@ impl Agent {
         Ok(())
     }
 
+    /// Whether an owner after the one of `term` has placed the application at other sites.
+    pub(super) fn is_overtaken(&self, workload: &Workload, term: u64) -> bool {
+        let federation = &self.inner.federation;
+        let group = federation.catalog.group_of(&workload.app);
+        let status = federation.catalog.host.status();
+        let newest = status.borrow().get(&group).map_or(0, |group| group.term);
+        if newest <= term {
+            return false;
+        }
+        let key = records::assign_key(&workload.app);
+        let assign = federation.catalog.read::<Assigned>(group, &key);
+        assign.is_some_and(|(assign, entry)| {
+            let copies = assign.sites.copies.iter().map(|copy| &copy.target);
+            let mut targets = copies.chain(&assign.sites.pending).chain(&assign.back);
+            entry.epoch().term > term && targets.all(|target| target.node != federation.own)
+        })
+    }
+
+    /// The ready copies whose pods the next inventory will count.
+    pub(super) async fn counted(&self, backend: &SiteBackend) -> BTreeSet<CopyKey> {
+        let mut settled = self.inner.work.lock().settled.clone();
+        settled.retain(|(_, name), _| *name == backend.name);
+        let mut counted = BTreeSet::new();
+        for (key, since) in settled {
+            let workload = backend.reservations.lock().workload(&key.0);
+            let is_counted = match workload.filter(|_| since.elapsed() < UNSURE_MAX) {
+                Some(workload) => backend.driver.counts(&workload).await,
+                None => true,
+            };
+            if is_counted {
+                counted.insert(key);
+            }
+        }
+        counted
+    }
+
     pub(super) async fn follow_inventory(self, backend: Arc<SiteBackend>) {
         let mut begun = None;
         let mut last = None;
+        let mut tidied: Option<Instant> = None;
         loop {
             let asked = match last {
                 Some(last) => until_inventory_is_due(&backend, last).await,
                 None => Instant::now(),
             };
             last = Some(Instant::now());
-            let settled: BTreeSet<CopyKey> = {
-                let mut work = self.inner.work.lock();
-                let all = std::mem::take(&mut work.settled).into_iter();
-                let (own, others) = all.partition(|(_, name)| *name == backend.name);
-                work.settled = others;
-                own
-            };
+            let counted = self.counted(&backend).await;
             let read = backend.driver.inventory().await;
             if self.inner.limit != UNLIMITED {
                 *backend.own.lock() = self.own_shares(&backend.name);
@@ -311,11 +354,13 @@ impl Agent {
             if healthy {
                 let mut table = backend.reservations.lock();
                 table.expire(now());
-                for (uid, _) in &settled {
+                for (uid, _) in &counted {
                     table.release(uid);
                 }
-            } else {
-                self.inner.work.lock().settled.extend(settled);
+                table.drop_overtaken(|workload, term| self.is_overtaken(workload, term));
+                drop(table);
+                let settled = &mut self.inner.work.lock().settled;
+                settled.retain(|key, _| !counted.contains(key));
             }
             if news {
                 self.inner.changed.send_modify(|number| *number += 1);
@@ -332,8 +377,11 @@ impl Agent {
                     self.look_at(self.all_apps());
                 }
             }
-            if healthy && let Err(error) = backend.driver.tidy().await {
-                debug!(backend = backend.name, %error, "not tidied");
+            if healthy && tidied.is_none_or(|at| at.elapsed() >= TIDY_PAUSE) {
+                tidied = last;
+                if let Err(error) = backend.driver.tidy().await {
+                    debug!(backend = backend.name, %error, "not tidied");
+                }
             }
         }
     }

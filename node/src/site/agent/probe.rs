@@ -9,7 +9,8 @@ use super::SiteBackend;
 
 /// The time from one inventory to the next.
 pub(super) const INVENTORY_INTERVAL: Duration = Duration::from_secs(5);
-/// The same while many applications start.
+/// The same after a copy has become ready. Until the next inventory, the site's report counts both
+/// its pods and its reservation, and so shows too little room.
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a backend is asked in between whether it answers.
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(1700);
@@ -19,16 +20,16 @@ const PROBE_TIME: Duration = Duration::from_secs(1);
 /// Waits until the inventory that was begun at `last` has to be read again. Returns when the oldest
 /// question without an answer was asked, or the present time.
 pub(super) async fn until_inventory_is_due(backend: &SiteBackend, last: Instant) -> Instant {
-    let many_have_settled = async {
+    let has_settled = async {
         sleep_until(last + BUSY_INTERVAL).await;
-        backend.many_settled.notified().await;
+        backend.has_settled.notified().await;
     };
-    tokio::pin!(many_have_settled);
+    tokio::pin!(has_settled);
     loop {
         tokio::select! {
             biased;
             () = sleep_until(last + INVENTORY_INTERVAL) => return Instant::now(),
-            () = &mut many_have_settled => return Instant::now(),
+            () = &mut has_settled => return Instant::now(),
             () = sleep(PROBE_INTERVAL) => {}
             () = backend.driver.disturbed() => {}
         }

@@ -97,6 +97,11 @@ impl Backend for Probe {
         }
     }
 
+    async fn counts(&self, workload: &Workload) -> bool {
+        // It never learns of the pods of this application.
+        workload.app.name != "app-2"
+    }
+
     async fn admit(&self, _: &Workload) -> Result<(), BackendError> {
         Ok(())
     }

@@ -569,3 +569,16 @@ fn a_promise_holds_while_later_pods_start_before_it() {
         }
     }
 }
+
+#[test]
+fn a_workload_is_counted_when_its_last_pod_is_known() {
+    let (mut cluster, pod) = (Owned::new(&[node("a", "4")], &[]), pod_of("1"));
+    let web = demand("web", &[set("web", 2, &pod)]);
+    for name in ["first", "second"] {
+        assert!(!has_all(&cluster.view(), &web));
+        cluster.add(&running(name, "web", "a", &pod));
+    }
+    assert!(has_all(&cluster.view(), &web));
+    let larger = demand("web", &[set("web", 2, &pod_of("2"))]);
+    assert!(!has_all(&cluster.view(), &larger));
+}

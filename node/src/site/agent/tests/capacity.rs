@@ -113,3 +113,45 @@ async fn a_version_beyond_the_limit_is_refused_and_the_old_one_keeps_running() {
         federation.catalog.host.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promise_ends_when_a_later_owner_has_placed_the_application_elsewhere() {
+    for (other, is_elsewhere) in [(Some(node(9)), true), (None, false)] {
+        let directory = tempfile::tempdir().unwrap();
+        let federation = assigned(directory.path(), other).await;
+        let (site, _reports) = agent(&federation, directory.path(), probe(&federation), UNLIMITED);
+        let (catalog, key) = (&federation.catalog, records::assign_key(&app()));
+        let assign = catalog.read::<Assigned>(catalog.group_of(&app()), &key);
+        let term = assign.unwrap().1.epoch().term;
+        let workload = Workload {
+            uid: UID.parse().unwrap(),
+            app: app(),
+            epoch: Epoch::default(),
+            components: Vec::new(),
+            exclusive: None,
+        };
+        assert_eq!(site.is_overtaken(&workload, term - 1), is_elsewhere);
+        // This owner may be about to move it here.
+        assert!(!site.is_overtaken(&workload, term));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_ready_copy_keeps_its_promise_until_the_driver_knows_its_pods() {
+    let directory = tempfile::tempdir().unwrap();
+    let federation = assigned(directory.path(), None).await;
+    let (site, _reports) = agent(&federation, directory.path(), probe(&federation), UNLIMITED);
+    let backend = &site.backends()[0];
+    *backend.inventory.lock() = Ok(Inventory::default());
+    let keys = [1, 2].map(|number| (request(number, 0).uid, "default".to_owned()));
+    for number in [1, 2] {
+        assert_eq!(site.reserve(request(number, 0)).await, Reply::Reserved);
+    }
+    let ready_since = |since| {
+        site.inner.work.lock().settled = keys.clone().map(|key| (key, since)).into();
+    };
+    ready_since(Instant::now());
+    assert_eq!(site.counted(backend).await, [keys[0].clone()].into());
+    ready_since(Instant::now().checked_sub(Duration::from_secs(5)).unwrap());
+    assert_eq!(site.counted(backend).await, keys.clone().into());
+}

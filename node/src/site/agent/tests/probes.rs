@@ -36,8 +36,8 @@ async fn the_silence_of_a_backend_that_hangs_begins_with_the_question() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backend_that_answers_is_read_early_only_when_many_copies_have_become_ready() {
-    let busy = due(Health::Answers, |backend| backend.many_settled.notify_one());
+async fn a_backend_that_answers_is_read_early_only_when_a_copy_has_become_ready() {
+    let busy = due(Health::Answers, |backend| backend.has_settled.notify_one());
     let ((busy, _), (idle, _)) = tokio::join!(busy, due(Health::Answers, |_| ()));
     assert!(busy < INVENTORY_INTERVAL, "{busy:?}");
     assert!(idle >= INVENTORY_INTERVAL, "{idle:?}");

@@ -372,6 +372,9 @@ mod tests {
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"},
             "spec": {"containers": [{"name": "c", "image": "nginx"}]}});
         let mut play = Play::with(&[20.0, 300.0], json!({"source": {"manifests": [pod]}}));
+        for site in &mut play.world.sites {
+            site.kinds = play.app.needs.kinds.clone().into();
+        }
         let step = super::super::plan(&play.app, &mut play.memory, &play.world);
         let Step::Reserve(target, record) = step else {
             panic!("it does not ask for room");

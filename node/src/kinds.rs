@@ -320,7 +320,8 @@ fn free_cores(site: &Value) -> Option<impl Iterator<Item = (&String, Option<f64>
 
 fn free_cpu(site: &Value) -> Value {
     free_cores(site).map_or(Value::Null, |backends| {
-        let sum: f64 = backends.filter_map(|(_, free)| free).sum();
+        // `sum` begins with -0.0, which would be shown if no backend answers.
+        let sum = backends.fold(0.0, |sum, (_, free)| sum + free.unwrap_or_default());
         format!("{sum:.1}").into()
     })
 }
@@ -614,6 +615,8 @@ mod tests {
             "old": {"healthy": false, "freeCpu": "9.0"},
         }}});
         assert_eq!(free_cpu(&site), "50.5");
+        let silent = json!({"status": {"backends": {"default": {"healthy": false}}}});
+        assert_eq!(free_cpu(&silent), "0.0");
         assert_eq!(backends(&site), "default:47.5,gpu:3.0,old:silent");
         assert_eq!(
             free_cpu(&json!({"status": {"state": "Unknown"}})),

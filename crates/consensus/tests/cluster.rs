@@ -431,7 +431,8 @@ async fn what_is_closed_at_one_member_is_a_moment_of_all_groups() {
         let checked = hosts[turn % 3].propose(group, check, LIMIT).await.unwrap();
         assert!(checked.revision > later.revision);
         last = checked.revision;
-        reader.close(&[group], last, LIMIT).await.unwrap();
+        // The next turn writes to another group.
+        reader.close(&shards, last, LIMIT).await.unwrap();
         let then = reader.list_at(group, Part::all("key"), written.revision);
         let then = tokio::time::timeout(LIMIT, then).await.unwrap().unwrap();
         assert_eq!(then, before, "as it was, with a later write there");

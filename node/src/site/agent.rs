@@ -122,8 +122,8 @@ struct Work {
     /// Copies outside the federation's view that were logged once. The restored catalog does not
     /// know them here, or they are in a former cluster of the site.
     unknown: BTreeSet<AppUid>,
-    /// Ready copies with a reservation, and since when. It ends with the first inventory that counts
-    /// their pods.
+    /// Ready copies with a reservation, and since when. It ends with the first inventory that
+    /// counts their pods.
     settled: BTreeMap<CopyKey, Instant>,
     /// Groups whose newest state is not known since the start, with the applications that wait for
     /// it.

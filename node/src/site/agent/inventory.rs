@@ -28,8 +28,8 @@ use crate::site::reservations::{Room, UNLIMITED, shown};
 const UNNOTICED_MAX: Duration = Duration::from_secs(12);
 /// The least time between two calls that tidy a backend. Inventories may be read more often.
 const TIDY_PAUSE: Duration = Duration::from_secs(4);
-/// How long a ready copy keeps its reservation while the driver is not sure that it counts all pods.
-/// An autoscaler may want fewer than the manifests describe.
+/// How long a ready copy keeps its reservation while the driver is not sure that it counts all
+/// pods. An autoscaler may want fewer than the manifests describe.
 const UNSURE_MAX: Duration = Duration::from_secs(4);
 
 impl Agent {

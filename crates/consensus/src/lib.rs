@@ -158,7 +158,6 @@ mod planted;
 mod proposal;
 mod replica;
 mod settings;
-#[cfg(any(test, feature = "simulation"))]
 pub mod simulation;
 mod snapshots;
 #[cfg(test)]

@@ -32,7 +32,6 @@ const REMEMBERED_REQUESTS: usize = 8192;
 
 /// The number of requests to remember. Simulated nodes remember fewer, or they would never forget
 /// one.
-#[cfg(any(test, feature = "simulation"))]
 pub(crate) mod memory {
     use std::cell::Cell;
 
@@ -47,13 +46,6 @@ pub(crate) mod memory {
 
     pub(super) fn requests() -> usize {
         REQUESTS.get()
-    }
-}
-
-#[cfg(not(any(test, feature = "simulation")))]
-mod memory {
-    pub(super) const fn requests() -> usize {
-        super::REMEMBERED_REQUESTS
     }
 }
 

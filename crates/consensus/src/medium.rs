@@ -272,7 +272,6 @@ impl Medium for RealMedium {
 }
 
 /// A directory in memory. A simulated power failure loses what was not synced.
-#[cfg(any(test, feature = "simulation"))]
 pub(crate) mod memory {
     use std::collections::{BTreeMap, VecDeque};
     use std::sync::Arc;

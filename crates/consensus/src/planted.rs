@@ -1,5 +1,7 @@
-//! Bugs that can be switched on, to prove that the simulator finds them. Without the feature
-//! `simulation` the program has no trace of them.
+//! Bugs that can be switched on, to prove that the simulator finds them. A build without debug
+//! assertions has no trace of them.
+
+use std::cell::Cell;
 
 /// A planted bug. Each was found in some real system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,11 +25,9 @@ pub enum Bug {
     ForgottenRequestApplied,
     /// Only repetitions of a request say since when it may have taken effect. But the first attempt
     /// may arrive last.
-    #[cfg(any(test, feature = "simulation"))]
     FirstAttemptUndated,
     /// A client takes "not remembered" for "it had no effect", although an earlier attempt got no
     /// answer.
-    #[cfg(any(test, feature = "simulation"))]
     LostAnswerIgnored,
     /// A snapshot lacks the answers to earlier requests.
     SnapshotForgetsRequests,
@@ -71,8 +71,11 @@ pub enum Bug {
     LostLinksIgnored,
 }
 
-#[cfg(any(test, feature = "simulation"))]
 impl Bug {
+    /// Whether this build can switch bugs on. A Cargo feature would not do: a build of the whole
+    /// workspace would give it to the node, too.
+    pub const AVAILABLE: bool = cfg!(any(test, debug_assertions));
+
     /// All planted bugs.
     pub const ALL: [Self; 29] = [
         Self::AcknowledgedBeforeSync,
@@ -119,31 +122,16 @@ impl Bug {
     }
 }
 
-#[cfg(any(test, feature = "simulation"))]
-mod switch {
-    use std::cell::Cell;
-
-    use super::Bug;
-
-    thread_local! {
-        static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
-    }
-
-    /// Switches a bug on for this thread, or all off.
-    pub(crate) fn plant(bug: Option<Bug>) {
-        PLANTED.set(bug);
-    }
-
-    pub(crate) fn has(bug: Bug) -> bool {
-        PLANTED.get() == Some(bug)
-    }
+thread_local! {
+    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-#[cfg(any(test, feature = "simulation"))]
-pub(crate) use switch::{has, plant};
+/// Switches a bug on for this thread, or all off.
+pub(crate) fn plant(bug: Option<Bug>) {
+    PLANTED.set(bug);
+}
 
 /// Whether a bug is switched on.
-#[cfg(not(any(test, feature = "simulation")))]
-pub(crate) const fn has(_bug: Bug) -> bool {
-    false
+pub(crate) fn has(bug: Bug) -> bool {
+    Bug::AVAILABLE && PLANTED.get() == Some(bug)
 }

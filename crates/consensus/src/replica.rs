@@ -231,7 +231,6 @@ impl Replica {
     }
 
     /// Begins a round without ending it, as other threads do with [`FastPath::begin`].
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn begin_only(&mut self, effects: &mut impl Effects) -> Result<(), DiskError> {
         self.core.early_round.writes = Some(self.begin(effects)?);
         Ok(())

@@ -353,6 +353,12 @@ fn main() -> ExitCode {
         };
     }
     if let Some(mistake) = arguments.bug {
+        if !Bug::AVAILABLE {
+            eprintln!(
+                "error: this build has no planted bugs; use cargo run --profile checked -p krake-sim"
+            );
+            return ExitCode::from(2);
+        }
         let bugs = match mistake {
             Mistake::All => Bug::ALL.to_vec(),
             Mistake::One(bug) => vec![bug],

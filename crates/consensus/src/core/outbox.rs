@@ -296,7 +296,6 @@ impl Core {
     }
 
     /// The number of messages, answers, reads and proposals that wait on this node.
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn waiting(&self) -> usize {
         let outbox = &self.outbox;
         let answers = outbox.heartbeat_answers.values().map(BTreeMap::len);

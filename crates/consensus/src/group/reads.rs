@@ -105,7 +105,6 @@ impl Reads {
 
 impl Group {
     /// The number of reads and proposals without an answer.
-    #[cfg(any(test, feature = "simulation"))]
     pub(crate) fn waiting(&self) -> usize {
         self.reads.waiting() + self.proposals.len()
     }

@@ -3,9 +3,11 @@
 //! Tests and benchmarks use [`Testnet`]; the program `krake-testnet` is a thin layer over it.
 
 pub mod client;
+pub mod containers;
 pub mod day;
 pub mod embedded;
 pub mod kube;
+pub mod packages;
 pub mod ports;
 pub mod process;
 pub mod profile;

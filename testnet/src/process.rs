@@ -35,6 +35,7 @@ pub struct ProcessId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Stat {
     state: char,
+    parent: u32,
     thread_count: u64,
     start_ticks: u64,
 }
@@ -43,12 +44,14 @@ fn parse_stat(text: &str) -> Option<Stat> {
     // The second field is the program's name in parentheses, and may contain any character.
     let (_, rest) = text.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace();
-    // Field numbers as in proc(5): `state` is 3, `num_threads` 20, `starttime` 22.
+    // Field numbers as in proc(5): `state` is 3, `ppid` 4, `num_threads` 20, `starttime` 22.
     let state = fields.next()?.chars().next()?;
-    let thread_count = fields.nth(16)?.parse().ok()?;
+    let parent = fields.next()?.parse().ok()?;
+    let thread_count = fields.nth(15)?.parse().ok()?;
     let start_ticks = fields.nth(1)?.parse().ok()?;
     Some(Stat {
         state,
+        parent,
         thread_count,
         start_ticks,
     })
@@ -109,6 +112,29 @@ impl ProcessId {
     }
 }
 
+/// Sends a signal to processes and all their descendants, such as the containers of a cluster.
+pub fn signal_trees(roots: &[ProcessId], signal: Signal) {
+    let mut reached: Vec<ProcessId> = roots.to_vec();
+    reached.retain(|root| root.signal(signal));
+    // Children are listed after their parents got the signal, so a stopped process has no new ones.
+    loop {
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let is_reached = |pid: u32| reached.iter().any(|process| process.pid == pid);
+        let children: Vec<ProcessId> = pids
+            .filter(|pid| !is_reached(*pid) && stat(*pid).is_some_and(|it| is_reached(it.parent)))
+            .filter_map(ProcessId::of)
+            .collect();
+        if children.is_empty() {
+            return;
+        }
+        for child in children {
+            child.signal(signal);
+            reached.push(child);
+        }
+    }
+}
+
 /// Stops all processes with SIGTERM, and with SIGKILL those that still run after `patience`.
 /// Returns how many had to be killed.
 pub async fn terminate(processes: &[ProcessId], patience: Duration) -> usize {
@@ -153,24 +179,36 @@ pub fn kill_blocking(processes: &[ProcessId]) {
 ///
 /// # Errors
 /// When the log cannot be opened or the program cannot be started.
-/// When the log cannot be opened or the program cannot be started.
 pub fn spawn_detached(
     program: &Path,
     arguments: &[String],
     environment: &[(&str, &str)],
     log: &Path,
 ) -> anyhow::Result<ProcessId> {
+    let mut command = std::process::Command::new(program);
+    command.args(arguments).envs(environment.iter().copied());
+    detach(command, Stdio::null(), log)
+}
+
+/// Like [`spawn_detached`], for any command and input.
+///
+/// # Errors
+/// Those of [`spawn_detached`].
+pub fn detach(
+    command: std::process::Command,
+    input: Stdio,
+    log: &Path,
+) -> anyhow::Result<ProcessId> {
+    let program = PathBuf::from(command.get_program());
     let output = OpenOptions::new()
         .create(true)
         .append(true)
         .open(log)
         .with_context(|| format!("cannot open the log {}", log.display()))?;
     let errors = output.try_clone()?;
-    let mut command = tokio::process::Command::new(program);
+    let mut command = tokio::process::Command::from(command);
     command
-        .args(arguments)
-        .envs(environment.iter().copied())
-        .stdin(Stdio::null())
+        .stdin(input)
         .stdout(output)
         .stderr(errors)
         .process_group(0);
@@ -241,6 +279,7 @@ mod tests {
         let text = format!("17 (a) b (c) S {}", numbers.join(" "));
         let expected = Stat {
             state: 'S',
+            parent: 4,
             thread_count: 20,
             start_ticks: 22,
         };
@@ -252,6 +291,7 @@ mod tests {
     fn a_zombie_with_threads_still_holds_its_ports() {
         let stat = |state, thread_count| Stat {
             state,
+            parent: 1,
             thread_count,
             start_ticks: 1,
         };

@@ -15,19 +15,6 @@ const CONTROL: &str = "krakectl";
 const TESTNET: &str = "krake-testnet";
 /// A file whose modification time says when cargo was last asked to build the programs.
 const STAMP: &str = ".krake-testnet-asked";
-/// Arguments of `cargo build` for the programs, with the features that `cargo test --workspace`
-/// gives their dependencies. With other features, cargo would compile most of them a second time.
-pub const AS_FOR_TESTS: [&str; 9] = [
-    "--workspace",
-    "--test",
-    "layers",
-    "--bin",
-    NODE,
-    "--bin",
-    CONTROL,
-    "--bin",
-    TESTNET,
-];
 
 /// Paths of the programs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,15 +185,10 @@ async fn build(root: &Path, built: &Built, names: &[&str]) -> anyhow::Result<()>
         .current_dir(root)
         .args(["build", "--profile", &built.profile, "--target-dir"])
         .arg(&built.target)
+        .args(names.iter().flat_map(|name| ["--bin", name]))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .kill_on_drop(true);
-    // Only tests ask for `krake-testnet` itself.
-    if names.contains(&TESTNET) && built.profile == "dev" {
-        command.args(AS_FOR_TESTS);
-    } else {
-        command.args(names.iter().flat_map(|name| ["--bin", name]));
-    }
     let status = command
         .status()
         .await

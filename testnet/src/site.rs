@@ -1,6 +1,8 @@
 //! The files and processes of one site: configuration, cluster and node.
 
+use std::net::Ipv4Addr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -8,16 +10,20 @@ use serde_json::json;
 use toml::{Table, Value};
 
 use crate::client::NodeClient;
+use crate::containers::{Cluster, Host, Tools, relay};
 use crate::kube::{Assets, Capacity, RealCluster};
 use crate::ports;
 use crate::process::{self, ProcessId, look_among, write_private};
 use crate::programs::Programs;
+use crate::progress::Progress;
 use crate::state::{Component, Directory, KubeKind, SiteState, State};
 
 /// Time limit for a node or an embedded cluster to become ready, also on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(90);
 /// Additional time for each site that starts at the same time.
 pub const READY_PER_SITE: Duration = Duration::from_secs(5);
+/// Time limit for a port to become free. A relay keeps it for a moment after its server has ended.
+const FREE_WITHIN: Duration = Duration::from_secs(2);
 /// How often a new site tries to join while others join first.
 const JOIN_TRIES: usize = 8;
 
@@ -30,6 +36,8 @@ pub struct Starter {
     pub programs: Programs,
     /// The programs of real Kubernetes, if it is used.
     pub assets: Option<Assets>,
+    /// The programs of Kubernetes with containers, if it is used.
+    pub tools: Option<Tools>,
     /// The kind of Kubernetes.
     pub kube: KubeKind,
     /// Number of sites that share the machine.
@@ -86,7 +94,11 @@ pub fn node_config(
     let mut table = Table::new();
     let mut set = |key: &str, value: Value| insert(&mut table, key, value);
     let text = |path: std::path::PathBuf| Value::String(path.display().to_string());
-    let address = |port: u16| Value::Array(vec![format!("127.0.0.1:{port}").into()]);
+    // A site with containers has an address of its own, at which the others reach it.
+    let host = state.host(name).map(Host::address);
+    let api = [Ipv4Addr::LOCALHOST].into_iter().chain(host);
+    let api: Vec<String> = api.map(|ip| format!("{ip}:{}", site.api_port)).collect();
+    let peers = format!("{}:{}", host.unwrap_or(Ipv4Addr::LOCALHOST), site.peer_port);
     set("site.name", name.clone().into())?;
     set("site.operator", profile.operator.clone().into())?;
     set("site.labels", Value::try_from(&profile.labels)?)?;
@@ -96,9 +108,9 @@ pub fn node_config(
     set("site.location.latitude", profile.latitude.into())?;
     set("site.location.longitude", profile.longitude.into())?;
     set("node.data_dir", text(directory.data(name)))?;
-    set("api.listen", address(site.api_port))?;
+    set("api.listen", api.into())?;
     set("api.socket", text(directory.socket(name)))?;
-    set("peers.listen", address(site.peer_port))?;
+    set("peers.listen", vec![peers].into())?;
     let backend = Table::from_iter([
         ("name".to_owned(), Value::from("default")),
         ("kubeconfig".to_owned(), text(directory.kubeconfig(name))),
@@ -134,6 +146,54 @@ pub fn node_config(
 }
 
 impl Starter {
+    /// Gets the programs that this kind of Kubernetes needs.
+    ///
+    /// # Errors
+    /// When they are missing and cannot be got.
+    pub async fn get_kubernetes(&mut self, progress: &Progress) -> anyhow::Result<()> {
+        match self.kube {
+            KubeKind::Embedded => {}
+            KubeKind::Real => self.assets = Some(crate::kube::assets(progress).await?),
+            KubeKind::Containers => {
+                let progress = progress.clone();
+                let tools = tokio::task::spawn_blocking(move || Tools::get(&progress));
+                self.tools = Some(tools.await??);
+            }
+        }
+        Ok(())
+    }
+
+    /// A command for `krake-node` with the site's configuration, in the site's network.
+    fn node_command(&self, site: &str) -> anyhow::Result<Command> {
+        let mut command = match self.directory.require()?.host(site) {
+            Some(host) => host.command(&self.programs.node)?,
+            None => Command::new(&self.programs.node),
+        };
+        command
+            .arg("--config")
+            .arg(self.directory.node_config(site));
+        Ok(command)
+    }
+
+    /// Makes the port of a server reachable from the machine, if its site has a network of its own.
+    fn start_relay(&self, site: &str, server: (ProcessId, u16)) -> anyhow::Result<()> {
+        if self.kube != KubeKind::Containers {
+            return Ok(());
+        }
+        let log = self.directory.site(site).join("relay.log");
+        self.directory.update(|state| {
+            let (host, network) = state
+                .host(site)
+                .zip(state.network.as_mut())
+                .context("the site has no network")?;
+            network.relays.retain(|relay| relay.is_alive());
+            network
+                .relays
+                .push(relay::start(host, &self.programs.testnet, server, &log)?);
+            Ok(())
+        })
+    }
+
     /// Creates a client for a site's node, with operator rights.
     ///
     /// # Errors
@@ -193,11 +253,14 @@ impl Starter {
     }
 
     /// Starts the guard of the site's cluster, which stops exclusive applications when the site's
-    /// node is silent.
+    /// node is silent. A cluster with containers runs its guard as a pod.
     ///
     /// # Errors
     /// When it does not start.
     pub fn start_guard(&self, site: &SiteState) -> anyhow::Result<()> {
+        if self.kube == KubeKind::Containers {
+            return Ok(());
+        }
         let name = &site.profile.name;
         let kubeconfig = self.directory.kubeconfig(name).display().to_string();
         let arguments = ["guard", "--kubeconfig", &kubeconfig].map(ToOwned::to_owned);
@@ -222,7 +285,25 @@ impl Starter {
                 Ok(())
             }
             KubeKind::Embedded => self.start_embedded(site).await,
+            KubeKind::Containers => self.start_containers(site).await,
         }
+    }
+
+    async fn start_containers(&self, site: &SiteState) -> anyhow::Result<()> {
+        let (name, port) = (&site.profile.name, site.cluster_port);
+        require_free(port, name, "cluster").await?;
+        let (tools, host) = (self.tools.as_ref(), self.directory.require()?.host(name));
+        let (tools, host) = tools.zip(host).context("the site has no network")?;
+        let cluster = Cluster {
+            name: name.clone(),
+            host,
+            port,
+            directory: self.directory.cluster(name),
+        };
+        let first = cluster.start(tools, &self.programs.node)?;
+        self.note_cluster(name, &[("cluster".to_owned(), first)])?;
+        self.start_relay(name, (first, port))?;
+        cluster.ready(first).await
     }
 
     /// Records the processes of a site's cluster.
@@ -248,7 +329,7 @@ impl Starter {
     async fn start_embedded(&self, site: &SiteState) -> anyhow::Result<()> {
         let name = &site.profile.name;
         let port = site.cluster_port;
-        require_free(port, name, "cluster")?;
+        require_free(port, name, "cluster").await?;
         let dir = self.directory.cluster(name);
         std::fs::create_dir_all(dir.join("logs"))?;
         let log = dir.join("logs/embedded.log");
@@ -293,12 +374,10 @@ impl Starter {
 
     /// Runs `krake-node` for a command that ends, `init` or `join`.
     async fn run_node(&self, site: &str, arguments: &[&str]) -> anyhow::Result<()> {
-        let mut command = tokio::process::Command::new(&self.programs.node);
+        let mut command = tokio::process::Command::from(self.node_command(site)?);
         command
-            .arg("--config")
-            .arg(self.directory.node_config(site))
             .args(arguments)
-            .stdin(std::process::Stdio::null())
+            .stdin(Stdio::null())
             .process_group(0)
             .kill_on_drop(true);
         for (name, _) in std::env::vars_os() {
@@ -357,19 +436,17 @@ impl Starter {
     /// When it does not start. The message includes the end of its log.
     pub async fn start_node(&self, site: &SiteState) -> anyhow::Result<ProcessId> {
         let name = &site.profile.name;
-        require_free(site.api_port, name, "API")?;
-        require_free(site.peer_port, name, "peers")?;
+        require_free(site.api_port, name, "API").await?;
+        require_free(site.peer_port, name, "peers").await?;
         let log = self.directory.node_log(name);
-        let arguments = [
-            "--config".to_owned(),
-            self.directory.node_config(name).display().to_string(),
-            "run".to_owned(),
-        ];
-        let process = process::spawn_detached(&self.programs.node, &arguments, &[], &log)?;
+        let mut command = self.node_command(name)?;
+        command.arg("run");
+        let process = process::detach(command, Stdio::null(), &log)?;
         self.directory.update(|state| {
             state.site_mut(name)?.node = Some(process);
             Ok(())
         })?;
+        self.start_relay(name, (process, site.api_port))?;
         let client = self.client(name)?;
         let what = format!("the node of {name}");
         self.wait_ready(process, &what, &log, async || {
@@ -429,9 +506,13 @@ impl Starter {
     }
 }
 
-fn require_free(port: u16, site: &str, what: &str) -> anyhow::Result<()> {
-    if ports::is_free(port) {
-        return Ok(());
+async fn require_free(port: u16, site: &str, what: &str) -> anyhow::Result<()> {
+    let end = tokio::time::Instant::now() + FREE_WITHIN;
+    while tokio::time::Instant::now() < end {
+        if ports::is_free(port) {
+            return Ok(());
+        }
+        tokio::time::sleep(process::LOOK).await;
     }
     bail!(
         "port {port} of {site} ({what}) is in use by another program: stop it (find it with ss -lntup 'sport = :{port}'), or delete the testnet with krake-testnet down --purge"

@@ -17,6 +17,7 @@ use anyhow::{Context, bail};
 use nix::fcntl::{Flock, FlockArg};
 use serde::{Deserialize, Serialize};
 
+use crate::containers::{self, Host, Network};
 use crate::day::Playing;
 use crate::process::{ProcessId, write_private};
 use crate::profile::Profile;
@@ -34,6 +35,8 @@ pub enum KubeKind {
     Embedded,
     /// A real control plane with simulated kubelets.
     Real,
+    /// Real Kubernetes that runs containers, each site in a network of its own.
+    Containers,
 }
 
 impl std::fmt::Display for KubeKind {
@@ -41,6 +44,7 @@ impl std::fmt::Display for KubeKind {
         f.write_str(match self {
             Self::Embedded => "embedded",
             Self::Real => "real",
+            Self::Containers => "containers",
         })
     }
 }
@@ -82,7 +86,7 @@ pub struct SiteState {
     pub api_port: u16,
     /// Port of the node for other nodes.
     pub peer_port: u16,
-    /// Port of the embedded cluster.
+    /// Port of the embedded cluster, or of one with containers.
     pub cluster_port: u16,
     /// The state that the user last requested.
     pub wish: Wish,
@@ -138,6 +142,9 @@ pub struct State {
     /// The day that is played, if there is one.
     #[serde(default)]
     pub day: Option<Playing>,
+    /// The network of sites with containers, when it was last created.
+    #[serde(default)]
+    pub network: Option<Network>,
 }
 
 impl State {
@@ -156,6 +163,7 @@ impl State {
             sites,
             holder: None,
             day: None,
+            network: None,
         }
     }
 
@@ -191,6 +199,11 @@ impl State {
         found.ok_or(error)
     }
 
+    /// The host of a site with containers.
+    pub fn host(&self, site: &str) -> Option<Host> {
+        self.network.as_ref()?.hosts.get(site).copied()
+    }
+
     /// The processes of all nodes that are alive.
     pub fn nodes_alive(&self) -> Vec<ProcessId> {
         let nodes = self.sites.iter().filter_map(|site| site.node);
@@ -201,9 +214,9 @@ impl State {
     pub fn alive(&self) -> Vec<ProcessId> {
         let player = self.day.as_ref().and_then(|day| day.player);
         let sites = self.sites.iter().flat_map(SiteState::alive);
-        sites
-            .chain(player.filter(|player| player.is_alive()))
-            .collect()
+        let network = self.network.iter().flat_map(Network::processes);
+        let others = network.chain(player).filter(|process| process.is_alive());
+        sites.chain(others).collect()
     }
 }
 
@@ -494,6 +507,15 @@ impl Directory {
     /// # Errors
     /// When it cannot be deleted.
     pub fn remove(&self) -> anyhow::Result<()> {
+        // Only a testnet that got as far as its network has files of other owners.
+        if self
+            .load()
+            .ok()
+            .flatten()
+            .is_some_and(|state| state.network.is_some())
+        {
+            containers::remove_all(&self.path.join("sites"))?;
+        }
         let hash = blake3::hash(self.path.as_os_str().as_encoded_bytes()).to_hex();
         for path in [self.far_sockets(&hash[..16]), self.path.clone()] {
             match std::fs::remove_dir_all(&path) {

@@ -1,10 +1,12 @@
 //! A running testnet, and how it is started and stopped.
 
+mod containers;
 mod faults;
 mod form;
 mod prepare;
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -105,6 +107,9 @@ pub struct Site {
     pub data_dir: PathBuf,
     /// The node's log.
     pub log: PathBuf,
+    /// The address of a site with containers, in the network between the sites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<Ipv4Addr>,
 }
 
 /// A federation on this machine.
@@ -145,6 +150,7 @@ impl Testnet {
                 directory,
                 programs,
                 assets: None,
+                tools: None,
                 kube: state.kube,
                 site_count: state.site_count(),
             },
@@ -152,7 +158,7 @@ impl Testnet {
             ends_with_us: true,
             built_in,
         };
-        testnet.bring_up(&state, &options, day.as_ref()).await
+        testnet.bring_up(&options, day.as_ref()).await
     }
 
     /// Opens the running testnet in a directory. It continues after this value is dropped.
@@ -162,18 +168,17 @@ impl Testnet {
     pub async fn open(directory: Directory, progress: &Progress) -> anyhow::Result<Self> {
         let state = directory.require()?;
         let programs = ensure_programs(progress).await?;
-        let assets = match state.kube {
-            KubeKind::Real => Some(crate::kube::assets(progress).await?),
-            KubeKind::Embedded => None,
+        let mut starter = Starter {
+            directory: directory.clone(),
+            programs,
+            assets: None,
+            tools: None,
+            kube: state.kube,
+            site_count: state.site_count(),
         };
+        starter.get_kubernetes(progress).await?;
         Ok(Self {
-            starter: Starter {
-                directory: directory.clone(),
-                programs,
-                assets,
-                kube: state.kube,
-                site_count: state.site_count(),
-            },
+            starter,
             directory,
             progress: progress.clone(),
             ends_with_us: false,
@@ -426,6 +431,7 @@ pub fn sites(directory: &Directory, state: &State) -> Vec<Site> {
             kube_pids: site.cluster.iter().map(|c| c.process.pid).collect(),
             data_dir: directory.data(name),
             log: directory.node_log(name),
+            address: state.host(name).map(crate::containers::Host::address),
         }
     };
     state.sites.iter().map(site).collect()

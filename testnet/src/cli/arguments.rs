@@ -1,5 +1,6 @@
 //! Commands and flags of `krake-testnet`. Their doc comments are the help texts.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -15,6 +16,8 @@ Examples:
   krake-testnet up --demo                       five sites and an app; Ctrl-C stops all
   krake-testnet up --demo --day                 the app follows a day of carbon and prices
   krake-testnet up --sites 3 --detach           three sites in the background
+  krake-testnet up --kube containers --demo     sites that run real containers
+  krake-testnet exec -- curl 10.77.0.2:30080    a client between those sites
   krake-testnet chaos metric stockholm carbon=900
   krake-testnet chaos partition lisbon,paris:dresden,stockholm,warsaw
   krake-testnet down --purge                    stop everything and delete the data";
@@ -59,7 +62,26 @@ pub enum Command {
     /// Cause and end faults: crashes, pauses, partitions, changed metrics
     #[command(subcommand)]
     Chaos(Chaos),
-    /// Build real Kubernetes for tests, if it is missing, and show the paths of its programs
+    /// Run a command in the network of a site with containers, or between the sites
+    ///
+    /// The command has your files. In a site it reaches pods and Services, and kubectl uses the
+    /// site's cluster. Between the sites it reaches their addresses, such as a NodePort.
+    Exec {
+        /// Name of the site [default: the network between the sites]
+        site: Option<String>,
+        /// The program and its arguments
+        #[arg(last = true, required = true)]
+        command: Vec<OsString>,
+    },
+    /// Import an image at sites with containers, which cannot pull any
+    Import {
+        /// A Docker or OCI archive, as from `docker save NAME:TAG`
+        archive: PathBuf,
+        /// Import it only at this site; repeatable [default: all]
+        #[arg(long = "site", value_name = "SITE")]
+        sites: Vec<String>,
+    },
+    /// Get the programs of --kube real, if they are missing, and show their paths
     Assets {
         /// Print only the directory, as a value for KUBEBUILDER_ASSETS
         #[arg(long)]
@@ -77,6 +99,12 @@ pub enum Command {
     /// Play the day of a running testnet
     #[command(hide = true)]
     PlayDay,
+    /// Pass on the connections of the socket at the standard input
+    #[command(hide = true)]
+    Relay {
+        /// The process with which the relay ends
+        server: u32,
+    },
 }
 
 /// Arguments of `up`.

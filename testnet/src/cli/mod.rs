@@ -6,13 +6,15 @@ mod output;
 mod status;
 mod up;
 
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use clap::Parser;
 use krake_testnet::progress::Progress;
 use krake_testnet::state::Directory;
-use krake_testnet::{Testnet, embedded, kube};
+use krake_testnet::{Testnet, containers, embedded, kube};
 
 use arguments::{Arguments, Chaos, Command};
 use output::print;
@@ -55,6 +57,12 @@ async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::Down { purge } => return down(&directory, purge).await,
         Command::Logs(options) => logs::logs(&directory, &options).await?,
         Command::Chaos(chaos) => return cause(directory, chaos).await,
+        Command::Exec { site, command } => return exec(directory, site.as_deref(), &command).await,
+        Command::Import { archive, sites } => {
+            let testnet = Testnet::open(directory, &Progress::default()).await?;
+            testnet.import_image(&archive, &sites)?;
+        }
+        Command::Relay { server } => containers::relay::run(server).await?,
         Command::Assets { path } => assets(path).await?,
         Command::Completion { shell } => output::completion(shell),
     }
@@ -80,6 +88,18 @@ async fn down(directory: &Directory, purge: bool) -> anyhow::Result<ExitCode> {
         print(&format!("removed {path}"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Replaces this process, so that the command gets the terminal, signals and the exit code.
+async fn exec(
+    directory: Directory,
+    site: Option<&str>,
+    command: &[OsString],
+) -> anyhow::Result<ExitCode> {
+    let (program, arguments) = command.split_first().context("name a program after --")?;
+    let testnet = Testnet::open(directory, &Progress::default()).await?;
+    let error = testnet.command(site, program)?.args(arguments).exec();
+    Err(error).context("cannot start nsenter")
 }
 
 async fn cause(directory: Directory, chaos: Chaos) -> anyhow::Result<ExitCode> {
@@ -142,10 +162,7 @@ async fn cause(directory: Directory, chaos: Chaos) -> anyhow::Result<ExitCode> {
 async fn assets(path_only: bool) -> anyhow::Result<()> {
     let assets = kube::assets(&Progress::default()).await?;
     if path_only {
-        let directory = kube::directory()?;
-        // With KUBEBUILDER_ASSETS, the programs may be in two directories.
-        let directory = assets.kube_apiserver.parent().unwrap_or(&directory);
-        print(&directory.display().to_string());
+        print(&kube::directory(&assets)?.display().to_string());
         return Ok(());
     }
     for (name, path) in assets.all() {

@@ -6,8 +6,9 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use krake_testnet::containers::IMAGE;
 use krake_testnet::day::{Table, WINTER};
-use krake_testnet::state::{Directory, State, Wish};
+use krake_testnet::state::{Directory, KubeKind, State, Wish};
 use krake_testnet::{Testnet, UpOptions};
 use serde_json::{Value, json};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -327,6 +328,25 @@ fn reach(directory: &Directory, state: &State, words: &Words) -> Vec<String> {
         ]);
     }
     lines.extend(table.lines().map(|line| format!(" {}", line.trim_end())));
+    if state.kube == KubeKind::Containers {
+        let addresses = sites.iter().take(LISTED_MAX);
+        let addresses =
+            addresses.filter_map(|site| Some(format!("{} {}", site.name, site.address?)));
+        lines.extend([
+            format!(
+                "  their addresses: {}",
+                addresses.collect::<Vec<_>>().join(", ")
+            ),
+            format!(
+                "  a client between them, or in one: {} exec [SITE] -- COMMAND",
+                words.testnet
+            ),
+            format!(
+                "  they have the image {IMAGE}; for others: {} import ARCHIVE",
+                words.testnet
+            ),
+        ]);
+    }
     if sites.len() > LISTED_MAX {
         lines.push(format!(
             "  … and {} more: {} status -o json",
@@ -341,11 +361,17 @@ fn reach(directory: &Directory, state: &State, words: &Words) -> Vec<String> {
 fn try_next(state: &State, words: &Words, runs_at: Option<&str>) -> Vec<String> {
     let Words { testnet, krakectl } = words;
     let Some(site) = runs_at else {
-        let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/shop.yaml");
-        let example = match Path::new(example).canonicalize() {
-            Ok(path) => short(&path),
-            Err(_) => "shop.yaml".to_owned(),
+        let (file, flags) = match state.kube {
+            KubeKind::Containers => ("busybox-web.yaml", " --name web"),
+            KubeKind::Embedded | KubeKind::Real => ("shop.yaml", ""),
         };
+        let example = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../examples")
+            .join(file);
+        let example = example
+            .canonicalize()
+            .map_or_else(|_| file.to_owned(), |path| short(&path))
+            + flags;
         let first = state
             .sites
             .first()
@@ -359,9 +385,13 @@ fn try_next(state: &State, words: &Words, runs_at: Option<&str>) -> Vec<String> 
             ),
         ];
     };
+    let first = match state.host(site) {
+        Some(host) => format!("{testnet} exec -- curl {}:30080", host.address()),
+        None => format!("{krakectl} why shop"),
+    };
     vec![
         "Three things to try:".to_owned(),
-        format!("  1 {krakectl} why shop"),
+        format!("  1 {first}"),
         format!("  2 {testnet} chaos metric {site} carbon=900"),
         format!(
             "      The power of {site} becomes dirty. Watch the app move within half a minute:"

@@ -521,7 +521,7 @@ fn controller_manager_arguments(dir: &Path, kubeconfig: &Path, ports: Ports) -> 
 }
 
 /// The default storage class, so that claims are bound as in most clusters.
-fn storage_class() -> Value {
+pub(crate) fn storage_class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",

@@ -4,6 +4,6 @@
 mod assets;
 mod cluster;
 
-pub use assets::{Assets, MODULES, Module, VERSION, assets, directory, wanted};
+pub use assets::{Assets, VERSION, assets, directory, packaged};
 pub use cluster::{Capacity, Ports, RealCluster};
-pub(crate) use cluster::{beside_gpus, labels, with_gpus};
+pub(crate) use cluster::{beside_gpus, labels, storage_class, with_gpus};

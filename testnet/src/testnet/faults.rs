@@ -86,7 +86,7 @@ impl Testnet {
         }
         let expected = match state.kube {
             KubeKind::Real => 5,
-            KubeKind::Embedded => 1,
+            KubeKind::Embedded | KubeKind::Containers => 1,
         };
         let cluster_runs = before.cluster_alive().len() == expected;
         if cluster_runs
@@ -146,9 +146,7 @@ impl Testnet {
                 return Err(does_not_run(site));
             }
             site.wish = Wish::Paused;
-            for process in processes {
-                process.signal(Signal::SIGSTOP);
-            }
+            process::signal_trees(&processes, Signal::SIGSTOP);
             Ok(())
         })
     }
@@ -162,11 +160,7 @@ impl Testnet {
         if before.wish != Wish::Paused {
             bail!("{site} is not paused");
         }
-        let node = before.node.into_iter();
-        let cluster = before.cluster.iter().map(|component| component.process);
-        for process in node.chain(before.guard).chain(cluster) {
-            process.signal(Signal::SIGCONT);
-        }
+        process::signal_trees(&before.alive(), Signal::SIGCONT);
         if let Some(assets) = &self.starter.assets {
             let processes = before.cluster.iter();
             let processes = processes.map(|c| (c.name.clone(), c.process)).collect();
@@ -231,6 +225,7 @@ impl Testnet {
     /// Sends each running node the sites from which it is cut off. The others get their list when
     /// they run again.
     async fn send_blocks(&self, state: &State) -> anyhow::Result<()> {
+        self.cut_network(state)?;
         let running = state
             .sites
             .iter()

@@ -55,13 +55,11 @@ const fn voters_of(members: usize) -> usize {
 impl Testnet {
     pub(super) async fn bring_up(
         mut self,
-        state: &State,
         options: &UpOptions,
         day: Option<&Day>,
     ) -> anyhow::Result<Self> {
-        if state.kube == KubeKind::Real {
-            self.starter.assets = Some(crate::kube::assets(&self.progress).await?);
-        }
+        self.starter.get_kubernetes(&self.progress).await?;
+        let state = &self.create_network()?;
         for site in &state.sites {
             self.starter.write_files(site, state)?;
         }
@@ -279,8 +277,12 @@ impl Testnet {
         let state = self.directory.require()?;
         let founder = state.sites.first().context("no sites")?;
         let client = self.client(&founder.profile.name)?;
+        let demo = match state.kube {
+            KubeKind::Containers => super::containers::demo()?,
+            KubeKind::Embedded | KubeKind::Real => DEMO.to_owned(),
+        };
         client
-            .apply(DEMO_PATH, DEMO)
+            .apply(DEMO_PATH, &demo)
             .await
             .context("the demo app was not accepted")?;
         let end = tokio::time::Instant::now() + DEMO_WITHIN;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use anyhow::bail;
 
 use super::{SITES, UpOptions};
-use crate::ports;
 use crate::profile::{SITES_MAX, profiles};
-use crate::state::{Directory, SiteState, State, Wish};
+use crate::state::{Directory, KubeKind, SiteState, State, Wish};
+use crate::{containers, ports};
 
 /// The state for a start: the existing one, or a new one.
 pub(super) fn prepare(
@@ -54,6 +54,13 @@ fn fresh(directory: &Directory, options: &UpOptions) -> anyhow::Result<State> {
         1..=SITES_MAX => options.profiles.clone(),
         count => bail!("a testnet has 1 to {SITES_MAX} sites, not {count}"),
     };
+    if options.kube == Some(KubeKind::Containers) && chosen.len() > containers::SITES_MAX {
+        bail!(
+            "a testnet with containers has at most {} sites, not {}: use --kube embedded for more",
+            containers::SITES_MAX,
+            chosen.len()
+        );
+    }
     let taken = ports::allocate(directory.path(), chosen.len() * 3)?;
     let sites = chosen
         .into_iter()
@@ -81,7 +88,6 @@ fn fresh(directory: &Directory, options: &UpOptions) -> anyhow::Result<State> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::KubeKind;
 
     #[test]
     fn a_restart_does_not_change_what_is_there() {

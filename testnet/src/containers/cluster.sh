@@ -1,0 +1,112 @@
+#!/usr/bin/env bash
+# The first process of a cluster. It starts all programs in /run/site, creates the file `ready`, and
+# ends when one of them ends. The kernel then kills the others, and all containers.
+set -euo pipefail
+trap exit TERM
+
+# The programs have fixed paths in /run, /var and /tmp, so each cluster gets its own.
+mount -t proc proc /proc
+mkdir -p var/lib var/log tmp /run/bin /run/cni
+ln -sfn /run var/run
+mount --bind var /var
+mount --bind tmp /tmp
+# containerd would try to write to the cgroup in which it was started.
+for cgroup in $(findmnt --raw --noheadings --output TARGET --types cgroup,cgroup2); do
+  mount -o remount,bind,ro "$cgroup"
+done
+mount --make-rshared /
+busybox hostname "$SITE"
+echo 1 >/proc/sys/net/ipv4/ip_forward
+
+triple=$(uname -m)-linux-gnu
+export HOME=/run/site KUBECONFIG=/run/site/kubeconfig
+export LD_LIBRARY_PATH=/run/runtime/usr/lib/$triple:/run/runtime/lib/$triple
+[ ! -d "/run/runtime/usr/lib/$triple/xtables" ] ||
+  export XTABLES_LIBDIR=/run/runtime/usr/lib/$triple/xtables
+for name in iptables{,-save,-restore} ip6tables{,-save,-restore}; do
+  ln -s "$(command -v xtables-nft-multi)" "/run/bin/$name"
+done
+cp pods.conflist /run/cni/
+iptables --table nat --numeric --list >/dev/null || {
+  echo "the kernel needs nftables with NAT: sudo modprobe -a nf_tables nft_chain_nat nft_compat"
+  exit 1
+}
+
+declare -A programs
+start() {
+  "$@" &>>"logs/$1.log" &
+  programs[$1]=$!
+}
+check_programs() {
+  for name in "${!programs[@]}"; do
+    [ -d "/proc/${programs[$name]}" ] && continue
+    echo "$name ended; the end of logs/$name.log:"
+    tail -n 8 "logs/$name.log"
+    exit 1
+  done
+}
+await() {
+  echo "waiting for: $*"
+  until "$@" &>/dev/null; do
+    check_programs
+    sleep 0.5
+  done
+}
+
+# One image serves as workload and as pause container.
+if [ ! -e image.tar ]; then
+  rm -rf image
+  mkdir -p image/root/{bin,etc,tmp}
+  chmod 1777 image/root/tmp
+  cp "$(command -v busybox)" image/root/bin/
+  for applet in $(busybox --list); do
+    [ "$applet" = busybox ] || ln -s busybox "image/root/bin/$applet"
+  done
+  tar -C image/root -cf image/layer.tar .
+  cat >image/config.json <<END
+{"architecture": "$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')", "os": "linux",
+ "config": {"Env": ["PATH=/bin"], "Cmd": ["sleep", "inf"]},
+ "rootfs": {"type": "layers", "diff_ids": ["sha256:$(sha256sum <image/layer.tar | cut -c-64)"]}}
+END
+  cat >image/manifest.json <<END
+[{"Config": "config.json", "RepoTags": ["$IMAGE"], "Layers": ["layer.tar"]}]
+END
+  tar -C image -cf image/all.tar manifest.json config.json layer.tar
+  mv image/all.tar image.tar
+  rm -r image
+fi
+
+etcd=http://127.0.0.1:2379
+start etcd --data-dir etcd --listen-client-urls $etcd --advertise-client-urls $etcd
+start containerd --config containerd.toml
+start kube-apiserver --etcd-servers $etcd --advertise-address "$ADDRESS" --secure-port "$PORT" \
+  --service-cluster-ip-range 10.96.0.0/16 --authorization-mode RBAC --allow-privileged \
+  --tls-cert-file admin.crt --tls-private-key-file admin.key --client-ca-file ca.crt \
+  --service-account-issuer https://kubernetes.default.svc \
+  --service-account-key-file admin.crt --service-account-signing-key-file admin.key \
+  --kubelet-client-certificate admin.crt --kubelet-client-key admin.key \
+  --kubelet-preferred-address-types InternalIP
+await ctr --namespace k8s.io images import image.tar
+await kubectl get --raw /readyz
+
+# Volumes are directories in tmp/hostpath_pv.
+start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
+  --root-ca-file ca.crt --service-account-private-key-file admin.key \
+  --enable-hostpath-provisioner --flex-volume-plugin-dir /run/flex
+start kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0
+start kubelet --kubeconfig kubeconfig --config kubelet.json --volume-plugin-dir /run/flex \
+  --node-ip "$ADDRESS" \
+  --node-labels "topology.kubernetes.io/region=$SITE,topology.kubernetes.io/zone=$SITE-1"
+# With these zeros, kube-proxy leaves the machine's sysctls alone.
+start kube-proxy --kubeconfig kubeconfig --cluster-cidr "$PODS" --conntrack-max-per-core 0 \
+  --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
+start coredns -conf Corefile
+await kubectl apply --server-side --force-conflicts --filename objects.json
+await busybox nslookup -type=a kubernetes.default.svc.cluster.local "$ADDRESS"
+# After a restart the API still has the old state of the pod, so ask the guard's container itself.
+await kubectl exec --namespace krake-guard deployment/krake-guard -- true
+await kubectl get serviceaccount default
+touch ready
+
+wait -n "${programs[@]}" || true
+check_programs

@@ -1,4 +1,4 @@
-//! Machines with an address each: network namespaces on one bridge, which nothing else can reach.
+//! Machines with an address each, on one network that nothing else can reach.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -6,54 +6,76 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::testnet::{succeeded, wait_for};
+use krake_testnet::containers::{self, Cluster, Host, Network, Tools};
+use krake_testnet::process::{ProcessId, kill_blocking};
+use krake_testnet::progress::Progress;
 
-/// Has the lab's directory in a test that runs inside the lab.
-const DIRECTORY: &str = "KRAKE_TEST_LAB";
+use crate::testnet::{program, wait_for};
+
 /// The longest time until a program says something.
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// The arguments with which the program of the current test runs only this test.
-pub fn only_this_test() -> [String; 3] {
-    let name = std::thread::current().name().map(str::to_owned);
-    [
-        "--exact".into(),
-        name.expect("a test"),
-        "--nocapture".into(),
-    ]
+/// A network with machines, and their files. Dropping it ends the network and its clusters.
+#[derive(Debug)]
+pub struct Lab {
+    tools: Tools,
+    network: Network,
+    clusters: Vec<ProcessId>,
+    directory: tempfile::TempDir,
 }
 
-/// Runs the current test again in namespaces of its own, where `inside` is called. `prepare` is
-/// called before, with the network of this machine. Both get the same directory. All processes end
-/// with the test.
-pub fn run(prepare: impl FnOnce(&Path), inside: impl FnOnce(&Path)) {
-    if let Some(directory) = std::env::var_os(DIRECTORY) {
-        return inside(Path::new(&directory));
+impl Lab {
+    /// Creates machines with these names, whose addresses end with the numbers.
+    pub fn new(machines: &[(&str, u8)]) -> Self {
+        let tools = Tools::get(&Progress::default()).expect("the programs for containers");
+        Self {
+            directory: tempfile::tempdir().expect("a directory for the lab"),
+            network: Network::of_hosts(&tools, machines.iter().copied()).expect("a network"),
+            clusters: Vec::new(),
+            tools,
+        }
     }
-    let directory = tempfile::tempdir().expect("a directory for the lab");
-    prepare(directory.path());
-    let network = "mount -t tmpfs none /run && ip link set lo up && \
-                   ip link add name switch up type bridge && \"$@\"";
-    let path = std::env::var("PATH").unwrap_or_default();
-    let mut unshare = Command::new("unshare");
-    unshare
-        .args([
-            "--map-root-user",
-            "--net",
-            "--mount-proc",
-            "--pid",
-            "--kill-child",
-        ])
-        .args(["sh", "-c", network, "lab"])
-        .arg(std::env::current_exe().expect("the path of this program"))
-        .args(only_this_test())
-        .env("PATH", format!("{path}:/usr/sbin"))
-        .env(DIRECTORY, directory.path())
-        .env("no_proxy", "*")
-        // The programs are built already.
-        .env("CARGO", "true");
-    let said = succeeded(&unshare.output().expect("unshare can be started"));
-    assert!(said.contains("1 passed"), "{said}");
+
+    /// The directory with the home directories.
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// The machine with this name.
+    pub fn machine(&self, name: &str) -> Machine {
+        let (host, home) = (self.network.hosts[name], self.directory().join(name));
+        std::fs::create_dir_all(&home).expect("a home directory");
+        Machine {
+            name: name.to_owned(),
+            address: host.address().to_string(),
+            home,
+            host,
+        }
+    }
+
+    /// Starts Kubernetes with containers on a machine. Its kubeconfig is `cluster/kubeconfig` in
+    /// the home directory.
+    pub fn start_cluster(&mut self, machine: &Machine) {
+        let cluster = Cluster {
+            name: machine.name.clone(),
+            host: machine.host,
+            port: 6443,
+            directory: machine.home.join("cluster"),
+        };
+        let first = cluster.start(&self.tools, &program("krake-node"));
+        let first = first.expect("the cluster starts");
+        self.clusters.push(first);
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        runtime.block_on(cluster.ready(first)).expect("the cluster");
+    }
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        kill_blocking(&[self.clusters.clone(), self.network.processes()].concat());
+        let removed = containers::remove_all(self.directory());
+        assert!(removed.is_ok() || std::thread::panicking(), "{removed:?}");
+    }
 }
 
 /// A machine of the lab.
@@ -65,36 +87,14 @@ pub struct Machine {
     pub address: String,
     /// The home directory of its programs.
     pub home: PathBuf,
+    host: Host,
 }
 
 impl Machine {
-    /// Adds a machine, whose address ends with `number`.
-    pub fn new(lab: &Path, name: &str, number: u8) -> Self {
-        let address = format!("192.0.2.{number}");
-        let script = format!(
-            "set -e; ip netns add {name}; \
-             ip link add name to-{name} up master switch type veth peer name eth0 netns {name}; \
-             ip -n {name} address add {address}/24 dev eth0; \
-             ip -n {name} link set eth0 up; ip -n {name} link set lo up; \
-             ip -n {name} route add default dev eth0"
-        );
-        let made = Command::new("sh").args(["-c", &script]).output();
-        succeeded(&made.expect("sh can be started"));
-        let home = lab.join(name);
-        std::fs::create_dir_all(&home).expect("a home directory");
-        Self {
-            name: name.to_owned(),
-            address,
-            home,
-        }
-    }
-
     /// A command that runs on the machine.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
-        let mut command = Command::new("nsenter");
+        let mut command = self.host.command(program).expect("the machine exists");
         command
-            .arg(format!("--net=/run/netns/{}", self.name))
-            .arg(program)
             .current_dir(&self.home)
             .env("HOME", &self.home)
             .env_remove("XDG_CONFIG_HOME")

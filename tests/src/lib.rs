@@ -1,20 +1,23 @@
-//! Shared by the end-to-end tests and the benchmark: a testnet of real processes, used through its
-//! command line like a user would, and kubectl.
+//! Shared by the end-to-end tests, the system tests and the benchmark: a testnet of real processes,
+//! used through its command line like a user would.
 #![allow(
     clippy::missing_panics_doc,
     reason = "a test that cannot go on stops with the reason"
 )]
 
+mod api;
+pub mod apps;
+pub mod bad_manifests;
 pub mod contract;
-pub mod debian;
 pub mod differential;
-pub mod kubelet;
+mod kubectl;
 pub mod lab;
 pub mod openid;
 pub mod terminal;
 pub mod testnet;
 
+pub use kubectl::{kubectl, kubectls};
 pub use testnet::{
-    Site, Testnet, kubectls, library, program, refused, run_within, succeeded, unplaceable_app,
+    Site, Testnet, curl, library, program, refused, run_within, signal, succeeded, unplaceable_app,
     wait_for,
 };

@@ -1,14 +1,12 @@
 //! Programs that draw on a terminal, and what a person sees there.
 
 use std::io::{Read as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-
-use crate::testnet::succeeded;
 
 /// Rows and columns of the terminal.
 const SIZE: (usize, usize) = (40, 200);
@@ -109,11 +107,13 @@ fn screen(output: &str) -> String {
                 while let Some(part) = text.next_if(|part| !('@'..='~').contains(part)) {
                     numbers.push(part);
                 }
+                // Without a number, `J` only clears what follows the cursor, as after a prompt.
+                let is_whole_screen = numbers == "2";
                 let mut numbers = numbers.split(';').map(|one| one.parse().unwrap_or(1_usize));
                 let mut place = || numbers.next().unwrap_or(1).saturating_sub(1);
                 match text.next() {
                     Some('H') => (row, column) = (place(), place()),
-                    Some('J') => cells = vec![vec![' '; columns]; rows],
+                    Some('J') if is_whole_screen => cells = vec![vec![' '; columns]; rows],
                     _ => {}
                 }
             }
@@ -138,43 +138,6 @@ fn screen(output: &str) -> String {
     lines
         .map(|line: String| line.trim_end().to_owned() + "\n")
         .collect()
-}
-
-/// The version of k9s that is installed, and its package on conda-forge.
-const K9S: &str = "k9s-0.50.18-h643be8f_0";
-const K9S_SHA256: &str = "95264c486e4519328c30d8761446f0cb3e12ed197e3373f2ccbfc2206955327a";
-
-/// The path of k9s: the machine's own, or one that is installed for the tests of this user.
-pub fn k9s() -> PathBuf {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let own = std::env::split_paths(&path).map(|directory| directory.join("k9s"));
-    if let Some(own) = own.into_iter().find(|program| program.is_file()) {
-        return own;
-    }
-    let cache = krake_testnet::ports::cache_directory().expect("a directory for programs");
-    let program = cache.join(K9S).join("bin/k9s");
-    if !program.is_file() {
-        assert_eq!(
-            std::env::consts::ARCH,
-            "x86_64",
-            "the package is for other machines: install k9s"
-        );
-        std::fs::create_dir_all(&cache).expect("a directory for programs");
-        let scratch = tempfile::tempdir_in(&cache).expect("a directory for the package");
-        let install = format!(
-            "set -e; curl --fail --silent --show-error --location --output package \
-             https://conda.anaconda.org/conda-forge/linux-64/{K9S}.conda; \
-             echo '{K9S_SHA256}  package' | sha256sum --check --quiet; \
-             mkdir {K9S}; unzip -p package 'pkg-*' | zstd -dc | tar -x -C {K9S}"
-        );
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &install]).current_dir(scratch.path());
-        succeeded(&shell.output().expect("sh can be started"));
-        // Another test may have been faster.
-        let moved = std::fs::rename(scratch.path().join(K9S), cache.join(K9S));
-        assert!(moved.is_ok() || program.is_file(), "{moved:?}");
-    }
-    program
 }
 
 #[cfg(test)]

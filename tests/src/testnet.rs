@@ -6,6 +6,9 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use krake_catalog_client::Endpoint;
+use krake_testnet::packages::installed_or_conda;
+use krake_testnet::process::ProcessId;
+use krake_testnet::progress::Progress;
 use krake_testnet::state::Directory;
 use nix::sys::signal::Signal;
 use serde::Deserialize;
@@ -74,17 +77,6 @@ fn set_ports(directory: &Path, ports: &[u16]) {
     changed.expect("the testnet's state can be changed");
 }
 
-/// Packs or unpacks `net` in `directory`.
-fn tar(arguments: &[&str], file: &Path, directory: &Path) {
-    let mut tar = Command::new("tar");
-    tar.env("XZ_OPT", "-9e")
-        .args(arguments)
-        .arg(file)
-        .arg("-C")
-        .arg(directory);
-    succeeded(&tar.arg("net").output().expect("tar can be started"));
-}
-
 /// A federation on this machine. Dropping it stops everything.
 #[derive(Debug)]
 pub struct Testnet {
@@ -106,13 +98,11 @@ fn programs() -> &'static Path {
         let mut build = krake_testnet::programs::cargo();
         build
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-            .args(["build", "--quiet", "--locked"]);
+            .args(["build", "--quiet", "--locked"])
+            .args(["--bin=krake-node", "--bin=krakectl", "--bin=krake-testnet"]);
         let profile = directory.file_name().and_then(std::ffi::OsStr::to_str);
         if let Some(profile) = profile.filter(|profile| *profile != "debug") {
             build.args(["--profile", profile]);
-            build.args(["-p", "krake-node", "-p", "krake-cli", "-p", "krake-testnet"]);
-        } else {
-            build.args(krake_testnet::programs::AS_FOR_TESTS);
         }
         let built = build.status().expect("cargo can be started");
         assert!(built.success(), "the programs could not be built");
@@ -123,6 +113,11 @@ fn programs() -> &'static Path {
 /// The path of a built program.
 pub fn program(name: &str) -> PathBuf {
     programs().join(name)
+}
+
+/// The path of curl, for system tests.
+pub fn curl() -> PathBuf {
+    installed_or_conda("curl", "curl", &Progress::default()).expect("curl")
 }
 
 /// Compiles `src/NAME.c` into a library that is preloaded into programs, see
@@ -196,7 +191,10 @@ impl Testnet {
     /// Starts the federation in a file that [`Self::store`] wrote.
     pub fn up_stored(file: &Path) -> Self {
         let scratch = tempfile::tempdir().expect("a directory for the testnet");
-        tar(&["-xf"], file, scratch.path());
+        let (packed, mut archive) = (std::fs::read(file).expect("the file"), Vec::new());
+        lzma_rs::xz_decompress(&mut &packed[..], &mut archive).expect("the file is compressed");
+        let unpacked = tar::Archive::new(&archive[..]).unpack(scratch.path());
+        unpacked.expect("the file is an archive");
         let directory = scratch.path().join("net");
         let program = program("krake-testnet");
         let stored = Directory::new(&directory).and_then(|directory| directory.require());
@@ -224,8 +222,16 @@ impl Testnet {
         self.run(&["down"]);
         let scratch = self.up.dir.parent().expect("a directory");
         // The catalog's files are mostly zeros, which need no room on disk.
-        let smaller = ["--exclude=*.log", "--sparse", "--hole-detection=raw"];
-        tar(&[&smaller[..], &["-cJf"]].concat(), file, scratch);
+        let mut tar = Command::new("tar");
+        tar.args([
+            "--exclude=*.log",
+            "--sparse",
+            "--hole-detection=raw",
+            "-cJf",
+        ])
+        .args([file, Path::new("-C"), scratch, Path::new("net")])
+        .env("XZ_OPT", "-9e");
+        succeeded(&tar.output().expect("tar can be started"));
     }
 
     /// The directory of the testnet.
@@ -244,15 +250,21 @@ impl Testnet {
         found.unwrap_or_else(|| panic!("the testnet has no site {name}"))
     }
 
-    /// Runs `krake-testnet` with `arguments` on this testnet. It must succeed.
-    pub fn run(&self, arguments: &[&str]) {
-        let output = Command::new(&self.program)
+    /// A command for `krake-testnet` with `arguments` on this testnet.
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.program);
+        command
             .envs(self.library.iter().map(|library| ("LD_PRELOAD", library)))
-            .args(arguments)
             .arg("--dir")
             .arg(&self.up.dir)
-            .output()
-            .expect("krake-testnet can be started");
+            .args(arguments);
+        command
+    }
+
+    /// Runs `krake-testnet` with `arguments` on this testnet. It must succeed.
+    pub fn run(&self, arguments: &[&str]) {
+        let output = self.command(arguments).output();
+        let output = output.expect("krake-testnet can be started");
         assert!(
             output.status.success(),
             "krake-testnet {}: {}",
@@ -294,10 +306,7 @@ impl Drop for Testnet {
                 eprintln_block(&format!("log of {}", site.name), &tail.join("\n"));
             }
         }
-        let stopped = Command::new(&self.program)
-            .args(["down", "--dir"])
-            .arg(&self.up.dir)
-            .output();
+        let stopped = self.command(&["down", "--purge"]).output();
         if !std::thread::panicking() {
             let output = stopped.expect("krake-testnet can be started");
             assert!(
@@ -343,108 +352,12 @@ impl Site {
             .args(arguments);
         run_within(&mut node, limit)
     }
-
-    /// Runs kubectl against the node.
-    pub fn kubectl(&self, arguments: &[&str]) -> Output {
-        kubectl(&self.api_kubeconfig, arguments, None)
-    }
-
-    /// Runs a particular kubectl against the node.
-    pub fn kubectl_of(&self, program: &Path, arguments: &[&str]) -> Output {
-        kubectl_of(program, &self.api_kubeconfig, arguments, None)
-    }
-
-    /// Applies a manifest to the node with kubectl.
-    pub fn apply(&self, manifest: &Value) -> Output {
-        kubectl(
-            &self.api_kubeconfig,
-            &["apply", "--server-side", "-f", "-"],
-            Some(manifest),
-        )
-    }
-
-    /// Runs kubectl against the site's cluster.
-    pub fn cluster(&self, arguments: &[&str]) -> Output {
-        kubectl(&self.kubeconfig, arguments, None)
-    }
-
-    /// Applies a manifest to the site's cluster with kubectl.
-    pub fn cluster_apply(&self, manifest: &Value) -> Output {
-        kubectl(&self.kubeconfig, &["apply", "-f", "-"], Some(manifest))
-    }
-
-    /// An object from the node's API as JSON; `None` if it does not exist or the node is down.
-    pub fn get(&self, arguments: &[&str]) -> Option<Value> {
-        json(&self.kubectl(&[&["get", "-o", "json"], arguments].concat()))
-    }
-
-    /// An object from the site's cluster as JSON; `None` if it does not exist or the cluster is
-    /// down.
-    pub fn cluster_get(&self, arguments: &[&str]) -> Option<Value> {
-        json(&self.cluster(&[&["get", "-o", "json"], arguments].concat()))
-    }
 }
 
-fn json(output: &Output) -> Option<Value> {
-    output
-        .status
-        .success()
-        .then(|| serde_json::from_slice(&output.stdout).ok())
-        .flatten()
-}
-
-/// The machine's kubectl, if there is one, and the one that was built with the test Kubernetes.
-pub fn kubectls() -> &'static [PathBuf] {
-    static FOUND: OnceLock<Vec<PathBuf>> = OnceLock::new();
-    FOUND.get_or_init(|| {
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let installed = std::env::split_paths(&path)
-            .map(|directory| directory.join("kubectl"))
-            .find(|program| program.is_file());
-        let output = Command::new(programs().join("krake-testnet"))
-            .args(["assets", "--path"])
-            .output()
-            .expect("krake-testnet can be started");
-        assert!(output.status.success(), "no kubectl: {}", text(&output));
-        let assets = String::from_utf8_lossy(&output.stdout).trim().to_owned();
-        installed
-            .into_iter()
-            .chain([Path::new(&assets).join("kubectl")])
-            .collect()
-    })
-}
-
-fn kubectl(kubeconfig: &Path, arguments: &[&str], input: Option<&Value>) -> Output {
-    kubectl_of(&kubectls()[0], kubeconfig, arguments, input)
-}
-
-fn kubectl_of(
-    program: &Path,
-    kubeconfig: &Path,
-    arguments: &[&str],
-    input: Option<&Value>,
-) -> Output {
-    use std::io::Write;
-    let mut child = Command::new(program)
-        .arg("--kubeconfig")
-        .arg(kubeconfig)
-        .arg("--request-timeout=20s")
-        // The user's cache may know another server that had this port.
-        .arg("--cache-dir")
-        .arg(kubeconfig.with_extension("cache"))
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("kubectl can be started");
-    let mut pipe = child.stdin.take().expect("a pipe");
-    if let Some(input) = input {
-        pipe.write_all(input.to_string().as_bytes())
-            .expect("kubectl reads");
-    }
-    drop(pipe);
-    child.wait_with_output().expect("kubectl ends")
+/// Sends a signal to a process that must exist.
+pub fn signal(pid: u32, signal: Signal) {
+    let sent = ProcessId::of(pid).is_some_and(|process| process.signal(signal));
+    assert!(sent, "there is no process {pid}");
 }
 
 /// An application that fits no site, so it only exists in the catalog.

@@ -3,7 +3,7 @@
 //!
 //! The algorithms follow those of Kubernetes step by step (`sigs.k8s.io/structured-merge-diff` v6,
 //! packages `typed` and `merge`, and `k8s.io/apimachinery/pkg/util/managedfields`). So owners,
-//! conflicts and the effects of a removal are the same. `tests/tests/differential.rs` compares them
+//! conflicts and the effects of a removal are the same. A differential test compares them
 //! with a real API server.
 //!
 //! Maps merge by key. Lists merge as their schema says (`x-kubernetes-list-type`): `map` by keys,

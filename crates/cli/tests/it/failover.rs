@@ -165,11 +165,8 @@ fn ctrl_c_ends_a_wait_with_130() {
     let mut child = krakectl.start(&["apply", "-f", "f.yaml", "--wait"]);
     let lines = Lines::of(child.stderr.take().unwrap());
     assert_eq!(lines.next(), "shop  Pending");
-    let id = child.id().to_string();
-    let killed = std::process::Command::new("kill")
-        .args(["-INT", &id])
-        .status();
-    assert!(killed.unwrap().success());
+    let id = nix::unistd::Pid::from_raw(child.id().cast_signed());
+    nix::sys::signal::kill(id, nix::sys::signal::SIGINT).unwrap();
     let ended = Ended::of(child);
     assert_eq!(ended.code, 130, "{ended:?}");
     let line = lines.next();

@@ -701,13 +701,13 @@ impl Lines {
 impl Ended {
     /// Waits for the end of a program, within a time limit.
     pub fn of(child: Child) -> Self {
-        let id = child.id().to_string();
+        let id = nix::unistd::Pid::from_raw(child.id().cast_signed());
         let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         std::thread::spawn(move || sender.send(child.wait_with_output()));
         match receiver.recv_timeout(PATIENCE) {
             Ok(output) => output.unwrap().into(),
             Err(error) => {
-                let _ = Command::new("kill").args(["-9", &id]).status();
+                let _ = nix::sys::signal::kill(id, nix::sys::signal::SIGKILL);
                 panic!("krakectl does not end: {error}");
             }
         }

@@ -40,7 +40,9 @@ fn sites(net: &Testnet, random: &mut Random) -> Vec<SiteShape> {
     let shape = |(site, profile): (&Site, &Profile)| {
         let latency = random.between(5.0, 150.0).round();
         net.run(&["chaos", "metric", &site.name, &format!("latency={latency}")]);
-        let nodes = site.cluster_get(&["nodes"]).unwrap();
+        let nodes =
+            serde_json::from_slice::<Value>(&site.cluster(&["get", "nodes", "-ojson"]).stdout)
+                .unwrap();
         let open = nodes["items"].as_array().unwrap().iter();
         // Nothing without GPUs runs on the machines that have some.
         let open = open.filter(|node| node.pointer("/spec/taints").is_none());

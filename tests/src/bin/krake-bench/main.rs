@@ -15,6 +15,7 @@ mod catalog;
 #[allow(dead_code, reason = "the simulation makes sites, too")]
 mod crowd;
 mod etcd;
+mod kwok;
 mod machine;
 mod measure;
 mod rest;
@@ -417,7 +418,7 @@ impl Bench {
             )
             .await;
             let site = &self.net.sites()[0];
-            let status = site.kubectl(&["get", "--raw", "/v1/status"]).stdout;
+            let status = site.raw("/v1/status").stdout;
             let status: Value = serde_json::from_slice(&status).unwrap();
             let leader = status["groups"]
                 .as_array()

@@ -4,7 +4,6 @@
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -66,9 +65,7 @@ async fn connect(http: &reqwest::Client, site: &Site, address: SocketAddr) {
         writeln!(config, "{name} = '{name}'").unwrap();
     }
     std::fs::write(&file, config).unwrap();
-    let pid = site.pid.to_string();
-    let reload = Command::new("kill").args(["-HUP", &pid]).status();
-    assert!(reload.unwrap().success());
+    krake_tests::signal(site.pid, nix::sys::signal::SIGHUP);
     let (up, begun) = (
         "krake_metric_source_up{source=\"prometheus\"}",
         Instant::now(),

@@ -7,10 +7,10 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use krake_tests::lab::Running;
-use krake_tests::{Site, Testnet, kubectls, kubelet, succeeded};
+use krake_tests::{Site, Testnet, succeeded};
 
 use crate::measure::{median, processor, spread};
-use crate::{LIMIT, application};
+use crate::{LIMIT, application, kwok};
 
 const ROUNDS: usize = 5;
 const REQUESTS: u32 = 5_000;
@@ -19,7 +19,7 @@ const LINES: usize = 50;
 const DOWNLOAD: u32 = 128;
 
 fn kubectl(kubeconfig: &Path, line: &str) -> Command {
-    let mut kubectl = Command::new(kubectls().last().unwrap());
+    let mut kubectl = Command::new(krake_tests::kubectl());
     kubectl
         .arg("--kubeconfig")
         .arg(kubeconfig)
@@ -48,7 +48,7 @@ fn delays(kubeconfig: &Path, pod: &str, cluster: &Path) -> Vec<f64> {
     lines.next().unwrap().unwrap();
     let delays = (0..LINES).map(|_| {
         let start = Instant::now();
-        kubelet::log(cluster, "line");
+        kwok::log(cluster, "line");
         lines.next().unwrap().unwrap();
         start.elapsed().as_secs_f64() * 1e3
     });
@@ -137,7 +137,7 @@ pub async fn run() {
         .local_addr()
         .unwrap()
         .port();
-    kubelet::simulate(cluster, &home.name, [port; 2], target);
+    kwok::simulate(cluster, port, target);
     // Only new machines get the kubelet's address.
     succeeded(&home.cluster(&["delete", "nodes", "--all"]));
     net.start_again(&[]);

@@ -89,8 +89,8 @@ fn left_at(site: &Site) -> Vec<String> {
     OBJECTS
         .iter()
         .filter(|(resource, name)| {
-            site.cluster_get(&["-n", "krake-default", resource, name])
-                .is_some()
+            let got = site.cluster(&["get", "-n", "krake-default", resource, name]);
+            got.status.success()
         })
         .map(|(resource, name)| format!("{resource}/{name}"))
         .collect()
@@ -129,9 +129,6 @@ fn stranger(net: &Testnet) -> &Site {
 
 #[test]
 fn an_app_runs_at_the_best_site_survives_its_loss_and_leaves_nothing_behind() {
-    if !krake_testnet::kube::wanted().unwrap() {
-        return;
-    }
     let net = Testnet::up(&["--kube", "real", "--sites", "3"]);
     let node = stranger(&net);
     let before = kinds_served(node).unwrap();
@@ -145,7 +142,7 @@ fn an_app_runs_at_the_best_site_survives_its_loss_and_leaves_nothing_behind() {
             .all(|(site, kinds)| before.get(site) < Some(kinds));
         all.then_some(())
     });
-    succeeded(&node.apply(&app("nginx:1.28")));
+    succeeded(&node.kubectl_apply(&app("nginx:1.28")));
     let first = wait_for("the app is ready", LATER, || ready_at(node));
     assert_eq!(first, "stockholm", "its grid is by far the cleanest");
     let home = net.site(&first);
@@ -164,13 +161,13 @@ fn an_app_runs_at_the_best_site_survives_its_loss_and_leaves_nothing_behind() {
             &["label", "app", "shop", "seen=yes", "--overwrite"],
             &["annotate", "app", "shop", "seen-by=kubectl", "--overwrite"],
         ] {
-            succeeded(&node.kubectl_of(program, arguments));
+            succeeded(&node.kubectl_of(&program, arguments));
         }
     }
 
-    succeeded(&node.apply(&app("nginx:1.29")));
+    succeeded(&node.kubectl_apply(&app("nginx:1.29")));
     wait_for("the new image runs", SOON, || {
-        let deployment = home.cluster_get(&["-n", "krake-default", "deployments.apps", "web"])?;
+        let deployment = home.cluster_get(&["-n", "krake-default", "deployments", "web"])?;
         let image = deployment.pointer("/spec/template/spec/containers/0/image")?;
         (image == "nginx:1.29" && ready_at(node).as_deref() == Some(&first)).then_some(())
     });
@@ -192,7 +189,7 @@ fn an_app_runs_at_the_best_site_survives_its_loss_and_leaves_nothing_behind() {
     net.run(&["chaos", "restart", &first]);
     wait_for("the stale copy is gone", LATER, || {
         // An error is not enough: the cluster must answer that the objects are gone.
-        home.cluster_get(&["namespace", "default"])?;
+        home.cluster_get(&["namespaces", "default"])?;
         left_at(home).is_empty().then_some(())
     });
     assert_eq!(ready_at(witness).as_deref(), Some(second.as_str()));

@@ -8,8 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use krake_testnet::packages::debian;
 use krake_testnet::ports::allocate;
-use krake_tests::{debian, program, refused, run_within, succeeded, wait_for};
+use krake_testnet::progress::Progress;
+use krake_tests::{program, refused, run_within, succeeded, wait_for};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -146,9 +148,7 @@ impl Site {
     }
 
     fn reload(&self, node: &Server) {
-        let pid = node.process.id().to_string();
-        let kill = Command::new("kill").args(["-HUP", &pid]).output();
-        succeeded(&kill.unwrap());
+        krake_tests::signal(node.process.id(), nix::sys::signal::SIGHUP);
     }
 }
 
@@ -204,11 +204,14 @@ fn known(site: &Site, address: &str) -> Option<f64> {
     value.parse().ok()
 }
 
+fn packaged(package: &str, name: &str) -> PathBuf {
+    let prefix = debian(package, &[package], &Progress::default()).unwrap();
+    prefix.program(name).unwrap()
+}
+
 #[test]
 fn a_site_follows_prometheus_and_outlasts_its_failure() {
-    let Some(program) = debian::program("prometheus", "prometheus") else {
-        return;
-    };
+    let program = packaged("prometheus", "prometheus");
     let site = Site::new();
     let (target, value) = exporter(&site.runtime);
     let port = allocate(site.directory.path(), 1).unwrap()[0];
@@ -321,9 +324,7 @@ fn a_site_reads_an_exporter_over_tls() {
 
 #[test]
 fn a_site_reads_influxdb_with_a_password() {
-    let Some(program) = debian::program("influxdb", "influxd") else {
-        return;
-    };
+    let program = packaged("influxdb", "influxd");
     let site = Site::new();
     let ports = allocate(site.directory.path(), 2).unwrap();
     let address = format!("127.0.0.1:{}", ports[0]);

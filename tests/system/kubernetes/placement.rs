@@ -1,8 +1,9 @@
 //! Where applications go and stay on real Kubernetes, whose scheduler has the last word.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use krake_tests::apps::{app, deploy, node, runs_at};
 use krake_tests::{Site, Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -11,39 +12,8 @@ const LATER: Duration = Duration::from_secs(180);
 /// Where the objects of the namespace `default` are in a cluster.
 const NAMESPACE: &str = "--namespace=krake-default";
 
-/// An application with one Deployment that goes by one metric.
-fn app(name: &str, cpu: &str, metric: &str) -> Value {
-    let container = json!({"name": "c", "image": "nginx", "resources": {"requests": {"cpu": cpu}}});
-    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
-        "spec": {"selector": {"matchLabels": {"app": name}}, "template": {
-            "metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}}}});
-    json!({"apiVersion": "krake.dev/v1", "kind": "Application",
-        "metadata": {"name": name, "namespace": "default"},
-        "spec": {"placement": {"weights": {metric: 1}}, "source": {"manifests": [deployment]}}})
-}
-
 fn pod_of(app: &mut Value) -> &mut Value {
     &mut app["spec"]["source"]["manifests"][0]["spec"]["template"]["spec"]
-}
-
-/// The node that users ask. It is never killed.
-fn node(net: &Testnet) -> &Site {
-    net.site("dresden")
-}
-
-/// Waits until an application runs at a site, and is not moving.
-fn runs_at(net: &Testnet, name: &str, site: &str) {
-    wait_for(&format!("{name} runs at {site}"), LATER, || {
-        let app = node(net).get(&["applications", name])?;
-        let mut copies = app["status"]["copies"].as_array()?.iter();
-        let is_there = copies.any(|copy| copy["role"] == "active" && copy["site"] == site);
-        (is_there && app["status"]["phase"] == "Running").then_some(())
-    });
-}
-
-fn deploy(net: &Testnet, app: &Value, site: &str) {
-    succeeded(&node(net).apply(app));
-    runs_at(net, app["metadata"]["name"].as_str().unwrap(), site);
 }
 
 fn delete(net: &Testnet, name: &str) {
@@ -51,7 +21,7 @@ fn delete(net: &Testnet, name: &str) {
 }
 
 fn deployment(site: &Site, name: &str) -> Option<Value> {
-    site.cluster_get(&[NAMESPACE, "deployments.apps", name])
+    site.cluster_get(&["-n", "krake-default", "deployments", name])
 }
 
 /// Does what the controller of a load balancer does.
@@ -82,7 +52,7 @@ fn a_node_restarts_while_an_application_changes(net: &Testnet) {
     net.run(&["chaos", "kill", "stockholm", "--node-only"]);
     pod_of(&mut app)["containers"][0]["image"] = "nginx:1.29".into();
     wait_for("the change is accepted", SOON, || {
-        node(net).apply(&app).status.success().then_some(())
+        node(net).kubectl_apply(&app).status.success().then_some(())
     });
     net.run(&["chaos", "restart", "stockholm"]);
     let after = wait_for("the change arrives", SOON, || {
@@ -171,9 +141,6 @@ fn only_the_cluster_of_a_site_dies(net: &Testnet) {
 
 #[test]
 fn applications_go_only_where_they_fit_and_lose_nothing_on_the_way() {
-    if !krake_testnet::kube::wanted().unwrap() {
-        return;
-    }
     let net = Testnet::up(&["--kube", "real", "--sites", "3"]);
     let model = only_the_worst_site_has_the_machine(&net);
     a_node_restarts_while_an_application_changes(&net);
@@ -183,19 +150,4 @@ fn applications_go_only_where_they_fit_and_lose_nothing_on_the_way() {
     let now = deployment(net.site("dresden"), "model").unwrap();
     let why = "other sites were greener all the time, but none has its machine";
     assert_eq!(now["metadata"]["uid"], model, "{why}");
-}
-
-#[test]
-fn the_time_in_which_a_call_to_a_cluster_hangs_counts_as_silence() {
-    let net = Testnet::up(&["--sites", "3"]);
-    let mut app = app("shop", "100m", "carbon");
-    app["spec"]["failover"] = json!({"detectAfter": "12s"});
-    deploy(&net, &app, "stockholm");
-    let frozen = Instant::now();
-    net.freeze_cluster("stockholm");
-    runs_at(&net, "shop", "paris");
-    let took = frozen.elapsed().as_secs_f64();
-    // A call times out after 10 s. If the silence began only then, it would take more than 22 s.
-    assert!((11.5..22.0).contains(&took), "{took} s");
-    net.run(&["chaos", "kill", "stockholm", "--cluster-only"]);
 }

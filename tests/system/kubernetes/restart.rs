@@ -44,10 +44,6 @@ fn deployment() -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_comes_back_with_its_objects_after_a_power_cut() {
-    if !krake_testnet::kube::wanted().unwrap() {
-        Progress::default().line("left out, because KRAKE_SKIP_REAL_KUBE=1: real_kubernetes");
-        return;
-    }
     let assets = krake_testnet::kube::assets(&Progress::default())
         .await
         .unwrap();
@@ -70,7 +66,8 @@ async fn a_cluster_comes_back_with_its_objects_after_a_power_cut() {
         assets: &assets,
         cluster: &cluster,
     };
-    assert!(kubectl.ok(&["version"]).contains("Server Version: v1.35.4"));
+    let version = format!("Server Version: v{}", krake_testnet::kube::VERSION);
+    assert!(kubectl.ok(&["version"]).contains(&version));
     kubectl.ok(&["apply", "-f", file.to_str().unwrap()]);
     kubectl.ok(&["rollout", "status", "deployment/web", "--timeout=30s"]);
     let uid = ["get", "deployment", "web", "-o", "jsonpath={.metadata.uid}"];

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use krake_tests::apps::{app_with, site_of};
 use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -11,22 +12,6 @@ const SOON: Duration = Duration::from_secs(30);
 
 fn metric(name: &str, spec: &Value) -> Value {
     json!({"apiVersion": "krake.dev/v1", "kind": "Metric", "metadata": {"name": name}, "spec": spec})
-}
-
-fn app(name: &str, placement: &Value) -> Value {
-    let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
-    json!({
-        "apiVersion": "krake.dev/v1", "kind": "Application",
-        "metadata": {"name": name, "namespace": "default"},
-        "spec": {"placement": placement, "source": {"manifests": [manifest]}},
-    })
-}
-
-/// Where an application runs.
-fn site_of(node: &Site, app: &str) -> Option<String> {
-    let placement = node.get(&["placements", app])?;
-    let chosen = placement.pointer("/status/decision/chosen/site")?;
-    Some(chosen.as_str()?.to_owned())
 }
 
 fn names(node: &Site) -> Option<Vec<String>> {
@@ -62,16 +47,16 @@ fn operators_define_metrics_and_every_node_uses_them_at_once() {
         &json!({"min": 5, "max": 1, "expression": "carbn * 2"}),
     );
     let says = ["spec.max", "Did you mean `carbon`?"];
-    refused(&first.apply(&wrong), &says);
+    refused(&first.kubectl_apply(&wrong), &says);
     refused(
-        &second.apply(&app("heater", &json!({"weights": {"heat_demand": 1}}))),
+        &second.kubectl_apply(&app_with("heater", &json!({"weights": {"heat_demand": 1}}))),
         &["unknown metric `heat_demand`"],
     );
     let right = json!({"unit": "MW", "min": 0, "max": 5, "direction": "higherIsBetter"});
-    succeeded(&first.apply(&metric("heat_demand", &right)));
+    succeeded(&first.kubectl_apply(&metric("heat_demand", &right)));
     let derived = json!({"min": 0, "max": 5, "direction": "higherIsBetter",
         "expression": "carbon < 10000 ? heat_demand / 2 : 0"});
-    succeeded(&first.apply(&metric("useful_heat", &derived)));
+    succeeded(&first.kubectl_apply(&metric("useful_heat", &derived)));
     wait_for("another node knows both", SOON, || {
         (names(third)?.len() == built_in.len() + 2).then_some(())
     });
@@ -91,7 +76,7 @@ fn operators_define_metrics_and_every_node_uses_them_at_once() {
         });
     }
     for (name, weight) in [("heater", "heat_demand"), ("boiler", "useful_heat")] {
-        succeeded(&third.apply(&app(name, &json!({"weights": {weight: 1}}))));
+        succeeded(&third.kubectl_apply(&app_with(name, &json!({"weights": {weight: 1}}))));
         let chosen = wait_for("it is placed", SOON, || site_of(first, name));
         assert_eq!(chosen, second.name, "{name}");
     }
@@ -116,64 +101,4 @@ fn operators_define_metrics_and_every_node_uses_them_at_once() {
         let carbon = third.get(&["metrics", "carbon"])?;
         (carbon.pointer("/spec/max")? == 1000.0).then_some(())
     });
-}
-
-#[test]
-fn latency_is_that_from_where_the_users_are() {
-    let net = Testnet::up(&["--sites", "3"]);
-    let node = &net.sites()[0];
-    let users = |place: &str| json!({"weights": {"latency": 1}, "near": [place]});
-    refused(
-        &node.apply(&app("shop", &users("XX"))),
-        &["spec.placement.near[0]", "`XX` is no place"],
-    );
-    // Paris is the site next to Portugal.
-    for (name, place, expected, why) in [
-        ("fado", "PT", "paris", "(estimated from PT)"),
-        (
-            "hygge",
-            "site/stockholm",
-            "stockholm",
-            "latency 0 (measured from site/stockholm)",
-        ),
-    ] {
-        let placed = || {
-            succeeded(&node.apply(&app(name, &users(place))));
-            wait_for("it is placed", SOON, || site_of(node, name))
-        };
-        assert_eq!(placed(), expected, "{name}");
-        let text = succeeded(&net.krakectl(&["why", name]));
-        assert!(text.contains(why), "{text}");
-    }
-    let mut far = users("site/stockholm");
-    far["require"] = json!(["latency > 1", "site = stockholm"]);
-    succeeded(&node.apply(&app("far", &far)));
-    wait_for("the reason is known", SOON, || {
-        let app = node.get(&["applications", "far"])?;
-        let text = app["status"].to_string();
-        text.contains("`latency > 1`: latency is 0").then_some(())
-    });
-}
-
-#[test]
-fn an_application_follows_the_day_of_the_testnet() {
-    let scratch = tempfile::tempdir().unwrap();
-    let file = scratch.path().join("day.csv");
-    let day = "hour,site,carbon\n0,dresden,10\n0,SE,900\n12,dresden,900\n12,SE,10\n";
-    std::fs::write(&file, day).unwrap();
-    let file = file.display().to_string();
-    let day = ["--day", &file, "--day-length", "4s"];
-    let soon = ["--set", "defaults.hold_for=1s"];
-    let net = Testnet::up(&[&["--sites", "2", "--demo"], &day[..], &soon].concat());
-    let node = &net.sites()[0];
-    wait_for("the shop has moved", SOON * 2, || {
-        (site_of(node, "shop")? == "stockholm").then_some(())
-    });
-    let why = succeeded(&net.krakectl(&["why", "shop"]));
-    assert!(why.contains("carbon 10 (day,"), "{why}");
-    let log = std::fs::read_to_string(net.directory().join("day.log")).unwrap();
-    assert!(
-        log.starts_with("00:00  shop at dresden (carbon 10)"),
-        "{log}"
-    );
 }

@@ -48,7 +48,7 @@ fn runs_at(seen: &Site, name: &str) -> Option<String> {
 }
 
 fn is_there(site: &Site, name: &str) -> bool {
-    let object = ["configmap", name, "-n", "krake-default"];
+    let object = ["configmaps", name, "-n", "krake-default"];
     site.cluster_get(&object).is_some()
 }
 
@@ -107,11 +107,11 @@ async fn write(pool: CatalogPool, writer: usize, over: Arc<AtomicBool>, done: Ar
 
 /// The members as `seen` knows them, if no group has a replica at any other node.
 fn members(seen: &Site) -> Option<BTreeSet<String>> {
-    let peers = seen.kubectl(&["get", "--raw", "/v1/consensus/peers"]);
+    let peers = seen.raw("/v1/consensus/peers");
     let peers: Value = serde_json::from_slice(&peers.stdout).ok()?;
     let name = |peer: &Value| peer["site"].as_str().unwrap().to_owned();
     let members: BTreeSet<String> = peers["peers"].as_array()?.iter().map(name).collect();
-    let groups = seen.kubectl(&["get", "--raw", "/v1/consensus"]);
+    let groups = seen.raw("/v1/consensus");
     let groups: Value = serde_json::from_slice(&groups.stdout).ok()?;
     let mut replicas = groups["groups"].as_array()?.iter().flat_map(|group| {
         let lists = [&group["voters"], &group["learners"]];
@@ -185,12 +185,12 @@ fn leave_and_join(net: &Testnet, goes_on: &dyn Fn(&str)) {
         assert!(is_there(net.site(&at), name) && !is_there(founder, name));
     }
 
-    // Another site is removed by a user of another node, with kubectl.
+    // Another site is removed by a user of another node, through the API.
     let home = wait_for("the app runs", SOON, || runs_at(second, "shop"));
     let deleted = net.site(&home);
     let rest = [second, third, fourth, fifth];
     let seen = *rest.iter().find(|site| site.name != home).unwrap();
-    succeeded(&seen.kubectl(&["delete", "sites.krake.dev", &home, "--timeout=60s"]));
+    seen.delete(&["sites", &home]);
     let rest: Vec<&Site> = rest.into_iter().filter(|site| site.name != home).collect();
     wait_for_members(seen, &rest);
     goes_on("a site was deleted");
@@ -204,7 +204,7 @@ fn leave_and_join(net: &Testnet, goes_on: &dyn Fn(&str)) {
     let delete = ["delete", "site", home.as_str()];
     succeeded(&net.krakectl(&delete));
     wait_for("the app runs elsewhere, and that is said", SOON, || {
-        let site = seen.get(&["sites.krake.dev", &home])?;
+        let site = seen.get(&["sites", &home])?;
         let waits = site["status"]["leaving"].as_str()?;
         let said = waits.contains("--force") && waits.contains("default/shop");
         let app = seen.get(&["applications", "shop"])?;

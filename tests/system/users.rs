@@ -1,22 +1,43 @@
-//! Three sites, an OpenID provider and a user's machine, each with an address of its own.
+//! Three sites, an OpenID provider and a user's machine, each with an address of its own. The
+//! sites run real containers.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use krake_testnet::kube::{Capacity, RealCluster};
+use krake_testnet::containers::IMAGE;
 use krake_tests::lab::{self, Machine, Running};
 use krake_tests::terminal::Terminal;
-use krake_tests::{kubectls, kubelet, openid, program, refused, run_within, succeeded, wait_for};
+use krake_tests::{curl, openid, program, refused, run_within, succeeded, wait_for};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedKey, DnType, IsCa, KeyPair};
 use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(120);
-/// Has a directory if the test only has to start a cluster there.
-const CLUSTER: &str = "KRAKE_TEST_CLUSTER";
 const EXITS_WITH_2: &str = "grep -q nothing /no/such/file";
 const SHOP: &str = include_str!("../../examples/shop.yaml");
+const MACHINES: [(&str, u8); 6] = [
+    ("oslo", 1),
+    ("bergen", 2),
+    ("lund", 3),
+    ("campus", 50),
+    ("laptop", 100),
+    ("stranger", 200),
+];
+
+/// The shop with a container that names its site, and serves a page.
+fn shop() -> String {
+    let script = "echo started-at-$SITE; echo ok >/tmp/livez; trap exit TERM; httpd -p 8080 -h /tmp; sleep inf & wait";
+    let container = [
+        format!("image: {IMAGE}"),
+        format!("command: [sh, -c, '{script}']"),
+        "env: [{name: SITE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]".to_owned(),
+    ];
+    let image = "image: ghcr.io/nginxinc/nginx-unprivileged:stable";
+    assert!(SHOP.contains(image));
+    SHOP.replace(image, &container.join(&format!("\n{:18}", "")))
+        .replace("  namespace: default\n", "")
+}
 
 fn authority(name: &str) -> CertifiedKey {
     let mut settings = CertificateParams::default();
@@ -51,8 +72,8 @@ fn command(machine: &Machine, program: &Path, line: &str) -> Command {
 
 fn run(machine: &Machine, name: &str, line: &str) -> Output {
     let path = match name {
-        "kubectl" => kubectls().last().unwrap().clone(),
-        "curl" => name.into(),
+        "kubectl" => krake_tests::kubectl().to_owned(),
+        "curl" => curl(),
         _ => program(name),
     };
     run_within(&mut command(machine, &path, line), SOON)
@@ -76,21 +97,22 @@ struct Lab {
     /// oslo and bergen have a cluster. lund has none, and is the node that users know.
     sites: [Machine; 3],
     nodes: Vec<Running>,
-    kubelets: Vec<Running>,
     campus: CertifiedKey,
     laptop: Machine,
+    network: lab::Lab,
 }
 
 impl Lab {
-    fn start(directory: &Path) -> Self {
-        let sites = [("oslo", 1), ("bergen", 2), ("lund", 3)];
+    fn start() -> Self {
+        let network = lab::Lab::new(&MACHINES);
+        let directory = network.directory().to_owned();
         let mut lab = Self {
-            directory: directory.to_owned(),
-            sites: sites.map(|(name, number)| Machine::new(directory, name, number)),
+            directory: directory.clone(),
+            sites: ["oslo", "bergen", "lund"].map(|name| network.machine(name)),
             nodes: Vec::new(),
-            kubelets: Vec::new(),
             campus: authority("campus"),
-            laptop: Machine::new(directory, "laptop", 100),
+            laptop: network.machine("laptop"),
+            network,
         };
         std::fs::write(directory.join("ca.crt"), lab.campus.cert.pem()).unwrap();
         for (index, site) in lab.sites.iter().enumerate() {
@@ -103,19 +125,11 @@ impl Lab {
                 certify(&lab.campus, site, "elsewhere.example");
                 config += "api.tls_cert_file = 'tls.crt'\napi.tls_key_file = 'tls.key'\n";
             } else {
-                kubelet::simulate(&site.home, name, [10250, 10251], 7443);
-                let mut cluster = site.command(std::env::current_exe().unwrap());
-                cluster.args(lab::only_this_test()).env(CLUSTER, &site.home);
-                cluster.env(
-                    "KUBEBUILDER_ASSETS",
-                    kubectls().last().unwrap().parent().unwrap(),
-                );
-                succeeded(&run_within(&mut cluster, SOON * 2));
-                let line = "127.0.0.1:10250 127.0.0.1:10251 certificates/apiserver.crt certificates/apiserver.key";
-                let mut front = command(site, &directory.join("kubelet"), line);
-                lab.kubelets.push(Running::start(front.env("SITE", name)));
+                lab.network.start_cluster(site);
                 let shells = name == "oslo";
-                config += &format!("backends = [{{kubeconfig = 'kubeconfig', shells = {shells}}}]");
+                config += &format!(
+                    "backends = [{{kubeconfig = 'cluster/kubeconfig', shells = {shells}}}]"
+                );
             }
             std::fs::write(site.home.join("node.toml"), config).unwrap();
             let mut first = "init";
@@ -156,7 +170,7 @@ impl Lab {
             "metadata": {"name": name}, "spec": spec});
         std::fs::write(self.sites[0].home.join("issuer.json"), issuer.to_string()).unwrap();
         self.operator("apply -f issuer.json");
-        let entrance = "--silent --insecure https://192.0.2.3:7443/v1/login";
+        let entrance = "--silent --insecure https://10.77.0.3:7443/v1/login";
         until(&self.laptop, "curl", entrance, "campus");
     }
 
@@ -183,8 +197,8 @@ impl Lab {
             .split_whitespace()
             .skip_while(|word| *word != "--fingerprint");
         let trust = trust.take(2).collect::<Vec<_>>().join(" ");
-        let mut login = self.beside(&format!("login 192.0.2.3:7443 {trust} --flow {flow}"));
-        let link = login.word("https://192.0.2.50");
+        let mut login = self.beside(&format!("login 10.77.0.3:7443 {trust} --flow {flow}"));
+        let link = login.word("https://10.77.0.50");
         openid::visit(&self.laptop, &self.directory.join("ca.crt"), &link, user);
         let ended = wait_for("the login ends", SOON, || login.child.try_wait().unwrap());
         assert!(ended.success(), "{}", login.said());
@@ -192,7 +206,7 @@ impl Lab {
     }
 
     fn the_operators_certificate_is_checked_and_read_again(&self) {
-        let login = "login 192.0.2.3:7443 --ca-file ../ca.crt --client-certificate tls.crt --client-key tls.key";
+        let login = "login 10.77.0.3:7443 --ca-file ../ca.crt --client-certificate tls.crt --client-key tls.key";
         self.add_issuer(
             "cards",
             &json!({"clientCertificateAuthority": self.campus.cert.pem()}),
@@ -200,13 +214,13 @@ impl Lab {
         certify(&authority("campus"), &self.laptop, "carl");
         refused(&self.user(login), &["certificate"]);
         refused(
-            &self.user("login 192.0.2.3:7443 --token"),
+            &self.user("login 10.77.0.3:7443 --token"),
             &["--fingerprint"],
         );
-        let wrong = "login 192.0.2.3:7443 --token --fingerprint 0123";
+        let wrong = "login 10.77.0.3:7443 --token --fingerprint 0123";
         refused(&self.user(wrong), &["no node"]);
-        certify(&self.campus, &self.sites[2], "192.0.2.3");
-        let ready = "--silent --cacert ../ca.crt https://192.0.2.3:7443/v1/login";
+        certify(&self.campus, &self.sites[2], "10.77.0.3");
+        let ready = "--silent --cacert ../ca.crt https://10.77.0.3:7443/v1/login";
         until(&self.laptop, "curl", ready, "lund");
         refused(&self.user(login), &["certificate"]);
         certify(&self.campus, &self.laptop, "carl");
@@ -214,7 +228,7 @@ impl Lab {
         let plain = run(
             &self.laptop,
             "curl",
-            "--silent --fail http://192.0.2.3:7443/livez",
+            "--silent --fail http://10.77.0.3:7443/livez",
         );
         assert!(!plain.status.success());
     }
@@ -239,20 +253,19 @@ impl Lab {
         assert!(pods.contains("Running") && pods.contains("oslo"), "{pods}");
         assert!(kubectl(&format!("describe pod {pod}")).contains("Scheduled"));
         assert!(kubectl(&format!("logs {pod}")).contains("started-at-oslo"));
-        assert!(kubectl(&format!("exec {pod} -- printenv SITE")).contains("oslo"));
+        assert!(kubectl(&format!("exec {pod} -- env")).contains("SITE=oslo"));
         let content: Vec<u8> = (0..3_000_000)
             .map(|index: u32| index.to_le_bytes()[1])
             .collect();
         std::fs::write(self.laptop.home.join("sent"), &content).unwrap();
-        let there = self.sites[0].home.join("arrived");
-        kubectl(&format!("cp sent {pod}:{}", there.display()));
-        kubectl(&format!("cp {pod}:{} back", there.display()));
+        kubectl(&format!("cp sent {pod}:/tmp/arrived"));
+        kubectl(&format!("cp {pod}:/tmp/arrived back"));
         assert!(std::fs::read(self.laptop.home.join("back")).unwrap() == content);
         let failing = self.kubectl(&format!("exec {pod} -- {EXITS_WITH_2}"));
         assert_eq!(failing.status.code(), Some(2), "{failing:?}");
         refused(&self.kubectl(&format!("delete pod {pod}")), &["Forbidden"]);
-        let forward = format!("--kubeconfig kubeconfig port-forward {pod} :80");
-        let kubectl = kubectls().last().unwrap();
+        let forward = format!("--kubeconfig kubeconfig port-forward {pod} :8080");
+        let kubectl = krake_tests::kubectl();
         self.leads_to(&Running::start(&mut command(
             &self.laptop,
             kubectl,
@@ -264,35 +277,30 @@ impl Lab {
     fn share_a_name(&self) {
         let lines = self.sites.iter().rev();
         let lines = lines.map(|site| format!("{} krake.example\n", site.address));
-        let hosts = self.directory.join("hosts");
-        std::fs::write(
-            &hosts,
-            "127.0.0.1 localhost\n".to_owned() + &lines.collect::<String>(),
-        )
-        .unwrap();
-        // The lab has mounts of its own.
-        let mut mount = Command::new("mount");
-        succeeded(&run_within(
-            mount.arg("--bind").arg(hosts).arg("/etc/hosts"),
-            SOON,
-        ));
+        let hosts = "127.0.0.1 localhost\n".to_owned() + &lines.collect::<String>();
+        std::fs::write(self.laptop.home.join("hosts"), hosts).unwrap();
         let config = self.user("config kubeconfig --shared-name krake.example:7443");
         std::fs::write(self.laptop.home.join("shared"), config.stdout).unwrap();
     }
 
     fn pods_are_there_by_the_shared_name(&self) {
-        let pods = run(&self.laptop, "kubectl", "--kubeconfig shared get pods");
+        let script = "mount --bind hosts /etc/hosts && exec \"$0\" --kubeconfig shared get pods";
+        let mut kubectl = self.laptop.command("unshare");
+        kubectl
+            .args(["--mount", "sh", "-c", script])
+            .arg(krake_tests::kubectl());
+        let pods = run_within(&mut kubectl, SOON);
         assert!(succeeded(&pods).contains("shop-"));
     }
 
     /// Sends thousands of wrong tokens from another machine, while the user works.
     fn a_stranger_is_slowed(&self) {
-        let stranger = Machine::new(&self.directory, "stranger", 200);
+        let stranger = self.network.machine("stranger");
         let line = "--no-progress-meter --insecure --parallel --parallel-max 250 --parallel-immediate \
                     --oauth2-bearer wrong --output /dev/null --write-out %{stderr}%{http_code}\n \
-                    https://192.0.2.1:7443/v1/status?try=[1-2000]";
+                    https://10.77.0.1:7443/v1/status?try=[1-2000]";
         let begun = Instant::now();
-        let mut flood = Running::start(&mut command(&stranger, Path::new("curl"), line));
+        let mut flood = Running::start(&mut command(&stranger, &curl(), line));
         wait_for("the stranger gives up", SOON, || {
             succeeded(&self.kubectl("--context krake-oslo get pods"));
             flood.child.try_wait().unwrap()
@@ -315,7 +323,16 @@ impl Lab {
         token.unwrap()
     }
 
-    /// The ports of pods lead to the node of their site, on its loopback address.
+    /// Adds a line to the log of one of the shop's pods at oslo, without Krake.
+    fn log(&self, text: &str) {
+        let line = "--kubeconfig cluster/kubeconfig exec -n krake-team-a deployment/shop -- sh -c";
+        let mut kubectl = command(&self.sites[0], krake_tests::kubectl(), line);
+        succeeded(&run_within(
+            kubectl.arg(format!("echo {text} >/proc/1/fd/1")),
+            SOON,
+        ));
+    }
+
     fn leads_to(&self, forward: &Running) {
         let page = format!(
             "--silent --max-time 5 http://{}/livez",
@@ -332,27 +349,39 @@ impl Lab {
         let mut count = command(&self.laptop, &krakectl, "exec -i shop -- wc -c");
         count.stdin(std::fs::File::open(self.laptop.home.join("sent")).unwrap());
         Running::start(&mut count).word("3000000");
-        let line = format!(
-            "nsenter --net=/run/netns/laptop {} exec -it shop -- sh",
-            krakectl.display()
-        );
+        let shell = command(&self.laptop, &krakectl, "exec -it shop -- sh");
+        let words = [shell.get_program()].into_iter().chain(shell.get_args());
+        let line = words
+            .map(|word| word.to_str().unwrap())
+            .collect::<Vec<_>>()
+            .join(" ");
         let config = self.laptop.home.join(".config");
-        let mut shell = Terminal::start(&line, &[("XDG_CONFIG_HOME", &config)]);
+        let mut shell = Terminal::start(
+            &line,
+            &[("XDG_CONFIG_HOME", &config), ("no_proxy", Path::new("*"))],
+        );
         shell.wait_for(&["#"]);
         shell.press("echo at-$SITE\n");
         shell.wait_for(&["at-oslo"]);
     }
 }
 
-fn a_day_of_a_user(directory: &Path) {
-    let mut lab = Lab::start(directory);
-    let campus = Machine::new(directory, "campus", 50);
+#[test]
+fn a_user_logs_in_from_elsewhere_looks_into_pods_and_outlives_a_node() {
+    let [node, script] = openid::install();
+    let mut lab = Lab::start();
+    let campus = lab.network.machine("campus");
     certify(&lab.campus, &campus, &campus.address);
-    let line = "../provider.js 192.0.2.50 8443 tls.crt tls.key";
-    let provider = Running::start(&mut command(&campus, Path::new("node"), line));
-    let about = "--silent --insecure https://192.0.2.50:8443/.well-known/openid-configuration";
+    let mut provider = campus.command(node);
+    let provider =
+        Running::start(
+            provider
+                .arg(script)
+                .args(["10.77.0.50", "8443", "tls.crt", "tls.key"]),
+        );
+    let about = "--silent --insecure https://10.77.0.50:8443/.well-known/openid-configuration";
     until(&lab.laptop, "curl", about, "jwks_uri");
-    let oidc = json!({"url": "https://192.0.2.50:8443", "clientId": "krake",
+    let oidc = json!({"url": "https://10.77.0.50:8443", "clientId": "krake",
         "scopes": ["offline_access"], "certificateAuthority": lab.campus.cert.pem()});
     lab.add_issuer("campus", &json!({"oidc": oidc}));
     for team in ["team-a", "team-b"] {
@@ -362,7 +391,7 @@ fn a_day_of_a_user(directory: &Path) {
     }
     lab.the_operators_certificate_is_checked_and_read_again();
 
-    let shop = SHOP.replace("  namespace: default\n", "");
+    let shop = shop();
     std::fs::write(lab.laptop.home.join("shop.yaml"), &shop).unwrap();
     let diary = shop.replace("shop", "diary");
     std::fs::write(lab.laptop.home.join("diary.yaml"), diary).unwrap();
@@ -411,12 +440,12 @@ fn a_day_of_a_user(directory: &Path) {
 
     let (logs, forward) = (
         lab.beside("logs -f shop"),
-        lab.beside("port-forward shop :80"),
+        lab.beside("port-forward shop :8080"),
     );
     logs.word("started-at-oslo");
     lab.leads_to(&forward);
     drop(lab.nodes.pop());
-    kubelet::log(&lab.sites[0].home, "after-the-death");
+    lab.log("after-the-death");
     logs.word("after-the-death");
     assert_eq!(
         logs.said().matches("started-at-oslo").count(),
@@ -439,26 +468,7 @@ fn a_day_of_a_user(directory: &Path) {
     let shell = lab.user("exec shop --site bergen -- true");
     refused(&shell, &["bergen", "shells"]);
     let audit = "audit --user campus:anna -o json";
-    for says in ["pods/exec", "applications", "refused", "192.0.2.100"] {
+    for says in ["pods/exec", "applications", "refused", "10.77.0.100"] {
         until(&lab.sites[0], "krakectl", audit, says);
-    }
-}
-
-#[test]
-fn a_user_logs_in_from_elsewhere_looks_into_pods_and_outlives_a_node() {
-    if let Some(directory) = std::env::var_os(CLUSTER) {
-        let (runtime, capacity) = (tokio::runtime::Runtime::new().unwrap(), Capacity::default());
-        let cluster = RealCluster::start(Path::new(&directory), "cluster", &capacity);
-        runtime.block_on(cluster).unwrap().detach();
-    } else if krake_testnet::kube::wanted().unwrap() {
-        let prepare = |directory: &Path| {
-            openid::install(directory);
-            kubectls();
-            kubelet::build_front(directory);
-        };
-        lab::run(prepare, a_day_of_a_user);
-    } else {
-        krake_testnet::progress::Progress::default()
-            .line("left out, because KRAKE_SKIP_REAL_KUBE=1: users");
     }
 }

@@ -71,7 +71,7 @@ fn an_exclusive_app_never_runs_twice_when_its_site_is_cut_off_or_its_node_dies()
     let least = Duration::from_secs(17);
     assert!(begun.elapsed() > least, "it did not wait for the lease");
     net.run(&["chaos", "heal"]);
-    let deployment = ["-n", "krake-default", "deployment", "db"];
+    let deployment = ["-n", "krake-default", "deployments", "db"];
     wait_for("the old copy is removed", LATER, || {
         let left = net.site(&first).cluster_get(&deployment);
         left.is_none().then_some(())

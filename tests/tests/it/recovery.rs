@@ -75,7 +75,7 @@ fn runs_at(seen: &Site, name: &str) -> Option<String> {
 fn colour(net: &Testnet, at: &str, name: &str) -> Option<String> {
     let map = net
         .site(at)
-        .cluster_get(&["configmap", name, "-n", "krake-default"])?;
+        .cluster_get(&["configmaps", name, "-n", "krake-default"])?;
     Some(map["data"]["colour"].as_str()?.to_owned())
 }
 
@@ -92,7 +92,7 @@ fn epoch(net: &Testnet, at: &str, name: &str) -> Option<Value> {
 
 fn replica(net: &Testnet, site: &Site) -> Option<u64> {
     let name = &site.name;
-    let node = net.sites()[1].get(&["nodes.krake.dev", name])?;
+    let node = net.sites()[1].get(&["nodes", name])?;
     node["spec"]["replica"].as_u64()
 }
 
@@ -107,7 +107,7 @@ fn restart(net: &Testnet, site: &Site) {
 /// Every group has all its voters again, and no replicas that are gone.
 fn all_vote(net: &Testnet, voters: usize) {
     wait_for("every group has its voters", SOON, || {
-        let status = net.sites()[0].kubectl(&["get", "--raw", "/v1/consensus"]);
+        let status = net.sites()[0].raw("/v1/consensus");
         let status: Value = serde_json::from_slice(&status.stdout).ok()?;
         let groups = status["groups"].as_array()?;
         let names: Vec<&str> = net.sites().iter().map(|site| site.name.as_str()).collect();
@@ -227,13 +227,13 @@ fn everything_is_lost(net: &Testnet, scratch: &std::path::Path) {
         let watch = format!(
             "/apis/krake.dev/v1/applications?watch=1&timeoutSeconds=30&resourceVersion={lost}"
         );
-        let told = site.kubectl(&["get", "--raw", &watch]);
+        let told = site.raw(&watch);
         let told = String::from_utf8([told.stdout, told.stderr].concat()).unwrap();
         assert!(told.contains("list again"), "{told}");
         let session = format!(
             "/apis/krake.dev/v1/namespaces/default/applications/shop?consistency=session&resourceVersion={lost}"
         );
-        refused(&site.kubectl(&["get", "--raw", &session]), &["may be lost"]);
+        refused(&site.raw(&session), &["may be lost"]);
     }
     // The site obeys the restored catalog.
     apply(third, &app("shop", "gold"));
@@ -281,7 +281,7 @@ fn one_comes_back_as_it_was(net: &Testnet, scratch: &std::path::Path) {
     succeeded(&node(second, &["rejoin"]));
     restart(net, second);
     wait_for("the third site counts as lost", SOON, || {
-        let site = first.get(&["sites.krake.dev", &third.name])?;
+        let site = first.get(&["sites", &third.name])?;
         (site["status"]["state"] == "Lost").then_some(())
     });
     wait_for("its volumes are waited for", SOON, || {
@@ -337,7 +337,7 @@ fn most_are_lost_for_ever(net: &Testnet, scratch: &std::path::Path) {
     succeeded(&node(second, &["rejoin", "--token", token]));
     restart(net, second);
     wait_for("the lost site is no member any more", SOON, || {
-        let sites = first.get(&["sites.krake.dev"])?;
+        let sites = first.get(&["sites"])?;
         (sites["items"].as_array()?.len() == 2).then_some(())
     });
     if home != third.name {

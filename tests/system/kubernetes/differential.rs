@@ -8,8 +8,8 @@
 //! command that repeats it:
 //!
 //! ```text
-//! KRAKE_DIFFERENTIAL_SEEDS=17 cargo test -p krake-tests --test differential
-//! KRAKE_DIFFERENTIAL_SEEDS=1000..2000 cargo test -p krake-tests --test differential
+//! KRAKE_DIFFERENTIAL_SEEDS=17 cargo test --test system-kubernetes differential
+//! KRAKE_DIFFERENTIAL_SEEDS=1000..2000 cargo test --test system-kubernetes differential
 //! ```
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
@@ -22,7 +22,7 @@ use http::Method;
 use krake_kube_api::{
     AdmitAll, Column, FieldValidation, Kind, MemoryStore, Registry, Service, Waiting,
 };
-use krake_testnet::kube::{RealCluster, wanted};
+use krake_testnet::kube::RealCluster;
 use krake_tests::differential::{
     Answer, Body, Names, Request, Server, definition, differences, generate, normal,
 };
@@ -679,10 +679,6 @@ fn seeds() -> Vec<u64> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kube_api_answers_as_a_real_api_server() {
-    if !wanted().unwrap() {
-        eprintln!("left out: kube-api against a real API server (KRAKE_SKIP_REAL_KUBE=1)");
-        return;
-    }
     let scratch = tempfile::tempdir().unwrap();
     let cluster = RealCluster::start_api_server(scratch.path(), "differential")
         .await
@@ -730,7 +726,7 @@ async fn kube_api_answers_as_a_real_api_server() {
     }
     assert!(
         failures.is_empty(),
-        "{} differences; run one again with KRAKE_DIFFERENTIAL_SEEDS=SEED cargo test -p krake-tests --test differential\n\n{}",
+        "{} differences; run one again with KRAKE_DIFFERENTIAL_SEEDS=SEED cargo test --test system-kubernetes differential\n\n{}",
         failures.len(),
         failures.join("\n\n")
     );

@@ -2,7 +2,6 @@
 //! written at another.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::process::Command;
 use std::time::Duration;
 
 use krake_tests::{Site, Testnet, succeeded, unplaceable_app, wait_for};
@@ -72,8 +71,7 @@ fn leaders_go_where_an_operator_wants_them_and_away_from_who_stops() {
         (led_by(&net, &third.name)? > 0).then_some(())
     });
 
-    let told = Command::new("kill").arg(third.pid.to_string()).status();
-    assert!(told.unwrap().success());
+    krake_tests::signal(third.pid, nix::sys::signal::SIGTERM);
     wait_for("others lead what it led", SOON, || {
         (led_by(&net, &third.name)? == 0).then_some(())
     });
@@ -112,7 +110,7 @@ fn either_of_two_sites_can_be_stopped_once_it_is_drained() {
         let left = net.sites().iter().find(|other| other.name != site.name);
         let left = left.unwrap();
         wait_for("it hears that it is alone", SOON, || {
-            let status = left.kubectl(&["get", "--raw", "/v1/status"]);
+            let status = left.raw("/v1/status");
             let status: Value = serde_json::from_slice(&status.stdout).ok()?;
             (status["isolated"] == true).then_some(())
         });
@@ -138,7 +136,7 @@ fn two_of_four_sites_can_be_lost_one_after_the_other() {
     };
     net.run(&["chaos", "kill", &lost.name, "--node-only"]);
     wait_for("the others vote", REPLACED, || {
-        let status = seen.kubectl(&["get", "--raw", "/v1/consensus"]);
+        let status = seen.raw("/v1/consensus");
         let status: Value = serde_json::from_slice(&status.stdout).ok()?;
         let groups = status["groups"].as_array()?;
         let mut voters = groups.iter().filter_map(|group| group["voters"].as_array());

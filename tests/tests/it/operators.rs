@@ -81,7 +81,7 @@ fn a_kind_that_one_site_admits(net: &Testnet, site: &Site, scratch: &Path) {
         (plan.contains(&place) && refusals == net.sites().len() - 1).then_some(())
     });
     assert_eq!(runs(net, &reader), site.name);
-    assert!(site.cluster_get(&["clusterrole", "reader"]).is_some());
+    assert!(site.cluster_get(&["clusterroles", "reader"]).is_some());
     succeeded(&net.krakectl(&["delete", "app", "reader", "--yes"]));
 }
 

@@ -6,13 +6,13 @@
 //! the machines of its round. A failure prints the seed and how to run it again:
 //!
 //! ```text
-//! KRAKE_SCHEDULER_SEEDS=17 cargo test -p krake-tests --test scheduler
-//! KRAKE_SCHEDULER_SEEDS=1000..2000 cargo test -p krake-tests --test scheduler
+//! KRAKE_SCHEDULER_SEEDS=17 cargo test --test system-kubernetes scheduler
+//! KRAKE_SCHEDULER_SEEDS=1000..2000 cargo test --test system-kubernetes scheduler
 //! ```
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-#[path = "../../crates/k8s-driver/src/fit/tests/generate.rs"]
+#[path = "../../../crates/k8s-driver/src/fit/tests/generate.rs"]
 #[allow(
     dead_code,
     unreachable_pub,
@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use generate::{Level, Round, round};
 use krake_k8s_driver::fit::{ClusterState, Demand, Machine, Placed, Volumes, fits};
-use krake_testnet::kube::{Capacity, RealCluster, wanted};
+use krake_testnet::kube::{Capacity, RealCluster};
 use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::{Value, json};
@@ -318,10 +318,6 @@ fn plays() -> Vec<Play> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_driver_knows_what_the_scheduler_will_do() {
-    if !wanted().unwrap() {
-        eprintln!("left out: what fits, against the real scheduler (KRAKE_SKIP_REAL_KUBE=1)");
-        return;
-    }
     let scratch = tempfile::tempdir().unwrap();
     let capacity = Capacity::default();
     let cluster = RealCluster::start(scratch.path(), "scheduler", &capacity)
@@ -365,7 +361,7 @@ async fn the_driver_knows_what_the_scheduler_will_do() {
     cluster.stop().await;
     assert!(
         failures.is_empty(),
-        "{} differences; run one again with KRAKE_SCHEDULER_SEEDS=SEED cargo test -p krake-tests --test scheduler\n\n{}",
+        "{} differences; run one again with KRAKE_SCHEDULER_SEEDS=SEED cargo test --test system-kubernetes scheduler\n\n{}",
         failures.len(),
         failures.join("\n")
     );

@@ -2,7 +2,6 @@
 //! acknowledged write is lost, and the node recovers.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ fn fault(site: &Site, fault: Option<&str>) {
 }
 
 fn raw(site: &Site, path: &str) -> Option<String> {
-    let answer = site.kubectl(&["get", "--raw", path]);
+    let answer = site.raw(path);
     let text = String::from_utf8(answer.stdout).unwrap();
     answer.status.success().then_some(text)
 }
@@ -132,8 +131,7 @@ fn faults_one_after_the_other(net: &Testnet) {
     shows_its_groups(victim);
     accepts(victim, "hangs");
     let process = ProcessId::of(victim.pid).unwrap();
-    let told = Command::new("kill").arg(victim.pid.to_string()).status();
-    assert!(told.unwrap().success());
+    krake_tests::signal(victim.pid, nix::sys::signal::SIGTERM);
     wait_for("it ends although its disk hangs", SOON, || {
         (!process.is_alive()).then_some(())
     });

@@ -4,7 +4,9 @@
 use std::process::Command;
 use std::time::Duration;
 
-use krake_tests::terminal::{Terminal, k9s};
+use krake_testnet::packages::{conda, installed_or_conda};
+use krake_testnet::progress::Progress;
+use krake_tests::terminal::Terminal;
 use krake_tests::{Site, Testnet, kubectls, refused, succeeded, wait_for};
 use serde_json::json;
 
@@ -32,7 +34,10 @@ fn can(program: &std::path::Path, node: &Site) {
 fn kubectl_gets_advice(node: &Site) {
     let plain = json!({"apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "plain", "namespace": "default"}});
-    refused(&node.apply(&plain), &["krakectl apply --name NAME -f FILE"]);
+    refused(
+        &node.kubectl_apply(&plain),
+        &["krakectl apply --name NAME -f FILE"],
+    );
     let other = node.kubectl(&["get", "applications", "--as", "nobody"]);
     refused(&other, &["cannot be made as another one"]);
     succeeded(&node.kubectl(&["get", "--raw", "/healthz"]));
@@ -41,7 +46,8 @@ fn kubectl_gets_advice(node: &Site) {
 fn namespaces(net: &Testnet) {
     let (node, other) = (&net.sites()[0], &net.sites()[1]);
     wait_for("the namespace of the application is there", SOON, || {
-        other.get(&["namespace", "bakery"])
+        let got = other.kubectl(&["get", "namespace", "bakery"]);
+        got.status.success().then_some(())
     });
     refused(
         &node.kubectl(&["delete", "namespace", "bakery"]),
@@ -58,7 +64,7 @@ fn namespaces(net: &Testnet) {
     );
     let labelled = json!({"apiVersion": "v1", "kind": "Namespace",
         "metadata": {"name": "team-a", "labels": {"team": "a"}}});
-    succeeded(&node.apply(&labelled));
+    succeeded(&node.kubectl_apply(&labelled));
     let described = succeeded(&node.kubectl(&["describe", "namespace", "team-a"]));
     assert!(
         described.contains("team=a") && described.contains("Active"),
@@ -72,7 +78,11 @@ fn k9s_shows_all(node: &Site) {
     // Otherwise k9s asks the internet for its newest version.
     let config = "k9s: {skipLatestRevCheck: true, ui: {logoless: true}}";
     std::fs::write(settings.path().join("config.yaml"), config).unwrap();
-    let command = format!("{} --command applications", k9s().display());
+    let k9s = conda("k9s", &["k9s=0.50.18"], &Progress::default()).unwrap();
+    let command = format!(
+        "{} --command applications",
+        k9s.program("k9s").unwrap().display()
+    );
     let environment = [
         ("K9S_CONFIG_DIR", settings.path()),
         ("HOME", settings.path()),
@@ -98,7 +108,8 @@ fn python_accepts_the_certificate(node: &Site) {
 trust = ssl.create_default_context(cafile=sys.argv[1])
 trust.verify_flags |= ssl.VERIFY_X509_STRICT
 print(request.urlopen(sys.argv[2], context=trust).status)";
-    let mut python = Command::new("python3");
+    let python = installed_or_conda("python3", "python", &Progress::default());
+    let mut python = Command::new(python.unwrap());
     python
         .args(["-c", ASK])
         .arg(node.data_dir.join("ca.crt"))
@@ -116,9 +127,9 @@ fn kubectl_auth_k9s_and_python_work_with_a_node() {
     let app = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
         "metadata": {"name": "shop", "namespace": "bakery"},
         "spec": {"source": {"manifests": [settings]}}});
-    succeeded(&node.apply(&app));
+    succeeded(&node.kubectl_apply(&app));
     for program in kubectls() {
-        can(program, node);
+        can(&program, node);
     }
     kubectl_gets_advice(node);
     namespaces(&net);

@@ -24,7 +24,7 @@ impl Drop for Cluster {
 }
 
 fn start(dir: &Path, listen: &str) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_krake-testnet"))
+    Command::new(krake_tests::program("krake-testnet"))
         .arg("embedded-cluster")
         .arg(format!("--dir={}", dir.display()))
         .arg(format!("--listen={listen}"))
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::new("kubectl");
+        let mut command = Command::new(krake_tests::kubectl());
         command
             .arg(format!("--cache-dir={}", self.dir.join("cache").display()))
             .args(arguments.split_whitespace())
@@ -379,8 +379,7 @@ fn it_ends_cleanly_when_told_to() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let id = cluster.process.id().to_string();
-    assert!(Command::new("kill").arg(&id).status().unwrap().success());
+    krake_tests::signal(cluster.process.id(), nix::sys::signal::SIGTERM);
     let status = cluster.process.wait().unwrap();
     assert!(status.success(), "{status}");
     let _ = watch.kill();

@@ -5,7 +5,7 @@
 //!
 //! ```sh
 //! KRAKE_STORE=/path/to/target/debug:tests/stored/0.2.0.tar.xz \
-//!     cargo test -p krake-tests --test stored -- --ignored
+//!     cargo test -p krake-tests --test it stored -- --ignored
 //! ```
 //!
 //! The file also has everything that these programs showed before they were stopped.
@@ -112,7 +112,7 @@ fn shown(site: &Site) -> Option<Value> {
         json!({"name": placement["metadata"]["name"], "copies": copies(placement),
             "history": placement["status"]["history"]})
     });
-    let events = site.get(&["events.krake.dev", "-A"])?;
+    let events = site.get(&["events", "-A"])?;
     let events = events["items"].as_array()?.iter();
     let events = events.map(|event| only(event, &["involvedObject", "reason", "message"]));
     Some(json!({
@@ -124,15 +124,16 @@ fn shown(site: &Site) -> Option<Value> {
 
 /// The uids of the objects that run at the sites: they must not be made anew.
 fn objects(net: &Testnet) -> Option<Value> {
-    let kinds = "deployments.apps,statefulsets.apps,jobs.batch,services,configmaps";
+    let kinds = ["Deployment", "StatefulSet", "Job", "Service", "ConfigMap"];
     let mut found = Vec::new();
-    for site in net.sites() {
-        let objects = site.cluster_get(&["-A", "-l", "krake.dev/app-uid", kinds])?;
+    for (site, kind) in itertools::iproduct!(net.sites(), kinds) {
+        let plural = kind.to_lowercase() + "s";
+        let objects = site.cluster_get(&["-A", "-l", "krake.dev/app-uid", &plural])?;
         let objects = objects["items"].as_array()?.iter();
         found.extend(objects.map(|object| {
             json!([
                 site.name,
-                object["kind"],
+                kind,
                 object["metadata"]["namespace"],
                 object["metadata"]["name"],
                 object["metadata"]["uid"]
@@ -242,7 +243,7 @@ async fn make() {
         .unwrap()
         .retain(|object| object[0] != "paris");
     net.run(&["chaos", "kill", "paris"]);
-    succeeded(&first.kubectl(&["delete", "applications", "leaves"]));
+    first.delete(&["applications", "leaves"]);
     let shown = wait_for("rest", SOON, || {
         let seen = shown(&first)?;
         std::thread::sleep(Duration::from_secs(5));

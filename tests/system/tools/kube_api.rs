@@ -120,7 +120,7 @@ impl Api {
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new("kubectl");
+        let mut command = Command::new(krake_tests::kubectl());
         command
             .arg(format!("--server={}", self.url))
             .arg(format!("--cache-dir={}", self.dir.path().display()))

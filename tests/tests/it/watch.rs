@@ -437,9 +437,7 @@ async fn a_watch_over_all_shards_says_for_which_one_it_would_wait() {
         .find_map(|_| {
             let net = Testnet::up(&["--sites", "7"]);
             let others = net.sites()[1..].iter().map(|site| site.name.clone());
-            let status = net.sites()[0]
-                .kubectl(&["get", "--raw", "/v1/consensus"])
-                .stdout;
+            let status = net.sites()[0].raw("/v1/consensus").stdout;
             let status: Value = serde_json::from_slice(&status).unwrap();
             let (victims, lost) = victims(&status, &others.collect::<Vec<String>>())?;
             Some((net, victims, lost))

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use krake_model::member::SignedInvitation;
 use krake_model::{FederationId, Invitation, NodeId, Timestamp};
+use krake_tests::bad_manifests::{Case, GOOD, state, unchanged, wrong_words};
 use krake_tests::{Testnet, program, run_within};
 use serde_json::{Value, json};
 
@@ -23,34 +24,6 @@ const INVALID: i32 = 9;
 const NO_FILE: &str = "/dev/null";
 const APPLICATIONS: &str = "/apis/krake.dev/v1/namespaces/default/applications";
 
-const GOOD: &str = "\
-apiVersion: krake.dev/v1
-kind: Application
-metadata:
-  name: bad
-  namespace: default
-spec:
-  placement:
-    require:
-      - carbon <= 4000
-  source:
-    manifests:
-      - apiVersion: v1
-        kind: ConfigMap
-        metadata: {name: settings}
-        data: {key: value}
-";
-
-/// A bad manifest, with the errors of krakectl and of a node that receives it directly.
-struct Case {
-    item: &'static str,
-    text: String,
-    slug: &'static str,
-    says: &'static [&'static str],
-    status: u16,
-    node_says: &'static str,
-}
-
 /// A YAML bomb: aliases that multiply their value by ten on each level.
 fn bomb() -> String {
     let mut text = format!("{GOOD}a0: &a0 [x, x, x, x, x, x, x, x, x, x]\n");
@@ -59,103 +32,6 @@ fn bomb() -> String {
         text.push_str(&format!("a{level}: &a{level} [{list}]\n"));
     }
     text
-}
-
-/// Manifests with wrong contents.
-fn wrong_words() -> Vec<Case> {
-    let with = |from: &str, to: &str| {
-        assert!(GOOD.contains(from), "{from}");
-        GOOD.replace(from, to)
-    };
-    vec![
-        Case {
-            item: "broken YAML",
-            text: with("spec:", "spec: ["),
-            slug: "yaml",
-            says: &["bad.yaml:8:12", "nothing was sent"],
-            status: 400,
-            node_says: "not YAML: error: line 8",
-        },
-        Case {
-            item: "an unknown field",
-            text: with("require:", "requires:"),
-            slug: "unknown-field",
-            says: &["bad.yaml:8:5", "did you mean `require`?"],
-            status: 400,
-            node_says: "did you mean `require`?",
-        },
-        Case {
-            item: "an unknown metric",
-            text: with("carbon <=", "carbn <="),
-            slug: "unknown-metric",
-            says: &["bad.yaml:9:9", "Did you mean `carbon`?"],
-            status: 422,
-            node_says: "Did you mean `carbon`?",
-        },
-        Case {
-            item: "a constraint that does not parse",
-            text: with("carbon <= 4000", "country in (DE"),
-            slug: "constraint",
-            says: &[
-                "- country in (DE\n    ·                       ▲\n",
-                "expected `,` or `)`",
-                "help: write `LABEL = X`",
-            ],
-            status: 422,
-            node_says: "expected `,` or `)`\n  country in (DE\n                ^",
-        },
-        Case {
-            item: "an application without kind",
-            text: with("kind: Application\n", ""),
-            slug: "no-kind",
-            says: &["write `kind: Application`"],
-            status: 400,
-            node_says: "write `kind: Application`",
-        },
-        Case {
-            item: "an application without name",
-            text: with("  name: bad\n", ""),
-            slug: "no-name",
-            says: &["write `metadata: {name: shop}`"],
-            status: 422,
-            node_says: "metadata.name: Required value",
-        },
-        Case {
-            item: "a manifest without kind",
-            text: with("        kind: ConfigMap\n", ""),
-            slug: "required",
-            says: &["manifests[0].kind", "such as `kind: Deployment`"],
-            status: 422,
-            node_says: "manifests[0].kind: Required value",
-        },
-        Case {
-            item: "a manifest without name",
-            text: with("{name: settings}", "{}"),
-            slug: "required",
-            says: &[
-                "manifests[0].metadata.name",
-                "such as `metadata: {name: web}`",
-            ],
-            status: 422,
-            node_says: "manifests[0].metadata.name: is required, such as",
-        },
-        Case {
-            item: "a manifest with another namespace",
-            text: with("{name: settings}", "{name: settings, namespace: other}"),
-            slug: "other-namespace",
-            says: &["bad.yaml:14:47", "leave it out"],
-            status: 422,
-            node_says: "leave it out",
-        },
-        Case {
-            item: "a cluster-scoped object",
-            text: with("kind: ConfigMap", "kind: Namespace"),
-            slug: "cluster-scoped",
-            says: &["belongs to a whole cluster", "Leave it out"],
-            status: 422,
-            node_says: "belongs to a whole cluster",
-        },
-    ]
 }
 
 /// Manifests that exceed a limit.
@@ -314,66 +190,11 @@ impl Trial {
         })
     }
 
-    /// The state that must not change: applications, members, and the objects at the sites.
-    fn state(&self) -> Value {
-        let list = |kind: &str| -> Value {
-            let output = self.net.krakectl(&["get", kind, "-A", "-o", "json"]);
-            assert!(output.status.success(), "{}", Ended::from(output).said);
-            serde_json::from_slice(&output.stdout).unwrap()
-        };
-        let names: Vec<Value> = list("sites")["items"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|site| json!([site["metadata"]["name"], site["spec"]]))
-            .collect();
-        let clusters: Vec<Value> = self
-            .net
-            .sites()
-            .iter()
-            .map(|site| self.config_maps(&site.kubeconfig))
-            .collect();
-        json!({"applications": list("applications")["items"], "sites": names, "clusters": clusters})
-    }
-
-    /// Names and contents of all `ConfigMap`s in a site's cluster.
-    fn config_maps(&self, kubeconfig: &Path) -> Value {
-        let kubeconfig = kube::config::Kubeconfig::read_from(kubeconfig).unwrap();
-        let list: Value = self.runtime.block_on(async {
-            let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default())
-                .await
-                .unwrap();
-            let client = kube::Client::try_from(config).unwrap();
-            let request = http::Request::get("/api/v1/configmaps")
-                .body(Vec::new())
-                .unwrap();
-            client.request(request).await.unwrap()
-        });
-        let items = list["items"].as_array().unwrap();
-        items
-            .iter()
-            .map(|item| {
-                json!([
-                    item["metadata"]["namespace"],
-                    item["metadata"]["name"],
-                    item["data"]
-                ])
-            })
-            .collect()
-    }
-
-    /// Runs an attempt that must not change anything.
-    fn unchanged(&self, item: &str, attempt: impl FnOnce()) {
-        let before = self.state();
-        attempt();
-        assert_eq!(self.state(), before, "{item} changed something");
-    }
-
     fn bad_manifests(&self) {
         let token = self.net.sites()[0].token();
         for case in wrong_words().into_iter().chain(too_much()) {
             let file = self.write("bad.yaml", &case.text);
-            self.unchanged(case.item, || {
+            unchanged(&self.net, case.item, || {
                 for command in ["apply", "plan"] {
                     let ended = self.krakectl(&[command, "-f", &file]);
                     ended.refused(case.item, INVALID, case.says);
@@ -383,28 +204,6 @@ impl Trial {
                 let (status, message) = self.send(http::Method::POST, APPLICATIONS, &token, body);
                 assert_eq!(status, case.status, "{}: {message}", case.item);
                 assert!(message.contains(case.node_says), "{}: {message}", case.item);
-            });
-        }
-    }
-
-    /// Applies the bad manifests with plain kubectl, which forwards everything that it accepts
-    /// itself.
-    fn bad_manifests_with_kubectl(&self) {
-        let node = &self.net.sites()[0];
-        for case in wrong_words() {
-            // kubectl itself refuses invalid YAML, and objects without kind or name.
-            let kubectls_own = ["yaml", "no-kind", "no-name"].contains(&case.slug);
-            let file = self.write("bad.yaml", &case.text);
-            self.unchanged(case.item, || {
-                for way in ["--server-side=false", "--server-side=true"] {
-                    let ended = Ended::from(node.kubectl(&["apply", way, "-f", &file]));
-                    let says = if kubectls_own {
-                        "error"
-                    } else {
-                        case.node_says
-                    };
-                    ended.refused(case.item, 1, &[says]);
-                }
             });
         }
     }
@@ -422,13 +221,17 @@ impl Trial {
             let ended = apply(name, "30s");
             assert_eq!(ended.code, Some(0), "{}", ended.said);
         }
-        let clusters = self.state()["clusters"].clone();
+        let clusters = state(&self.net)["clusters"].clone();
         assert!(clusters.to_string().contains("settings"), "{clusters}");
         let item = "a third application with the same object";
         let told =
             "ConfigMap `settings` belongs to application default/first; rename one of the two";
         apply("third", "30s").refused(item, 8, &["[krake::no-suitable-site]", told]);
-        assert_eq!(self.state()["clusters"], clusters, "an object was changed");
+        assert_eq!(
+            state(&self.net)["clusters"],
+            clusters,
+            "an object was changed"
+        );
         let delete = ["delete", "app", "first", "second", "third"];
         let ended = self.krakectl(&[&delete[..], &["--wait", "--timeout", "30s"]].concat());
         assert_eq!(ended.code, Some(0), "{}", ended.said);
@@ -441,7 +244,7 @@ impl Trial {
         let damaged = format!("{good}x");
         let other = "krake-admin-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
         for token in ["nonsense", &damaged, other, &join] {
-            self.unchanged("a wrong admin token", || {
+            unchanged(&self.net, "a wrong admin token", || {
                 let path = self.write("wrong.token", token);
                 let mut krakectl = Command::new(program("krakectl"));
                 krakectl.args(["--server", &self.net.sites()[0].api, "--token-file", &path]);
@@ -531,7 +334,7 @@ impl Trial {
                 "the token is for the site `bergen`",
             ),
         ] {
-            self.unchanged(item, || {
+            unchanged(&self.net, item, || {
                 let ended = self.node(&["join", token], "join", &[]);
                 ended.refused(item, 1, &[says]);
                 assert!(
@@ -542,14 +345,14 @@ impl Trial {
             });
             assert!(!self.path("join/membership").exists(), "{item}");
         }
-        self.unchanged("a name that is taken", || {
+        unchanged(&self.net, "a name that is taken", || {
             let taken = &self.net.sites()[0].name;
             self.node(&["join", &good], "join", &["--site.name", taken])
                 .refused("a name that is taken", 1, &["set another site.name"]);
         });
         let ended = self.node(&["join", &good], "used", &[]);
         assert_eq!(ended.code, Some(0), "{}", ended.said);
-        self.unchanged("a used token", || {
+        unchanged(&self.net, "a used token", || {
             self.node(&["join", &good], "join", &["--site.name", "bergen"])
                 .refused(
                     "a used token",
@@ -562,7 +365,7 @@ impl Trial {
         std::fs::create_dir(self.path("copy")).unwrap();
         std::fs::copy(self.path("used/node.key"), self.path("copy/node.key")).unwrap();
         let another = self.token(&[]);
-        self.unchanged("the key of another site", || {
+        unchanged(&self.net, "the key of another site", || {
             self.node(&["join", &another], "copy", &["--site.name", "bergen"])
                 .refused("the key of another site", 1, &["`oslo`", "node.key"]);
         });
@@ -604,7 +407,7 @@ impl Trial {
 
         let membership = std::fs::read(self.path("own/membership")).unwrap();
         let invitation = self.token(&[]);
-        self.unchanged("a data directory of another federation", || {
+        unchanged(&self.net, "a data directory of another federation", || {
             for command in [&["join", &invitation][..], &["init"]] {
                 self.node(command, "own", &[]).refused(
                     "a data directory of another federation",
@@ -629,7 +432,7 @@ impl Trial {
         self.catalogs_that_are_not_what_was_written();
 
         let running = self.net.sites()[1].data_dir.display().to_string();
-        self.unchanged("a data directory in use", || {
+        unchanged(&self.net, "a data directory in use", || {
             self.node(&["run"], &running, &[]).refused(
                 "a data directory in use",
                 1,
@@ -813,10 +616,6 @@ impl Trial {
 fn every_bad_input_is_refused_clearly_and_changes_nothing() {
     let trial = Trial::new();
     trial.bad_manifests();
-    // kubectl exists if the tests on real Kubernetes are enabled.
-    if krake_testnet::kube::wanted().unwrap() {
-        trial.bad_manifests_with_kubectl();
-    }
     trial.applications_that_want_the_same_object();
     trial.bad_admin_tokens();
     trial.bad_places();

@@ -1,0 +1,135 @@
+//! Requests to a site's node and cluster, without kubectl.
+
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::Path;
+use std::process::{ExitStatus, Output};
+use std::time::Duration;
+
+use http::{Method, Request};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::discovery::Scope;
+use serde_json::Value;
+
+use crate::{Site, succeeded, wait_for};
+
+/// Time limit for a request, with its repetitions while the server asks for them.
+const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+/// Time limit for a deleted object to go.
+const GONE_WITHIN: Duration = Duration::from_secs(60);
+
+/// The API and the scope of the resources that tests ask for.
+fn resource(plural: &str) -> (&'static str, Scope) {
+    match plural {
+        "applications" | "placements" | "events" => ("/apis/krake.dev/v1", Scope::Namespaced),
+        "metrics" | "nodes" | "sites" => ("/apis/krake.dev/v1", Scope::Cluster),
+        "configmaps" | "persistentvolumeclaims" | "pods" | "services" => {
+            ("/api/v1", Scope::Namespaced)
+        }
+        "namespaces" => ("/api/v1", Scope::Cluster),
+        "deployments" | "statefulsets" => ("/apis/apps/v1", Scope::Namespaced),
+        "jobs" => ("/apis/batch/v1", Scope::Namespaced),
+        "clusterroles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Cluster),
+        other => panic!("add the resource {other} to this list"),
+    }
+}
+
+/// The path for these arguments of `kubectl get`: a plural, a name, `-n`, `-A` and `-l`.
+fn path(arguments: &[&str]) -> String {
+    let (mut namespace, mut query) = ("/namespaces/default".to_owned(), String::new());
+    let (mut words, mut arguments) = (Vec::new(), arguments.iter().copied());
+    while let Some(argument) = arguments.next() {
+        let mut value = || arguments.next().expect("the value of a flag");
+        match argument {
+            "-A" => namespace.clear(),
+            "-n" => namespace = format!("/namespaces/{}", value()),
+            "-l" => query = format!("?labelSelector={}", value()),
+            word => words.push(word),
+        }
+    }
+    let (api, scope) = resource(words[0]);
+    if scope == Scope::Cluster {
+        namespace.clear();
+    }
+    format!("{api}{namespace}/{}{query}", words.join("/"))
+}
+
+async fn exchange(kubeconfig: &Path, request: Request<Vec<u8>>) -> anyhow::Result<String> {
+    let file = Kubeconfig::read_from(kubeconfig)?;
+    let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
+    let client = kube::Client::try_from(config)?;
+    Ok(tokio::time::timeout(ANSWER_WITHIN, client.request_text(request)).await??)
+}
+
+/// Sends a request. The result looks like that of a program, for [`succeeded`] and
+/// [`crate::refused`].
+fn send(kubeconfig: &Path, method: Method, path: &str, body: Option<&Value>) -> Output {
+    let mut request = Request::builder().method(method).uri(path);
+    if body.is_some() {
+        request = request.header("content-type", "application/apply-patch+yaml");
+    }
+    let body = body.map(Value::to_string).unwrap_or_default();
+    let request = request.body(body.into_bytes()).expect("a valid request");
+    // The caller may be in a runtime, which cannot be blocked on.
+    let answer = std::thread::scope(|scope| {
+        let asking = scope.spawn(|| {
+            let mut runtime = tokio::runtime::Builder::new_current_thread();
+            runtime
+                .enable_all()
+                .build()?
+                .block_on(exchange(kubeconfig, request))
+        });
+        asking.join().expect("the request does not panic")
+    });
+    let (status, stdout, stderr) = match answer {
+        Ok(text) => (0, text, String::new()),
+        Err(error) => (1 << 8, String::new(), format!("{error:#}")),
+    };
+    Output {
+        status: ExitStatus::from_raw(status),
+        stdout: stdout.into_bytes(),
+        stderr: stderr.into_bytes(),
+    }
+}
+
+fn json(output: &Output) -> Option<Value> {
+    serde_json::from_slice(&output.stdout).ok()
+}
+
+impl Site {
+    /// The node's answer to a GET request.
+    pub fn raw(&self, path: &str) -> Output {
+        send(&self.api_kubeconfig, Method::GET, path, None)
+    }
+
+    /// What `kubectl get` with these arguments reads from the node; `None` if it does not exist or
+    /// the node is down.
+    pub fn get(&self, arguments: &[&str]) -> Option<Value> {
+        json(&self.raw(&path(arguments)))
+    }
+
+    /// Like [`Site::get`], from the site's cluster.
+    pub fn cluster_get(&self, arguments: &[&str]) -> Option<Value> {
+        json(&send(&self.kubeconfig, Method::GET, &path(arguments), None))
+    }
+
+    /// Applies an object of Krake to the node, by server-side apply.
+    pub fn apply(&self, object: &Value) -> Output {
+        let text = |pointer| object.pointer(pointer).and_then(Value::as_str);
+        let plural = text("/kind").expect("a kind").to_lowercase() + "s";
+        let name = text("/metadata/name").expect("a name");
+        let namespace = text("/metadata/namespace").unwrap_or("default");
+        let path = path(&[&plural, name, "-n", namespace]);
+        let path = format!("{path}?fieldManager=kubectl&fieldValidation=Strict");
+        send(&self.api_kubeconfig, Method::PATCH, &path, Some(object))
+    }
+
+    /// Deletes an object at the node, and waits until it is gone.
+    pub fn delete(&self, arguments: &[&str]) {
+        let path = path(arguments);
+        succeeded(&send(&self.api_kubeconfig, Method::DELETE, &path, None));
+        wait_for(&format!("{path} is gone"), GONE_WITHIN, || {
+            let error = String::from_utf8(self.raw(&path).stderr).ok()?;
+            error.contains("NotFound").then_some(())
+        });
+    }
+}

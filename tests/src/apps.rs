@@ -1,0 +1,58 @@
+//! Applications for tests of placement, and where they run.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::{Site, Testnet, succeeded, wait_for};
+
+const LATER: Duration = Duration::from_secs(180);
+
+/// An application with one Deployment that goes by one metric.
+pub fn app(name: &str, cpu: &str, metric: &str) -> Value {
+    let container = json!({"name": "c", "image": "nginx", "resources": {"requests": {"cpu": cpu}}});
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
+        "spec": {"selector": {"matchLabels": {"app": name}}, "template": {
+            "metadata": {"labels": {"app": name}}, "spec": {"containers": [container]}}}});
+    json!({"apiVersion": "krake.dev/v1", "kind": "Application",
+        "metadata": {"name": name, "namespace": "default"},
+        "spec": {"placement": {"weights": {metric: 1}}, "source": {"manifests": [deployment]}}})
+}
+
+/// An application with this placement and without pods.
+pub fn app_with(name: &str, placement: &Value) -> Value {
+    let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
+    json!({
+        "apiVersion": "krake.dev/v1", "kind": "Application",
+        "metadata": {"name": name, "namespace": "default"},
+        "spec": {"placement": placement, "source": {"manifests": [manifest]}},
+    })
+}
+
+/// Where an application runs.
+pub fn site_of(node: &Site, app: &str) -> Option<String> {
+    let placement = node.get(&["placements", app])?;
+    let chosen = placement.pointer("/status/decision/chosen/site")?;
+    Some(chosen.as_str()?.to_owned())
+}
+
+/// The node that users ask. It is never killed.
+pub fn node(net: &Testnet) -> &Site {
+    net.site("dresden")
+}
+
+/// Waits until an application runs at a site, and is not moving.
+pub fn runs_at(net: &Testnet, name: &str, site: &str) {
+    wait_for(&format!("{name} runs at {site}"), LATER, || {
+        let app = node(net).get(&["applications", name])?;
+        let mut copies = app["status"]["copies"].as_array()?.iter();
+        let is_there = copies.any(|copy| copy["role"] == "active" && copy["site"] == site);
+        (is_there && app["status"]["phase"] == "Running").then_some(())
+    });
+}
+
+/// Applies an application, and waits until it runs at this site.
+pub fn deploy(net: &Testnet, app: &Value, site: &str) {
+    succeeded(&node(net).apply(app));
+    runs_at(net, app["metadata"]["name"].as_str().expect("a name"), site);
+}

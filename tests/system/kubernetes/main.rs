@@ -1,0 +1,8 @@
+//! System tests on real Kubernetes control planes, whose kubelets are simulated.
+
+mod contract;
+mod differential;
+mod federation;
+mod placement;
+mod restart;
+mod scheduler;

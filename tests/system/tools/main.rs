@@ -1,0 +1,8 @@
+//! System tests with the programs that people use with Kubernetes: kubectl, k9s and Python.
+
+mod bad_input;
+mod embedded;
+mod kube_api;
+mod metrics;
+mod node;
+mod quotas;

@@ -1,0 +1,47 @@
+//! Each way to build a program compiles its dependencies with the same features.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::collections::BTreeSet;
+
+use krake_tests::succeeded;
+
+/// The crates that cargo would compile for this selection, each with its features.
+fn crates(selection: &str, edges: &str) -> BTreeSet<String> {
+    let mut tree = krake_testnet::programs::cargo();
+    tree.args([
+        "tree",
+        "--frozen",
+        "--no-dedupe",
+        "--prefix=none",
+        "--format={p} [{f}]",
+    ])
+    .args([selection, "--edges", edges])
+    .current_dir(env!("CARGO_MANIFEST_DIR"));
+    let output = tree.output().unwrap();
+    succeeded(&output);
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn every_program_has_the_features_of_the_workspace() {
+    let workspace = crates("--workspace", "normal,build,dev");
+    for package in ["krake-node", "krake-cli", "krake-testnet", "krake-tests"] {
+        let own = crates(&format!("--package={package}"), "normal,build");
+        assert!(own.len() > 100, "{own:?}");
+        let differences = own.difference(&workspace).map(|line| {
+            let name = line.split('[').next().unwrap();
+            let wanted = workspace.iter().filter(|other| other.starts_with(name));
+            format!(
+                "{line}, but the workspace has {:?}",
+                wanted.collect::<Vec<_>>()
+            )
+        });
+        let differences: Vec<String> = differences.collect();
+        assert!(
+            differences.is_empty(),
+            "add features in crates/features/Cargo.toml. {package} has:\n{}",
+            differences.join("\n")
+        );
+    }
+}

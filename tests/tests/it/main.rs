@@ -1,0 +1,19 @@
+//! End-to-end tests that need no programs but ours: federations with the embedded Kubernetes.
+
+mod bad_input;
+mod catalog;
+mod consensus;
+mod contract;
+mod disks;
+mod exclusive;
+mod features;
+mod hanging_cluster;
+mod history;
+mod layers;
+mod members;
+mod metrics;
+mod open_files;
+mod operators;
+mod recovery;
+mod stored;
+mod watch;

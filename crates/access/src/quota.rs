@@ -3,15 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
-use krake_placement::needs::{most_pods, pods_of};
+use krake_workload::pods::pods_of;
+use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
+use krake_workload::scalers::scalers_of;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The resource that counts applications.
 pub const APPLICATIONS: &str = "count/applications.krake.dev";
-const PODS: &str = "pods";
-const CPU: &str = "cpu";
-const MEMORY: &str = "memory";
 
 /// Amounts by resource: millicores for `cpu`, and whole units for all others.
 pub type Amounts = BTreeMap<String, u64>;
@@ -76,53 +75,22 @@ pub fn combine(all: &mut Amounts, more: &Amounts, with: fn(u64, u64) -> u64) {
     }
 }
 
-fn amounts(quantities: &Value) -> Amounts {
-    let all = quantities.as_object().into_iter().flatten();
-    all.filter_map(|(name, quantity)| Some((name.clone(), amount(name, quantity)?)))
-        .collect()
-}
-
-/// The requests of a container or a whole pod. A limit without a request is also the request.
-fn requests(of: &Value) -> Amounts {
-    let mut requests = amounts(&of["resources"]["limits"]);
-    requests.extend(amounts(&of["resources"]["requests"]));
-    requests
-}
-
-/// The requests of a pod, as Kubernetes counts them.
-fn of_pod(pod: &Value) -> Amounts {
-    let list = |field: &str| pod[field].as_array().into_iter().flatten();
-    let (mut running, mut peak) = (Amounts::new(), Amounts::new());
-    for container in list("initContainers") {
-        let mut then = running.clone();
-        combine(&mut then, &requests(container), u64::saturating_add);
-        combine(&mut peak, &then, u64::max);
-        if container["restartPolicy"] == "Always" {
-            running = then;
-        }
-    }
-    for container in list("containers") {
-        combine(&mut running, &requests(container), u64::saturating_add);
-    }
-    combine(&mut peak, &running, u64::max);
-    combine(&mut peak, &requests(pod), u64::max);
-    combine(&mut peak, &amounts(&pod["overhead"]), u64::saturating_add);
-    peak.insert(PODS.to_owned(), 1);
-    peak
-}
-
 /// What an Application takes. An autoscaled object counts with the most pods that it can get.
 pub fn demand(application: &Value) -> Demand {
     let manifests = application["spec"]["source"]["manifests"].as_array();
     let manifests = manifests.map_or(&[][..], Vec::as_slice);
     let mut demand = Demand::default();
     for manifest in manifests {
-        let Some((pod, count)) = pods_of(manifest) else {
+        let Ok(Some(pods)) = pods_of(manifest) else {
             continue;
         };
-        let count = count.max(most_pods(manifest, manifests));
-        let mut each = of_pod(pod);
-        let lacks = |resource: &&str| count > 0 && each.get(*resource).is_none_or(|one| *one == 0);
+        let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.most);
+        let count = scaled.fold(pods.count, u64::max);
+        let each = Requests::of(&pods.template["spec"], &Value::Null)
+            .amounts
+            .into_iter();
+        let mut each: Amounts = each.map(|(name, one)| (name.to_string(), one)).collect();
+        let lacks = |resource: &&str| count > 0 && !each.contains_key(*resource);
         let unstated = [CPU, MEMORY].into_iter().filter(lacks);
         demand.unstated.extend(unstated.map(str::to_owned));
         each.values_mut()

@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff;
 use krake_driver::{BackendError, Code};
 use krake_model::AppUid;
+use krake_workload::pods::spec_in;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
@@ -28,24 +29,13 @@ const GUARD: &str = "krake-guard";
 pub(crate) const BEAT_INTERVAL: Duration = Duration::from_secs(20);
 /// When the Lease is this old, the guard counts as dead. The clocks of the two may differ.
 const GUARD_SILENCE: Duration = Duration::from_secs(90);
-/// Where objects have the specs of their pods.
-const PODS: [&str; 3] = [
-    "/spec/template/spec",
-    "/spec/jobTemplate/spec/template/spec",
-    "/spec",
-];
 
 /// Gives all containers of an object the number of their copy, if it has one.
 pub(crate) fn number_pods(manifest: &mut Value, number: Option<u64>) {
     let Some(number) = number else {
         return;
     };
-    let has_pods = |pointer: &&&str| {
-        manifest
-            .pointer(pointer)
-            .is_some_and(|at| at["containers"].is_array())
-    };
-    let Some(pointer) = PODS.iter().find(has_pods) else {
+    let Some((pointer, _)) = spec_in(manifest) else {
         return;
     };
     let Some(pod) = manifest.pointer_mut(pointer) else {

@@ -52,32 +52,6 @@ impl Resources {
         }
     }
 
-    /// What a pod takes from its machine, computed as Kubernetes does.
-    ///
-    /// It is the larger of two amounts: all containers and sidecars together, or one ordinary init
-    /// container together with the sidecars that start before it. (See "Resource sharing within
-    /// containers" in the Kubernetes documentation of sidecar containers.)
-    ///
-    /// `init` lists the init containers in order, each with whether it is a sidecar.
-    #[must_use]
-    pub fn of_pod(containers: &[Self], init: &[(Self, bool)]) -> Self {
-        let (mut sidecars, mut most) = (Self::ZERO, Self::ZERO);
-        for (needs, is_sidecar) in init {
-            let together = sidecars.saturating_add(needs);
-            most = most.max(&together);
-            if *is_sidecar {
-                sidecars = together;
-            }
-        }
-        let running = containers
-            .iter()
-            .fold(sidecars, |sum, one| sum.saturating_add(one));
-        Self {
-            pods: 1,
-            ..running.max(&most)
-        }
-    }
-
     /// What is left of `self` without `other`, at least zero in each dimension.
     #[must_use]
     pub const fn saturating_sub(&self, other: &Self) -> Self {

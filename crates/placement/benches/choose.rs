@@ -20,8 +20,8 @@ use krake_placement::appraisal::{appraise, best_site};
 use krake_placement::constraint;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_placement::definitions::Definitions;
-use krake_placement::needs::Needs;
 use krake_placement::spec::ResolvedPolicy;
+use krake_workload::needs::Needs;
 
 /// A site with as many labels, metrics and kinds as a real one.
 fn site(index: u64) -> SiteState {

@@ -21,9 +21,9 @@ use krake_model::time::Timestamp;
 use self::preference::{continues, explain, explain_move, is_drawn, rank};
 use crate::constraint::Constraint;
 use crate::definitions::{Definitions, LOAD};
-use crate::needs::Needs;
 use crate::price::{cost, weight};
 use crate::spec::ResolvedPolicy;
+use krake_workload::needs::Needs;
 
 /// The kind of objects that run once, and start over when they move.
 pub const JOB: &str = "batch/v1/Job";

@@ -30,7 +30,6 @@ pub mod exchange;
 pub mod expression;
 pub mod home;
 pub mod near;
-pub mod needs;
 pub mod pace;
 pub mod price;
 pub mod spec;

@@ -11,7 +11,7 @@ use crate::constraint::{self, Constraint};
 use crate::definitions::Definitions;
 use crate::home::Home;
 use crate::near::Place;
-use crate::needs::{self, Needs};
+use krake_workload::needs::{self, Needs};
 
 /// The largest number of manifests of an application.
 pub const MANIFESTS_MAX: usize = 200;

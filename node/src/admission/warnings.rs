@@ -9,13 +9,6 @@ use serde_json::Value;
 /// The largest number of warnings about one application.
 const WARNINGS_MAX: usize = 20;
 
-/// Where kinds have the spec of their pods.
-const PODS: [&str; 3] = [
-    "/spec/template/spec",
-    "/spec/jobTemplate/spec/template/spec",
-    "/spec",
-];
-
 fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
     value[key].as_array().into_iter().flatten()
 }
@@ -33,15 +26,12 @@ pub(super) fn of_manifests(manifests: &[Value]) -> Vec<Cause> {
             );
             warnings.push(Cause::new(path.clone(), message));
         }
-        let mut places = PODS.iter();
-        let pod = places.find_map(|place| {
-            let spec = manifest.pointer(place)?;
-            spec["containers"]
-                .is_array()
-                .then(|| (place.replace('/', "."), spec))
-        });
-        if let Some((place, pod)) = pod {
-            of_pod(&mut warnings, &format!("{path}{place}"), pod);
+        if let Some((place, pod)) = krake_workload::pods::spec_in(manifest) {
+            of_pod(
+                &mut warnings,
+                &format!("{path}{}", place.replace('/', ".")),
+                pod,
+            );
         }
         if warnings.len() >= WARNINGS_MAX {
             break;

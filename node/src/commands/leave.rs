@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use itertools::Itertools as _;
 use krake_model::{AppKey, Timestamp};
-use krake_placement::needs::with_volumes_at;
+use krake_workload::needs::with_volumes_at;
 use serde_json::{Value, json};
 
 use crate::config::Config;

@@ -19,8 +19,8 @@ use krake_model::application::{ApplicationSpec, CopyRole, FailoverMode};
 use krake_model::decision::{Outcome, Target, Trigger};
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch, NodeId, Timestamp};
 use krake_placement::decide::JOB;
-use krake_placement::needs::Needs;
 use krake_placement::spec::ResolvedPolicy;
+use krake_workload::needs::Needs;
 
 use self::contact::{Contact, contact, note_silence, takes_back};
 use self::deletion::plan_deletion;

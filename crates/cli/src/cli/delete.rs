@@ -1,7 +1,7 @@
 //! `delete`.
 
 use krake_model::AppKey;
-use krake_placement::needs::with_volumes_at;
+use krake_workload::needs::with_volumes_at;
 use serde_json::Value;
 
 use super::apply;

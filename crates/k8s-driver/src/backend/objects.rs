@@ -8,6 +8,7 @@ use k8s_openapi::ByteString;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::AppUid;
+use krake_workload::scalers::scalers_of;
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Map, Value, json};
 
@@ -243,8 +244,9 @@ impl Inner {
             // The object has completed, and was removed after that. Do not run it again.
             return Ok(None);
         }
+        let scaler = scalers_of(manifest, &workload.components).next();
         let mut manifest = manifest.clone();
-        if let Some(scaler) = scaler_of(&workload.components, &object) {
+        if let Some(scaler) = scaler {
             // The watches of a node that has just started may not show the object yet.
             let running = match self.cache.get(workload.uid, &object, namespace) {
                 Some(running) => Some(running),
@@ -253,7 +255,7 @@ impl Inner {
                     .and_then(|running| serde_json::to_value(&running).ok().map(Arc::new)),
             };
             if let Some(running) = running {
-                keep_replicas(&mut manifest, &running, &scaler);
+                keep_replicas(&mut manifest, &running, scaler.to_zero);
             }
         }
         drop_server_fields(&mut manifest);
@@ -682,43 +684,16 @@ fn rename_accounts(manifest: &mut Value, from: &str, to: &str) {
     }
 }
 
-/// An autoscaler that decides how many pods an object has.
-#[derive(Debug, PartialEq, Eq)]
-struct Scaler {
-    /// Whether it also scales to zero and from zero.
-    to_zero: bool,
-}
-
-/// Finds the autoscaler that the same application brings for an object: a
-/// `HorizontalPodAutoscaler`, or KEDA's `ScaledObject`, which creates one.
-fn scaler_of(components: &[Value], object: &ObjectRef) -> Option<Scaler> {
-    components.iter().find_map(|manifest| {
-        let text = |pointer: &str| manifest.pointer(pointer).and_then(Value::as_str);
-        let kind = text("/spec/scaleTargetRef/kind");
-        let (kind, to_zero) = match text("/kind") {
-            Some("HorizontalPodAutoscaler") => {
-                let least = manifest.pointer("/spec/minReplicas");
-                (kind, least.and_then(Value::as_u64) == Some(0))
-            }
-            Some("ScaledObject") => (kind.or(Some("Deployment")), true),
-            _ => return None,
-        };
-        let is_meant =
-            kind == Some(&object.kind) && text("/spec/scaleTargetRef/name") == Some(&object.name);
-        is_meant.then_some(Scaler { to_zero })
-    })
-}
-
 /// Keeps the number of replicas that an autoscaler has set.
 ///
 /// The exception is zero replicas, if the autoscaler leaves zero alone: this is how a user pauses
 /// the object, and starts it again.
-fn keep_replicas(manifest: &mut Value, running: &Value, scaler: &Scaler) {
+fn keep_replicas(manifest: &mut Value, running: &Value, to_zero: bool) {
     let Some(replicas) = running.pointer("/spec/replicas") else {
         return;
     };
     let pauses = manifest.pointer("/spec/replicas") == Some(&json!(0));
-    if !scaler.to_zero && (pauses || *replicas == 0) {
+    if !to_zero && (pauses || *replicas == 0) {
         return;
     }
     // Also set it if the manifest does not: an apply would remove a field that was applied before.
@@ -812,11 +787,7 @@ mod tests {
 
     #[test]
     fn an_autoscaler_of_the_same_app_has_the_say_over_what_it_names() {
-        let web = ObjectRef {
-            api_version: "apps/v1".to_owned(),
-            kind: "Deployment".to_owned(),
-            name: "web".to_owned(),
-        };
+        let web = json!({"kind": "Deployment", "metadata": {"name": "web"}});
         let scaler =
             |kind: &str, target: Value| json!({"kind": kind, "spec": {"scaleTargetRef": target}});
         let named = json!({"kind": "Deployment", "name": "web"});
@@ -831,12 +802,8 @@ mod tests {
             (scaler("HorizontalPodAutoscaler", set), None),
             (scaler("Other", named), None),
         ] {
-            let found = scaler_of(std::slice::from_ref(&component), &web);
-            assert_eq!(
-                found,
-                to_zero.map(|to_zero| Scaler { to_zero }),
-                "{component}"
-            );
+            let found = scalers_of(&web, std::slice::from_ref(&component)).next();
+            assert_eq!(found.map(|scaler| scaler.to_zero), to_zero, "{component}");
         }
         // Replicas in the manifest, in the cluster, with a HorizontalPodAutoscaler, and with a
         // ScaledObject.
@@ -849,7 +816,7 @@ mod tests {
             for (to_zero, kept) in [(false, plain), (true, keda)] {
                 let mut manifest = json!({"spec": {"replicas": said}});
                 let running = json!({"spec": {"replicas": running}});
-                keep_replicas(&mut manifest, &running, &Scaler { to_zero });
+                keep_replicas(&mut manifest, &running, to_zero);
                 assert_eq!(
                     manifest["spec"]["replicas"], kept,
                     "{said} {running} {to_zero}"

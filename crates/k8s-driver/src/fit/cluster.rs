@@ -4,11 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodAffinityTerm;
+use krake_workload::list;
+use krake_workload::requests::is_sidecar;
 use kube::api::DynamicObject;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::amounts::{Amounts, is_sidecar, list, offered, requests};
+use super::amounts::{Amounts, offered, requests};
 use super::growth::Growth;
 use super::pods::Pods;
 use super::selector::{Labels, Near};

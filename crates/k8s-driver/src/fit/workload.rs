@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{NodeSelector, Toleration, TopologySpreadConstraint};
+use krake_workload::list;
+use krake_workload::pods::pods_of;
+use krake_workload::scalers::scalers_of;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::amounts::list;
 use super::cluster::{CORDONED, Footprint, NO_EXECUTE, NO_SCHEDULE, Taint, required_terms};
 use super::selector::{Labels, Machines, Near, Requirement, Selector};
 
@@ -234,68 +236,6 @@ impl Pod {
     }
 }
 
-/// Where a kind has its pod template, and how many pods it makes.
-struct Shape<'a> {
-    template: &'a Value,
-    count: u64,
-    everywhere: bool,
-}
-
-fn shape(manifest: &Value) -> Option<Shape<'_>> {
-    let text = |key: &str| {
-        manifest
-            .get(key)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    };
-    let count = |spec: &Value, key: &str| spec.get(key).and_then(Value::as_u64).unwrap_or(1);
-    let spec = &manifest["spec"];
-    let of = |template, count| Shape {
-        template,
-        count,
-        everywhere: false,
-    };
-    let job = |spec: &'_ Value| match spec["suspend"] == true {
-        true => 0,
-        false => {
-            let completions = spec.get("completions").and_then(Value::as_u64);
-            count(spec, "parallelism").min(completions.unwrap_or(u64::MAX))
-        }
-    };
-    Some(match (text("apiVersion"), text("kind")) {
-        ("v1", "Pod") => of(manifest, 1),
-        ("apps/v1", "Deployment" | "StatefulSet" | "ReplicaSet")
-        | ("v1", "ReplicationController") => of(&spec["template"], count(spec, "replicas")),
-        ("apps/v1", "DaemonSet") => Shape {
-            everywhere: true,
-            ..of(&spec["template"], 1)
-        },
-        ("batch/v1", "Job") => of(&spec["template"], job(spec)),
-        ("batch/v1", "CronJob") => {
-            let made = &spec["jobTemplate"]["spec"];
-            let is_off = spec["suspend"] == true;
-            of(&made["template"], if is_off { 0 } else { job(made) })
-        }
-        _ => return None,
-    })
-}
-
-/// The number of pods that an autoscaler among `manifests` makes at least.
-fn least(manifests: &[Value], kind: &str, name: &str) -> u64 {
-    let least = |manifest: &Value| {
-        let spec = &manifest["spec"];
-        let target = &spec["scaleTargetRef"];
-        let is_it = target["name"] == name && target["kind"].as_str().unwrap_or(kind) == kind;
-        let least = match manifest["kind"].as_str()? {
-            "HorizontalPodAutoscaler" => &spec["minReplicas"],
-            "ScaledObject" => &spec["minReplicaCount"],
-            _ => return None,
-        };
-        least.as_u64().filter(|_| is_it)
-    };
-    manifests.iter().filter_map(least).max().unwrap_or_default()
-}
-
 /// The claims of a pod.
 fn claims(spec: &Value) -> impl Iterator<Item = &str> {
     let volumes = list(spec, "volumes").iter();
@@ -314,8 +254,10 @@ pub fn uses(manifests: &[Value], claim: &str) -> bool {
         };
         let mut templates = list(&manifest["spec"], "volumeClaimTemplates").iter();
         templates.any(|template| begins(template).is_some())
-            || shape(manifest)
-                .is_some_and(|shape| claims(&shape.template["spec"]).any(|one| one == claim))
+            || pods_of(manifest)
+                .ok()
+                .flatten()
+                .is_some_and(|pods| claims(&pods.template["spec"]).any(|one| one == claim))
     })
 }
 
@@ -332,16 +274,15 @@ impl Demand {
     ) -> Result<Self, String> {
         let mut groups = Vec::new();
         for manifest in manifests {
-            let Some(shape) = shape(manifest) else {
-                continue;
-            };
             let text = |pointer| manifest.pointer(pointer).and_then(Value::as_str);
             let kind = text("/kind").unwrap_or_default().to_owned();
             let object = (kind, text("/metadata/name").unwrap_or_default().to_owned());
             let wrong = |error: String| format!("{} {}: {error}", object.0, object.1);
+            let Some(shape) = pods_of(manifest).map_err(|error| wrong(error.message))? else {
+                continue;
+            };
             let spec = &shape.template["spec"];
-            let is_held_back = !list(spec, "schedulingGates").is_empty();
-            if spec.is_null() || is_held_back {
+            if !list(spec, "schedulingGates").is_empty() {
                 continue;
             }
             let labels: Option<Labels> =
@@ -356,7 +297,8 @@ impl Demand {
             if let Some(name) = spec["nodeName"].as_str() {
                 pod.volumes.push(Machines::named(name));
             }
-            let count = shape.count.max(least(manifests, &object.0, &object.1));
+            let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.least);
+            let count = scaled.fold(shape.count, u64::max);
             let mut group = Group {
                 pod,
                 count,

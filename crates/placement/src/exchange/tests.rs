@@ -9,8 +9,8 @@ use super::*;
 use crate::appraisal::appraise;
 use crate::decide::JOB;
 use crate::home::Home;
-use crate::needs::Needs;
 use crate::spec::ResolvedPolicy;
+use krake_workload::needs::Needs;
 
 pub(crate) fn uid(number: u128) -> AppUid {
     AppUid::new(uuid::Uuid::from_u128(number))

@@ -12,10 +12,10 @@ use krake_model::time::Timestamp;
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_placement::exchange::{Leaver, Price, Stake, weight};
-use krake_placement::needs::Needs;
 use krake_placement::pace::Limit;
 use krake_placement::spec::ResolvedPolicy;
 use krake_placement::trade::{Action, Answer, Leg, Newcomer, Terms, Trade};
+use krake_workload::needs::Needs;
 
 use crate::crowd::{Crowd, METRICS, Random};
 use crate::site::Site;

@@ -7,40 +7,17 @@ use krake_lease::Terms;
 use krake_model::application::{CopyRole, FailoverMode};
 use krake_model::decision::Target;
 use krake_model::{DecisionRecord, Revision, Timestamp};
-use serde_json::Value;
+use krake_workload::pods::grace;
 
 use super::{Memory, StoredApp, report, set_role};
 use crate::records::{Assigned, AssignedCopy, Lease};
 use crate::world::World;
-
-/// The grace period of pods that set none.
-const GRACE: Duration = Duration::from_secs(30);
 
 /// The end of a copy: where it is, and since when it is to end.
 pub(super) type End = (Target, Timestamp);
 
 fn end_of(copy: &AssignedCopy) -> End {
     (copy.target.clone(), copy.since)
-}
-
-/// The longest time that the pods of an application get to stop.
-fn grace(manifests: &[Value]) -> Duration {
-    const PODS: [&str; 3] = [
-        "/spec/template/spec",
-        "/spec/jobTemplate/spec/template/spec",
-        "/spec",
-    ];
-    let pods = manifests.iter().filter_map(|manifest| {
-        let mut pods = PODS.iter().filter_map(|pointer| manifest.pointer(pointer));
-        pods.find(|pod| pod.get("containers").is_some())
-    });
-    let grace = pods.map(|pod| {
-        let seconds = pod.get("terminationGracePeriodSeconds");
-        seconds
-            .and_then(Value::as_u64)
-            .map_or(GRACE, Duration::from_secs)
-    });
-    grace.max().unwrap_or_default()
 }
 
 /// Sets the lease of an assignment. It never becomes shorter while a copy stays, because its site
@@ -204,7 +181,7 @@ pub(super) fn refusal(app: &StoredApp, world: &dyn World, target: &Target) -> Op
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::owner::testing::{HOLD, Play};

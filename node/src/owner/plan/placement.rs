@@ -9,7 +9,7 @@ use krake_model::decision::{Filter, Rejection, Target, Trigger};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_placement::near::set_latency;
-use krake_placement::needs::Needs;
+use krake_workload::needs::Needs;
 
 use super::exchange::{self, must_wait};
 use super::memory::HOLD_MS;

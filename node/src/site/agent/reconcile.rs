@@ -7,8 +7,8 @@ use std::time::Duration;
 use krake_driver::{BackendError, Code, Deletion, Observed, Phase, Workload};
 use krake_model::application::{Assignment, CopyRole, FailoverMode};
 use krake_model::{AppKey, AppUid, Epoch};
-use krake_placement::needs::needs_of;
 use krake_placement::spec::failover_mode;
+use krake_workload::needs::needs_of;
 use serde_json::Value;
 use tracing::{debug, info, warn};
 

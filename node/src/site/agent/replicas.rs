@@ -4,24 +4,13 @@
 
 use std::collections::BTreeMap;
 
+use krake_workload::scalers::scalers;
 use serde_json::{Value, json};
 
-/// Kinds that scale other objects.
-const SCALERS: [&str; 2] = ["HorizontalPodAutoscaler", "ScaledObject"];
 /// Kind and name of an object, such as `Deployment/web`.
 fn name_of(manifest: &Value) -> Option<String> {
     let (kind, name) = (&manifest["kind"], &manifest["metadata"]["name"]);
     Some(format!("{}/{}", kind.as_str()?, name.as_str()?))
-}
-
-/// The object that an autoscaler scales.
-fn scaled_by(manifest: &Value) -> Option<String> {
-    let is_scaler = SCALERS.iter().any(|kind| manifest["kind"] == *kind);
-    let target = &manifest["spec"]["scaleTargetRef"];
-    // The target of a ScaledObject is a Deployment unless it says otherwise.
-    let kind = target["kind"].as_str().unwrap_or("Deployment");
-    let name = target["name"].as_str().filter(|_| is_scaler)?;
-    Some(format!("{kind}/{name}"))
 }
 
 /// The number of pods of each autoscaled object among `manifests`. `replicas` has the numbers of
@@ -30,7 +19,8 @@ pub(super) fn scaled(
     manifests: &[Value],
     replicas: &BTreeMap<String, u32>,
 ) -> BTreeMap<String, u32> {
-    let targets = manifests.iter().filter_map(scaled_by);
+    let targets =
+        scalers(manifests).map(|scaler| format!("{}/{}", scaler.target.0, scaler.target.1));
     let counted = targets.filter_map(|target| {
         let pods = replicas.get(&target).copied()?;
         (pods > 0).then_some((target, pods))

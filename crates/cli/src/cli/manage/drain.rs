@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use krake_model::AppKey;
 use krake_model::decision::Outcome as Decided;
-use krake_placement::needs::needs_of;
+use krake_workload::needs::needs_of;
 use serde_json::Value;
 use tokio::time::Instant;
 

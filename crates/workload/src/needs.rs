@@ -1,10 +1,15 @@
 //! Computes what an application's manifests need from a site.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use krake_model::Resources;
 use krake_model::application::AppKey;
-use krake_model::resources::{Resources, parse_quantity, parse_quantity_millis};
 use serde_json::Value;
+
+use crate::pods::pods_of;
+use crate::requests::{CPU, MEMORY, PODS, Requests};
+use crate::scalers::{Scaler, scalers};
+use crate::{Unreadable, list};
 
 /// The capacity and API kinds that an application needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,9 +35,6 @@ pub struct Needs {
 /// site. Its value is `"true"`.
 pub const RUN_ONCE: &str = "krake.dev/run-once";
 
-/// Kinds that decide how many pods another object has.
-const SCALERS: [&str; 2] = ["/HorizontalPodAutoscaler", "/ScaledObject"];
-
 impl Needs {
     /// What the application needs while `running` pods of it exist at its site. Autoscalers may
     /// have created more pods than the manifests say.
@@ -47,49 +49,33 @@ impl Needs {
             pods: share(self.scaled.pods),
         })
     }
-}
 
-/// The most pods of a `ScaledObject` that sets no number.
-const SCALED_OBJECT_PODS_MAX: u64 = 100;
-
-/// Kind and name of the objects that autoscalers among `manifests` scale, with their most pods.
-fn scaled(manifests: &[Value]) -> BTreeMap<(&str, &str), u64> {
-    let is_scaler = |manifest: &&Value| {
-        let kind = kind_of(manifest);
-        SCALERS.iter().any(|scaler| kind.ends_with(scaler))
-    };
-    let mut targets = BTreeMap::new();
-    for manifest in manifests.iter().filter(is_scaler) {
-        let spec = &manifest["spec"];
-        let target = &spec["scaleTargetRef"];
-        // The target of a ScaledObject is a Deployment unless it says otherwise.
-        let kind = target["kind"].as_str().unwrap_or("Deployment");
-        let most = spec["maxReplicas"]
-            .as_u64()
-            .or(spec["maxReplicaCount"].as_u64());
-        if let Some(name) = target["name"].as_str() {
-            let known = targets.entry((kind, name)).or_default();
-            *known = most.unwrap_or(SCALED_OBJECT_PODS_MAX).max(*known);
+    fn add_pods(&mut self, manifest: &Value, is_scaled: bool) -> Result<(), Unreadable> {
+        let Some(pods) = pods_of(manifest)? else {
+            return Ok(());
+        };
+        let spec = &pods.template["spec"];
+        let requests = Requests::of(spec, &Value::Null);
+        if let Some(wrong) = requests.unreadable.iter().find(|wrong| is_refused(wrong)) {
+            return Err(Unreadable {
+                path: format!("{}.spec{}", pods.pointer.replace('/', "."), wrong.path),
+                message: wrong.message.clone(),
+            });
         }
+        // A pod behind a scheduling gate takes no machine yet.
+        if pods.count > 0 && list(spec, "schedulingGates").is_empty() {
+            self.largest = self.largest.max(&requests.resources());
+            let names = requests.amounts.keys().map(ToString::to_string);
+            self.others
+                .extend(names.filter(|name| ![CPU, MEMORY, PODS].contains(&name.as_str())));
+        }
+        let all = requests.resources().times(pods.count);
+        self.resources = self.resources.saturating_add(&all);
+        if is_scaled {
+            self.scaled = self.scaled.saturating_add(&all);
+        }
+        Ok(())
     }
-    targets
-}
-
-fn kind_and_name(manifest: &Value) -> Option<(&str, &str)> {
-    let name = manifest["metadata"]["name"].as_str();
-    manifest["kind"].as_str().zip(name)
-}
-
-/// The most pods that autoscalers among `manifests` can give to one of them, or 0.
-pub fn most_pods(manifest: &Value, manifests: &[Value]) -> u64 {
-    let most = kind_and_name(manifest).and_then(|name| scaled(manifests).get(&name).copied());
-    most.unwrap_or(0)
-}
-
-/// The spec of the pods that a manifest creates, and their number.
-pub fn pods_of(manifest: &Value) -> Option<(&Value, u64)> {
-    let pods = workload(manifest, "").ok()??;
-    Some((pods.template, pods.count))
 }
 
 /// Adds up what `manifests` need. Kinds that a `CustomResourceDefinition` among them defines need
@@ -101,7 +87,7 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
     let mut needs = Needs::default();
     let mut errors = Vec::new();
     let own = defined_kinds(manifests);
-    let scaled = scaled(manifests);
+    let scalers: Vec<Scaler<'_>> = scalers(manifests).collect();
     for (index, manifest) in manifests.iter().enumerate() {
         let kind = kind_of(manifest);
         needs.has_data |= keeps_data(manifest, &kind);
@@ -110,26 +96,9 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
         if !own.contains(&kind) {
             needs.kinds.insert(kind);
         }
-        let path = format!("spec.source.manifests[{index}]");
-        match workload(manifest, &path) {
-            Ok(Some(Pods {
-                template,
-                each,
-                count,
-            })) => {
-                // A pod behind a scheduling gate takes no machine yet.
-                if count > 0 && list(template, "schedulingGates").is_empty() {
-                    needs.largest = needs.largest.max(&each);
-                    needs.others.extend(others(template));
-                }
-                let resources = each.times(count);
-                needs.resources = needs.resources.saturating_add(&resources);
-                if kind_and_name(manifest).is_some_and(|name| scaled.contains_key(&name)) {
-                    needs.scaled = needs.scaled.saturating_add(&resources);
-                }
-            }
-            Ok(None) => {}
-            Err(error) => errors.push(error),
+        let is_scaled = scalers.iter().any(|scaler| scaler.scales(manifest));
+        if let Err(Unreadable { path, message }) = needs.add_pods(manifest, is_scaled) {
+            errors.push((format!("spec.source.manifests[{index}]{path}"), message));
         }
     }
     if errors.is_empty() {
@@ -192,141 +161,11 @@ fn defined_kinds(manifests: &[Value]) -> BTreeSet<String> {
     kinds
 }
 
-type Problem = (String, String);
-
-/// Equal pods that an object creates.
-struct Pods<'a> {
-    template: &'a Value,
-    each: Resources,
-    count: u64,
-}
-
-fn workload<'a>(manifest: &'a Value, path: &str) -> Result<Option<Pods<'a>>, Problem> {
-    let kind = manifest.get("kind").and_then(Value::as_str).unwrap_or("");
-    let api = manifest
-        .get("apiVersion")
-        .and_then(Value::as_str)
-        .unwrap_or("");
-    // Kubernetes keeps these numbers in 32 bits.
-    let count = |pointer: &str| match manifest.pointer(pointer) {
-        None | Some(Value::Null) => Ok(1),
-        Some(value) => value
-            .as_u64()
-            .filter(|count| i32::try_from(*count).is_ok())
-            .ok_or_else(|| {
-                let mut shown = value.to_string();
-                shown.truncate(shown.floor_char_boundary(40));
-                let message = format!("`{shown}` is not a number of pods: write 0 to {}", i32::MAX);
-                (format!("{path}{}", pointer.replace('/', ".")), message)
-            }),
-    };
-    let is_off =
-        |spec: &str| manifest.pointer(&format!("{spec}/suspend")) == Some(&Value::Bool(true));
-    // A Job never has more pods than it still has to complete, and none while it is suspended.
-    let job = |spec: &str| {
-        let parallelism = count(&format!("{spec}/parallelism"))?;
-        let completions = format!("{spec}/completions");
-        let is_set = manifest
-            .pointer(&completions)
-            .is_some_and(|set| !set.is_null());
-        let most = if is_set {
-            count(&completions)?
-        } else {
-            parallelism
-        };
-        let pods = if is_off(spec) {
-            0
-        } else {
-            parallelism.min(most)
-        };
-        Ok::<_, Problem>(pods)
-    };
-    let (pointer, copies) = match (api, kind) {
-        ("v1", "Pod") => ("/spec", 1),
-        ("apps/v1", "Deployment" | "StatefulSet" | "ReplicaSet")
-        | ("v1", "ReplicationController") => ("/spec/template/spec", count("/spec/replicas")?),
-        // A DaemonSet has one pod on each machine, so at least one.
-        ("apps/v1", "DaemonSet") => ("/spec/template/spec", 1),
-        ("batch/v1", "Job") => ("/spec/template/spec", job("/spec")?),
-        ("batch/v1", "CronJob") => {
-            let pods = job("/spec/jobTemplate/spec")?;
-            let pods = if is_off("/spec") { 0 } else { pods };
-            ("/spec/jobTemplate/spec/template/spec", pods)
-        }
-        _ => return Ok(None),
-    };
-    let Some(template) = manifest.pointer(pointer) else {
-        return Ok(None);
-    };
-    let path = format!("{path}{}", pointer.replace('/', "."));
-    Ok(Some(Pods {
-        template,
-        each: pod_needs(template, &path)?,
-        count: copies,
-    }))
-}
-
-/// The names of resources besides CPU and memory that a pod requests.
-fn others(pod: &Value) -> impl Iterator<Item = String> {
-    let containers = ["containers", "initContainers"].map(|field| list(pod, field));
-    let containers = containers.into_iter().flatten();
-    let requested = containers.flat_map(|container| {
-        let kinds = ["requests", "limits"].into_iter();
-        kinds.filter_map(|kind| container.get("resources")?.get(kind)?.as_object())
-    });
-    let requested = requested.flatten();
-    let is_other = |(name, amount): &(&String, &Value)| {
-        let is_none = amount.as_u64() == Some(0) || amount.as_str() == Some("0");
-        !matches!(name.as_str(), "cpu" | "memory") && !is_none
-    };
-    requested.filter(is_other).map(|(name, _)| name.clone())
-}
-
-fn pod_needs(pod: &Value, path: &str) -> Result<Resources, Problem> {
-    let of = |field: &str| -> Result<Vec<Resources>, Problem> {
-        let all = list(pod, field).iter().enumerate();
-        let needs =
-            all.map(|(index, one)| container_needs(one, &format!("{path}.{field}[{index}]")));
-        needs.collect()
-    };
-    let (containers, init) = (of("containers")?, of("initContainers")?);
-    let is_sidecar = |one: &Value| one["restartPolicy"] == "Always";
-    let sidecars = list(pod, "initContainers").iter().map(is_sidecar);
-    let init: Vec<_> = init.into_iter().zip(sidecars).collect();
-    Ok(Resources::of_pod(&containers, &init))
-}
-
-fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
-    value
-        .get(key)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
-}
-
-fn container_needs(container: &Value, path: &str) -> Result<Resources, Problem> {
-    // A limit without a request is also the request.
-    let wanted = |name: &str| {
-        ["requests", "limits"].into_iter().find_map(|kind| {
-            let value = container.pointer(&format!("/resources/{kind}/{name}"))?;
-            let text = match value {
-                Value::String(text) => text.clone(),
-                other => other.to_string(),
-            };
-            Some((format!("{path}.resources.{kind}.{name}"), text))
-        })
-    };
-    let read = |name: &str, parse: fn(&str) -> Option<u64>| match wanted(name) {
-        None => Ok(0),
-        Some((path, text)) => parse(&text).ok_or_else(|| {
-            let message = format!("`{text}` is not a quantity, such as 500m or 128Mi");
-            (path, message)
-        }),
-    };
-    Ok(Resources {
-        cpu_millis: read("cpu", |text| parse_quantity_millis(text).ok())?,
-        memory_bytes: read("memory", |text| parse_quantity(text).ok())?,
-        pods: 0,
-    })
+/// Whether a wrong quantity makes the application invalid: the CPU or memory of a container. Stored
+/// applications may have other wrong ones, which their site reports.
+fn is_refused(wrong: &Unreadable) -> bool {
+    let resource = wrong.path.rsplit('.').next();
+    wrong.path.contains("].resources.") && matches!(resource, Some(CPU | MEMORY))
 }
 
 #[cfg(test)]
@@ -366,14 +205,22 @@ mod tests {
 
     #[test]
     fn pods_are_counted_by_kind_and_by_what_an_autoscaler_allows() {
-        let count = |kind| pods_of(&workload_of(kind, 3)).map(|(_, count)| count);
+        let count = |kind| {
+            pods_of(&workload_of(kind, 3))
+                .unwrap()
+                .map(|pods| pods.count)
+        };
         let counts = ["Deployment", "DaemonSet", "Other"].map(count);
         assert_eq!(counts, [Some(3), Some(1), None]);
         let scaler = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
             "spec": {"maxReplicas": 9, "scaleTargetRef": {"kind": "Deployment", "name": "web"}}});
         let both = [workload_of("Deployment", 2), scaler];
-        assert_eq!(most_pods(&both[0], &both), 9);
-        assert_eq!(most_pods(&both[0], &both[..1]), 0);
+        let most = |all| {
+            crate::scalers::scalers_of(&both[0], all)
+                .map(|one| one.most)
+                .max()
+        };
+        assert_eq!([most(&both), most(&both[..1])], [Some(9), None]);
         assert_eq!(needs_of(&both).unwrap().with_pods(6).cpu_millis, 600);
     }
 
@@ -462,6 +309,18 @@ mod tests {
         assert_eq!(needs.resources.pods, 3);
         assert!(needs.kinds.contains("apps/v1/Deployment"));
         assert!(needs.kinds.contains("v1/ConfigMap"));
+    }
+
+    #[test]
+    fn requests_of_a_whole_pod_and_its_overhead_count() {
+        let mut web = workload_of("Deployment", 12);
+        let pod = &mut web["spec"]["template"]["spec"];
+        pod["resources"] = json!({"requests": {"cpu": 1}, "limits": {"memory": "1Gi"}});
+        pod["overhead"] = json!({"cpu": "250m", "memory": "wrong"});
+        let needs = needs_of(&[web]).unwrap();
+        assert_eq!(needs.resources.cpu_millis, 12 * 1250);
+        assert_eq!(needs.resources.memory_bytes, 12 << 30);
+        assert_eq!(needs.largest.cpu_millis, 1250);
     }
 
     #[test]

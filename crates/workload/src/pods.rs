@@ -1,0 +1,109 @@
+//! The pods that an object creates.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::{Unreadable, quoted};
+
+/// The grace period of pods that set none.
+const GRACE: Duration = Duration::from_secs(30);
+
+/// Equal pods that an object creates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Pods<'a> {
+    /// Their `metadata` and `spec`.
+    pub template: &'a Value,
+    /// Where the object has the template, as a JSON pointer.
+    pub pointer: &'static str,
+    /// How many of them run at once, unless an autoscaler changes that.
+    pub count: u64,
+    /// Whether one runs on each machine. `count` is 1 then.
+    pub everywhere: bool,
+}
+
+/// The number of pods in a field, if it is set. Kubernetes keeps these numbers in 32 bits.
+fn count(manifest: &Value, pointer: &str) -> Result<Option<u64>, Unreadable> {
+    let Some(value) = manifest.pointer(pointer).filter(|value| !value.is_null()) else {
+        return Ok(None);
+    };
+    let count = value.as_u64().filter(|count| i32::try_from(*count).is_ok());
+    count.map(Some).ok_or_else(|| Unreadable {
+        path: pointer.replace('/', "."),
+        message: format!(
+            "`{}` is not a number of pods: write 0 to {}",
+            quoted(value.to_string()),
+            i32::MAX
+        ),
+    })
+}
+
+/// A Job never has more pods than it still has to complete, and none while it is suspended.
+fn of_job(manifest: &Value, spec: &str) -> Result<u64, Unreadable> {
+    let parallelism = count(manifest, &format!("{spec}/parallelism"))?.unwrap_or(1);
+    let completions = count(manifest, &format!("{spec}/completions"))?;
+    let is_suspended = |spec| {
+        manifest
+            .pointer(spec)
+            .is_some_and(|spec| spec["suspend"] == true)
+    };
+    if is_suspended(spec) || is_suspended("/spec") {
+        return Ok(0);
+    }
+    Ok(parallelism.min(completions.unwrap_or(u64::MAX)))
+}
+
+/// The pods of an object of one of Kubernetes' own kinds.
+///
+/// # Errors
+/// When their number is invalid.
+pub fn pods_of(manifest: &Value) -> Result<Option<Pods<'_>>, Unreadable> {
+    let text = |key: &str| manifest[key].as_str().unwrap_or_default();
+    let (pointer, count) = match (text("apiVersion"), text("kind")) {
+        ("v1", "Pod") => ("", 1),
+        ("apps/v1", "Deployment" | "StatefulSet" | "ReplicaSet")
+        | ("v1", "ReplicationController") => (
+            "/spec/template",
+            count(manifest, "/spec/replicas")?.unwrap_or(1),
+        ),
+        ("apps/v1", "DaemonSet") => ("/spec/template", 1),
+        ("batch/v1", "Job") => ("/spec/template", of_job(manifest, "/spec")?),
+        ("batch/v1", "CronJob") => (
+            "/spec/jobTemplate/spec/template",
+            of_job(manifest, "/spec/jobTemplate/spec")?,
+        ),
+        _ => return Ok(None),
+    };
+    let template = manifest
+        .pointer(pointer)
+        .filter(|template| !template["spec"].is_null());
+    Ok(template.map(|template| Pods {
+        template,
+        pointer,
+        count,
+        everywhere: text("kind") == "DaemonSet",
+    }))
+}
+
+/// The spec of pods in an object of any kind, with its JSON pointer. Custom kinds often have it
+/// where Kubernetes' own do.
+pub fn spec_in(manifest: &Value) -> Option<(&'static str, &Value)> {
+    let pointers = [
+        "/spec/template/spec",
+        "/spec/jobTemplate/spec/template/spec",
+        "/spec",
+    ];
+    let mut specs = pointers
+        .into_iter()
+        .filter_map(|at| Some((at, manifest.pointer(at)?)));
+    specs.find(|(_, spec)| spec["containers"].is_array())
+}
+
+/// The longest time that any of the pods gets to stop.
+pub fn grace(manifests: &[Value]) -> Duration {
+    let grace = manifests.iter().filter_map(spec_in).map(|(_, pod)| {
+        let seconds = pod["terminationGracePeriodSeconds"].as_u64();
+        seconds.map_or(GRACE, Duration::from_secs)
+    });
+    grace.max().unwrap_or_default()
+}

@@ -1,0 +1,57 @@
+//! Autoscalers that an application brings for its own objects.
+
+use serde_json::Value;
+
+/// The most pods of a `ScaledObject` that sets no number.
+const SCALED_OBJECT_PODS_MAX: u64 = 100;
+
+/// A `HorizontalPodAutoscaler`, or KEDA's `ScaledObject`, which creates one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Scaler<'a> {
+    /// Kind and name of the object that it scales.
+    pub target: (&'a str, &'a str),
+    /// The fewest pods that it sets, or 0 if it does not say.
+    pub least: u64,
+    /// The most pods that it sets.
+    pub most: u64,
+    /// Whether it may set no pods, and raise the number from there.
+    pub to_zero: bool,
+}
+
+impl<'a> Scaler<'a> {
+    fn read(manifest: &'a Value) -> Option<Self> {
+        let spec = &manifest["spec"];
+        let (least, most, to_zero) = match manifest["kind"].as_str()? {
+            "HorizontalPodAutoscaler" => ("minReplicas", "maxReplicas", spec["minReplicas"] == 0),
+            "ScaledObject" => ("minReplicaCount", "maxReplicaCount", true),
+            _ => return None,
+        };
+        let target = &spec["scaleTargetRef"];
+        // The target of a ScaledObject is a Deployment unless it says otherwise.
+        let kind = target["kind"].as_str().unwrap_or("Deployment");
+        Some(Self {
+            target: (kind, target["name"].as_str()?),
+            least: spec[least].as_u64().unwrap_or(0),
+            most: spec[most].as_u64().unwrap_or(SCALED_OBJECT_PODS_MAX),
+            to_zero,
+        })
+    }
+
+    /// Whether it scales the object of this manifest.
+    pub fn scales(&self, manifest: &Value) -> bool {
+        manifest["kind"] == self.target.0 && manifest["metadata"]["name"] == self.target.1
+    }
+}
+
+/// All autoscalers among `manifests`.
+pub fn scalers(manifests: &[Value]) -> impl Iterator<Item = Scaler<'_>> {
+    manifests.iter().filter_map(Scaler::read)
+}
+
+/// The autoscalers among `manifests` that scale one of them.
+pub fn scalers_of<'a>(
+    manifest: &'a Value,
+    manifests: &'a [Value],
+) -> impl Iterator<Item = Scaler<'a>> {
+    scalers(manifests).filter(|scaler| scaler.scales(manifest))
+}

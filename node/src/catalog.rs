@@ -54,6 +54,22 @@ impl Catalog {
         parse(key, &entry).map(|value| (value, entry))
     }
 
+    /// Like [`Catalog::read`], for a record whose absence is a reason to act (I11).
+    ///
+    /// # Errors
+    /// When the record exists and cannot be read. A later version may have written it.
+    pub fn find<T: DeserializeOwned>(
+        &self,
+        group: GroupId,
+        key: &str,
+    ) -> Result<Option<(T, Entry)>, String> {
+        let read = |entry: Entry| match records::read(key, &entry.value) {
+            Ok(value) => Ok((value, entry)),
+            Err(error) => Err(error.to_string()),
+        };
+        self.host.get(group, key).map(read).transpose()
+    }
+
     /// Whether a write at `revision` may be lost, because its group was restored from an older
     /// backup.
     pub fn is_lost(&self, revision: Revision) -> bool {

@@ -15,12 +15,16 @@ use tokio::net::TcpStream;
 use super::ApiState;
 use super::json::Answer;
 use crate::clock::now;
+use crate::federation::Federation;
+use crate::records::{self, Assigned};
 use crate::site::values::SourceState;
 
 /// How far a clock may be off. Reports take some seconds, and invitations allow two minutes.
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(60);
 /// How long an address may take to accept a connection.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
+/// The most applications that are named.
+const APPLICATIONS_MAX: usize = 20;
 
 /// A problem, and what to do about it.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -71,12 +75,31 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         let failing = failing(readings.into_iter().flatten());
         findings.extend(of_sources(&member.site.name, &failing));
     }
+    findings.extend(of_assignments(federation));
     if shared.has_old_certificate.load(Ordering::Relaxed) {
         findings.push(old_certificate(&federation.site));
     }
     Ok(Json(
         json!({"servedBy": &*federation.site, "findings": findings}),
     ))
+}
+
+/// The findings about the assignments in this node's replicas.
+fn of_assignments(federation: &Federation) -> Vec<Finding> {
+    let catalog = &federation.catalog;
+    let groups = catalog.shard_groups().into_iter();
+    let entries = groups.flat_map(|group| catalog.host.list(group, records::ASSIGN).0);
+    let findings = entries.filter_map(|(key, entry)| {
+        let app = key.trim_start_matches(records::ASSIGN);
+        match records::read::<Assigned>(&key, &entry.value) {
+            Ok(_) => None,
+            Err(error) => Some(Finding {
+                problem: format!("{} cannot read the assignment of {app}: {error}", federation.site),
+                help: "this node neither moves nor removes the application. If a newer krake-node wrote the record, upgrade this one".to_owned(),
+            }),
+        }
+    });
+    findings.take(APPLICATIONS_MAX).collect()
 }
 
 async fn reach(address: &str) -> bool {
@@ -164,7 +187,10 @@ fn old_certificate(site: &str) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use krake_consensus::{Command, Expect};
+
     use super::*;
+    use crate::catalog::{PATIENCE, put};
 
     fn told(offsets: &[(&str, i64)]) -> Vec<String> {
         let offsets = offsets
@@ -175,6 +201,36 @@ mod tests {
             .into_iter()
             .map(|finding| finding.problem)
             .collect()
+    }
+
+    /// The problems of a federation of one site that has this assignment.
+    async fn problems_with(assignment: &str) -> Vec<String> {
+        let directory = tempfile::tempdir().unwrap();
+        crate::testing::found(directory.path()).await;
+        let federation = crate::testing::open(directory.path(), 2).await;
+        let (catalog, app) = (&federation.catalog, krake_model::AppKey::new("team", "db"));
+        let record = put(
+            records::assign_key(&app),
+            assignment.to_owned().into(),
+            Expect::Any,
+        );
+        let written =
+            catalog
+                .host
+                .propose(catalog.group_of(&app), Command::new(vec![record]), PATIENCE);
+        written.await.unwrap();
+        let findings = of_assignments(&federation).into_iter();
+        catalog.host.stop().await;
+        findings.map(|finding| finding.problem).collect()
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_unreadable_assignment_is_named() {
+        let problems = problems_with("{}").await;
+        assert!(
+            problems[0].contains("cannot read the assignment of team/db"),
+            "{problems:?}"
+        );
     }
 
     #[test]

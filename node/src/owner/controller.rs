@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::apps::OwnedApps;
 use super::effects::Effects;
@@ -433,8 +433,9 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
-    /// Reads the assignment and the placement, if they have changed.
-    fn read_rest(&mut self, catalog: &Catalog, group: GroupId) {
+    /// Reads the assignment and the placement, if they have changed. `None`: the assignment cannot
+    /// be read, so the application may run anywhere.
+    fn read_rest(mut self, catalog: &Catalog, group: GroupId) -> Option<Self> {
         let app = &self.app.app;
         let assign_key = records::assign_key(app);
         let placement_key = records::object_key("placements", &app.namespace, &app.name);
@@ -444,9 +445,12 @@ impl Loaded {
         if revision(&assign_key) == known(self.assign.as_ref())
             && revision(&placement_key) == known(placement)
         {
-            return;
+            return Some(self);
         }
-        let assign = catalog.read::<Assigned>(group, &assign_key);
+        let assign = catalog.find::<Assigned>(group, &assign_key);
+        let assign = assign
+            .inspect_err(|error| warn!(%app, error, "the application stays as it is"))
+            .ok()?;
         let placement = catalog.read::<Value>(group, &placement_key);
         self.status = placement
             .as_ref()
@@ -459,6 +463,7 @@ impl Loaded {
             .as_ref()
             .map(|(assign, entry)| (assign.clone(), entry.epoch()));
         self.assign = assign.map(|(_, entry)| entry);
+        Some(self)
     }
 
     /// The size of its entries in the catalog.
@@ -504,9 +509,8 @@ pub(super) fn load(
     let is_same = |before: &Loaded| {
         before.entry.modified == entry.modified && Arc::ptr_eq(&before.definitions, &definitions)
     };
-    if let Some(mut before) = before.filter(is_same) {
-        before.read_rest(catalog, group);
-        return Some(before);
+    if let Some(before) = before.filter(is_same) {
+        return before.read_rest(catalog, group);
     }
     let object: Value = catalog::parse(&key, &entry)?;
     let (spec, unread) = spec_of(&object);
@@ -521,7 +525,7 @@ pub(super) fn load(
     let shown = shown.and_then(|status| serde_json::from_value(status).ok());
     let shown: ApplicationStatus = shown.unwrap_or_default();
     let uid = object.pointer("/metadata/uid").and_then(Value::as_str)?;
-    let mut loaded = Loaded {
+    let loaded = Loaded {
         app: StoredApp {
             app: app.clone(),
             uid: uid.parse().ok()?,
@@ -544,8 +548,7 @@ pub(super) fn load(
         shown,
         definitions,
     };
-    loaded.read_rest(catalog, group);
-    Some(loaded)
+    loaded.read_rest(catalog, group)
 }
 
 #[cfg(test)]

@@ -120,7 +120,7 @@ impl Agent {
                 }
             }
         }
-        let mut assign = catalog.read::<Assigned>(group, &key);
+        let mut assign = catalog.find::<Assigned>(group, &key)?;
         let listed = |assign: &Option<(Assigned, krake_consensus::Entry)>, uid: &AppUid| {
             assign
                 .as_ref()
@@ -134,7 +134,7 @@ impl Agent {
                 .read_barrier(&[group], PATIENCE)
                 .await
                 .map_err(|error| error.to_string())?;
-            assign = catalog.read::<Assigned>(group, &key);
+            assign = catalog.find::<Assigned>(group, &key)?;
         }
         if let Some((assign, entry)) = assign.as_ref().filter(|(a, _)| listed_in(a, own)) {
             known.remove(&assign.uid);

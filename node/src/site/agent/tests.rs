@@ -381,6 +381,27 @@ async fn what_came_here_after_the_backup_runs_on_and_its_owner_hears_of_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_stays_when_its_assignment_cannot_be_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let federation = assigned(directory.path(), None).await;
+    let (catalog, key) = (&federation.catalog, records::assign_key(&app()));
+    let (mut newer, entry) = catalog
+        .read::<Value>(catalog.group_of(&app()), &key)
+        .unwrap();
+    obey(directory.path(), entry.epoch(), None);
+    newer["copies"][0]["role"] = "standby".into();
+    write(&federation, put(key, records::write(&newer), Expect::Any)).await;
+    let probe = Probe {
+        observed: Some(ready(entry.epoch())),
+        ..probe(&federation)
+    };
+    let told = first(start(&federation, directory.path(), probe)).await;
+    // If the agent had removed it, the report would say that it is gone.
+    assert_eq!(told.state, ReportedState::Ready);
+    catalog.host.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_assignment_that_is_older_than_what_was_obeyed_is_refused_with_a_word() {
     let directory = tempfile::tempdir().unwrap();
     let federation = assigned(directory.path(), None).await;

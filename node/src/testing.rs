@@ -40,6 +40,17 @@ pub(crate) fn genesis() -> Genesis {
     }
 }
 
+/// The assignment of the exclusive application `team/db` to oslo, which has this node.
+pub(crate) fn exclusive_at(node: NodeId) -> crate::records::Assigned {
+    let target = serde_json::json!({"node": node, "site": "oslo", "backend": "default"});
+    let assign = serde_json::json!({
+        "uid": uuid::Uuid::from_u128(7), "app": krake_model::AppKey::new("team", "db"), "generation": 1,
+        "copies": [{"target": target, "role": "active", "since": NOON}], "back": target,
+        "lease": {"runMillis": 1, "stopMillis": 2, "number": 3},
+    });
+    serde_json::from_value(assign).unwrap()
+}
+
 /// A member with every field set.
 pub(crate) fn member() -> Member {
     Member {

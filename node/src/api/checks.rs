@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
+use krake_model::decision::Target;
 use krake_model::report::Reading;
 use serde::Serialize;
 use serde_json::json;
@@ -18,6 +19,7 @@ use crate::clock::now;
 use crate::federation::Federation;
 use crate::records::{self, Assigned};
 use crate::site::values::SourceState;
+use crate::world::World as _;
 
 /// How far a clock may be off. Reports take some seconds, and invitations allow two minutes.
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(60);
@@ -86,13 +88,21 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
 
 /// The findings about the assignments in this node's replicas.
 fn of_assignments(federation: &Federation) -> Vec<Finding> {
-    let catalog = &federation.catalog;
+    let (catalog, world) = (&federation.catalog, federation.moment());
     let groups = catalog.shard_groups().into_iter();
     let entries = groups.flat_map(|group| catalog.host.list(group, records::ASSIGN).0);
     let findings = entries.filter_map(|(key, entry)| {
         let app = key.trim_start_matches(records::ASSIGN);
         match records::read::<Assigned>(&key, &entry.value) {
-            Ok(_) => None,
+            Ok(assign) => {
+                let mut targets = assign.copies.iter().map(|copy| &copy.target);
+                let is_old = |at: &&Target| !world.knows_leases(&at.node) && !world.has_left(&at.node);
+                let old = assign.lease.and_then(|_| targets.find(is_old))?;
+                Some(Finding {
+                    problem: format!("the exclusive application {app} is at {}, whose krake-node knows no leases", old.site),
+                    help: "upgrade that node. Until then the application does not fail over, and it can run twice if that node leads its shard".to_owned(),
+                })
+            }
             Err(error) => Some(Finding {
                 problem: format!("{} cannot read the assignment of {app}: {error}", federation.site),
                 help: "this node neither moves nor removes the application. If a newer krake-node wrote the record, upgrade this one".to_owned(),
@@ -231,6 +241,17 @@ mod tests {
             problems[0].contains("cannot read the assignment of team/db"),
             "{problems:?}"
         );
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_exclusive_application_at_a_node_without_leases_is_named() {
+        let mut assign = crate::testing::exclusive_at(crate::testing::node(9));
+        let problems = problems_with(&json!(assign).to_string()).await;
+        let expected =
+            "the exclusive application team/db is at oslo, whose krake-node knows no leases";
+        assert_eq!(problems, [expected]);
+        assign.lease = None;
+        assert_eq!(problems_with(&json!(assign).to_string()).await, [""; 0]);
     }
 
     #[test]

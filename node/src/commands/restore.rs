@@ -17,7 +17,7 @@ use crate::clock::now;
 use crate::config::Config;
 use crate::datadir::{DataDir, Membership};
 use crate::membership;
-use crate::records::{self, AssignRecord, Gap, NO_REPLICA, Tombstone};
+use crate::records::{self, Assigned, Gap, NO_REPLICA, Tombstone};
 use crate::rpc::client::NoTransport;
 use crate::site::ledger::Ledger;
 
@@ -299,10 +299,11 @@ fn taken_over(
     for group in backup.groups().filter(|group| *group != GroupId::META) {
         let mut changed = Vec::new();
         for (key, entry) in backup.list(group, records::ASSIGN) {
-            let mut assign: AssignRecord = records::read(key, &entry.value)?;
-            let copies = assign.copies.iter_mut().map(|copy| &mut copy.target);
+            let mut assign: Assigned = records::read(key, &entry.value)?;
+            let copies = assign.sites.copies.iter_mut().map(|copy| &mut copy.target);
             if copies
-                .chain(&mut assign.pending)
+                .chain(&mut assign.sites.pending)
+                .chain(&mut assign.back)
                 .filter_map(|at| take(at).then_some(()))
                 .count()
                 > 0
@@ -388,6 +389,34 @@ mod tests {
         let refused = restore(&config, &[backup]).await.unwrap_err().to_string();
         assert!(refused.contains("belongs to federation"), "{refused}");
         assert_eq!(contents(&config.node.data_dir), before);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_new_node_key_takes_over_an_assignment_with_its_lease() {
+        use crate::testing::{exclusive_at, node};
+        let scratch = tempfile::tempdir().unwrap();
+        found(scratch.path()).await;
+        let federation = open(scratch.path(), 2).await;
+        let (catalog, before) = (&federation.catalog, exclusive_at(node(1)));
+        let (group, key) = (
+            catalog.group_of(&before.app),
+            records::assign_key(&before.app),
+        );
+        let written = |assign: &Assigned| vec![put(&key, records::write(assign), Expect::Any)];
+        // The second write puts the commit of the first one on the disk.
+        for _ in 0..2 {
+            let command = Command::new(written(&before));
+            catalog
+                .host
+                .propose(group, command, PATIENCE)
+                .await
+                .unwrap();
+        }
+        catalog.host.stop().await;
+        let owner = membership::owner_of(&federation.genesis, federation.own).unwrap();
+        let backup = Backup::of_files(&scratch.path().join("catalog"), owner, now()).unwrap();
+        let changed = taken_over(&backup, node(1), node(2)).unwrap();
+        assert_eq!(changed[&group], written(&exclusive_at(node(2))));
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

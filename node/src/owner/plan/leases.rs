@@ -121,7 +121,11 @@ fn left(
     copy: &AssignedCopy,
 ) -> Option<Duration> {
     let (assign, _) = app.assign.as_ref()?;
-    let lease = assign.lease.filter(|lease| !lease.is_new)?;
+    // A node that knows no leases starts its copy again after the guard has stopped it. The
+    // operator who removes such a site from the federation answers for its copies.
+    let node = &copy.target.node;
+    let is_obeyed = world.knows_leases(node) || world.has_left(node);
+    let lease = assign.lease.filter(|lease| is_obeyed && !lease.is_new)?;
     Some(
         memory
             .ends
@@ -228,6 +232,23 @@ mod tests {
             elected.settle();
             assert_eq!(elected.copies(), copies);
         }
+    }
+
+    #[test]
+    fn no_other_copy_starts_while_the_node_of_a_lost_one_knows_no_leases() {
+        let mut play = exclusive(&[20.0, 300.0]);
+        play.report(1, ReportedState::Ready);
+        play.world.old.insert(node(1));
+        play.world.lost.insert(node(1));
+        for passed in [0, WAIT, 10 * WAIT] {
+            play.pass(passed);
+            play.settle();
+            assert_eq!(play.copies(), "site1:deleting");
+        }
+        play.world.old.clear();
+        play.pass(10_000);
+        play.settle();
+        assert_eq!(play.copies(), "site1:deleting site2:active");
     }
 
     #[test]

@@ -17,6 +17,8 @@ use crate::world::{Sight, World};
 
 /// The reason of `Ready` when all jobs of an application have ended.
 const ENDED: &str = "Completed";
+/// The reason of `Ready` while the copies run an older spec.
+const NOT_APPLIED: &str = "NotApplied";
 /// The state of a copy at a lost site.
 const LOST: &str = "the site is lost, so its state is unknown";
 /// The state of a copy in a silent cluster. The error of the connection is left out, since it
@@ -108,7 +110,7 @@ pub fn status(inputs: Inputs<'_>, world: &dyn World, lost_after: Duration) -> Ap
         // Reports about an older spec say nothing about the newest one.
         if runs && !is_newest {
             let message = "no site has the newest spec yet".to_owned();
-            condition("Ready", false, "NotApplied".to_owned(), message)
+            condition("Ready", false, NOT_APPLIED.to_owned(), message)
         } else {
             condition("Ready", runs, reason, message.clone())
         },
@@ -265,6 +267,15 @@ fn waiting(app: &StoredApp) -> String {
     )
 }
 
+/// Whether the last status was about copies with the spec that is assigned now.
+fn was_applied(Inputs { app, before, .. }: Inputs<'_>) -> bool {
+    let is_newest =
+        |condition: &Condition| condition.kind == "Ready" && condition.reason != NOT_APPLIED;
+    before.observed_generation == Some(app.generation)
+        && app.is_newest()
+        && before.conditions.iter().any(is_newest)
+}
+
 fn copy_status(
     copy: &AssignedCopy,
     epoch: Epoch,
@@ -292,9 +303,12 @@ fn copy_status(
     };
     let silent = inputs.memory.is_silent(&copy.target, world.now(), limit);
     let unknown = lost || silent;
-    // A new owner has no reports yet, and keeps what the last one has shown.
+    // A copy keeps its state until its site reports another one, if it still runs the same spec.
+    // Each step of a move has a new epoch, and a new owner has no reports yet.
     let said = old.filter(|old| {
-        let same = old.epoch == epoch && old.role == copy.role;
+        let is_same_spec = old.epoch.incarnation == epoch.incarnation && was_applied(inputs);
+        let runs = ![old.role, copy.role].contains(&CopyRole::Deleting);
+        let same = old.epoch == epoch || (is_same_spec && runs);
         same && old.state != CopyState::Unknown && reported.is_none()
     });
     let state = match (copy.role, unknown, reported) {
@@ -327,6 +341,7 @@ fn copy_status(
         (false, Some(report)) => Some(&report.services),
         (false, None) => old
             .filter(|old| old.role == copy.role)
+            .or(said)
             .map(|old| &old.services),
     };
     CopyStatus {

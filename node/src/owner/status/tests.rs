@@ -30,15 +30,41 @@ fn a_new_owner_says_what_the_last_one_said_until_it_hears_of_the_copies() {
     play.memory = Memory::default();
     let taken_over = shown(&play, &running);
     assert!(says_the_same(&taken_over, &running), "{taken_over:?}");
-    // It does not keep the state of a lost site, or of an earlier assignment.
+    // It does not keep the state of a lost site, or of an earlier spec.
     play.world.lost.insert(node(1));
     let lost = shown(&play, &running);
     assert_eq!(lost.phase, Some(AppPhase::Lost));
     assert!(lost.copies[0].services.is_empty());
     play.world.lost.clear();
     assert_eq!(shown(&play, &lost).phase, Some(AppPhase::Progressing));
-    play.app.assign.as_mut().unwrap().1.index += 1;
-    assert_eq!(shown(&play, &running).phase, Some(AppPhase::Progressing));
+    play.app.generation += 1;
+    let not_applied = shown(&play, &running);
+    play.settle();
+    for before in [running, not_applied] {
+        assert_eq!(shown(&play, &before).phase, Some(AppPhase::Progressing));
+    }
+}
+
+#[test]
+fn a_copy_that_serves_stays_ready_through_each_step_of_a_move() {
+    let mut play = Play::new(&[500.0, 300.0]);
+    play.settle();
+    play.report(2, ReportedState::Ready);
+    let running = shown(&play, &ApplicationStatus::default());
+    play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+    for passed in [5000, HOLD] {
+        play.pass(passed);
+        play.settle();
+    }
+    assert_eq!(play.copies(), "site2:outgoing site1:active");
+    play.report(1, ReportedState::Ready);
+    let moving = shown(&play, &running);
+    assert_eq!(moving.phase, Some(AppPhase::Moving));
+    play.settle();
+    assert_eq!(play.copies(), "site2:deleting site1:active");
+    let moved = shown(&play, &moving);
+    assert_eq!(moved.phase, Some(AppPhase::Running));
+    assert_eq!(moved.copies[1].ready, moving.copies[1].ready);
 }
 
 #[test]

@@ -30,6 +30,7 @@ pub mod run;
 pub mod site;
 pub mod store;
 mod systemd;
+pub mod tasks;
 #[cfg(test)]
 mod testing;
 mod work_queue;

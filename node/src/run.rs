@@ -47,6 +47,7 @@ use crate::site::report::Reporter;
 use crate::site::sources::Sources;
 use crate::store::CatalogStore;
 use crate::systemd;
+use crate::tasks::Tasks;
 
 /// How long a stopping node waits until other nodes lead its groups.
 const HAND_OVER_TIME: Duration = Duration::from_secs(3);
@@ -57,6 +58,8 @@ const STOP_TIME: Duration = Duration::from_secs(5);
 /// How long the API still runs after the site has left, so that clients that watch the site see its
 /// end.
 const FAREWELL_TIME: Duration = Duration::from_millis(500);
+/// How long the node waits for the cause after one of its tasks has ended.
+const CAUSE_TIME: Duration = Duration::from_secs(1);
 
 /// How long a stopping node waits until it has answered its requests: once before the catalog
 /// stops, and once afterwards.
@@ -294,6 +297,7 @@ struct Node {
     outdated: watch::Receiver<Option<&'static str>>,
     agent: Agent,
     sources: Arc<Sources>,
+    tasks: Tasks,
 }
 
 /// The kinds that the API serves, and those of Kubernetes that it only knows.
@@ -426,10 +430,11 @@ async fn compose(
     let contacts = config.peers.contacts.clone();
     let follower = Follower::start(federation.clone(), Arc::clone(data), stored, contacts).await;
     let (left, outdated) = (follower.left(), follower.outdated());
-    tokio::spawn(follower.run());
-    tokio::spawn(departure::let_go(federation.clone()));
-    tokio::spawn(namespaces::keep(federation.catalog.clone()));
-    tokio::spawn(health_log::keep(federation.clone()));
+    let tasks = Tasks::default();
+    tasks.spawn("follower", follower.run());
+    tasks.spawn("departure", departure::let_go(federation.clone()));
+    tasks.spawn("namespaces", namespaces::keep(federation.catalog.clone()));
+    tasks.spawn("health_log", health_log::keep(federation.clone()));
     tokio::spawn(built_in::keep(federation.clone()));
     tokio::spawn(own_record::publish(
         federation.clone(),
@@ -437,14 +442,14 @@ async fn compose(
         agent.clone(),
         api.published.clone(),
     ));
-    tokio::spawn(access.keep_keys());
-    tokio::spawn(trail.keep());
-    tokio::spawn(pods.forget());
-    agent.start();
-    owner.start(owner_reports);
+    tasks.spawn("access", access.keep_keys());
+    tasks.spawn("audit", trail.keep());
+    tasks.spawn("pods", pods.forget());
+    agent.start(&tasks);
+    owner.start(&tasks, owner_reports);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
-    tokio::spawn(reporter.run());
+    tasks.spawn("reporter", reporter.run());
     Ok(Node {
         federation,
         store,
@@ -453,6 +458,7 @@ async fn compose(
         outdated,
         agent,
         sources,
+        tasks,
     })
 }
 
@@ -463,7 +469,16 @@ async fn wait(node: &mut Node, directory: &Path) -> anyhow::Result<Option<Depart
     let mut failed = node.federation.catalog.host.failed();
     // From here on the API is served, and a signal stops the node in order.
     systemd::notify("READY=1");
+    let task_ended = async {
+        let task = node.tasks.ended().await;
+        // Tasks also end when the site has left or the catalog has failed, which says more.
+        tokio::time::sleep(CAUSE_TIME).await;
+        task
+    };
     tokio::select! {
+        task = task_ended => anyhow::bail!(
+            "the task {task} ended unexpectedly, so the node stops. This is a bug: start the node again, and report it with the log"
+        ),
         Ok(left) = node.left.wait_for(Option::is_some) => return Ok(left.clone()),
         Ok(why) = node.outdated.wait_for(Option::is_some) => anyhow::bail!(
             "{}. `krake-node rejoin` moves them aside and gets a new copy from the other members",

@@ -30,6 +30,7 @@ use crate::clock::now;
 use crate::federation::Federation;
 use crate::kinds::{spec_of, unsupported};
 use crate::records::{self, Assigned, CopyReport, PlacementStatus, ReportedState, Tombstone};
+use crate::tasks::Tasks;
 use crate::work_queue;
 
 /// Applications that are worked on at once. Each mostly waits for a site or for the catalog, so
@@ -89,16 +90,28 @@ impl Owner {
     }
 
     /// Starts the tasks, which run until the program ends. `reports` has the copy reports of sites.
-    pub fn start(&self, reports: mpsc::Receiver<CopyReport>) {
-        tokio::spawn(self.clone().follow_catalog());
-        tokio::spawn(self.clone().follow_leadership());
+    pub fn start(&self, tasks: &Tasks, reports: mpsc::Receiver<CopyReport>) {
+        tasks.spawn("owner::follow_catalog", self.clone().follow_catalog());
+        tasks.spawn("owner::follow_leadership", self.clone().follow_leadership());
         let stirred = Arc::new(Notify::new());
-        tokio::spawn(self.clone().wake_when(Arc::clone(&stirred)));
-        tokio::spawn(self.clone().follow_view(Arc::clone(&stirred)));
-        tokio::spawn(self.clone().follow_reports(reports));
-        tokio::spawn(self.clone().follow_silence(stirred));
-        tokio::spawn(self.clone().follow_trades());
-        tokio::spawn(self.clone().dispatch());
+        tasks.spawn(
+            "owner::wake_when",
+            self.clone().wake_when(Arc::clone(&stirred)),
+        );
+        tasks.spawn(
+            "owner::follow_view",
+            self.clone().follow_view(Arc::clone(&stirred)),
+        );
+        tasks.spawn(
+            "owner::follow_reports",
+            self.clone().follow_reports(reports),
+        );
+        tasks.spawn(
+            "owner::follow_silence",
+            self.clone().follow_silence(stirred),
+        );
+        tasks.spawn("owner::follow_trades", self.clone().follow_trades());
+        tasks.spawn("owner::dispatch", self.clone().dispatch());
     }
 
     /// Whether this node owns an application.

@@ -29,6 +29,7 @@ use crate::records::{self, AssignRecord, CopyReport, Tombstone};
 use crate::site::ledger::Ledger;
 use crate::site::market::Market;
 use crate::site::reservations::Reservations;
+use crate::tasks::Tasks;
 use crate::work_queue::{self, WorkQueue};
 
 /// The pause after the first failure. It doubles with each further one.
@@ -185,21 +186,30 @@ impl Agent {
     }
 
     /// Starts the tasks, which run until the program ends.
-    pub fn start(&self) {
+    pub fn start(&self, tasks: &Tasks) {
         let groups = self.inner.federation.catalog.shard_groups();
         let unheard = groups.iter().map(|group| (*group, BTreeSet::new()));
         self.inner.work.lock().unheard = unheard.collect();
         tokio::spawn(self.clone().hear_news(groups));
         for backend in &self.inner.backends {
-            tokio::spawn(self.clone().follow_backend(Arc::clone(backend)));
-            tokio::spawn(self.clone().follow_inventory(Arc::clone(backend)));
-            tokio::spawn(self.clone().follow_market(Arc::clone(backend)));
+            tasks.spawn(
+                "agent::follow_backend",
+                self.clone().follow_backend(Arc::clone(backend)),
+            );
+            tasks.spawn(
+                "agent::follow_inventory",
+                self.clone().follow_inventory(Arc::clone(backend)),
+            );
+            tasks.spawn(
+                "agent::follow_market",
+                self.clone().follow_market(Arc::clone(backend)),
+            );
         }
-        tokio::spawn(self.clone().follow_catalog());
-        tokio::spawn(self.clone().follow_leaders());
-        tokio::spawn(self.clone().dispatch());
-        tokio::spawn(self.clone().send_reports());
-        tokio::spawn(self.clone().keep_leases());
+        tasks.spawn("agent::follow_catalog", self.clone().follow_catalog());
+        tasks.spawn("agent::follow_leaders", self.clone().follow_leaders());
+        tasks.spawn("agent::dispatch", self.clone().dispatch());
+        tasks.spawn("agent::send_reports", self.clone().send_reports());
+        tasks.spawn("agent::keep_leases", self.clone().keep_leases());
     }
 
     /// The backends of the site.

@@ -213,7 +213,7 @@ async fn write(federation: &Federation, operation: Operation) {
 /// Starts an agent. Returns its reports to the application's owner.
 fn start(federation: &Federation, directory: &Path, driver: Probe) -> mpsc::Receiver<CopyReport> {
     let (agent, reports) = agent(federation, directory, driver, Resources::ZERO);
-    agent.start();
+    agent.start(&Tasks::default());
     reports
 }
 
@@ -339,7 +339,7 @@ async fn the_first_report_can_wait_for_the_answer_of_the_cluster() {
     // It has not been asked, and nothing waits forever.
     agent.has_asked(Duration::from_millis(10)).await;
     assert!(!has_answered());
-    agent.start();
+    agent.start(&Tasks::default());
     agent.has_asked(LIMIT).await;
     assert!(has_answered());
 }
@@ -627,7 +627,7 @@ async fn what_is_removed_in_another_cluster_than_it_is_in_is_told() {
             probe(&federation),
             Resources::ZERO,
         );
-        agent.start();
+        agent.start(&Tasks::default());
         assert_eq!(first(reports).await.state, ReportedState::Gone);
         let told = agent.inner.work.lock().unknown.len();
         assert_eq!(told, usize::from(is_left), "{cluster}");

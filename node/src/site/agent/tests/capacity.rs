@@ -101,7 +101,7 @@ async fn a_version_beyond_the_limit_is_refused_and_the_old_one_keeps_running() {
             ..UNLIMITED
         };
         let (site, reports) = agent(&federation, directory.path(), driver, limit);
-        site.start();
+        site.start(&Tasks::default());
         let report = first(reports).await;
         assert_eq!(report.state, state, "{report:?}");
         assert_eq!(report.ready, 1);

@@ -44,7 +44,7 @@ rules:
     verbs: [get, patch]
   - apiGroups: [""]
     resources: [pods]
-    verbs: [get, delete]
+    verbs: [get, list, delete]
   - apiGroups: [apps]
     resources: [deployments, replicasets, statefulsets]
     verbs: [get, patch]

@@ -1,6 +1,6 @@
 //! The guard of a cluster: stops exclusive applications whose site's node is silent.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,15 +13,24 @@ use tracing::{info, warn};
 
 use crate::backend::client_of;
 use crate::cluster::{Cluster, call};
-use crate::leases::{BEAT_INTERVAL, beat, stop};
+use crate::leases::{BEAT_INTERVAL, beat, has_pods, stop};
 use crate::ledger::{EXCLUSIVE_LABEL, Ledger, UID_LABEL};
+
+/// How far the guard has come with an application whose lease has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stopping {
+    /// Its pods may still run.
+    Begun,
+    /// The guard has logged that its pods are gone, or that it may not look.
+    Reported,
+}
 
 /// Watches the Leases of all exclusive applications in a cluster, whichever site they are of.
 pub struct ClusterGuard {
     cluster: Cluster,
     guard: Guard<AppUid, String>,
-    /// Applications that it has stopped.
-    stopped: BTreeSet<AppUid>,
+    /// Applications whose lease has ended.
+    stopped: BTreeMap<AppUid, Stopping>,
     /// When it last noted in the cluster that it works.
     beaten: Option<Duration>,
 }
@@ -46,7 +55,7 @@ impl ClusterGuard {
         Ok(Self {
             cluster: Cluster::new(client),
             guard: Guard::default(),
-            stopped: BTreeSet::new(),
+            stopped: BTreeMap::new(),
             beaten: None,
         })
     }
@@ -70,26 +79,43 @@ impl ClusterGuard {
         let ended = self.guard.look(copies, begun, clock());
         for (uid, ledger) in &ledgers {
             if !ended.contains(uid) {
-                if self.stopped.remove(uid) {
+                if self.stopped.remove(uid).is_some() {
                     info!(app = %ledger.app, "its lease was renewed; its node starts it again");
                 }
                 continue;
             }
-            if self.stopped.insert(*uid) {
-                warn!(app = %ledger.app, namespace = ledger.namespace, "its lease has ended, and its node is silent: it is stopped, and its data stays");
-            }
-            // Repeated until the lease is renewed, because a late command of the node may start it.
-            if let Err(error) = stop(&self.cluster, *uid, &ledger.namespace, &ledger.objects).await
-            {
+            if let Err(error) = self.stop(ledger).await {
                 warn!(app = %ledger.app, %error, "could not be stopped yet");
             }
         }
-        self.stopped.retain(|uid| ledgers.contains_key(uid));
+        self.stopped.retain(|uid, _| ledgers.contains_key(uid));
         if self.beaten.is_none_or(|last| last + BEAT_INTERVAL <= begun) {
             beat(&self.cluster).await?;
             self.beaten = Some(begun);
         }
         Ok(ledgers.len())
+    }
+
+    /// Repeated until the lease is renewed, because a late command of the node may start the
+    /// application.
+    async fn stop(&mut self, ledger: &Ledger) -> Result<(), BackendError> {
+        let (app, namespace) = (&ledger.app, &ledger.namespace);
+        let stopping = self.stopped.entry(ledger.uid).or_insert_with(|| {
+            warn!(%app, namespace, "its lease has ended, and its node is silent: the guard ends its pods");
+            Stopping::Begun
+        });
+        stop(&self.cluster, ledger.uid, namespace, &ledger.objects).await?;
+        if *stopping == Stopping::Begun {
+            match has_pods(&self.cluster, ledger).await? {
+                Some(true) => return Ok(()),
+                Some(false) => warn!(%app, namespace, "it is stopped, and its data stays"),
+                None => {
+                    warn!(%app, namespace, "the guard cannot tell when its pods are gone: it needs the right to list pods, which examples/guard.yaml has")
+                }
+            }
+            *stopping = Stopping::Reported;
+        }
+        Ok(())
     }
 
     async fn list(&self, api_version: &str, kind: &str) -> Result<Vec<Value>, BackendError> {

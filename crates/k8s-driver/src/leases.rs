@@ -13,16 +13,21 @@ use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, call, call_unless, write};
+use crate::fit::Placed;
 use crate::ledger::{EXCLUSIVE_LABEL, Ledger, ObjectRef, UID_LABEL};
 
 /// The variable that has the number of a copy.
 const NUMBER: &str = "KRAKE_EPOCH";
 /// The annotation of a stopped object: its number of pods before, or a word if it had none.
 const STOPPED: &str = "krake.dev/stopped";
+/// The field of a `StatefulSet` that says when its claims are deleted.
+const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
 /// The field manager of everything here, so that the manifests' owner is another one.
 const MANAGER: &str = "krake-lease";
 /// How many objects are changed at the same time.
 const AT_ONCE: usize = 8;
+/// The most pods of a `StatefulSet` that are ended at once. Its controller ends the others.
+const SET_PODS_MAX: u64 = 1000;
 /// The name of the Lease in `kube-system` that shows that the guard works.
 const GUARD: &str = "krake-guard";
 /// How often the guard renews it.
@@ -89,7 +94,15 @@ fn stop_of(kind: &str, object: &Value) -> Stop {
         "Deployment" | "StatefulSet" | "ReplicaSet" | "ReplicationController" => {
             match object["spec"]["replicas"].as_u64().unwrap_or(1) {
                 0 => Stop::Done,
-                replicas => noted(replicas.to_string(), json!({"replicas": 0})),
+                replicas => {
+                    let mut spec = json!({"replicas": 0});
+                    // Otherwise Kubernetes would delete the claims with the pods. The next apply
+                    // sets the user's policy again.
+                    if object["spec"][RETENTION]["whenScaled"] == "Delete" {
+                        spec[RETENTION] = json!({"whenScaled": "Retain"});
+                    }
+                    noted(replicas.to_string(), spec)
+                }
             }
         }
         "Job" | "CronJob" if !is_over(object) && object["spec"]["suspend"] != true => {
@@ -189,12 +202,79 @@ pub(crate) async fn stop(
                 call_unless(404, &what, api.delete(&object.name, &params)).await?;
             }
         }
-        if object.kind == "CronJob" {
-            end_jobs(cluster, namespace, &found["metadata"]["uid"]).await?;
+        match object.kind.as_str() {
+            "CronJob" => end_jobs(cluster, namespace, &found["metadata"]["uid"]).await,
+            "StatefulSet" => end_pods(cluster, namespace, &found).await,
+            _ => Ok(()),
         }
-        Ok(())
     })
     .await
+}
+
+/// The names of the pods that a `StatefulSet` has, or had before it was stopped.
+fn pod_names(set: &Value) -> impl Iterator<Item = String> {
+    let before = set["metadata"]["annotations"][STOPPED].as_str();
+    let counts = [
+        before.and_then(|before| before.parse().ok()),
+        set["spec"]["replicas"].as_u64(),
+        set["status"]["replicas"].as_u64(),
+    ];
+    let count = counts.into_iter().flatten().max().unwrap_or(0);
+    let first = set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0);
+    let name = set["metadata"]["name"].as_str().unwrap_or_default();
+    (first..)
+        .take(count.min(SET_PODS_MAX) as usize)
+        .map(move |number| format!("{name}-{number}"))
+}
+
+/// Deletes all pods of a `StatefulSet`. Its controller would end one after the other, and none
+/// while others are not ready. They are found by name, which needs no right to list pods.
+async fn end_pods(cluster: &Cluster, namespace: &str, set: &Value) -> Result<(), BackendError> {
+    let api = &pod_api(cluster, namespace).await?;
+    let end = |name: String| async move {
+        let pod = call("looking for a pod", api.get_opt(&name)).await?;
+        let runs = pod.filter(|pod| pod.metadata.deletion_timestamp.is_none());
+        if runs.is_some_and(|pod| is_owned(&pod, &set["metadata"]["uid"])) {
+            call_unless(
+                404,
+                "stopping a pod",
+                api.delete(&name, &DeleteParams::default()),
+            )
+            .await?;
+        }
+        Ok(())
+    };
+    let ends: Vec<_> = pod_names(set).map(end).collect();
+    let results: Vec<_> = stream::iter(ends).buffer_unordered(AT_ONCE).collect().await;
+    results.into_iter().collect()
+}
+
+async fn pod_api(cluster: &Cluster, namespace: &str) -> Result<Api<DynamicObject>, BackendError> {
+    let (resource, _) = cluster.resource("v1", "Pod").await?;
+    Ok(Api::namespaced_with(
+        cluster.client.clone(),
+        namespace,
+        &resource,
+    ))
+}
+
+fn is_owned(object: &DynamicObject, owner: &Value) -> bool {
+    let mut owners = object.metadata.owner_references.iter().flatten();
+    owners.any(|one| Some(one.uid.as_str()) == owner.as_str())
+}
+
+/// Whether an application has pods that have not ended. `None` without the right to list pods.
+pub(crate) async fn has_pods(
+    cluster: &Cluster,
+    ledger: &Ledger,
+) -> Result<Option<bool>, BackendError> {
+    let api = pod_api(cluster, &ledger.namespace).await?;
+    let pods = call_unless(403, "listing pods", api.list(&ListParams::default())).await?;
+    let is_its = |pod: Placed| {
+        let mut objects = ledger.objects.iter();
+        objects.any(|object| pod.is_of(&ledger.namespace, &object.kind, &object.name))
+    };
+    Ok(pods.map(|pods| pods.iter().filter_map(Placed::read).any(is_its)))
 }
 
 /// Deletes the Jobs that a `CronJob` has started. The next one starts at its time.
@@ -203,11 +283,7 @@ async fn end_jobs(cluster: &Cluster, namespace: &str, owner: &Value) -> Result<(
     let api: Api<DynamicObject> =
         Api::namespaced_with(cluster.client.clone(), namespace, &resource);
     let jobs = call("looking for jobs", api.list(&ListParams::default())).await?;
-    let is_its = |job: &&DynamicObject| {
-        let mut owners = job.metadata.owner_references.iter().flatten();
-        owners.any(|one| Some(one.uid.as_str()) == owner.as_str())
-    };
-    for job in jobs.items.iter().filter(is_its) {
+    for job in jobs.items.iter().filter(|job| is_owned(job, owner)) {
         let name = job.metadata.name.clone().unwrap_or_default();
         let params = DeleteParams::background();
         call_unless(404, "stopping a job", api.delete(&name, &params)).await?;
@@ -408,6 +484,20 @@ mod tests {
             stopped("Job", json!({"spec": {}})),
             json!({"suspend": false})
         );
+    }
+
+    #[test]
+    fn a_stopped_stateful_set_keeps_its_claims_and_all_its_pods_are_found() {
+        let policy = json!({"whenScaled": "Delete", "whenDeleted": "Delete"});
+        let mut set = json!({"metadata": {"name": "db"},
+            "spec": {"replicas": 3, "ordinals": {"start": 5}, RETENTION: policy}});
+        let Stop::Change(patch) = stop_of("StatefulSet", &set) else {
+            panic!("it is changed");
+        };
+        json_patch_merge(&mut set, &patch);
+        let kept = json!({"whenScaled": "Retain", "whenDeleted": "Delete"});
+        assert_eq!(set["spec"][RETENTION], kept);
+        assert_eq!(Vec::from_iter(pod_names(&set)), ["db-5", "db-6", "db-7"]);
     }
 
     /// A merge patch (RFC 7386).

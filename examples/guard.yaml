@@ -68,6 +68,14 @@ subjects:
     name: krake-guard
     namespace: krake-guard
 ---
+# In a full cluster, other pods make room for the guard.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: krake-guard
+value: 1000000000
+description: The guard of Krake's exclusive applications.
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -83,14 +91,18 @@ spec:
       labels: {app: krake-guard}
     spec:
       serviceAccountName: krake-guard
+      priorityClassName: krake-guard
       # It moves to another machine soon after its own has died.
       tolerations:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
       containers:
         - name: guard
-          image: registry.example.org/krake-node:0.2.0
-          command: [krake-node, guard]
+          image: registry.example.org/krake-node:VERSION
+          command: [krake-node, guard, --listen=0.0.0.0:8080]
+          readinessProbe:
+            httpGet: {path: /readyz, port: 8080}
+            periodSeconds: 2
           resources:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 128Mi}

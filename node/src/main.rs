@@ -162,6 +162,9 @@ enum Command {
         /// Context in the kubeconfig [default: its current one]
         #[arg(long, requires = "kubeconfig")]
         context: Option<String>,
+        /// Serve /readyz at this address, for a readiness probe, such as 0.0.0.0:8080
+        #[arg(long, value_name = "IP:PORT")]
+        listen: Option<std::net::SocketAddr>,
     },
     /// Show the configuration keys
     Config {
@@ -524,9 +527,10 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
         Command::Guard {
             kubeconfig,
             context,
+            listen,
         } => {
             start_log(&Config::default());
-            runtime.block_on(guard(kubeconfig.as_deref(), context))?;
+            runtime.block_on(guard(kubeconfig.as_deref(), context, listen))?;
         }
         Command::Config {
             command: ConfigCommand::Keys,

@@ -137,3 +137,42 @@ fn certificates_that_kubectl_takes_are_taken() {
     verify("127.0.0.1", 2020).unwrap_err();
     verify("127.0.0.1", 2200).unwrap_err();
 }
+
+/// Whether a client with these settings completes a handshake with a server that is its own CA.
+fn accepts(client: &Arc<rustls::ClientConfig>, server: &rcgen::CertifiedKey) -> bool {
+    let key = rustls::pki_types::PrivateKeyDer::Pkcs8(server.key_pair.serialize_der().into());
+    let settings = rustls::ServerConfig::builder().with_no_client_auth();
+    let settings = settings
+        .with_single_cert(vec![server.cert.der().clone()], key)
+        .unwrap();
+    let mut server = rustls::ServerConnection::new(Arc::new(settings)).unwrap();
+    let name = ServerName::try_from("kubernetes").unwrap();
+    let mut client = rustls::ClientConnection::new(Arc::clone(client), name).unwrap();
+    let (mut hello, mut answer) = (Vec::new(), Vec::new());
+    client.write_tls(&mut hello).unwrap();
+    server.read_tls(&mut &hello[..]).unwrap();
+    server.process_new_packets().unwrap();
+    server.write_tls(&mut answer).unwrap();
+    client.read_tls(&mut &answer[..]).unwrap();
+    client.process_new_packets().is_ok() && !client.is_handshaking()
+}
+
+#[test]
+fn a_pod_accepts_an_api_server_that_is_its_own_ca_and_follows_the_file() {
+    let [first, second] = [(); 2].map(|()| {
+        let mut settings = rcgen::CertificateParams::new(["kubernetes".to_owned()]).unwrap();
+        settings.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key_pair = rcgen::KeyPair::generate().unwrap();
+        let cert = settings.self_signed(&key_pair).unwrap();
+        rcgen::CertifiedKey { cert, key_pair }
+    });
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, first.cert.pem()).unwrap();
+    let mut config = kube::Config::new(http::Uri::from_static("https://kubernetes"));
+    config.root_cert = Some(vec![first.cert.der().to_vec()]);
+    config.root_cert_file = Some(file.path().to_owned());
+    let client = Arc::new(tls::settings(&config, None).unwrap());
+    assert!(accepts(&client, &first) && !accepts(&client, &second));
+    std::fs::write(&file, second.cert.pem()).unwrap();
+    assert!(accepts(&client, &second) && !accepts(&client, &first));
+}

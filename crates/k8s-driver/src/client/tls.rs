@@ -2,6 +2,7 @@
 //! refuses them by itself: client certificates of X.509 version 1, which `openssl x509 -req` makes
 //! by default, and the self-signed certificate of an API server that is its own CA.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use hyper::rt::{Read, Write};
@@ -11,6 +12,7 @@ use kube::client::ConfigExt;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -39,13 +41,14 @@ pub(super) fn settings(
         // The library would refuse a certificate of version 1, although only the server reads it.
         tls.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certified));
     }
-    // In a pod, the library reads the CA's file again when it changes.
     if let Some(roots) = &config.root_cert
-        && config.root_cert_file.is_none()
         && !config.accept_invalid_certs
     {
         let roots: Vec<_> = roots.iter().cloned().map(CertificateDer::from).collect();
-        let verifier = verifier(&roots, &provider)?;
+        let verifier = Verifier {
+            file: config.root_cert_file.clone(),
+            ..verifier(&roots, &provider)?
+        };
         tls.dangerous().set_certificate_verifier(Arc::new(verifier));
     }
     Ok(tls)
@@ -83,11 +86,15 @@ pub(super) fn verifier(
         let added = store.add(root.clone());
         added.map_err(|error| format!("the cluster's CA cannot be used: {error}"))?;
     }
-    let provider = Arc::clone(provider);
-    let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider);
+    let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(store), Arc::clone(provider));
     let usual = usual.build().map_err(|error| error.to_string())?;
     let roots = roots.to_vec();
-    Ok(Verifier { usual, roots })
+    Ok(Verifier {
+        usual,
+        roots,
+        file: None,
+        provider: Arc::clone(provider),
+    })
 }
 
 /// Accepts a server's certificate if it is itself one of the configured CAs.
@@ -95,6 +102,17 @@ pub(super) fn verifier(
 pub(super) struct Verifier {
     usual: Arc<WebPkiServerVerifier>,
     roots: Vec<CertificateDer<'static>>,
+    /// The file with the CAs in a pod, which Kubernetes replaces when they change.
+    file: Option<PathBuf>,
+    provider: Arc<CryptoProvider>,
+}
+
+impl Verifier {
+    /// A verifier with the CAs that the file has now. `None` if there is no file that can be used.
+    fn current(&self) -> Option<Self> {
+        let roots = CertificateDer::pem_file_iter(self.file.as_ref()?).ok()?;
+        verifier(&roots.collect::<Result<Vec<_>, _>>().ok()?, &self.provider).ok()
+    }
 }
 
 impl ServerCertVerifier for Verifier {
@@ -106,16 +124,13 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let usual = self.usual.verify_server_cert(
-            end_entity,
-            intermediates,
-            server_name,
-            ocsp_response,
-            now,
-        );
+        let current = self.current();
+        let Self { usual, roots, .. } = current.as_ref().unwrap_or(self);
+        let usual =
+            usual.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         match usual {
             // The library has checked by then that the certificate is valid at this time.
-            Err(error) if is_ca(&error) && self.roots.iter().any(|root| root == end_entity) => {
+            Err(error) if is_ca(&error) && roots.iter().any(|root| root == end_entity) => {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 Ok(ServerCertVerified::assertion())
             }

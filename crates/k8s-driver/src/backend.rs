@@ -166,6 +166,7 @@ struct Inner {
     /// What the workloads need to which room was promised when the last question came.
     promised: Mutex<BTreeMap<AppUid, Promised>>,
     owners: Mutex<pods::Owners>,
+    troubled: mpsc::Sender<fit::Placed>,
     changes: broadcast::Sender<AppUid>,
 }
 

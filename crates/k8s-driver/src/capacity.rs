@@ -9,11 +9,12 @@ use std::sync::{Arc, Weak};
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use krake_driver::{BackendError, Code};
+use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject};
 use kube::core::ApiResource;
 use kube::runtime::watcher::{self, Event};
 use serde_json::Value;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tracing::debug;
 
 use crate::cluster::{CALL_TIME, WATCH_PAUSE, WATCH_PAUSE_MAX, WATCH_SECONDS};
@@ -96,6 +97,8 @@ struct State {
     shared: Shared,
     /// The volumes of claims that are bound to one.
     volumes: Part<BTreeMap<String, String>>,
+    /// Gets each pod whose trouble changes. The object above a pod does not change with it.
+    troubled: Option<mpsc::Sender<Placed>>,
 }
 
 impl State {
@@ -104,6 +107,20 @@ impl State {
     }
 
     fn take_pod(&mut self, news: News) {
+        if let (Ok(Event::Apply(pod)), Some(troubled)) = (&news, &self.troubled) {
+            let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+            let before = self
+                .pods
+                .known
+                .get(&namespace, &name)
+                .and_then(Placed::trouble);
+            if crate::trouble::of_pod(&pod.data["status"]).as_deref() != before
+                && let Some(pod) = Placed::read(pod)
+            {
+                // If the queue is full, the node's periodic check finds the change.
+                let _ = troubled.try_send(pod);
+            }
+        }
         let shared = &mut self.shared;
         self.pods.take(news, |pod| {
             let mut pod = Placed::read(pod)?;
@@ -139,9 +156,12 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    /// Starts the watches.
-    pub(crate) fn follow(client: &kube::Client) -> Arc<Self> {
+    /// Starts the watches. `troubled` gets pods when a container of theirs fails or recovers.
+    pub(crate) fn follow(client: &kube::Client, troubled: mpsc::Sender<Placed>) -> Arc<Self> {
         let capacity = Arc::new(Self::default());
+        capacity
+            .state
+            .send_modify(|state| state.troubled = Some(troubled));
         let takes: [(ApiResource, Take); 3] = [
             (ApiResource::erase::<Node>(&()), State::take_node),
             (ApiResource::erase::<Pod>(&()), State::take_pod),
@@ -214,6 +234,14 @@ impl Capacity {
             Some((claim.strip_prefix(&begin)?.to_owned(), volume.clone()))
         });
         claims.collect()
+    }
+
+    /// Why a container of this object's pods does not run, if there is such a container.
+    pub(crate) fn trouble(&self, object: &ObjectRef, namespace: &str) -> Option<String> {
+        let state = self.state.borrow();
+        let mut pods = state.pods.known.troubled();
+        let pod = pods.find(|pod| pod.is_of(namespace, &object.kind, &object.name))?;
+        pod.trouble().map(str::to_owned)
     }
 
     /// Why a pod of this object fits on no node, if there is such a pod.

@@ -28,6 +28,7 @@ mod readiness;
 mod services;
 #[cfg(test)]
 mod testing;
+mod trouble;
 
 pub use crate::backend::{Config, KubernetesBackend, PodSecurity};
 pub use crate::fit::Growth;

@@ -21,6 +21,9 @@ use crate::ids::AppUid;
 use crate::schema::structural_schema;
 use crate::time::Timestamp;
 
+/// In the message of a copy, this begins the name of a container that has failed or cannot start.
+pub const CONTAINER_TROUBLE: &str = "container `";
+
 /// The namespace and name of an application, for people. Its identity is [`AppUid`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AppKey {

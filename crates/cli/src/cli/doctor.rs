@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use krake_model::application::CONTAINER_TROUBLE;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -15,6 +16,10 @@ use crate::client::{ClientError, ConsensusPeers, FederationStatus, Request};
 /// The sites as the answering node knows them. A federation that needs `doctor` may have no
 /// majority for a consistent read.
 const SITES: &str = "/apis/krake.dev/v1/sites?consistency=local";
+/// The placements, which have the state of the applications' copies without their manifests.
+const PLACEMENTS: &str = "/apis/krake.dev/v1/placements?consistency=local";
+/// The most applications that are named.
+const APPLICATIONS_MAX: usize = 20;
 
 /// Runs the command.
 ///
@@ -24,6 +29,7 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     let status = session.client.status().await?;
     let mut findings = examine(session, &status).await?;
     findings.extend(checks(session).await?);
+    findings.extend(applications(session).await?);
     let output = &arguments.output;
     session.ui.out(&if output.is_table() {
         text(&status.served_by, &findings)
@@ -45,6 +51,32 @@ async fn checks(session: &Session) -> Outcome<Vec<Finding>> {
         Err(ClientError::Refused(_)) => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Applications whose containers fail or cannot start, if the user may list those of all namespaces.
+async fn applications(session: &Session) -> Outcome<Vec<Finding>> {
+    let placements: Value = match session.client.send(&Request::get(PLACEMENTS).quiet()).await {
+        Ok(answer) => answer.json()?,
+        Err(ClientError::Refused(_)) => return Ok(Vec::new()),
+        Err(error) => return Err(error.into()),
+    };
+    let placements = placements["items"].as_array().into_iter().flatten();
+    Ok(placements
+        .filter_map(of_containers)
+        .take(APPLICATIONS_MAX)
+        .collect())
+}
+
+fn of_containers(placement: &Value) -> Option<Finding> {
+    let metadata = &placement["metadata"];
+    let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
+    placement["status"]["copies"].as_array()?.iter().find_map(|copy| {
+        let message = copy["message"].as_str().filter(|text| text.contains(CONTAINER_TROUBLE))?;
+        Some(Finding::new(
+            format!("{namespace}/{name} is not ready at {}: {message}", copy["site"].as_str()?),
+            format!("check its image and its command; krakectl logs {namespace}/{name} shows its output"),
+        ))
+    })
 }
 
 #[derive(Deserialize)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::application::CONTAINER_TROUBLE;
 use serde_json::{Value, json};
 
 use super::args::GetArgs;
@@ -276,6 +277,19 @@ async fn tables(session: &Session, arguments: &GetArgs, selections: &[Selection]
         let gap = if printed { "\n" } else { "" };
         session.ui.out(&format!("{gap}{text}"))?;
         printed = true;
+        // The message is a wide column, but this one is the reason why the user looks.
+        for row in listing.items.iter().filter(|_| !wide) {
+            let mut cells = row["cells"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_str);
+            if let Some(message) = cells.find(|cell| cell.contains(CONTAINER_TROUBLE)) {
+                session
+                    .ui
+                    .note(&format!("{}: {message}", name_of(&row["object"])));
+            }
+        }
     }
     session.footer();
     failure.map_or(Ok(()), Err)

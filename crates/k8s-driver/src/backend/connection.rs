@@ -13,6 +13,7 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use tokio::sync::mpsc;
 use tracing::warn;
 
+use super::observe::notice_trouble;
 use super::{Config, Inner, KubernetesBackend, notice};
 use crate::cache::Cache;
 use crate::client::{client, proxy_of};
@@ -83,6 +84,7 @@ impl Inner {
         let credentials = fingerprint(path);
         let (client, context) = client_of(path, config.context.clone(), before).await?;
         let (noticed, receiver) = mpsc::channel(1024);
+        let (troubled, pods) = mpsc::channel(1024);
         let inner = Arc::new(Self {
             cluster: Cluster::new(client),
             config: config.clone(),
@@ -98,8 +100,10 @@ impl Inner {
             capacity: std::sync::OnceLock::new(),
             promised: parking_lot::Mutex::default(),
             owners: parking_lot::Mutex::default(),
+            troubled,
             changes,
         });
+        tokio::spawn(notice_trouble(Arc::downgrade(&inner), pods));
         tokio::spawn(notice(Arc::downgrade(&inner), receiver));
         Ok(inner)
     }

@@ -23,7 +23,7 @@ pub(super) type Promised = (Arc<Workload>, Option<Demand>);
 impl Inner {
     /// The cluster's capacity. The first call starts its watches.
     pub(super) fn capacity(&self) -> &Arc<Capacity> {
-        let follow = || Capacity::follow(&self.cluster.client);
+        let follow = || Capacity::follow(&self.cluster.client, self.troubled.clone());
         self.capacity.get_or_init(follow)
     }
 

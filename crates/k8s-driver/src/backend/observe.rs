@@ -1,14 +1,16 @@
 //! The state of an application, derived from what the watches show of its objects.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use krake_driver::{Observed, Phase};
 use serde_json::Value;
+use tokio::sync::mpsc;
 
 use super::objects::{fingerprint, uid};
 use super::{Inner, Known, STATUS_TIME};
 use crate::cache::Noticed;
+use crate::fit::Placed;
 use crate::ledger::{Ledger, ObjectRef};
 use crate::readiness::{self, End, Health};
 use crate::services::{self, SERVICES_MAX};
@@ -91,6 +93,19 @@ impl Known {
             noted.push(ended);
             self.has_run = true;
             self.noted = false;
+        }
+    }
+}
+
+/// Announces a change of the application of each pod whose containers fail or recover.
+pub(super) async fn notice_trouble(inner: Weak<Inner>, mut pods: mpsc::Receiver<Placed>) {
+    while let Some((pod, inner)) = pods.recv().await.zip(inner.upgrade()) {
+        for Known { ledger, .. } in inner.known.lock().values() {
+            let mut objects = ledger.objects.iter();
+            if objects.any(|object| pod.is_of(&ledger.namespace, &object.kind, &object.name)) {
+                // An error only means that there is no receiver.
+                let _ = inner.changes.send(ledger.uid);
+            }
         }
     }
 }
@@ -271,7 +286,8 @@ impl Inner {
                 let why = capacity.and_then(|capacity| capacity.why_unplaced(object, namespace));
                 homeless |= why.is_some() || health.refused;
                 message.get_or_insert_with(|| {
-                    let parts = [health.message, why].into_iter().flatten();
+                    let trouble = capacity.and_then(|all| all.trouble(object, namespace));
+                    let parts = [health.message, why.or(trouble)].into_iter().flatten();
                     format!("{object}: {}", parts.collect::<Vec<_>>().join(": "))
                 });
             }

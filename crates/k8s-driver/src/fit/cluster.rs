@@ -265,6 +265,8 @@ pub struct Placed {
     machine: Option<Box<str>>,
     /// Why the scheduler finds no machine for it.
     refusal: Option<Box<str>>,
+    /// Why one of its containers does not run.
+    trouble: Option<Box<str>>,
 }
 
 impl Placed {
@@ -294,7 +296,9 @@ impl Placed {
             text(condition, "type") == "PodScheduled"
                 && text(condition, "reason") == "Unschedulable"
         });
+        let trouble = crate::trouble::of_pod(status).filter(|_| !footprint.leaving);
         Some(Self {
+            trouble: trouble.map(Into::into),
             footprint: Arc::new(footprint),
             machine: (!machine.is_empty()).then(|| machine.into()),
             refusal: refusal.map(|condition| text(condition, "message").into()),
@@ -309,6 +313,11 @@ impl Placed {
     /// Why it fits on no machine.
     pub fn refusal(&self) -> Option<&str> {
         self.refusal.as_deref()
+    }
+
+    /// Why one of its containers does not run.
+    pub fn trouble(&self) -> Option<&str> {
+        self.trouble.as_deref()
     }
 
     /// What it requests of a resource.

@@ -12,6 +12,8 @@ pub struct Pods {
     all: BTreeMap<String, Placed>,
     /// The pods that wait for a machine, or that keep other pods away.
     notable: BTreeSet<String>,
+    /// The pods with a container that has failed or cannot start.
+    troubled: BTreeSet<String>,
     /// What the pods on each machine request together. The sums cannot overflow.
     used: HashMap<String, BTreeMap<Arc<str>, u128>>,
     /// How many equal pods run, under each `namespace/name` that the object above them can have.
@@ -29,6 +31,9 @@ impl Pods {
         self.remove(&name);
         if pod.machine().is_none() || !pod.footprint().rejects.is_empty() {
             self.notable.insert(name.clone());
+        }
+        if pod.trouble().is_some() {
+            self.troubled.insert(name.clone());
         }
         if let Some(machine) = pod.machine() {
             let used = self.used.entry(machine.to_owned()).or_default();
@@ -53,6 +58,7 @@ impl Pods {
             return;
         };
         self.notable.remove(name);
+        self.troubled.remove(name);
         let Some(machine) = pod.machine() else {
             return;
         };
@@ -85,12 +91,17 @@ impl Pods {
         self.notable.iter().filter_map(|name| self.all.get(name))
     }
 
+    /// The pods with a container that has failed or cannot start, by name.
+    pub fn troubled(&self) -> impl Iterator<Item = &Placed> {
+        self.troubled.iter().filter_map(|name| self.all.get(name))
+    }
+
     /// All pods, by name.
     pub(super) fn all(&self) -> impl Iterator<Item = &Placed> {
         self.all.values()
     }
 
-    pub(super) fn get(&self, namespace: &str, name: &str) -> Option<&Placed> {
+    pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<&Placed> {
         self.all.get(&format!("{namespace}/{name}"))
     }
 

@@ -1,0 +1,79 @@
+//! Why a container of a pod does not run, in the pod's own words.
+
+use krake_model::application::CONTAINER_TROUBLE;
+use krake_workload::list;
+use serde_json::Value;
+
+/// Reasons of containers that wait as every new one does.
+const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+/// The most bytes of a message of the kubelet that are passed on.
+const MESSAGE_MAX: usize = 300;
+
+fn of_container(container: &Value) -> Option<String> {
+    let ended = |state: &Value| {
+        let code = state["terminated"]["exitCode"].as_i64()?;
+        let reason = state["terminated"]["reason"].as_str().unwrap_or("Error");
+        Some((code, format!("exit code {code} ({reason})")))
+    };
+    if let Some((code, text)) = ended(&container["state"]) {
+        return (code != 0).then_some(text);
+    }
+    let waiting = &container["state"]["waiting"];
+    let reason = waiting["reason"]
+        .as_str()
+        .filter(|reason| !STARTING.contains(reason))?;
+    // The message of a crash loop has the pause, which changes with each restart.
+    let crash = ended(&container["lastState"]).filter(|_| reason == "CrashLoopBackOff");
+    Some(match (crash, waiting["message"].as_str()) {
+        (Some((_, text)), _) => format!("{reason}, {text}"),
+        (None, Some(message)) => format!(
+            "{reason}: {}",
+            &message[..message.floor_char_boundary(MESSAGE_MAX)]
+        ),
+        (None, None) => reason.to_owned(),
+    })
+}
+
+/// The first container in a pod's `status` that has failed or cannot start, with the reason.
+pub(crate) fn of_pod(status: &Value) -> Option<String> {
+    let lists = ["initContainerStatuses", "containerStatuses"].into_iter();
+    lists
+        .flat_map(|field| list(status, field))
+        .find_map(|container| {
+            let (name, why) = (container["name"].as_str()?, of_container(container)?);
+            Some(format!("{CONTAINER_TROUBLE}{name}`: {why}"))
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_container_that_fails_is_named_with_its_reason_and_exit_code() {
+        let waits = |reason: &str| json!({"waiting": {"reason": reason, "message": "details"}});
+        let ended = |code: u8| json!({"terminated": {"exitCode": code, "reason": "OOMKilled"}});
+        for (state, why) in [
+            (waits("ImagePullBackOff"), Some("ImagePullBackOff: details")),
+            (
+                waits("CrashLoopBackOff"),
+                Some("CrashLoopBackOff, exit code 137 (OOMKilled)"),
+            ),
+            (ended(3), Some("exit code 3 (OOMKilled)")),
+            (ended(0), None),
+            (waits("ContainerCreating"), None),
+            (json!({"running": {}}), None),
+        ] {
+            for field in ["initContainerStatuses", "containerStatuses"] {
+                let status =
+                    json!({field: [{"name": "web", "state": state, "lastState": ended(137)}]});
+                assert_eq!(
+                    of_pod(&status),
+                    why.map(|why| format!("container `web`: {why}"))
+                );
+            }
+        }
+    }
+}

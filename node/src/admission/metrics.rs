@@ -72,7 +72,7 @@ pub(super) fn admit_delete(
     }
     let mut used_by = Vec::new();
     if definitions.defaults.weights.contains_key(name) {
-        used_by.push("the default weights (krakectl edit placementdefaults default)".to_owned());
+        used_by.push("the default weights (kubectl edit placementdefaults default)".to_owned());
     }
     let uses = |spec: &MetricSpec| {
         let expression = Expression::parse(spec.expression.as_deref()?).ok()?;

@@ -4,7 +4,7 @@
 //! the programs of its commit:
 //!
 //! ```sh
-//! KRAKE_STORE=/path/to/target/debug:tests/stored/0.2.0.tar.xz \
+//! KRAKE_STORE=/path/to/target/debug:tests/stored/0.5.0.tar.xz \
 //!     cargo test -p krake-tests --test it stored -- --ignored
 //! ```
 //!
@@ -144,6 +144,40 @@ fn objects(net: &Testnet) -> Option<Value> {
     Some(found.into())
 }
 
+/// Users, their rights, quotas and metrics.
+fn settings_of_federation(net: &Testnet) -> Value {
+    let kinds = "users,roles,rolebindings,resourcequotas,metrics";
+    let listed = net.krakectl(&["get", kinds, "-A", "-o", "json"]);
+    succeeded(&listed);
+    let mut list: Value = serde_json::from_slice(&listed.stdout).unwrap();
+    for item in list["items"].as_array_mut().unwrap() {
+        item["status"].take();
+        item["metadata"] = json!([item["metadata"]["name"], item["metadata"]["uid"]]);
+    }
+    list["items"].take()
+}
+
+/// Adds a user, a role, a quota, a metric, and an application with a lease.
+fn add_settings_and_a_lease(net: &Testnet) {
+    succeeded(&net.krakectl(&["user", "create", "anna", "--role", "edit", "-n", "default"]));
+    let mut exclusive = apps().swap_remove(0);
+    exclusive["metadata"]["name"] = "exclusive".into();
+    exclusive["spec"]["placement"]["require"] = json!(["site is stockholm"]);
+    exclusive["spec"]["failover"] = json!({"mode": "exclusive", "detectAfter": "5m"});
+    let items = json!([
+        {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "peek"},
+            "rules": [{"apiGroups": ["krake.dev"], "resources": ["applications"], "verbs": ["get"]}]},
+        {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "most"},
+            "spec": {"hard": {"requests.cpu": "8"}}},
+        {"apiVersion": "krake.dev/v1", "kind": "Metric", "metadata": {"name": "heat_demand"},
+            "spec": {"unit": "MW", "min": 0, "max": 5, "direction": "higherIsBetter"}},
+        exclusive,
+    ]);
+    for item in items.as_array().unwrap() {
+        succeeded(&net.sites()[0].kubectl_apply(item));
+    }
+}
+
 async fn pool(net: &Testnet) -> CatalogPool {
     let nodes = net.sites().iter().map(Site::catalog_endpoint);
     CatalogPool::connect(nodes.collect::<Vec<Endpoint>>())
@@ -224,7 +258,8 @@ async fn make() {
     for app in apps() {
         succeeded(&first.apply(&app));
     }
-    for app in ["web", "keeps", "once", "moves", "leaves"] {
+    add_settings_and_a_lease(&net);
+    for app in ["web", "keeps", "once", "moves", "leaves", "exclusive"] {
         wait_for(app, SOON, || {
             (phase(&first, app)? == "Running").then_some(())
         });
@@ -249,7 +284,8 @@ async fn make() {
         std::thread::sleep(Duration::from_secs(5));
         (shown(&first)? == seen).then_some(seen)
     });
-    let all = json!({"catalog": shown, "objects": objects, "records": records(&net).await});
+    let all = json!({"catalog": shown, "objects": objects, "records": records(&net).await,
+        "settings": settings_of_federation(&net)});
     let path = net.directory().join(SHOWN);
     std::fs::write(path, serde_json::to_vec_pretty(&all).unwrap()).unwrap();
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
@@ -270,6 +306,10 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
         );
     }
     assert_eq!(records(net).await, stored["records"]);
+    // Version 0.1.0 has none.
+    if let Some(settings) = stored.get("settings") {
+        assert_eq!(settings_of_federation(net), *settings);
+    }
     // The copy of the deleted application is removed at the site that was away.
     let mut now = Value::Null;
     let same = wait_for_or_tell(|| {

@@ -1,9 +1,10 @@
 //! Kubernetes with real containers, for `--kube containers` and for tests.
 //!
 //! One user namespace owns a [`Network`]: a bridge, and a network namespace for each [`Host`].
-//! Nothing leads from there to the machine's network. A cluster runs on a host, in mount and process
-//! namespaces of its own, so it ends with its first process. The node runs on the same host, with
-//! the files and processes of the machine. A [`relay`] makes a port of a host a port of the machine.
+//! Nothing leads from there to the machine's network. A cluster runs on a host, in mount and
+//! process namespaces of its own, so it ends with its first process. The node runs on the same
+//! host, with the files and processes of the machine. A [`relay`] makes a port of a host a port of
+//! the machine.
 
 mod cluster;
 mod files;

@@ -32,8 +32,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the cluster, with its data if it ran before. `node` is the program `krake-node`, which
-    /// the guard's pod runs. Returns the first process; killing it ends all others.
+    /// Starts the cluster, with its data if it ran before. `node` is the program `krake-node`,
+    /// which the guard's pod runs. Returns the first process; killing it ends all others.
     ///
     /// # Errors
     /// When its files cannot be written, or its namespaces cannot be created.

@@ -53,7 +53,8 @@ async fn checks(session: &Session) -> Outcome<Vec<Finding>> {
     }
 }
 
-/// Applications whose containers fail or cannot start, if the user may list those of all namespaces.
+/// Applications whose containers fail or cannot start, if the user may list those of all
+/// namespaces.
 async fn applications(session: &Session) -> Outcome<Vec<Finding>> {
     let placements: Value = match session.client.send(&Request::get(PLACEMENTS).quiet()).await {
         Ok(answer) => answer.json()?,

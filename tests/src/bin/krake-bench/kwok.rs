@@ -1,13 +1,13 @@
-//! Logs and ports for the pods of a real control plane, served by kwok from a file and a port of the
-//! benchmark. Without a kubelet and a container runtime in the way, Krake's share shows.
+//! Logs and ports for the pods of a real control plane, served by kwok from a file and a port of
+//! the benchmark. Without a kubelet and a container runtime in the way, Krake's share shows.
 
 use std::io::Write as _;
 use std::path::Path;
 
 use serde_json::json;
 
-/// Lets kwok serve at `port` from the next start of the cluster in this directory. Each port of a pod
-/// leads to `target` on loopback.
+/// Lets kwok serve at `port` from the next start of the cluster in this directory. Each port of a
+/// pod leads to `target` on loopback.
 pub fn simulate(cluster: &Path, port: u16, target: u16) {
     let object = |kind: &str, spec| {
         json!({"apiVersion": "kwok.x-k8s.io/v1alpha1", "kind": kind,

@@ -123,6 +123,12 @@ impl Site {
         send(&self.api_kubeconfig, Method::PATCH, &path, Some(object))
     }
 
+    /// Deletes an object at the node as `kubectl delete --force` does, without waiting.
+    pub fn force_delete(&self, arguments: &[&str]) -> Output {
+        let path = format!("{}?gracePeriodSeconds=0", path(arguments));
+        send(&self.api_kubeconfig, Method::DELETE, &path, None)
+    }
+
     /// Deletes an object at the node, and waits until it is gone.
     pub fn delete(&self, arguments: &[&str]) {
         let path = path(arguments);

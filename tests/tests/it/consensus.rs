@@ -117,8 +117,7 @@ fn either_of_two_sites_can_be_stopped_once_it_is_drained() {
         succeeded(&left.apply(&placeable_app("late")));
         let at = wait_for("a new app runs", SOON, || runs_at(left, "late"));
         assert_eq!(at, left.name);
-        let delete = ["delete", "applications", "late", "--timeout=60s"];
-        succeeded(&left.kubectl(&delete));
+        left.delete(&["applications", "late"]);
         succeeded(&net.krakectl(&["site", "uncordon", &site.name]));
         net.run(&["chaos", "restart", &site.name]);
         succeeded(&net.krakectl(&["status", "--wait"]));

@@ -323,10 +323,9 @@ fn most_are_lost_for_ever(net: &Testnet, scratch: &std::path::Path) {
     wait_for("nothing is lost", SOON, || {
         first.get(&["applications", "last"])
     });
-    let delete = ["delete", "sites.krake.dev", &third.name, "--wait=false"];
     wait_for("a lost site is to be removed", SOON, || {
-        let force = [&delete[..], &["--force", "--grace-period=0"]].concat();
-        first.kubectl(&force).status.success().then_some(())
+        let deleted = first.force_delete(&["sites", &third.name]);
+        deleted.status.success().then_some(())
     });
     // The other members only know its old key, so one of them gets an invitation with the new one.
     let token = succeeded(&net.krakectl(&["token", "create"]));

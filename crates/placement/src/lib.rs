@@ -6,7 +6,7 @@
 //! A decision takes three steps:
 //!
 //! 1. [`spec`] checks what the user wrote and fills in defaults.
-//! 2. [`needs`] adds up what the manifests need from a site.
+//! 2. [`krake_workload::needs`] adds up what the manifests need from a site.
 //! 3. [`decide::decide`] filters and scores the sites, chooses one, and records why.
 //!
 //! [`constraint`] has the grammar of `spec.placement.require`, and [`home`] that of

@@ -15,6 +15,11 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get]
+  # To set a kept volume aside. Without this right, an application that returns to this site with
+  # empty volumes waits until its user has deleted the kept ones.
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [patch]
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [list]

@@ -1,6 +1,7 @@
 //! Checks of the API before a write, beyond the schemas.
 
 mod metrics;
+pub(crate) mod moves;
 pub(crate) mod namespaces;
 mod warnings;
 
@@ -10,13 +11,14 @@ use async_trait::async_trait;
 use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
 use krake_model::ApplicationSpec;
 use krake_model::application::FailoverMode;
+use krake_model::kinds::descriptor;
 use krake_placement::definitions::Definitions;
 use krake_placement::spec::{Defaults, cluster_kinds, validate};
 use serde_json::{Value, json};
 
-use crate::config::check::is_dns_label;
-use crate::formats;
 use crate::kinds::{self, DECIDED, FINALIZER, FORCED, MEMBER_FINALIZER, has_finalizer};
+use crate::{formats, volumes};
+use krake_model::ids::is_dns_label;
 
 /// The largest size of an application in bytes. Every node has all applications in memory.
 const APPLICATION_BYTES_MAX: usize = 512 * 1024;
@@ -31,6 +33,9 @@ pub type MayLeave = dyn Fn(&str) -> Result<(), String> + Send + Sync;
 
 /// The advice for a client that wants to create a site.
 const SITES_JOIN: &str = "sites are made by joining: krakectl token create, then krake-node join";
+/// The error for a client that writes a Volume.
+const SITES_KEEP: &str =
+    "volumes are written by the sites that keep them, and can only be read and deleted";
 /// The error for a client that writes a status.
 const STATUS_IS_OURS: &str = "the status is written by the federation only";
 
@@ -231,9 +236,11 @@ impl Admission for KrakeAdmission {
         if subresource == "status" {
             return Err(ApiError::forbidden(STATUS_IS_OURS));
         }
+        let format = descriptor(&kind.plural).and_then(|kind| kind.format);
         match kind.plural.as_str() {
             "applications" => self.application(object, old),
             "namespaces" => namespaces::admit(object),
+            volumes::PLURAL => Err(ApiError::method_not_allowed(SITES_KEEP)),
             "sites" => {
                 site(object, old)?;
                 // The status is the newest report, and is not stored. So a status that a client
@@ -246,7 +253,7 @@ impl Admission for KrakeAdmission {
                 }
                 Ok(())
             }
-            kinds::METRICS | kinds::PLACEMENT_DEFAULTS if !(self.all_read)(formats::METRICS) => {
+            _ if format == Some(formats::METRICS) && !(self.all_read)(formats::METRICS) => {
                 Err(ApiError::forbidden(metrics::TOO_EARLY))
             }
             kinds::METRICS => metrics::admit_metric(object, &(self.definitions)()),
@@ -255,7 +262,7 @@ impl Admission for KrakeAdmission {
         }
     }
 
-    fn warnings(&self, kind: &Kind, object: &Value) -> Vec<Cause> {
+    async fn warnings(&self, kind: &Kind, _: Option<&Value>, object: &Value) -> Vec<Cause> {
         let manifests = object.pointer("/spec/source/manifests");
         let manifests = manifests.and_then(Value::as_array);
         match manifests.filter(|_| kind.plural == "applications") {
@@ -277,6 +284,7 @@ impl Admission for KrakeAdmission {
     fn never(&self, kind: &Kind, verb: &str, subresource: &str) -> Option<String> {
         match (kind.plural.as_str(), subresource, verb) {
             (_, "status", "patch" | "update") => Some(STATUS_IS_OURS.to_owned()),
+            (volumes::PLURAL, "", "create" | "patch" | "update") => Some(SITES_KEEP.to_owned()),
             ("sites", "", "create") => Some(SITES_JOIN.to_owned()),
             _ => None,
         }

@@ -21,6 +21,7 @@ mod pods;
 mod problems;
 mod prometheus;
 mod request_metrics;
+mod revisions;
 pub mod server;
 pub(crate) mod site_metrics;
 mod status;
@@ -150,6 +151,7 @@ enum Way {
 }
 
 const WHY: &str = "/v1/why/{namespace}/{app}";
+const REVISIONS: &str = "/v1/revisions/{namespace}/{app}";
 const LEAVING: &str = "/v1/leaving/{site}";
 
 type Routes = Vec<(&'static str, MethodRouter<ApiState>)>;
@@ -174,6 +176,8 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/audit", get(users::audit)),
         ("/v1/plan", post(plan::plan)),
         (WHY, get(plan::why)),
+        (REVISIONS, get(revisions::list)),
+        ("/v1/upgrade/finish", post(status::finish_upgrade)),
         (
             "/v1/tokens",
             get(tokens::list_tokens).post(tokens::create_token),

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use krake_gossip::{Network, View};
-use krake_model::{NodeId, Timestamp};
+use krake_model::{NodeId, Steady, Timestamp};
 use nix::time::{ClockId, clock_gettime};
 use parking_lot::Mutex;
 use tracing::{info, warn};
@@ -18,6 +18,11 @@ pub fn now() -> Timestamp {
 pub fn steady() -> Duration {
     // Linux has had this clock since 2.6.39, so the call cannot fail.
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Duration::from)
+}
+
+/// The same as a point in time.
+pub fn steady_now() -> Steady {
+    Steady::default() + steady()
 }
 
 /// How far a clock may be ahead of most others. The stamps of all groups would follow it, and never

@@ -17,13 +17,14 @@ use std::time::Duration;
 use krake_k8s_driver::{Growth, PodSecurity};
 use krake_model::member::Location;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
+use krake_model::time::{duration, some_duration};
 use krake_model::{Resources, SiteRecord};
 use serde::{Deserialize, Deserializer};
 use thiserror::Error;
 use toml::{Table, Value};
 
-use self::metric_sources::MetricSource;
 use self::sources::{KEYS, key_of_variable, read_file, set, value_at};
+use krake_metric_sources::config::MetricSource;
 
 /// The exit code for an invalid configuration. krakectl uses the same one for invalid manifests.
 pub const EXIT_INVALID: u8 = 9;
@@ -295,6 +296,30 @@ pub struct BackendConfig {
     /// Whether users may open shells in their pods, and forward ports to them. By default they may.
     #[serde(default)]
     pub shells: Option<bool>,
+    /// How long volumes are kept that no application uses any more. `None`: without end.
+    #[serde(
+        default = "default_keep_volumes_for",
+        deserialize_with = "duration_or_forever"
+    )]
+    pub keep_volumes_for: Option<Duration>,
+}
+
+#[allow(clippy::unnecessary_wraps, reason = "the default of an optional field")]
+const fn default_keep_volumes_for() -> Option<Duration> {
+    Some(Duration::from_secs(30 * 86_400))
+}
+
+fn duration_or_forever<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Duration>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let time = humantime::parse_duration(&text).ok();
+    match time.filter(|time| (1..100 * 365 * 86_400).contains(&time.as_secs())) {
+        None if text != "forever" => Err(serde::de::Error::custom(format!(
+            "`{text}` is neither a time such as 30d or 12h, of at least 1s, nor `forever`"
+        ))),
+        time => Ok(time),
+    }
 }
 
 fn default_backend_name() -> String {
@@ -347,6 +372,9 @@ pub struct DefaultsConfig {
     /// Time a new copy may take to become ready.
     #[serde(deserialize_with = "duration")]
     pub ready_timeout: Duration,
+    /// Time for which both copies of a move run.
+    #[serde(deserialize_with = "some_duration")]
+    pub overlap: Option<Duration>,
     /// Time between two comparisons of all sites for an application.
     #[serde(deserialize_with = "duration")]
     pub reschedule_interval: Duration,
@@ -363,6 +391,7 @@ impl Default for DefaultsConfig {
         Self {
             detect_after: Duration::from_secs(15),
             ready_timeout: Duration::from_secs(300),
+            overlap: None,
             reschedule_interval: Duration::from_secs(60),
             hold_for: Duration::from_secs(600),
             max_metric_age: Duration::from_secs(900),
@@ -397,19 +426,6 @@ impl Default for LimitsConfig {
 pub struct TestnetConfig {
     /// Accept faults through the Unix socket.
     pub fault_injection: bool,
-}
-
-fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    humantime::parse_duration(&text).map_err(|error| {
-        serde::de::Error::custom(format!(
-            "`{text}` is not a duration such as 15s or 5m: {error}"
-        ))
-    })
-}
-
-fn some_duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
-    duration(deserializer).map(Some)
 }
 
 impl Config {

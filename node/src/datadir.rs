@@ -3,7 +3,7 @@
 //! Its files are:
 //!
 //! - `LOCK`: held while a process uses the directory.
-//! - `VERSION`: the format.
+//! - `VERSION`: the format, which is the level of the node's federation.
 //! - `node.key`: the Ed25519 seed, with mode 0600.
 //! - `membership`: the genesis record, the node's replica id, and the members last known.
 //! - `boot`: the number of starts.
@@ -26,7 +26,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-const FORMAT: &str = "1";
+use crate::membership::level;
+
 /// The files of a membership. They are useless after the node has left.
 const MEMBERS_FILES: [&str; 3] = ["membership", "node.key", "catalog"];
 const MEMBERSHIP_VERSION: u8 = 1;
@@ -104,7 +105,7 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// A newer program wrote the directory.
-    #[error("the data directory {} has format {found}, this program knows {FORMAT}; use the krake-node that wrote it or a newer one", path.display())]
+    #[error("the data directory {} has format {found}, this program knows {}; use the krake-node that wrote it or a newer one", path.display(), level::NEWEST)]
     Format {
         /// The directory.
         path: PathBuf,
@@ -365,11 +366,11 @@ impl DataDir {
     fn check_format(&self) -> Result<(), DataDirError> {
         let path = self.path.join("VERSION");
         let Some(bytes) = self.read("VERSION")? else {
-            return self.write("VERSION", FORMAT.as_bytes());
+            return self.raise(level::FIRST);
         };
         let found = String::from_utf8_lossy(&bytes);
         let found = found.trim();
-        if found == FORMAT {
+        if (level::FIRST..=level::NEWEST).any(|known| found == known.to_string()) {
             Ok(())
         } else if found.parse::<u32>().is_ok() {
             Err(DataDirError::Format {
@@ -378,6 +379,18 @@ impl DataDir {
             })
         } else {
             Err(DataDirError::Damaged { path, source: None })
+        }
+    }
+
+    /// Stores the level of the federation. Programs that do not know it refuse the directory.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn raise(&self, level: u32) -> Result<(), DataDirError> {
+        let level = level.to_string();
+        match self.read("VERSION")? {
+            Some(stored) if stored == level.as_bytes() => Ok(()),
+            _ => self.write("VERSION", level.as_bytes()),
         }
     }
 

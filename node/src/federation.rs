@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use krake_access::identity::NodeApi;
 use krake_gossip::{Network, Opinions, Seen, Verdict, View, verdict};
 use krake_model::decision::Target;
-use krake_model::{Genesis, GroupId, NodeId, Resources, Revision, Timestamp};
+use krake_model::{Genesis, GroupId, NodeId, Revision, Steady, Timestamp};
 use krake_placement::decide::SiteState;
 use krake_placement::definitions::Definitions;
 use krake_placement::near::{Geography, Position};
@@ -19,11 +19,11 @@ use serde_json::Value;
 
 use self::metrics::{Judged, Measured};
 use crate::catalog::Catalog;
-use crate::clock::{now, steady};
+use crate::clock::{now, steady_now};
 use crate::formats;
 use crate::kinds::{is_cordoned, is_draining, spec_of};
 use crate::records::NO_REPLICA;
-use crate::world::{Sight, World};
+use krake_owner::world::{Liveness, World};
 
 /// What a node reports about a cluster that it has not asked yet.
 pub const NOT_ASKED: &str = "it has not been asked yet";
@@ -68,7 +68,7 @@ pub struct Moment {
     opinions: Opinions,
     decided_by: String,
     now: Timestamp,
-    steady: Duration,
+    steady: Steady,
 }
 
 /// What the newest reports say. Hundreds of applications may be looked at in a second, so it is
@@ -154,11 +154,11 @@ fn among_voters(
 }
 
 /// How a node appears to the node that has these opinions.
-pub fn sight(opinions: &Opinions, node: &NodeId, detect_after: Duration) -> Sight {
+pub fn liveness(opinions: &Opinions, node: &NodeId, detect_after: Duration) -> Liveness {
     match verdict(opinions, *node, detect_after) {
-        Verdict::Alive => Sight::Alive,
-        Verdict::Lost => Sight::Lost,
-        Verdict::Suspect | Verdict::Isolated => Sight::Suspect,
+        Verdict::Alive => Liveness::Alive,
+        Verdict::Lost => Liveness::Lost,
+        Verdict::Suspect | Verdict::Isolated => Liveness::Suspect,
     }
 }
 
@@ -167,8 +167,8 @@ impl World for Moment {
         &self.scene.sites
     }
 
-    fn sight(&self, node: &NodeId, detect_after: Duration) -> Sight {
-        sight(&self.opinions, node, detect_after)
+    fn liveness(&self, node: &NodeId, detect_after: Duration) -> Liveness {
+        liveness(&self.opinions, node, detect_after)
     }
 
     fn lost_after(&self, target: &Target) -> Duration {
@@ -202,7 +202,7 @@ impl World for Moment {
     }
 
     fn exchanges(&self) -> bool {
-        self.committed.formats.contains(formats::EXCHANGE)
+        self.committed.exchanges()
     }
 
     fn boot(&self, node: &NodeId) -> u64 {
@@ -226,7 +226,7 @@ impl World for Moment {
         self.now
     }
 
-    fn steady(&self) -> Duration {
+    fn steady(&self) -> Steady {
         self.steady
     }
 }
@@ -245,6 +245,13 @@ pub struct Committed {
     definitions: Arc<Definitions>,
     /// How clients reach the node of each site.
     apis: Vec<(String, NodeApi)>,
+}
+
+impl Committed {
+    fn exchanges(&self) -> bool {
+        self.formats.contains(formats::EXCHANGE)
+            && self.definitions.defaults.exchanges != Some(false)
+    }
 }
 
 fn node_objects(catalog: &Catalog) -> Vec<Value> {
@@ -340,6 +347,11 @@ impl Federation {
         self.committed().formats.contains(format)
     }
 
+    /// Whether applications move to make room for others.
+    pub fn exchanges(&self) -> bool {
+        self.committed().exchanges()
+    }
+
     /// The sites whose nodes do not read a format.
     pub fn not_reading(&self, format: &str) -> Vec<String> {
         let readers = formats::readers(format, &node_objects(&self.catalog));
@@ -430,7 +442,7 @@ impl Federation {
             opinions: self.opinions(),
             decided_by: self.site.to_string(),
             now: now(),
-            steady: steady(),
+            steady: steady_now(),
         }
     }
 
@@ -581,11 +593,6 @@ fn site_states(
     measured: &mut dyn FnMut(&Seen, &str) -> Arc<Measured>,
 ) -> Vec<SiteState> {
     let state = |backend: &str| SiteState {
-        target: Target {
-            node: site.node,
-            site: site.name.clone(),
-            backend: backend.to_owned(),
-        },
         labels: {
             let mut labels = site.labels.clone();
             labels.extend(
@@ -596,24 +603,15 @@ fn site_states(
             );
             labels
         },
-        metrics: BTreeMap::new(),
-        old_metrics: BTreeMap::new(),
-        readings: Arc::default(),
-        site_cpu_millis: 0,
-        free: Resources::ZERO,
-        room: None,
-        prices: Arc::default(),
-        kinds: Arc::default(),
-        unhealthy: None,
-        runs_nothing: false,
         cordoned: site.cordoned,
-        read_only: false,
         leaving: site.leaving,
         draining: site.draining,
         home_for: site.home_for.clone(),
-        lost: false,
-        report_age: None,
-        refusals: Vec::new(),
+        ..SiteState::unreported(Target {
+            node: site.node,
+            site: site.name.clone(),
+            backend: backend.to_owned(),
+        })
     };
     let Some(seen) = view.get(&site.node) else {
         // Without a report, the committed record names the backends. They may still run
@@ -785,18 +783,18 @@ mod tests {
         let mut replicas: BTreeMap<NodeId, u64> = replicas.collect();
         let judged = |groups: &[&BTreeSet<u64>], replicas: &BTreeMap<NodeId, u64>| {
             let opinions = among_voters(opinions.clone(), groups, replicas);
-            sight(&opinions, &node(4), Duration::from_secs(15))
+            liveness(&opinions, &node(4), Duration::from_secs(15))
         };
         let five = BTreeSet::from([1, 2, 3, 4, 5]);
-        assert_eq!(judged(&[&five, &five], &replicas), Sight::Lost);
+        assert_eq!(judged(&[&five, &five], &replicas), Liveness::Lost);
         // This node may be the one that is cut off, together with the two that it hears.
         let others = BTreeSet::from([1, 2, 4, 6, 7]);
-        assert_eq!(judged(&[&five, &others], &replicas), Sight::Suspect);
+        assert_eq!(judged(&[&five, &others], &replicas), Liveness::Suspect);
         let alone = BTreeSet::from([1]);
-        assert_eq!(judged(&[&five, &alone], &replicas), Sight::Suspect);
+        assert_eq!(judged(&[&five, &alone], &replicas), Liveness::Suspect);
         // No majority can have taken votes from members that have not come back since a restore.
         replicas.extend([6, 7].map(|number| (node(number), NO_REPLICA)));
-        assert_eq!(judged(&[&five, &five], &replicas), Sight::Suspect);
+        assert_eq!(judged(&[&five, &five], &replicas), Liveness::Suspect);
     }
 
     #[test]

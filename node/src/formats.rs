@@ -25,15 +25,18 @@ pub const CLUSTER_KINDS: &str = "application/cluster-kinds";
 pub const EXCLUSIVE: &str = "application/exclusive";
 /// Metrics as objects of the catalog, and site reports that say when and where each value was
 /// measured.
-pub const METRICS: &str = "metrics";
+pub const METRICS: &str = krake_model::kinds::FORMAT_METRICS;
 /// Users, roles, quotas and audit records, and tunnels to the pods of a site.
-pub const ACCESS: &str = "access";
+pub const ACCESS: &str = krake_model::kinds::FORMAT_ACCESS;
 /// Site reports with 64 given metrics beside the two that the node measures.
 pub const MORE_METRICS: &str = "report/66-metrics";
 /// Site reports that say how long a backend has been silent.
 pub const REPORT_7: &str = "report/7";
+/// Kept volumes, and the question which site has a claim. Nodes that read this know level 2.
+pub const VOLUMES: &str = "volumes";
 /// The formats that this version reads.
-pub const READS: [&str; 10] = [
+pub const READS: [&str; 11] = [
+    VOLUMES,
     REPORT_4,
     ASK_ROOM,
     HOME,

@@ -6,8 +6,10 @@ pub mod access;
 
 use krake_kube_api::schema::prune_unknown;
 use krake_kube_api::{Cause, Column, Kind};
-use krake_model::ApplicationSpec;
 use krake_model::metric::{MetricSpec, PlacementDefaultsSpec};
+use krake_model::volume::{KEEP_VOLUMES, VolumeSpec};
+use krake_model::{AppKey, AppUid, ApplicationSpec};
+use krake_owner::status::EventDraft;
 use krake_placement::spec::FieldError;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -47,6 +49,42 @@ pub fn has_finalizer(object: &Value, name: &str) -> bool {
     let finalizers = object.pointer("/metadata/finalizers");
     let mut finalizers = finalizers.and_then(Value::as_array).into_iter().flatten();
     finalizers.any(|finalizer| finalizer == name)
+}
+
+/// Whether the volumes of an application outlast its deletion.
+pub fn keeps_volumes(application: &Value) -> bool {
+    application["metadata"]["annotations"][KEEP_VOLUMES] == "true"
+}
+
+/// An Event object about an application.
+pub fn event(app: &AppKey, uid: AppUid, draft: &EventDraft, name: &str) -> Value {
+    let time = crate::clock::now().to_seconds_string();
+    json!({
+        "apiVersion": "krake.dev/v1",
+        "kind": "Event",
+        "metadata": {
+            "name": name,
+            "namespace": app.namespace,
+            "uid": uuid::Uuid::new_v4(),
+            "creationTimestamp": time,
+        },
+        "involvedObject": {
+            "apiVersion": "krake.dev/v1",
+            "kind": "Application",
+            "namespace": app.namespace,
+            "name": app.name,
+            "uid": uid,
+        },
+        "type": draft.kind,
+        "reason": draft.reason,
+        "message": draft.message,
+        "source": {"component": "krake"},
+        "reportingComponent": "krake",
+        "reportingInstance": "",
+        "firstTimestamp": time,
+        "lastTimestamp": time,
+        "count": 1,
+    })
 }
 
 /// Reads the spec of a stored application. A node of another version may have accepted fields or
@@ -224,6 +262,7 @@ pub fn all() -> Vec<Kind> {
         application(),
         site(),
         placement(),
+        volume(),
         node(),
         event,
         core_event,
@@ -421,6 +460,46 @@ fn site() -> Kind {
     }
 }
 
+fn volume() -> Kind {
+    let end = |volume: &Value| match serde_json::from_value::<krake_model::Timestamp>(
+        volume["spec"]["until"].clone(),
+    ) {
+        _ if volume["metadata"].get("deletionTimestamp").is_some() => "deleting".into(),
+        Ok(until) => until.to_seconds_string().into(),
+        Err(_) => "never".into(),
+    };
+    Kind {
+        read_only: false,
+        schema: Some(object(
+            "A volume that a site keeps although no application uses it. Deleting the object deletes the data.",
+            &json!({"spec": VolumeSpec::schema()}),
+        )),
+        columns: vec![
+            Column::new(
+                "Application",
+                ".spec.app.name",
+                "The application that used the volume.",
+            ),
+            Column::new("Site", ".spec.site", "The site that keeps it."),
+            Column::new("Size", ".spec.size", "Its size."),
+            Column::new(
+                "Reason",
+                ".spec.reason",
+                "Why no copy uses it: Moved, Removed or Deleted.",
+            ),
+            Column::computed("End", "When the site deletes it.", end),
+            age(),
+            Column::new(
+                "Claim",
+                ".spec.location",
+                "The claim in the site's cluster.",
+            )
+            .wide(),
+        ],
+        ..kind("Volume", crate::volumes::PLURAL, &["vol"], true)
+    }
+}
+
 fn placement() -> Kind {
     Kind {
         columns: vec![
@@ -606,6 +685,19 @@ mod tests {
     use krake_kube_api::table::{Include, row};
 
     use super::*;
+
+    #[test]
+    fn every_kind_has_one_descriptor() {
+        let mut served: Vec<(String, String)> = all()
+            .into_iter()
+            .map(|kind| (kind.group, kind.plural))
+            .collect();
+        let mut described =
+            krake_model::kinds::KINDS.map(|kind| (kind.group.to_owned(), kind.plural.to_owned()));
+        served.sort();
+        described.sort();
+        assert_eq!(served, described);
+    }
 
     #[test]
     fn a_site_has_the_free_cores_of_all_its_backends() {

@@ -33,5 +33,5 @@ mod systemd;
 pub mod tasks;
 #[cfg(test)]
 mod testing;
+pub mod volumes;
 mod work_queue;
-pub mod world;

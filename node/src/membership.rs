@@ -6,6 +6,7 @@ pub mod departure;
 pub mod follower;
 pub mod invitations;
 pub mod joining;
+pub mod level;
 pub mod own_record;
 pub mod replacement;
 pub mod standing;

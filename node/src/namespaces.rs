@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use krake_consensus::{Command, Expect, Operation, ProposeError};
+use krake_model::kinds::{Storage, stored_as};
 use krake_model::{GroupId, Revision};
 use serde_json::{Value, json};
 use tracing::debug;
@@ -16,7 +17,6 @@ use tracing::debug;
 use crate::admission::namespaces::{DEFAULT, complete};
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
-use crate::kinds::access::OF_NAMESPACES;
 use crate::records;
 
 /// How often the leader looks for new namespaces.
@@ -41,21 +41,23 @@ struct Known {
     is_written: bool,
 }
 
-/// The name of an application in a namespace, if there is one.
-pub(crate) fn app_in(catalog: &Catalog, namespace: &str) -> Option<String> {
-    let prefix = format!("{APPLICATIONS}{namespace}/");
+/// The name of an application or a volume in a namespace, if there is one.
+pub(crate) fn one_in(catalog: &Catalog, plural: &str, namespace: &str) -> Option<String> {
+    let prefix = format!("{plural}/{namespace}/");
     let groups = catalog.shard_groups().into_iter();
     let mut keys = groups.filter_map(|group| catalog.host.next_key(group, &prefix, None));
     keys.next().map(|key| records::object_names(&key).1)
 }
 
-/// All namespaces with applications, roles or quotas. This looks at one object of each kind, not at
+/// All namespaces with applications, volumes, roles or quotas. This looks at one object of each kind, not at
 /// all of them.
 fn used(catalog: &Catalog) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let shards = catalog.shard_groups().into_iter();
-    let shards = shards.map(|group| (group, APPLICATIONS.to_owned()));
-    let rights = OF_NAMESPACES.map(|plural| (GroupId::META, format!("{plural}/")));
+    let shards = shards.flat_map(|group| {
+        [APPLICATIONS, records::VOLUMES].map(|prefix| (group, prefix.to_owned()))
+    });
+    let rights = stored_as(Storage::Rights).map(|plural| (GroupId::META, format!("{plural}/")));
     for (group, prefix) in shards.chain(rights) {
         let mut after = None;
         while let Some(key) = catalog.host.next_key(group, &prefix, after.as_deref()) {
@@ -211,8 +213,8 @@ mod tests {
                 .await
                 .unwrap();
         }
-        assert_eq!(app_in(&catalog, "b").as_deref(), Some("x"));
-        assert_eq!(app_in(&catalog, "c"), None);
+        assert_eq!(one_in(&catalog, "applications", "b").as_deref(), Some("x"));
+        assert_eq!(one_in(&catalog, "applications", "c"), None);
         let mut unused = BTreeMap::new();
         look(&catalog, &mut unused).await.unwrap();
         let names: Vec<String> = known(&catalog).into_keys().collect();

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 use crate::clock::now;
 use crate::federation::Federation;
 use crate::kinds::access::{APP_LABEL, SITE_LABEL, pod};
-use crate::records::{ASSIGN, AssignRecord};
+use crate::records::{ASSIGN, Assigned};
 use crate::site::pods::{Listed, SitePods, shown_names};
 
 /// The annotation of a mirrored pod with its [`Origin`].
@@ -167,7 +167,7 @@ impl Pods {
         let catalog = &self.federation.catalog;
         let prefix = namespace.map_or_else(|| ASSIGN.to_owned(), |name| format!("{ASSIGN}{name}/"));
         let groups = catalog.shard_groups().into_iter();
-        let assigned = groups.flat_map(|group| catalog.read_all::<AssignRecord>(group, &prefix));
+        let assigned = groups.flat_map(|group| catalog.read_all::<Assigned>(group, &prefix));
         let copies = assigned.flat_map(|(_, record, _)| record.copies);
         copies
             .map(|copy| (copy.target.node, copy.target.site))

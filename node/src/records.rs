@@ -1,9 +1,11 @@
 //! The records that the node keeps in the catalog, and their keys.
 //!
-//! API objects (Application, Placement and Event in a shard; Site and Node in the meta group) are
+//! API objects (Application, Placement, Event and Volume in a shard; Site and Node in the meta group) are
 //! stored as canonical JSON under `PLURAL/NAMESPACE/NAME`. Other records are:
 //!
 //! - `assign/…`: the sites that run an application. The epoch of this entry fences them.
+//! - `revisions/…`: the earlier manifests of an application.
+//! - `level`, in the meta group: the level of the federation.
 //! - `tombs/UID`: copies of a deleted application at sites that are away.
 //! - `restored`: the revisions that a restore from a backup has lost.
 //! - `members/…` and `tokens/…`, in the meta group: members and invitations.
@@ -13,15 +15,11 @@
 //! - `usage/NAMESPACE` and `fence/NAMESPACE`: claims on the quotas of a namespace.
 //! - `issuer-keys/ISSUER`, in the meta group: the signing keys of an OpenID provider.
 
-use std::collections::BTreeMap;
-use std::ops::{Deref, DerefMut};
-use std::time::Duration;
-
-use krake_lease::Terms;
-use krake_model::application::{AppKey, CopyRole, CopyState};
-use krake_model::decision::Target;
+pub use krake_model::assignment::{
+    Assigned, AssignedCopy, CopyReport, Lease, ReportedState, Tombstone,
+};
 use krake_model::ids::{AppUid, NodeId, shard_of};
-use krake_model::{DecisionRecord, Epoch, GroupId, Revision, Timestamp};
+use krake_model::{AppKey, DecisionRecord, GroupId, Revision, Timestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -70,6 +68,8 @@ pub const MEMBERS: &str = "members/";
 pub const TOKENS: &str = "tokens/";
 /// Prefix of assignments.
 pub const ASSIGN: &str = "assign/";
+/// Prefix of Volume objects.
+pub const VOLUMES: &str = "volumes/";
 /// Prefix of tombstones.
 pub const TOMBS: &str = "tombs/";
 /// Prefix of what keeps members from leaving.
@@ -131,6 +131,26 @@ pub fn assign_key(app: &AppKey) -> String {
     format!("{ASSIGN}{}/{}", app.namespace, app.name)
 }
 
+/// Key of an Application object.
+pub fn app_key(app: &AppKey) -> String {
+    object_key("applications", &app.namespace, &app.name)
+}
+
+/// Key of the history of an application's manifests.
+pub fn history_key(app: &AppKey) -> String {
+    object_key("revisions", &app.namespace, &app.name)
+}
+
+/// Prefix of the events or volumes of an application. Their names begin with its name and a dot.
+pub fn prefix_of(plural: &str, app: &AppKey) -> String {
+    format!("{plural}/{}/{}.", app.namespace, app.name)
+}
+
+/// The application to which an object of a shard belongs.
+pub fn app_of(namespace: &str, name: &str) -> AppKey {
+    AppKey::new(namespace, name.split_once('.').map_or(name, |(app, _)| app))
+}
+
 /// Key of a deleted app's tombstone.
 pub fn tomb_key(uid: &AppUid) -> String {
     format!("{TOMBS}{uid}")
@@ -148,208 +168,6 @@ pub struct Gap {
     pub after: Revision,
     /// Since the restore, no group gives a lower revision than this.
     pub until: Revision,
-}
-
-/// One site's copy in an assignment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct AssignedCopy {
-    /// The backend that has it.
-    pub target: Target,
-    /// Its role.
-    pub role: CopyRole,
-    /// When it got this role.
-    pub since: Timestamp,
-}
-
-/// The sites that run an application. The (term, index) of this entry is the epoch of all copies.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct AssignRecord {
-    /// The app's identity.
-    pub uid: AppUid,
-    /// Its name.
-    pub app: AppKey,
-    /// The generation of the spec that the copies run.
-    pub generation: i64,
-    /// All copies. Removed ones stay in the list until their site has confirmed the removal.
-    pub copies: Vec<AssignedCopy>,
-    /// Where it runs next, once the old copy is gone (migration `recreate`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pending: Option<Target>,
-}
-
-impl AssignRecord {
-    /// The copy with `role`, if there is one.
-    pub fn copy(&self, role: CopyRole) -> Option<&AssignedCopy> {
-        self.copies.iter().find(|copy| copy.role == role)
-    }
-}
-
-/// An `assign/…` record, with what the owner notes about a move. An older node drops these notes
-/// when it writes the record. The move then continues without them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Assigned {
-    /// The sites that run the application.
-    #[serde(flatten)]
-    pub sites: AssignRecord,
-    /// The application left the outgoing copy only because its cluster did not answer. If the
-    /// cluster answers before the new copy is ready, the move is called off.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub from_silent: bool,
-    /// Where the application ran before its copy there was deleted (migration `recreate`). It goes
-    /// back if the new copy does not become ready.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub back: Option<krake_model::decision::Target>,
-    /// The number of pods with which the new copy starts, for each object that an autoscaler
-    /// scales.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub replicas: BTreeMap<String, u32>,
-    /// The lease without which no site runs it (`failover.mode: exclusive`).
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lease: Option<Lease>,
-}
-
-/// The lease of an exclusive application: see [`krake_lease`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Lease {
-    /// How long the copy runs without a renewal, in milliseconds.
-    pub run_millis: u64,
-    /// How long stopping it may take.
-    pub stop_millis: u64,
-    /// The number of the copy, which its pods get as `KRAKE_EPOCH`. Every later copy has a higher
-    /// one, also after a restore from a backup: it is a revision of the catalog.
-    pub number: u64,
-    /// The application ran without a lease before, and its site may not know of this one yet.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_new: bool,
-}
-
-impl Lease {
-    /// How long it lasts.
-    pub const fn terms(&self) -> Terms {
-        Terms {
-            run: Duration::from_millis(self.run_millis),
-            stop: Duration::from_millis(self.stop_millis),
-        }
-    }
-}
-
-impl From<AssignRecord> for Assigned {
-    fn from(sites: AssignRecord) -> Self {
-        Self {
-            sites,
-            from_silent: false,
-            back: None,
-            replicas: BTreeMap::new(),
-            lease: None,
-        }
-    }
-}
-
-impl Deref for Assigned {
-    type Target = AssignRecord;
-
-    fn deref(&self) -> &AssignRecord {
-        &self.sites
-    }
-}
-
-impl DerefMut for Assigned {
-    fn deref_mut(&mut self) -> &mut AssignRecord {
-        &mut self.sites
-    }
-}
-
-/// Copies of a deleted application at sites that were away when it was deleted, or whose cluster
-/// did not answer (I11).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Tombstone {
-    /// The app's identity.
-    pub uid: AppUid,
-    /// Its name.
-    pub app: AppKey,
-    /// Backends that may still have a copy.
-    pub targets: Vec<Target>,
-    /// When it was deleted.
-    pub deleted_at: Timestamp,
-}
-
-/// A site's report about its copy, for the application's owner.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct CopyReport {
-    /// The app's identity.
-    pub uid: AppUid,
-    /// Its name.
-    pub app: AppKey,
-    /// The reporting node.
-    pub node: NodeId,
-    /// The backend that has the copy.
-    pub backend: String,
-    /// The assignment that the site has acted upon.
-    pub epoch: Epoch,
-    /// The state of the copy.
-    pub state: ReportedState,
-    /// Number of ready pods (or objects).
-    pub ready: u32,
-    /// Number of pods (or objects) that should be ready.
-    pub wanted: u32,
-    /// The namespace at the site.
-    pub namespace: Option<String>,
-    /// Why the copy is not ready.
-    pub message: Option<String>,
-    /// Addresses as `host:port` at which its services can be reached from outside, by service name.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub services: BTreeMap<String, Vec<String>>,
-    /// Whether another site may succeed, because this one has no capacity or its policy refuses it.
-    pub retry_elsewhere: bool,
-    /// The copy is not ready only because its jobs are still running.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub works: bool,
-    /// It has, or may have, data at the site that would be left behind if it moved.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub has_data: bool,
-    /// It waits for the cluster that it was applied to, and may still run there. The site has
-    /// another cluster now, or may have.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub waits: bool,
-    /// The number of pods of each object that an autoscaler scales, such as `Deployment/web`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub replicas: BTreeMap<String, u32>,
-}
-
-/// The state in a [`CopyReport`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReportedState {
-    /// Being applied, or not ready yet.
-    Progressing,
-    /// All objects are ready.
-    Ready,
-    /// Applied, not healthy.
-    Degraded,
-    /// Cannot be applied.
-    Failed,
-    /// Being deleted.
-    Deleting,
-    /// Nothing of it is left.
-    Gone,
-}
-
-impl ReportedState {
-    /// The state that a status shows.
-    pub const fn copy_state(self) -> CopyState {
-        match self {
-            Self::Progressing => CopyState::Progressing,
-            Self::Ready => CopyState::Ready,
-            Self::Degraded => CopyState::Degraded,
-            Self::Failed => CopyState::Failed,
-            Self::Deleting | Self::Gone => CopyState::Deleting,
-        }
-    }
 }
 
 /// `status` of a Placement.
@@ -453,9 +271,12 @@ pub enum TokenState {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
     use std::fmt::Debug;
 
-    use krake_model::application::CopyStatus;
+    use krake_model::Epoch;
+    use krake_model::application::{CopyRole, CopyState, CopyStatus};
+    use krake_model::decision::Target;
     use krake_model::decision::{Candidate, Filter, Outcome, Rejection, Term, Trigger, Verdict};
     use krake_model::resources::Resources;
     use serde_json::json;
@@ -595,12 +416,10 @@ mod tests {
             role: CopyRole::Outgoing,
             since: NOON,
         };
-        let assign = AssignRecord {
-            uid: uid(),
-            app: app(),
-            generation: 4,
+        let assign = Assigned {
             copies: vec![copy],
             pending: Some(target()),
+            ..Assigned::empty(uid(), app(), 4)
         };
         is(
             &assign,
@@ -610,7 +429,7 @@ mod tests {
                 "pending": target_text(),
             }),
         );
-        let settled = AssignRecord {
+        let settled = Assigned {
             copies: Vec::new(),
             pending: None,
             ..assign
@@ -619,11 +438,8 @@ mod tests {
             &settled,
             &json!({"uid": UID, "app": app_text(), "generation": 4, "copies": []}),
         );
-        // Without a move, nothing is added to what earlier versions wrote.
         let at_rest = json!({"uid": UID, "app": app_text(), "generation": 4, "copies": []});
-        is(&Assigned::from(settled.clone()), &at_rest);
-        let moving = Assigned {
-            sites: settled,
+        let mut moving = Assigned {
             from_silent: true,
             back: Some(target()),
             replicas: BTreeMap::from([("Deployment/web".to_owned(), 8)]),
@@ -633,6 +449,7 @@ mod tests {
                 number: 3,
                 is_new: false,
             }),
+            ..settled
         };
         let mut text = at_rest;
         text["fromSilent"] = true.into();
@@ -640,14 +457,16 @@ mod tests {
         text["replicas"] = json!({"Deployment/web": 8});
         text["lease"] = json!({"runMillis": 1, "stopMillis": 2, "number": 3});
         is(&moving, &text);
-        // A node that does not know these fields reads the rest.
-        let known: AssignRecord = read("a record", text.to_string().as_bytes()).unwrap();
-        assert_eq!(known, moving.sites);
+        moving.legacy.data_at = Some(target());
+        moving.legacy.completed.insert("0a".to_owned());
+        text["legacy"] = json!({"dataAt": target_text(), "completed": ["0a"]});
+        is(&moving, &text);
         let tombstone = Tombstone {
             uid: uid(),
             app: app(),
             targets: vec![target()],
             deleted_at: NOON,
+            deletes_volumes: false,
         };
         is(
             &tombstone,
@@ -675,6 +494,8 @@ mod tests {
             works: false,
             has_data: false,
             waits: false,
+            claims: BTreeSet::new(),
+            completed: BTreeSet::new(),
             replicas: BTreeMap::new(),
         };
         is(

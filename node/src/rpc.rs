@@ -5,11 +5,11 @@
 pub mod client;
 
 use krake_model::codec::{self, CodecError};
-use krake_model::decision::Target;
 use krake_model::member::SignedInvitation;
 use krake_model::{AppKey, AppUid, Member, NodeId, Resources, SiteRecord, Timestamp};
+use krake_owner::exchange::Displace;
 use krake_placement::exchange::{Leaver, Stake};
-use krake_placement::trade::{Newcomer, Terms};
+use krake_placement::trade::Terms;
 use serde::{Deserialize, Serialize};
 
 use crate::records::Departure;
@@ -58,6 +58,9 @@ pub enum Request {
     /// To the owner of the first application: it need not leave for the second one. The answer is
     /// [`Reply::Noted`].
     Stay(AppKey, AppKey),
+    /// To a site: which of its backends have all these claims for the application? The answer is
+    /// [`Reply::Backends`]. Only for members that read [`crate::formats::VOLUMES`].
+    FindClaims(AppKey, Vec<String>),
 }
 
 /// A reply between members.
@@ -108,6 +111,8 @@ pub enum Reply {
     Later,
     /// What it costs if a copy leaves. `None` if it cannot leave.
     Cost(Option<f64>),
+    /// Names of backends.
+    Backends(Vec<String>),
 }
 
 /// A request for capacity at a site.
@@ -140,19 +145,6 @@ pub struct Release {
     pub stuck: Vec<AppUid>,
 }
 
-/// A question to the owner of a copy that is in the way of another application.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Displace {
-    /// The copy's application.
-    pub app: AppKey,
-    /// Its identity.
-    pub uid: AppUid,
-    /// Where it runs.
-    pub site: Target,
-    /// The application that wants its place.
-    pub newcomer: Newcomer,
-}
-
 /// A request from a node that need not be a member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Knock {
@@ -160,6 +152,9 @@ pub enum Knock {
     Join(Box<JoinRequest>),
     /// Asks whether this node has left. A member that was away may not know.
     Standing,
+    /// Asks to join, with the highest level that the node knows. It is sent after [`Knock::Join`]
+    /// was refused because of the level, so no member of an earlier version gets it.
+    JoinAt(Box<JoinRequest>, u32),
 }
 
 /// The data that a joining node sends.
@@ -243,6 +238,9 @@ mod tests {
     use std::fmt::Debug;
 
     use serde::de::DeserializeOwned;
+
+    use krake_model::decision::Target;
+    use krake_placement::trade::Newcomer;
 
     use super::*;
     use crate::testing::{NOON, member, node};

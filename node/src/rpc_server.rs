@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::federation::Federation;
-use crate::membership::{invitations, replacement, standing};
+use crate::membership::{invitations, level, replacement, standing};
 use crate::owner::controller::Owner;
 use crate::records::{self, CopyReport};
 use crate::rpc::client::{FOR_CONSENSUS, FOR_NODE};
@@ -68,6 +68,9 @@ impl Services {
             Request::Reserve(request) => self.agent.reserve(request).await,
             Request::AskRoom(request) => self.agent.ask_room(request).await,
             Request::Bid(request, terms) => self.agent.bid(request, terms).await,
+            Request::FindClaims(app, names) => {
+                Reply::Backends(self.agent.backends_with(&app, &names).await)
+            }
             Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),
             Request::Release(release) => {
                 self.agent.release(&release);
@@ -94,7 +97,12 @@ impl Services {
 
     async fn admit(&self, from: NodeId, bytes: &[u8]) -> Result<Vec<u8>, String> {
         let reply = match rpc::decode(bytes).map_err(|error| error.to_string())? {
-            Knock::Join(request) => invitations::admit(&self.federation, from, &request).await,
+            Knock::Join(request) => {
+                invitations::admit(&self.federation, from, &request, level::FIRST).await
+            }
+            Knock::JoinAt(request, level) => {
+                invitations::admit(&self.federation, from, &request, level).await
+            }
             Knock::Standing => standing::reply(&self.federation.catalog, from),
         };
         rpc::encode(&reply)
@@ -180,8 +188,6 @@ impl Handler for NodeHandler {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use krake_model::{AppKey, AppUid, Epoch};
 
     use super::*;
@@ -190,24 +196,17 @@ mod tests {
 
     #[test]
     fn a_node_reports_only_about_its_own_site() {
-        let report = CopyReport {
-            uid: AppUid::new(uuid::Uuid::nil()),
-            app: AppKey::new("default", "shop"),
-            node: node(1),
-            backend: "default".to_owned(),
-            epoch: Epoch::default(),
-            state: ReportedState::Ready,
-            ready: 1,
-            wanted: 1,
-            namespace: None,
-            message: None,
-            services: BTreeMap::new(),
-            retry_elsewhere: false,
-            works: false,
-            has_data: false,
-            waits: false,
-            replicas: BTreeMap::new(),
-        };
+        let (uid, app) = (
+            AppUid::new(uuid::Uuid::nil()),
+            AppKey::new("default", "shop"),
+        );
+        let report = CopyReport::new(
+            uid,
+            app,
+            (node(1), "default"),
+            Epoch::default(),
+            ReportedState::Ready,
+        );
         let bytes = records::write(&report);
         assert_eq!(report_of(node(1), &bytes), Some(report));
         assert_eq!(report_of(node(2), &bytes), None);

@@ -31,7 +31,7 @@ use crate::config::{BackendConfig, Config};
 use crate::datadir::{DataDir, Membership};
 use crate::federation::Federation;
 use crate::health_log;
-use crate::membership::{self, Follower, departure, joining, own_record};
+use crate::membership::{self, Follower, departure, joining, level, own_record};
 use crate::namespaces;
 use crate::open_files;
 use crate::owner::controller::Owner;
@@ -65,9 +65,20 @@ const CAUSE_TIME: Duration = Duration::from_secs(1);
 /// stops, and once afterwards.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
+/// How long both copies of a move run, unless the configuration or the application says otherwise.
+const OVERLAP: Duration = Duration::from_secs(30);
+/// The same in the testnet, whose configuration has no such key because older nodes refuse it.
+const OVERLAP_IN_TESTNET: Duration = Duration::from_secs(5);
+
 /// The defaults for applications, from the configuration.
-pub const fn defaults(config: &Config) -> Defaults {
+pub fn defaults(config: &Config) -> Defaults {
+    let usual = if config.testnet.fault_injection {
+        OVERLAP_IN_TESTNET
+    } else {
+        OVERLAP
+    };
     Defaults {
+        overlap: config.defaults.overlap.unwrap_or(usual),
         detect_after: config.defaults.detect_after,
         ready_timeout: config.defaults.ready_timeout,
         reschedule_interval: config.defaults.reschedule_interval,
@@ -101,7 +112,11 @@ async fn open_backend(
     let driver = driver
         .admitting(config.namespaces.clone())
         .growing_to(config.grows_to.clone());
-    let backend = SiteBackend::new(config.name.clone(), Arc::new(driver));
+    let backend = SiteBackend::new(
+        config.name.clone(),
+        Arc::new(driver),
+        config.keep_volumes_for,
+    );
     Ok(Arc::new(backend))
 }
 
@@ -315,6 +330,7 @@ fn kinds() -> Registry {
 pub(crate) fn service(
     federation: &Federation,
     store: &Arc<CatalogStore>,
+    agent: &Agent,
     defaults: &Defaults,
 ) -> Arc<Service> {
     let inner = KrakeAdmission {
@@ -337,7 +353,7 @@ pub(crate) fn service(
         },
         app_in: {
             let catalog = federation.catalog.clone();
-            Arc::new(move |namespace: &str| namespaces::app_in(&catalog, namespace))
+            Arc::new(move |namespace: &str| namespaces::one_in(&catalog, "applications", namespace))
         },
     };
     Arc::new(Service {
@@ -347,6 +363,7 @@ pub(crate) fn service(
             inner,
             federation: federation.clone(),
             store: Arc::clone(store),
+            agent: agent.clone(),
         }),
         version: json!({
             "major": "1", "minor": "33", "gitVersion": format!("v1.33.0+krake-{}", env!("CARGO_PKG_VERSION")),
@@ -405,7 +422,7 @@ async fn compose(
         config,
         ApiParts {
             federation: federation.clone(),
-            service: service(&federation, &store, &defaults),
+            service: service(&federation, &store, &agent, &defaults),
             store: Arc::clone(&store),
             owner: owner.clone(),
             agent: agent.clone(),
@@ -436,11 +453,17 @@ async fn compose(
     tasks.spawn("namespaces", namespaces::keep(federation.catalog.clone()));
     tasks.spawn("health_log", health_log::keep(federation.clone()));
     tokio::spawn(built_in::keep(federation.clone()));
+    let (marked, level) = watch::channel(level::FIRST);
+    tasks.spawn(
+        "level",
+        level::follow(federation.catalog.clone(), Arc::clone(data), marked),
+    );
     tokio::spawn(own_record::publish(
         federation.clone(),
         config.clone(),
         agent.clone(),
         api.published.clone(),
+        level,
     ));
     tasks.spawn("access", access.keep_keys());
     tasks.spawn("audit", trail.keep());

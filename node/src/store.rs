@@ -2,13 +2,14 @@
 
 mod ahead;
 mod follow;
+pub(crate) mod history;
 mod merge;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -18,6 +19,7 @@ use krake_kube_api::store::{modified, set_revision};
 use krake_kube_api::{
     ApiError, EventLog, Freshness, Kind, LazyObject, Listing, Room, Scope, Staleness, Store,
 };
+use krake_model::kinds::{KINDS, Storage, descriptor};
 use krake_model::{AppKey, GroupId, Revision};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -29,7 +31,7 @@ use self::follow::follow;
 use self::merge::Merge;
 use crate::audit;
 use crate::catalog::{self, Catalog, PATIENCE};
-use crate::kinds::access::{OF_NAMESPACES, QUOTAS};
+use crate::kinds::access::QUOTAS;
 use crate::quota::{Denial, Quotas};
 use crate::records;
 
@@ -66,7 +68,7 @@ impl Overlay for WithUsage {
 
 /// Whether the objects of a kind are in the meta group.
 fn is_in_meta(kind: &Kind) -> bool {
-    !kind.namespaced || OF_NAMESPACES.contains(&kind.plural.as_str())
+    descriptor(&kind.plural).is_some_and(|kind| kind.storage != Storage::Application)
 }
 
 /// The API's objects in the catalog, and the events for watches.
@@ -93,27 +95,18 @@ pub struct CatalogStore {
 }
 
 /// Key prefixes of the objects that can be watched.
-const WATCHED: [&str; 15] = [
-    "applications/",
-    "sites/",
-    "placements/",
-    "nodes/",
-    "events/",
-    "metrics/",
-    "placementdefaults/",
-    "namespaces/",
-    "users/",
-    "issuers/",
-    "roles/",
-    "clusterroles/",
-    "rolebindings/",
-    "clusterrolebindings/",
-    "resourcequotas/",
-];
+static WATCHED: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let stored = KINDS.iter().filter(|kind| kind.storage != Storage::Sites);
+    stored
+        .map(|kind| format!("{}/", kind.plural))
+        .unique()
+        .collect()
+});
 
 /// Other records in the meta group. They are followed so that a quiet watch of sites gets their
 /// revisions, too.
-const META_RECORDS: [&str; 6] = [
+const META_RECORDS: [&str; 7] = [
+    crate::membership::level::KEY,
     records::MEMBERS,
     records::LEAVING,
     records::DEPARTED,
@@ -128,16 +121,15 @@ impl std::fmt::Debug for CatalogStore {
     }
 }
 
-/// The name of the application that an event belongs to: `shop` for `shop.18c5…`.
-fn app_of_event(name: &str) -> &str {
-    name.rsplit_once('.').map_or(name, |(app, _)| app)
-}
-
 impl CatalogStore {
     /// Makes a store. Its watches can continue from any revision whose later changes the catalog
     /// has.
     pub fn new(catalog: Catalog, overlay: Arc<dyn Overlay>) -> Arc<Self> {
-        let followed = [&WATCHED[..], &META_RECORDS].concat();
+        let followed: Vec<&str> = WATCHED
+            .iter()
+            .map(String::as_str)
+            .chain(META_RECORDS)
+            .collect();
         let batches = catalog.host.watch(&followed);
         let groups = Catalog::all_groups(catalog.shards);
         let of_shard = Room {
@@ -255,12 +247,9 @@ impl CatalogStore {
 
     fn group(&self, kind: &Kind, namespace: Option<&str>, name: &str) -> GroupId {
         let namespace = namespace.unwrap_or_default();
-        match kind.plural.as_str() {
-            _ if is_in_meta(kind) => GroupId::META,
-            "events" => self
-                .catalog
-                .group_of(&AppKey::new(namespace, app_of_event(name))),
-            _ => self.catalog.group_of(&AppKey::new(namespace, name)),
+        match is_in_meta(kind) {
+            true => GroupId::META,
+            false => self.catalog.group_of(&records::app_of(namespace, name)),
         }
     }
 
@@ -454,6 +443,10 @@ impl CatalogStore {
         let value = stored(&mut object);
         let expect = replaces.map_or(Expect::Absent, Expect::Revision);
         let removes = object.pointer("/metadata/deletionTimestamp").is_some();
+        let history = match replaces.filter(|_| kind.plural == "applications") {
+            Some(replaces) => self.history(&app, &object, replaces).await?,
+            None => None,
+        };
         let deadline = Instant::now() + PATIENCE;
         let error = loop {
             let permit = match kind.plural.as_str() {
@@ -474,6 +467,7 @@ impl CatalogStore {
                 }
             };
             let mut operations = vec![catalog::put(&key, value.clone(), expect)];
+            operations.extend(history.clone());
             operations.extend(permit.iter().map(|permit| permit.fence.clone()));
             match (
                 self.propose(group, &name, operations, removes).await,

@@ -20,7 +20,9 @@ const GONE_WITHIN: Duration = Duration::from_secs(60);
 /// The API and the scope of the resources that tests ask for.
 fn resource(plural: &str) -> (&'static str, Scope) {
     match plural {
-        "applications" | "placements" | "events" => ("/apis/krake.dev/v1", Scope::Namespaced),
+        "applications" | "placements" | "events" | "volumes" => {
+            ("/apis/krake.dev/v1", Scope::Namespaced)
+        }
         "metrics" | "nodes" | "sites" => ("/apis/krake.dev/v1", Scope::Cluster),
         "configmaps" | "persistentvolumeclaims" | "pods" | "services" => {
             ("/api/v1", Scope::Namespaced)

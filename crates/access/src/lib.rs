@@ -11,5 +11,4 @@ pub mod identity;
 pub mod quota;
 pub mod rbac;
 pub mod roles;
-pub mod secrets;
 pub mod token;

@@ -1,7 +1,9 @@
 //! The ClusterRoles that every federation has. They come with the program and cannot be changed.
 
+use krake_model::kinds::{Descriptor, Holder, KINDS, KRAKE, RBAC};
+
 use crate::identity::AUTHENTICATED;
-use crate::rbac::{ALL, Binding, GROUP, Reference, Rule};
+use crate::rbac::{ALL, Binding, Reference, Rule};
 
 /// The role of every user, whatever its bindings are.
 pub const BASIC: &str = "basic-user";
@@ -14,7 +16,6 @@ pub const OF_NAMESPACES: [&str; 3] = ["view", "edit", "admin"];
 /// The resource that stands for the applications at one site, in all namespaces.
 pub const APPLICATIONS_OF_SITE: &str = "sites/applications";
 
-const KRAKE: &str = "krake.dev";
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "update", "patch", "delete", "deletecollection"];
 
@@ -39,6 +40,23 @@ fn paths(verb: &str, paths: &[&str]) -> Rule {
     }
 }
 
+/// The rights that the descriptors of the kinds give to a role.
+fn of_kinds(holder: Holder) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    for group in [KRAKE, "", RBAC] {
+        let mut add = |verbs: &[&str], role_of: fn(&Descriptor) -> Holder| {
+            let kinds = KINDS
+                .iter()
+                .filter(|kind| kind.group == group && role_of(kind) == holder);
+            let plurals: Vec<&str> = kinds.map(|kind| kind.plural).collect();
+            rules.extend((!plurals.is_empty()).then(|| objects(verbs, group, &plurals)));
+        };
+        add(READ, |kind| kind.reader);
+        add(WRITE, |kind| kind.writer);
+    }
+    rules
+}
+
 /// The names of the roles that do not depend on a site.
 pub fn names() -> impl Iterator<Item = &'static str> {
     OF_NAMESPACES
@@ -56,32 +74,32 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
     let with = |role: &str, more: Vec<Rule>| Some([built_in(role)?, more].concat());
     match name {
         BASIC => Some(basic()),
-        "view" => Some(vec![
-            objects(READ, KRAKE, &["applications", "placements", "events"]),
-            objects(READ, "", &["pods", "events", "resourcequotas"]),
-            objects(&["get"], "", &["pods/log", "namespaces"]),
-            objects(&["get"], KRAKE, &["applications/status"]),
-        ]),
+        "view" => Some(
+            [
+                of_kinds(Holder::View),
+                vec![
+                    objects(&["get"], "", &["pods/log", "namespaces"]),
+                    objects(&["get"], KRAKE, &["applications/status"]),
+                ],
+            ]
+            .concat(),
+        ),
         "edit" => with(
             "view",
-            vec![
-                objects(WRITE, KRAKE, &["applications"]),
-                objects(&["get"], "", &["secrets"]),
-                objects(
-                    &["create"],
-                    "",
-                    &["pods/exec", "pods/attach", "pods/portforward"],
-                ),
-            ],
+            [
+                of_kinds(Holder::Edit),
+                vec![
+                    objects(&["get"], "", &["secrets"]),
+                    objects(
+                        &["create"],
+                        "",
+                        &["pods/exec", "pods/attach", "pods/portforward"],
+                    ),
+                ],
+            ]
+            .concat(),
         ),
-        "admin" => with(
-            "edit",
-            vec![objects(
-                &[READ, WRITE].concat(),
-                GROUP,
-                &["roles", "rolebindings"],
-            )],
-        ),
+        "admin" => with("edit", of_kinds(Holder::Admin)),
         SITE_OPERATOR => Some(vec![paths(
             "get",
             &[
@@ -118,12 +136,7 @@ fn basic() -> Vec<Rule> {
         "/openapi/*",
         "/version",
     ];
-    vec![
-        objects(
-            READ,
-            KRAKE,
-            &["sites", "nodes", "metrics", "placementdefaults"],
-        ),
+    let others = vec![
         objects(&["create"], "authorization.k8s.io", &reviews),
         objects(
             &["create"],
@@ -134,7 +147,8 @@ fn basic() -> Vec<Rule> {
         paths("get", &["/v1/status", "/v1/whoami"]),
         // Each application of a plan is checked by itself.
         paths("post", &["/v1/plan"]),
-    ]
+    ];
+    [of_kinds(Holder::Basic), others].concat()
 }
 
 /// The binding that gives [`BASIC`] to every user.

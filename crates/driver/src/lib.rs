@@ -8,13 +8,14 @@
 //! [`Backend::observe`], and [`Backend::changes`] tells the node when to look. The node makes all
 //! decisions and keeps all deadlines; a backend never acts on its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
+use krake_model::volume::{Keeping, KeptVolume};
 use krake_model::{AppKey, AppUid, Epoch, Resources};
 use serde_json::Value;
 use thiserror::Error;
@@ -151,10 +152,65 @@ pub struct Observed {
     /// It has, or may have, data in the backend that would be left behind if it moved. A claim that
     /// never got a volume has no data.
     pub has_data: bool,
+    /// The names of the claims that have its data, whatever has created them.
+    pub claims: BTreeSet<String>,
+    /// Digests of the components that run once and have completed.
+    pub completed: BTreeSet<String>,
     /// Some of its pods fit on no machine of the backend, or the backend refuses to create them.
     pub homeless: bool,
     /// Another client changed or removed some of its objects. The node applies it again.
     pub drifted: bool,
+}
+
+impl Observed {
+    /// An application of which nothing is ready yet.
+    pub const fn new(uid: AppUid, app: AppKey, epoch: Epoch) -> Self {
+        Self {
+            uid,
+            app,
+            epoch,
+            phase: Phase::Progressing,
+            ready: 0,
+            wanted: 0,
+            replicas: BTreeMap::new(),
+            namespace: String::new(),
+            message: None,
+            services: BTreeMap::new(),
+            works: false,
+            has_data: false,
+            claims: BTreeSet::new(),
+            completed: BTreeSet::new(),
+            homeless: false,
+            drifted: false,
+        }
+    }
+}
+
+/// A claim for storage that belongs to an application, and is not kept.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Claim {
+    /// The name by which the application knows it.
+    pub name: String,
+    /// Where the backend has it.
+    pub location: String,
+    /// The component that it comes from, as `Kind/name`.
+    pub source: String,
+    /// Whether the backend's own rules keep it after its application is deleted.
+    pub outlasts: bool,
+}
+
+/// A change of a volume. Each one is idempotent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum VolumeChange {
+    /// Take the volume at this location from its application, so that neither an apply nor a
+    /// deletion removes it. Store the note with it.
+    Keep(String, Keeping),
+    /// Give a kept volume to an application, under the name that its claim had.
+    Reuse(KeptVolume, AppUid),
+    /// Give a kept volume another name, so that a new claim can have its present one.
+    SetAside(KeptVolume),
+    /// Delete a kept volume with its data. Refused while something uses it.
+    Delete(KeptVolume),
 }
 
 /// The progress of a deletion.
@@ -319,6 +375,31 @@ pub trait Backend: Send + Sync + 'static {
     /// # Errors
     /// When an object cannot be removed, or the backend has seen a newer assignment.
     async fn delete(&self, uid: AppUid, epoch: Epoch) -> Result<Deletion, BackendError>;
+
+    /// Reads the claims of an application, as they are now. [`Backend::apply`] and
+    /// [`Backend::delete`] may delete them, so the node first keeps those that have to stay.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn claims(&self, uid: AppUid) -> Result<Vec<Claim>, BackendError>;
+
+    /// Reads the volumes that this site keeps, as they are now.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError>;
+
+    /// Changes a volume.
+    ///
+    /// # Errors
+    /// When the change is not complete. The node then reads the volumes again.
+    async fn change_volume(&self, change: &VolumeChange) -> Result<(), BackendError>;
+
+    /// Whether an application would find claims of all these names here.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn has_claims(&self, app: &AppKey, names: &[String]) -> Result<bool, BackendError>;
 
     /// Stops everything that an application runs, and keeps its data. The next [`Backend::apply`]
     /// starts it again. Idempotent.

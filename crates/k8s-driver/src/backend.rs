@@ -1,5 +1,6 @@
 //! [`KubernetesBackend`]: a cluster behind the driver interface.
 
+mod claims;
 mod connection;
 mod demand;
 mod names;
@@ -9,6 +10,7 @@ mod observe;
 mod pods;
 mod refusals;
 mod removal;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -20,10 +22,12 @@ use async_trait::async_trait;
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use krake_driver::{
-    Answer, Backend, BackendError, Code, Deletion, Instance, Inventory, Observed, Phase, Survey,
-    Trial, Workload,
+    Answer, Backend, BackendError, Claim, Code, Deletion, Instance, Inventory, Observed, Phase,
+    Survey, Trial, VolumeChange, Workload,
 };
-use krake_model::{AppUid, Epoch, FederationId};
+use krake_model::volume::KeptVolume;
+use krake_model::{AppKey, AppUid, Epoch, FederationId};
+use krake_workload::{digest, is_custom};
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
 use parking_lot::{Mutex, RwLock};
@@ -39,13 +43,13 @@ use self::namespaces::admit_namespace;
 use self::objects::{DEFINITION, Fingerprint, brought, reference, taken, waves};
 use self::refusals::Podless;
 use crate::cache::{Cache, Noticed};
-use crate::capacity::Capacity;
+use crate::capacity::{Capacity, Changed};
 use crate::cluster::{Cluster, call, call_unless};
 use crate::fit::{self, ClusterState, Growth, Snapshot, Volumes};
 use crate::kind_name::KindName;
 use crate::leases;
-use crate::ledger::{FEDERATION_LABEL, LEDGER_LABEL, Ledger, ObjectRef, SITE_LABEL, digest};
-use crate::readiness::{is_custom, tells_in_events};
+use crate::ledger::{FEDERATION_LABEL, LEDGER_LABEL, Ledger, ObjectRef, SITE_LABEL};
+use crate::readiness::tells_in_events;
 
 /// The field manager of everything that the driver applies.
 const MANAGER: &str = "krake";
@@ -166,7 +170,9 @@ struct Inner {
     /// What the workloads need to which room was promised when the last question came.
     promised: Mutex<BTreeMap<AppUid, Promised>>,
     owners: Mutex<pods::Owners>,
-    troubled: mpsc::Sender<fit::Placed>,
+    troubled: mpsc::Sender<Changed>,
+    /// Whether the driver may patch persistent volumes, and when it has tried that.
+    may_rebind: Mutex<Option<(bool, Instant)>>,
     changes: broadcast::Sender<AppUid>,
 }
 
@@ -837,14 +843,17 @@ impl Backend for KubernetesBackend {
         let inner = &self.inner();
         inner.load().await?;
         inner.look_for_refusals(uid).await;
+        let of_operators = inner.data_of_operators(uid).await?;
         let (observed, finished) = {
             let mut known = inner.known.lock();
             let Some(entry) = known.get_mut(&uid) else {
                 return Ok(None);
             };
-            let observed = inner.observe_known(entry);
-            entry.was_ready |= observed.phase == Phase::Ready;
             inner.note_finished(entry);
+            let mut observed = inner.observe_known(entry);
+            observed.has_data |= !of_operators.is_empty();
+            observed.claims.extend(of_operators);
+            entry.was_ready |= observed.phase == Phase::Ready;
             let busy = entry.applying || entry.deleting_since.is_some();
             let finished = !busy && std::mem::take(&mut entry.has_run);
             (observed, finished.then(|| entry.ledger.clone()))
@@ -939,6 +948,32 @@ impl Backend for KubernetesBackend {
             .lock()
             .retain(|_, since| since.elapsed() < GOING_KEPT);
         Ok(Deletion::Gone)
+    }
+
+    async fn claims(&self, uid: AppUid) -> Result<Vec<Claim>, BackendError> {
+        let inner = &self.inner();
+        match inner.ledger_of(uid).await? {
+            Some(ledger) => inner.own_claims(&ledger).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        self.inner().kept_volumes().await
+    }
+
+    async fn change_volume(&self, change: &VolumeChange) -> Result<(), BackendError> {
+        let inner = &self.inner();
+        match change {
+            VolumeChange::Keep(location, keeping) => inner.keep(location, keeping).await,
+            VolumeChange::Reuse(volume, uid) => inner.reuse(volume, *uid).await,
+            VolumeChange::SetAside(volume) => inner.set_aside(volume).await,
+            VolumeChange::Delete(volume) => inner.delete_volume(volume).await,
+        }
+    }
+
+    async fn has_claims(&self, app: &AppKey, names: &[String]) -> Result<bool, BackendError> {
+        self.inner().has_claims(app, names).await
     }
 
     async fn stop(&self, uid: AppUid) -> Result<(), BackendError> {

@@ -90,6 +90,15 @@ impl<T: Objects> Part<T> {
     }
 }
 
+/// A change that the objects of an application do not show.
+#[derive(Debug)]
+pub(crate) enum Changed {
+    /// A container of this pod has failed or recovered.
+    Pod(Placed),
+    /// A claim in this namespace has changed.
+    Claim(String),
+}
+
 #[derive(Debug, Default)]
 struct State {
     machines: Part<BTreeMap<String, Machine>>,
@@ -97,8 +106,7 @@ struct State {
     shared: Shared,
     /// The volumes of claims that are bound to one.
     volumes: Part<BTreeMap<String, String>>,
-    /// Gets each pod whose trouble changes. The object above a pod does not change with it.
-    troubled: Option<mpsc::Sender<Placed>>,
+    troubled: Option<mpsc::Sender<Changed>>,
 }
 
 impl State {
@@ -118,7 +126,7 @@ impl State {
                 && let Some(pod) = Placed::read(pod)
             {
                 // If the queue is full, the node's periodic check finds the change.
-                let _ = troubled.try_send(pod);
+                let _ = troubled.try_send(Changed::Pod(pod));
             }
         }
         let shared = &mut self.shared;
@@ -130,6 +138,11 @@ impl State {
     }
 
     fn take_claim(&mut self, news: News) {
+        if let (Ok(Event::Apply(claim) | Event::Delete(claim)), Some(troubled)) =
+            (&news, &self.troubled)
+        {
+            let _ = troubled.try_send(Changed::Claim(claim.namespace().unwrap_or_default()));
+        }
         self.volumes.take(news, |claim| {
             let is_bound = claim.data.pointer("/status/phase")? == "Bound";
             let volume = claim.data.pointer("/spec/volumeName");
@@ -156,8 +169,8 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    /// Starts the watches. `troubled` gets pods when a container of theirs fails or recovers.
-    pub(crate) fn follow(client: &kube::Client, troubled: mpsc::Sender<Placed>) -> Arc<Self> {
+    /// Starts the watches. `troubled` gets the changes that concern applications.
+    pub(crate) fn follow(client: &kube::Client, troubled: mpsc::Sender<Changed>) -> Arc<Self> {
         let capacity = Arc::new(Self::default());
         capacity
             .state
@@ -215,14 +228,9 @@ impl Capacity {
         open.find_map(|machine| machine.address().map(ToOwned::to_owned))
     }
 
-    /// Whether a claim whose name is `name` and a number has a volume. Also `true` while the claims
-    /// have not been read.
-    pub(crate) fn may_have_volume(&self, namespace: &str, name: &str) -> bool {
-        let state = self.state.borrow();
-        let begin = format!("{namespace}/{name}");
-        let claims = state.volumes.known.range(begin.clone()..);
-        let mut rests = claims.map_while(|(claim, _)| claim.strip_prefix(&begin));
-        !state.volumes.synced || rests.any(|rest| rest.parse::<u32>().is_ok())
+    /// Whether the claims have been read.
+    pub(crate) fn knows_claims(&self) -> bool {
+        self.state.borrow().volumes.synced
     }
 
     /// The claims of a namespace that are bound to a volume, with the volumes' names.
@@ -357,13 +365,13 @@ mod tests {
     }
 
     #[test]
-    fn only_claims_with_a_volume_hold_data_and_unread_ones_may() {
+    fn only_claims_with_a_volume_have_data() {
         let capacity = Capacity::default();
         let take = |event: Event<DynamicObject>| {
             let take = |state: &mut State| state.take_claim(Ok(event));
             capacity.state.send_modify(take);
         };
-        assert!(capacity.may_have_volume("krake-a", "data-db-"));
+        assert!(!capacity.knows_claims());
         take(Event::Init);
         for (name, phase) in [
             ("data-cache-0", "Pending"),
@@ -374,15 +382,12 @@ mod tests {
             take(Event::InitApply(serde_json::from_value(claim).unwrap()));
         }
         take(Event::InitDone);
-        for (namespace, name, has_volume) in [
-            ("krake-a", "data-db-", true),
-            ("krake-a", "data-cache-", false),
-            ("krake-a", "data-", false),
-            ("krake-b", "data-db-", false),
-        ] {
-            let found = capacity.may_have_volume(namespace, name);
-            assert_eq!(found, has_volume, "{namespace}/{name}");
-        }
+        let bound = capacity
+            .volumes("krake-a")
+            .into_iter()
+            .map(|(claim, _)| claim);
+        assert!(capacity.knows_claims() && bound.eq(["data-db-1", "data-db-copy-0"]));
+        assert_eq!(capacity.volumes("krake-b"), []);
     }
 
     #[test]

@@ -82,12 +82,6 @@ pub(crate) struct Ledger {
     pub(crate) exclusive: bool,
 }
 
-/// A short hash that distinguishes manifests.
-pub(crate) fn digest(manifest: &Value) -> String {
-    let hash = blake3::hash(manifest.to_string().as_bytes());
-    hash.to_hex()[..16].to_owned()
-}
-
 impl Ledger {
     pub(crate) fn has_finished(&self, object: &ObjectRef) -> bool {
         self.finished.iter().any(|(finished, _)| finished == object)

@@ -367,16 +367,10 @@ fn is_crashing(pod: &Value) -> bool {
     })
 }
 
-/// Whether a kind is defined by another project than Kubernetes.
-pub(crate) fn is_custom(api: &str) -> bool {
-    let group = api.split_once('/').map_or("", |(group, _)| group);
-    group.contains('.') && !group.ends_with(".k8s.io")
-}
-
 /// Judges all other kinds.
 ///
 /// An object is ready when it exists, unless its controller has not seen its newest version, or
-/// says otherwise in a `Ready` condition.
+/// says otherwise in a `Ready` condition. Without that condition, `status.phase` may say "not yet".
 fn custom(object: &Value) -> Health {
     let ready = condition(object, "Ready");
     let generation = number(object, "/metadata/generation").unwrap_or(0);
@@ -389,8 +383,48 @@ fn custom(object: &Value) -> Health {
         Some(ready) if status_of(ready, "status") != "True" => {
             Health::waiting(message_of(ready, "it is not ready yet"))
         }
-        _ => Health::done(),
+        Some(_) => Health::done(),
+        None => match object["status"]["phase"]
+            .as_str()
+            .filter(|phase| is_not_yet(phase))
+        {
+            Some(phase) => Health::waiting(format!("its phase is {phase}")),
+            None => Health::done(),
+        },
     }
+}
+
+/// Whether a word of a phase says that the object does not work. Operators invent their phases, so
+/// an unknown one counts as ready.
+fn is_not_yet(phase: &str) -> bool {
+    const STEMS: [&str; 22] = [
+        "bootstrap",
+        "creating",
+        "deploying",
+        "error",
+        "fail",
+        "init",
+        "installing",
+        "not",
+        "pending",
+        "preparing",
+        "progress",
+        "provisioning",
+        "reconciling",
+        "recovering",
+        "restoring",
+        "setting",
+        "starting",
+        "unhealthy",
+        "unready",
+        "updating",
+        "upgrading",
+        "waiting",
+    ];
+    let phase = phase.to_lowercase();
+    let mut words = phase.split(|letter: char| !letter.is_alphabetic());
+    let is_done = |word: &str| word.starts_with("initiali") && word.ends_with("ed");
+    words.any(|word| !is_done(word) && STEMS.iter().any(|stem| word.starts_with(stem)))
 }
 
 #[cfg(test)]
@@ -438,6 +472,34 @@ mod tests {
         ] {
             let object = json!({"spec": spec, "status": status});
             assert_eq!(lacks_pods(kind, &object), lacks, "{kind} {object}");
+        }
+    }
+
+    #[test]
+    fn a_phase_that_says_not_yet_is_not_ready() {
+        for (phases, is_ready) in [
+            (
+                ["Creating", "Setting up primary", "NotReady", "Failed"],
+                false,
+            ),
+            (
+                [
+                    "Running",
+                    "Cluster in healthy state",
+                    "Initialized",
+                    "Purple",
+                ],
+                true,
+            ),
+        ] {
+            for phase in phases {
+                let health = judge(
+                    "example.org/v1",
+                    "Database",
+                    &json!({"status": {"phase": phase}}),
+                );
+                assert_eq!(health.is_ready(), is_ready, "{phase}");
+            }
         }
     }
 

@@ -55,9 +55,10 @@ pub trait Admission: Send + Sync + 'static {
         dry_run: bool,
     ) -> Result<(), ApiError>;
 
-    /// Warnings for the client about an object that it has written.
-    fn warnings(&self, kind: &Kind, object: &Value) -> Vec<Cause> {
-        let _ = (kind, object);
+    /// Warnings for the client about an object that it has written. `old` is the object that it has
+    /// replaced.
+    async fn warnings(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
+        let _ = (kind, old, object);
         Vec::new()
     }
 
@@ -405,7 +406,7 @@ impl Service {
                 let writer = writer(headers, &target, &query, "");
                 let (object, mut warnings) =
                     write::create(self, &target, &query, object, &writer).await?;
-                warnings.extend(self.admission.warnings(&kind, &object));
+                warnings.extend(self.admission.warnings(&kind, None, &object).await);
                 let response = self.one(201, headers, &target, &query, &object);
                 let response = with_revision(response, revision_of(&object));
                 Ok(with_warnings(response, &warnings))
@@ -476,13 +477,17 @@ impl Service {
         change: Change,
         writer: &Writer,
     ) -> Result<Response<Body>, ApiError> {
-        let done = write::change(self, target, query, change, writer).await?;
+        let (done, old) = write::change(self, target, query, change, writer).await?;
         let code = if done.created { 201 } else { 200 };
         let response = self.one(code, headers, target, query, &done.object);
         let revision = done.gone.unwrap_or_else(|| revision_of(&done.object));
         let response = with_revision(response, revision);
         let mut warnings = done.warnings;
-        warnings.extend(self.admission.warnings(&target.kind, &done.object));
+        warnings.extend(
+            self.admission
+                .warnings(&target.kind, old.as_deref(), &done.object)
+                .await,
+        );
         Ok(with_warnings(response, &warnings))
     }
 

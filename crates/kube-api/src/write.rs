@@ -257,13 +257,14 @@ fn prepare(
     }
 }
 
+/// Changes an object. Also returns the version before.
 pub(crate) async fn change(
     service: &Service,
     target: &Target,
     query: &Query,
     change: Change,
     writer: &Writer,
-) -> Result<Done, ApiError> {
+) -> Result<(Done, Option<Arc<Value>>), ApiError> {
     let name = target.name.as_deref().unwrap_or_default();
     // A write is a compare-and-swap, so it may start from a version that is not confirmed to be the
     // newest. If the store accepts the write, it was. Any other result is computed again from the
@@ -305,7 +306,8 @@ pub(crate) async fn change(
             .store
             .get(&target.kind, namespace, name, freshness)
             .await;
-        let met = found.as_ref().ok().map(|old| revision_of(old));
+        let before = found.as_ref().ok().cloned();
+        let met = before.as_deref().map(revision_of);
         let result = match found {
             Ok(old) => update(service, target, query, &change, writer, &old).await,
             Err(error) if error.code == 404 => {
@@ -358,7 +360,7 @@ pub(crate) async fn change(
         if !(was_late && races.lost().await) {
             return result.map(|mut done| {
                 done.warnings.extend(warnings);
-                done
+                (done, before)
             });
         }
     }

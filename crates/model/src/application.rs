@@ -8,7 +8,7 @@
 //! unsupported field is never silently ignored. The types are stored and sent as JSON, never in
 //! bincode directly.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::LazyLock;
 
@@ -145,6 +145,35 @@ pub struct PlacementSpec {
     /// How often the federation looks for a better site, and how long that site must stay better.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reschedule: Option<RescheduleSpec>,
+    /// The site where the application runs, whatever the scores. `krakectl move` sets and removes
+    /// it. The application leaves that site only if the site is lost or leaves the federation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pin: Option<Pin>,
+}
+
+/// The site where an application has to run: `spec.placement.pin`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Pin {
+    /// The name of the site.
+    pub site: String,
+    /// The volumes with which an application that has data starts there. Without this field, it
+    /// stays with its data. The volumes that it leaves are always kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<PinVolumes>,
+    /// When the move was requested. `volumes` counts for one move of each request.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub requested_at: String,
+}
+
+/// The volumes with which an application starts at the site that its user has chosen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum PinVolumes {
+    /// It starts with empty volumes.
+    Empty,
+    /// It starts with the volumes that the site has kept, although their data is older.
+    Kept,
 }
 
 /// How the score of a site is computed.
@@ -177,7 +206,7 @@ pub struct RescheduleSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum MigrationStrategy {
-    /// The old copy is deleted when the new one is ready.
+    /// The old copy is deleted when the new one has been ready for `overlap`.
     #[default]
     Surge,
     /// The old copy is deleted before the new one starts.
@@ -194,7 +223,7 @@ pub struct MigrationSpec {
     /// Default: `true`, with two exceptions. An application with a Job, which would start again
     /// from the beginning, moves only if it cannot stay. An application with volumeClaimTemplates
     /// or a PersistentVolumeClaim moves only if its site leaves permanently or cannot run it: the
-    /// data stays behind, and the volumes are empty at the new site.
+    /// old volumes are kept there, and the volumes at the new site are empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// The order in which the old copy is deleted and the new one starts. Default: `surge`, and
@@ -205,6 +234,11 @@ pub struct MigrationSpec {
     /// `5m`, unless the nodes are configured otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_timeout: Option<String>,
+    /// How long both copies run after the new one has become ready, with the strategy `surge`. If
+    /// the new copy fails in this time, the move is called off. Default: `30s`, unless the nodes
+    /// are configured otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<String>,
 }
 
 /// What happens to an application whose site is lost.
@@ -259,6 +293,24 @@ pub struct ApplicationStatus {
     /// The id of the decision that placed the application.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decision: Option<String>,
+    /// The revision that was ready last, and where.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_ready: Option<LastReady>,
+    /// The claims that have the application's data at its site.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub claims: BTreeSet<String>,
+    /// Digests of the run-once Jobs that have completed, and do not run at another site.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub completed_jobs: BTreeSet<String>,
+}
+
+/// The last copy of an application that was ready.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastReady {
+    /// The digest of its manifests.
+    pub revision: String,
+    /// Its site, with the backend unless that is the default.
+    pub site: String,
 }
 
 /// The state of an application.

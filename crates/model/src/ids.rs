@@ -274,6 +274,19 @@ pub fn shard_of(namespace: &str, name: &str, shard_count: u16) -> u16 {
     (u64::from_le_bytes(first) % u64::from(shard_count)) as u16
 }
 
+/// The form of a DNS-1123 label.
+pub const LABEL_FORM: &str =
+    "use a-z, 0-9 and `-`, at most 63 characters, starting and ending with a letter or digit";
+
+/// Whether `name` is a DNS-1123 label (RFC 1123 §2.1 as Kubernetes uses it).
+pub fn is_dns_label(name: &str) -> bool {
+    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    (1..=63).contains(&name.len())
+        && name.bytes().all(inner)
+        && !name.starts_with('-')
+        && !name.ends_with('-')
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

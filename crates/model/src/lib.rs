@@ -7,15 +7,18 @@
 //! Where to begin:
 //!
 //! - [`application`]: what users submit, and the status that they read
+//! - [`assignment`]: what owners and sites tell each other about copies
 //! - [`member`]: the federation, its members and how a site joins
 //! - [`report`]: what each site tells the others about itself
 //! - [`decision`]: why an application runs where it does
 
 pub mod application;
+pub mod assignment;
 pub mod codec;
 pub mod decision;
 pub mod epoch;
 pub mod ids;
+pub mod kinds;
 pub mod member;
 pub mod metric;
 pub mod report;
@@ -23,6 +26,7 @@ pub mod resources;
 pub mod revision;
 pub mod schema;
 pub mod time;
+pub mod volume;
 
 pub use application::{AppKey, ApplicationSpec};
 pub use decision::DecisionRecord;
@@ -33,4 +37,4 @@ pub use metric::MetricDefinition;
 pub use report::{SignedReport, SiteReport};
 pub use resources::Resources;
 pub use revision::Revision;
-pub use time::Timestamp;
+pub use time::{Steady, Timestamp};

@@ -150,6 +150,9 @@ pub struct PlacementDefaultsSpec {
     /// another site must be before they move there.
     #[schemars(range(min = 0, max = 1))]
     pub stickiness: f64,
+    /// Whether applications move to make room for others at full sites. Default: `true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exchanges: Option<bool>,
 }
 
 impl PlacementDefaultsSpec {

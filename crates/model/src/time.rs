@@ -1,6 +1,8 @@
-//! Wall-clock time as a value. Nothing in this crate reads a clock.
+//! Points in time as values. Nothing in this crate reads a clock.
 
 use std::fmt;
+use std::ops::{Add, Sub};
+use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -68,6 +70,70 @@ impl<'de> Deserialize<'de> for Timestamp {
         let time: jiff::Timestamp = text.parse().map_err(de::Error::custom)?;
         Ok(Self(time.as_millisecond()))
     }
+}
+
+/// A point on a machine's steady clock, in milliseconds since the machine started. No operator or
+/// time service can set that clock, so all timers use it. The default is always in the past.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Steady(i64);
+
+impl Steady {
+    /// A point that is never reached.
+    pub const NEVER: Self = Self(i64::MAX);
+
+    /// Milliseconds from `earlier` to `self`. Zero if `earlier` is later.
+    pub const fn millis_since(self, earlier: Self) -> u64 {
+        Timestamp(self.0).millis_since(Timestamp(earlier.0))
+    }
+
+    /// The point `millis` milliseconds later, or earlier if negative.
+    pub const fn plus_millis(self, millis: i64) -> Self {
+        Self(self.0.saturating_add(millis))
+    }
+
+    /// The time since the machine started.
+    pub fn uptime(self) -> Duration {
+        self - Self::default()
+    }
+}
+
+impl Add<Duration> for Steady {
+    type Output = Self;
+
+    fn add(self, time: Duration) -> Self {
+        self.plus_millis(i64::try_from(time.as_millis()).unwrap_or(i64::MAX))
+    }
+}
+
+impl Sub for Steady {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        Duration::from_millis(self.millis_since(earlier))
+    }
+}
+
+/// Reads a duration such as `15s`, for `deserialize_with`.
+///
+/// # Errors
+/// When the text is no duration.
+pub fn duration<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    humantime::parse_duration(&text).map_err(|error| {
+        serde::de::Error::custom(format!(
+            "`{text}` is not a duration such as 15s or 5m: {error}"
+        ))
+    })
+}
+
+/// The same for an optional field.
+///
+/// # Errors
+/// When the text is no duration.
+pub fn some_duration<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Duration>, D::Error> {
+    duration(deserializer).map(Some)
 }
 
 #[cfg(test)]

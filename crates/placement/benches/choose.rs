@@ -102,6 +102,7 @@ fn problem(sites: u64) -> Problem {
         has_ended: false,
         jobs_done: false,
         policy: ResolvedPolicy {
+            pin: None,
             require: require.into(),
             home: Vec::new(),
             near: Vec::new(),
@@ -114,6 +115,7 @@ fn problem(sites: u64) -> Problem {
             migration_enabled: None,
             migration_strategy: MigrationStrategy::Surge,
             ready_timeout: Duration::from_secs(60),
+            overlap: Duration::ZERO,
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
         },

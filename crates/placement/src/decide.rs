@@ -23,10 +23,8 @@ use crate::constraint::Constraint;
 use crate::definitions::{Definitions, LOAD};
 use crate::price::{cost, weight};
 use crate::spec::ResolvedPolicy;
+pub use krake_workload::jobs::JOB;
 use krake_workload::needs::Needs;
-
-/// The kind of objects that run once, and start over when they move.
-pub const JOB: &str = "batch/v1/Job";
 
 /// A site's backend as the deciding node sees it.
 #[derive(Debug, Clone, PartialEq)]
@@ -78,6 +76,32 @@ pub struct SiteState {
 }
 
 impl SiteState {
+    /// A backend of which nothing is known yet.
+    pub fn unreported(target: Target) -> Self {
+        Self {
+            target,
+            labels: BTreeMap::new(),
+            metrics: BTreeMap::new(),
+            old_metrics: BTreeMap::new(),
+            readings: Arc::default(),
+            site_cpu_millis: 0,
+            free: Resources::ZERO,
+            room: None,
+            prices: Arc::default(),
+            kinds: Arc::default(),
+            unhealthy: None,
+            runs_nothing: false,
+            cordoned: false,
+            read_only: false,
+            leaving: false,
+            draining: false,
+            home_for: None,
+            lost: false,
+            report_age: None,
+            refusals: Vec::new(),
+        }
+    }
+
     /// Whether the cluster does not answer, so that its applications may or may not be running.
     pub const fn is_silent(&self) -> bool {
         self.unhealthy.is_some() && !self.runs_nothing

@@ -75,6 +75,7 @@ impl From<BTreeMap<String, MetricDefinition>> for Definitions {
             defaults: PlacementDefaultsSpec {
                 weights: default_weights(),
                 stickiness: DEFAULT_STICKINESS,
+                exchanges: None,
             },
         }
     }
@@ -511,6 +512,7 @@ mod tests {
     fn the_default_stickiness_is_between_0_and_1() {
         let errors = [0.0, 1.0, 1.1].map(|stickiness| {
             let spec = PlacementDefaultsSpec {
+                exchanges: None,
                 stickiness,
                 weights: [("carbon".to_owned(), 1.0)].into(),
             };

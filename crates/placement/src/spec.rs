@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use krake_model::application::{ApplicationSpec, FailoverMode, MigrationStrategy, ScoreStrategy};
+use krake_model::application::{
+    ApplicationSpec, FailoverMode, MigrationStrategy, Pin, ScoreStrategy,
+};
 use krake_model::metric::MetricDefinition;
 use serde_json::Value;
 
@@ -36,6 +38,8 @@ pub struct Defaults {
     pub detect_after: Duration,
     /// How long a new copy may take to become ready.
     pub ready_timeout: Duration,
+    /// How long both copies of a move run after the new one has become ready.
+    pub overlap: Duration,
     /// Time between two looks at all sites.
     pub reschedule_interval: Duration,
     /// How long another site must have been better before the application moves.
@@ -53,6 +57,8 @@ pub struct ResolvedPolicy {
     pub home: Vec<Home>,
     /// Where the application's users are.
     pub near: Vec<Place>,
+    /// The site that the application's user has chosen.
+    pub pin: Option<Box<Pin>>,
     /// How a site's score is computed.
     pub strategy: ScoreStrategy,
     /// The weight of each metric. None is negative, and at least one is above 0.
@@ -72,6 +78,8 @@ pub struct ResolvedPolicy {
     pub migration_strategy: MigrationStrategy,
     /// How long a new copy may take to become ready.
     pub ready_timeout: Duration,
+    /// How long both copies of a move run after the new one has become ready.
+    pub overlap: Duration,
     /// How long the application's site must be silent before it counts as lost.
     pub detect_after: Duration,
     /// Whether the application is then started at another site.
@@ -231,6 +239,7 @@ pub fn resolve(
         require,
         home: check.home(&placement.home, definitions),
         near: check.near(&placement.near),
+        pin: placement.pin.map(Box::new),
         strategy: placement.strategy.unwrap_or_default(),
         weights: match placement.weights {
             Some(weights) => {
@@ -269,6 +278,12 @@ pub fn resolve(
             migration.ready_timeout,
             defaults.ready_timeout,
             1,
+        ),
+        overlap: check.duration(
+            "spec.migration.overlap",
+            migration.overlap,
+            defaults.overlap,
+            0,
         ),
         detect_after: check.duration(
             "spec.failover.detectAfter",
@@ -427,8 +442,9 @@ impl Check {
         }
         for (index, manifest) in spec.source.manifests.iter().enumerate() {
             let kind = needs::kind_of(manifest);
-            let group = kind.split('/').next().unwrap_or_default();
-            let is_custom = group.contains('.') && !group.ends_with(".k8s.io");
+            let is_custom = manifest["apiVersion"]
+                .as_str()
+                .is_some_and(krake_workload::is_custom);
             let scales_up = kind.ends_with("/HorizontalPodAutoscaler")
                 && manifest.pointer("/spec/minReplicas") == Some(&Value::from(0));
             let path = format!("spec.source.manifests[{index}]");
@@ -622,6 +638,7 @@ mod tests {
         Defaults {
             detect_after: Duration::from_secs(15),
             ready_timeout: Duration::from_secs(300),
+            overlap: Duration::ZERO,
             reschedule_interval: Duration::from_secs(60),
             hold_for: Duration::from_secs(300),
             max_metric_age: Duration::from_secs(900),

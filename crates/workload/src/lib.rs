@@ -1,10 +1,15 @@
-//! Reads Kubernetes manifests: which pods they create, what these request, what scales them, and
-//! what they need from a site. Placement, quotas and drivers all count with these answers.
+//! Reads Kubernetes manifests: their pods and requests, autoscalers, data, jobs, ports and secrets.
+//! Placement, owners, quotas and drivers all use these answers.
 
+pub mod data;
+pub mod history;
+pub mod jobs;
 pub mod needs;
+pub mod outline;
 pub mod pods;
 pub mod requests;
 pub mod scalers;
+pub mod secrets;
 
 use serde_json::Value;
 
@@ -20,6 +25,28 @@ pub struct Unreadable {
 /// The list in a field, which is empty if there is none.
 pub fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value[key].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A short hash that distinguishes manifests. Clusters and the catalog store these.
+pub fn digest(manifest: &Value) -> String {
+    let hash = blake3::hash(manifest.to_string().as_bytes());
+    hash.to_hex()[..16].to_owned()
+}
+
+/// Kind and name of an object, such as `Deployment/web`.
+pub fn title(manifest: &Value) -> String {
+    let (kind, name) = (&manifest["kind"], &manifest["metadata"]["name"]);
+    format!(
+        "{}/{}",
+        kind.as_str().unwrap_or_default(),
+        name.as_str().unwrap_or_default()
+    )
+}
+
+/// Whether another project than Kubernetes defines the kinds of this `apiVersion`.
+pub fn is_custom(api_version: &str) -> bool {
+    let group = api_version.split_once('/').map_or("", |(group, _)| group);
+    group.contains('.') && !group.ends_with(".k8s.io")
 }
 
 /// The beginning of a text that a message quotes.

@@ -6,6 +6,8 @@ use krake_model::Resources;
 use krake_model::application::AppKey;
 use serde_json::Value;
 
+use crate::data::Claims;
+use crate::jobs::is_run_once;
 use crate::pods::pods_of;
 use crate::requests::{CPU, MEMORY, PODS, Requests};
 use crate::scalers::{Scaler, scalers};
@@ -84,15 +86,16 @@ impl Needs {
 /// # Errors
 /// Requests that are not quantities and invalid numbers of pods, as `(path, message)`.
 pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
-    let mut needs = Needs::default();
+    let mut needs = Needs {
+        has_data: Claims::of(manifests).has_data(),
+        ..Needs::default()
+    };
     let mut errors = Vec::new();
     let own = defined_kinds(manifests);
     let scalers: Vec<Scaler<'_>> = scalers(manifests).collect();
     for (index, manifest) in manifests.iter().enumerate() {
         let kind = kind_of(manifest);
-        needs.has_data |= keeps_data(manifest, &kind);
-        needs.once |=
-            kind == "batch/v1/Job" && manifest["metadata"]["annotations"][RUN_ONCE] == "true";
+        needs.once |= is_run_once(manifest);
         if !own.contains(&kind) {
             needs.kinds.insert(kind);
         }
@@ -113,21 +116,15 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
 pub fn with_volumes_at(app: &Value, site: &str) -> Option<AppKey> {
     let mut copies = app["status"]["copies"].as_array()?.iter();
     copies.find(|copy| copy["site"] == site && copy["role"] == "active")?;
-    let needs = needs_of(app["spec"]["source"]["manifests"].as_array()?).ok()?;
     let text = |name: &str| app["metadata"][name].as_str().unwrap_or_default();
     let key = || AppKey::new(text("namespace"), text("name"));
-    needs.has_data.then(key)
+    has_data(app).then(key)
 }
 
-fn keeps_data(manifest: &Value, kind: &str) -> bool {
-    let claims = manifest.pointer("/spec/volumeClaimTemplates");
-    match kind {
-        "v1/PersistentVolumeClaim" => true,
-        "apps/v1/StatefulSet" => claims
-            .and_then(Value::as_array)
-            .is_some_and(|claims| !claims.is_empty()),
-        _ => false,
-    }
+/// Whether an Application has data, by its manifests or by the claims that its site has found.
+pub fn has_data(app: &Value) -> bool {
+    let manifests = list(&app["spec"]["source"], "manifests");
+    !list(&app["status"], "claims").is_empty() || Claims::of(manifests).has_data()
 }
 
 /// The `group/version/Kind` of a manifest.

@@ -5,23 +5,25 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use krake_access::identity::{IssuerSpec, UserSpec, is_reserved};
 use krake_access::rbac::{self, Binding, Role, Rule, Wanted};
-use krake_access::{quota, roles, secrets, token};
+use krake_access::{quota, roles, token};
 use krake_consensus::Part;
 use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
+use krake_model::kinds::{Storage, descriptor, stored_as};
 use krake_model::{AppKey, GroupId};
+use krake_workload::secrets;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Caller, Directory, certificates, oidc};
-use crate::admission::{CHANGED_BY, CREATED_BY, KrakeAdmission};
+use crate::admission::{CHANGED_BY, CREATED_BY, KrakeAdmission, moves};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
 use crate::formats;
-use crate::kinds::access::{
-    CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ISSUERS, OF_NAMESPACES, QUOTAS, ROLE_BINDINGS, ROLES,
-    USERS,
-};
+use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLES, USERS};
+use crate::namespaces::one_in;
+use crate::site::agent::Agent;
 use crate::store::{CatalogStore, read_error};
+use crate::volumes;
 
 /// The largest size of such an object in bytes. Every node reads all of them after each change.
 const OBJECT_BYTES_MAX: usize = 64 * 1024;
@@ -39,6 +41,8 @@ pub struct AccessAdmission {
     pub federation: Federation,
     /// The store, which knows the quotas.
     pub store: Arc<CatalogStore>,
+    /// The agent, which asks the sites for claims.
+    pub agent: Agent,
 }
 
 /// The right to read the Secrets in the applications of a namespace.
@@ -292,7 +296,7 @@ impl AccessAdmission {
             let text = format!("a namespace has at most {OF_NAMESPACE_MAX} {}", kind.plural);
             return Err(ApiError::forbidden(text));
         }
-        if kind.namespaced && !crate::config::check::is_dns_label(&namespace) {
+        if kind.namespaced && !krake_model::ids::is_dns_label(&namespace) {
             return Err(invalid(Cause::new(
                 "metadata.namespace",
                 "cannot be the name of a namespace",
@@ -351,30 +355,42 @@ impl Admission for AccessAdmission {
         self.inner
             .admit(kind, old, object, subresource, dry_run)
             .await?;
+        let invalid = |cause| ApiError::invalid(&kind.group, &kind.kind, &name, vec![cause]);
+        moves::check_level(&self.federation, &kind.plural, object).map_err(invalid)?;
         match kind.plural.as_str() {
             "applications" => {
                 if let Some(caller) = &caller {
                     self.application(caller, old, object)?;
                 }
-                let app = AppKey::new(namespace, name);
+                let app = AppKey::new(namespace, &name);
+                moves::check(&self.federation, &app, old, object).map_err(invalid)?;
                 let refusal = dry_run.then(|| self.store.quotas.refusal(&app, object));
                 refusal
                     .flatten()
                     .map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
             }
-            USERS
-            | ISSUERS
-            | QUOTAS
-            | ROLES
-            | CLUSTER_ROLES
-            | ROLE_BINDINGS
-            | CLUSTER_ROLE_BINDINGS => self.giving_rights(kind, old, object).await,
+            plural
+                if descriptor(plural).is_some_and(|kind| kind.format == Some(formats::ACCESS)) =>
+            {
+                self.giving_rights(kind, old, object).await
+            }
             _ => Ok(()),
         }
     }
 
-    fn warnings(&self, kind: &Kind, object: &Value) -> Vec<Cause> {
-        self.inner.warnings(kind, object)
+    async fn warnings(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
+        let mut warnings = self.inner.warnings(kind, old, object).await;
+        if kind.plural == "applications" && old.is_none_or(|old| old["spec"] != object["spec"]) {
+            let (namespace, name) = names(object);
+            let (_, about_data) =
+                moves::ask_and_warn(&self.agent, &AppKey::new(namespace, name), old, object).await;
+            warnings.extend(
+                about_data
+                    .into_iter()
+                    .map(|warning| Cause::new("spec", warning)),
+            );
+        }
+        warnings
     }
 
     fn never(&self, kind: &Kind, verb: &str, subresource: &str) -> Option<String> {
@@ -384,12 +400,20 @@ impl Admission for AccessAdmission {
     async fn admit_delete(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
         self.inner.admit_delete(kind, object).await?;
         let (_, name) = names(object);
+        let catalog = &self.federation.catalog;
+        if let Some(volume) =
+            one_in(catalog, volumes::PLURAL, &name).filter(|_| kind.plural == "namespaces")
+        {
+            return Err(ApiError::forbidden(format!(
+                "the namespace {name} has kept volumes, such as {volume}: `krakectl get volumes -n {name}` lists them, and deleting them deletes their data"
+            )));
+        }
         // They would count for the next namespace of this name.
         let is_left = |plural: &&str| kind.plural == "namespaces" && self.count(plural, &name) > 0;
-        if let Some(plural) = OF_NAMESPACES.into_iter().find(is_left) {
+        if let Some(plural) = stored_as(Storage::Rights).find(is_left) {
             return Err(ApiError::forbidden(format!(
                 "the namespace {name} has {plural}: delete them first with `kubectl delete {} --all -n {name}`",
-                OF_NAMESPACES.join(",")
+                Vec::from_iter(stored_as(Storage::Rights)).join(",")
             )));
         }
         built_in(kind, &name)

@@ -3,7 +3,7 @@
 use krake_kube_api::{ApiError, Cause};
 use serde_json::{Value, json};
 
-use crate::config::check::is_dns_label;
+use krake_model::ids::is_dns_label;
 
 /// The namespace of clients that name none. It always exists.
 pub(crate) const DEFAULT: &str = "default";

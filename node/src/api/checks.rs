@@ -19,7 +19,7 @@ use crate::clock::now;
 use crate::federation::Federation;
 use crate::records::{self, Assigned};
 use crate::site::values::SourceState;
-use crate::world::World as _;
+use krake_owner::world::World as _;
 
 /// How far a clock may be off. Reports take some seconds, and invitations allow two minutes.
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(60);
@@ -78,12 +78,26 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         findings.extend(of_sources(&member.site.name, &failing));
     }
     findings.extend(of_assignments(federation));
+    findings.extend(of_volumes(federation));
     if shared.has_old_certificate.load(Ordering::Relaxed) {
         findings.push(old_certificate(&federation.site));
     }
     Ok(Json(
         json!({"servedBy": &*federation.site, "findings": findings}),
     ))
+}
+
+/// The findings about backends that cannot set kept volumes aside.
+fn of_volumes(federation: &Federation) -> impl Iterator<Item = Finding> + use<> {
+    let kept = crate::volumes::all(&federation.catalog)
+        .into_iter()
+        .map(|one| one.spec);
+    let stuck = kept.filter(|kept| kept.volume.bound && !kept.volume.can_set_aside);
+    let targets: std::collections::BTreeSet<Target> = stuck.map(|kept| kept.target).collect();
+    targets.into_iter().map(|target| Finding {
+        problem: format!("{target} cannot set its kept volumes aside, so their applications cannot return there with empty ones"),
+        help: "give its node the right to patch persistentvolumes, as in examples/cluster-role.yaml".to_owned(),
+    })
 }
 
 /// The findings about the assignments in this node's replicas.

@@ -22,7 +22,7 @@ use crate::clock::now;
 use crate::federation::Federation;
 use crate::membership::info_of;
 use crate::records::NO_REPLICA;
-use crate::world::World as _;
+use krake_owner::world::World as _;
 
 /// How long the consensus thread may take to answer.
 const LOOK_TIME: Duration = Duration::from_secs(5);
@@ -72,8 +72,8 @@ const ALIVE: &str = "Alive";
 fn states(federation: &Federation, names: &Names, details: &Details) -> States {
     let (moment, read_only) = (federation.moment(), federation.read_only());
     let state = |member: &Member| {
-        let sight = moment.sight(&member.node, federation.lost_after);
-        match member_state(sight, read_only.contains(&member.node)) {
+        let liveness = moment.liveness(&member.node, federation.lost_after);
+        match member_state(liveness, read_only.contains(&member.node)) {
             ALIVE if details.silent.contains(&member.replica) => "Silent",
             state => state,
         }

@@ -14,14 +14,15 @@ use http::{HeaderMap, Method, StatusCode, header};
 use krake_access::audit::{Record, Verdict};
 use krake_access::identity::Principal;
 use krake_access::rbac::Wanted;
-use krake_access::{roles, secrets};
+use krake_access::roles;
 use krake_kube_api::serve::Peer;
 use krake_kube_api::service::asked::{Asked, Hide};
 use krake_kube_api::{ApiError, Rights};
+use krake_workload::secrets;
 use parking_lot::Mutex;
 
 use super::json::refuse;
-use super::{ApiState, LEAVING, Shared, WHY, Way, backup};
+use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup};
 use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
 use crate::audit;
@@ -116,7 +117,7 @@ fn right_for_path(request: &Request) -> Wanted {
         .get::<MatchedPath>()
         .map(MatchedPath::as_str)
     {
-        Some(WHY) => Wanted::new("get", GROUP, "applications").of(&part(3), &part(4)),
+        Some(WHY | REVISIONS) => Wanted::new("get", GROUP, "applications").of(&part(3), &part(4)),
         Some(LEAVING) => Wanted::new("patch", GROUP, "sites").of("", &part(3)),
         _ if request.method() == Method::HEAD => Wanted::new("get", "", path),
         _ => Wanted::new(&request.method().as_str().to_lowercase(), "", path),
@@ -133,7 +134,10 @@ fn right_of_operator(asked: &Asked) -> Option<Wanted> {
 /// Whether a request that succeeds is recorded, although it writes nothing to the catalog.
 fn is_notable(Wanted { verb, resource, .. }: &Wanted) -> bool {
     [backup::PATH, krake_catalog_client::protocol::PATH].contains(&resource.as_str())
-        || verb == "post" && resource.starts_with("/v1/consensus/")
+        || verb == "post"
+            && ["/v1/consensus/", "/v1/upgrade/"]
+                .iter()
+                .any(|path| resource.starts_with(path))
 }
 
 fn record(shared: &Shared, peer: &Peer, caller: Option<&Caller>, wanted: &Wanted) -> Record {

@@ -9,11 +9,11 @@ use krake_model::report::{BackendReport, SiteReport};
 use krake_model::{GroupId, NodeId};
 use serde_json::{Value, json};
 
-use crate::federation::{Federation, sight};
+use crate::federation::{Federation, liveness};
 use crate::kinds::is_draining;
 use crate::records::{self, Leaving};
 use crate::store::Overlay;
-use crate::world::Sight;
+use krake_owner::world::Liveness;
 
 /// The state of a member that has not been heard yet.
 const UNKNOWN: &str = "Unknown";
@@ -30,10 +30,10 @@ impl Overlay for Federation {
 
 /// The state in which a member is shown. `read_only`: its node is alive, but its catalog takes no
 /// part.
-pub(super) const fn member_state(sight: Sight, read_only: bool) -> &'static str {
-    match sight {
-        Sight::Alive if read_only => "ReadOnly",
-        sight => sight.name(),
+pub(super) const fn member_state(liveness: Liveness, read_only: bool) -> &'static str {
+    match liveness {
+        Liveness::Alive if read_only => "ReadOnly",
+        liveness => liveness.name(),
     }
 }
 
@@ -42,13 +42,13 @@ pub(super) const fn member_state(sight: Sight, read_only: bool) -> &'static str 
 pub(super) fn shown_state(
     federation: &Federation,
     node: &NodeId,
-    sight: Sight,
+    liveness: Liveness,
     read_only: bool,
 ) -> &'static str {
-    if sight == Sight::Alive && !federation.network.has_heard(node) {
+    if liveness == Liveness::Alive && !federation.network.has_heard(node) {
         UNKNOWN
     } else {
-        member_state(sight, read_only)
+        member_state(liveness, read_only)
     }
 }
 
@@ -62,11 +62,11 @@ fn state_of_site(state: &'static str, site: &Value) -> &'static str {
 }
 
 fn state_of(federation: &Federation, node: &NodeId) -> &'static str {
-    let sight = sight(&federation.opinions(), node, federation.lost_after);
+    let liveness = liveness(&federation.opinions(), node, federation.lost_after);
     let view = federation.network.view();
     let report = view.borrow().get(node).map(|seen| Arc::clone(&seen.report));
     let read_only = report.is_some_and(|report| report.read_only);
-    shown_state(federation, node, sight, read_only)
+    shown_state(federation, node, liveness, read_only)
 }
 
 fn add_site(federation: &Federation, object: &mut Value) {

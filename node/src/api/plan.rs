@@ -15,24 +15,26 @@ use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_placement::near::set_latency;
-use krake_placement::spec::{cluster_kinds, validate};
+use krake_placement::spec::{ResolvedPolicy, cluster_kinds, validate};
+use krake_workload::needs::Needs;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::json::{Answer, Path, ProblemJson, body_of, unread};
 use super::{ApiParts, ApiState};
 use crate::access::Caller;
+use crate::admission::moves::ask_and_warn;
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::federation::Moment;
 use crate::formats;
 use crate::kinds::{GROUP, spec_of};
-use crate::owner::plan::{counts_as_lost, leases};
-use crate::owner::status::says_it_ended;
 use crate::records::{self, PlacementStatus};
 use crate::rpc::client::ask;
 use crate::rpc::{self, Reply, Reserve};
-use crate::world::World;
+use krake_owner::status::has_completed;
+use krake_owner::world::World;
+use krake_owner::{Memory, StoredApp, counts_as_lost, leases};
 
 /// The largest number of applications in one plan.
 const PLAN_MAX: usize = 200;
@@ -69,14 +71,20 @@ pub(super) async fn plan(State(shared): State<ApiState>, request: Request) -> An
         answer(parts, question).boxed()
     });
     let answers = stream::iter(answers).buffered(AT_ONCE);
-    let decisions: Vec<DecisionRecord> = answers.collect().await;
-    Ok(Json(json!({"decisions": decisions})))
+    let (decisions, warnings): (Vec<DecisionRecord>, Vec<Vec<String>>) = answers.unzip().await;
+    Ok(Json(
+        json!({"decisions": decisions, "warnings": warnings.concat()}),
+    ))
 }
 
 /// What is decided, and what the chosen site is asked.
 struct Question {
     problem: Problem,
     request: Reserve,
+    /// The application as it would be stored, and its object before and after.
+    app: StoredApp,
+    old: Option<Value>,
+    object: Value,
     /// The application has kinds that belong to a whole cluster, so the operator of each site
     /// decides whether it may run there.
     is_for_some: bool,
@@ -145,8 +153,18 @@ fn refuse(problem: &mut Problem, target: &Target, refusal: Option<String>) {
 }
 
 /// Decides, and asks the chosen site whether the application fits there. If it does not, the next
-/// best site is asked.
-async fn answer(parts: &ApiParts, mut question: Question) -> DecisionRecord {
+/// best site is asked. Also returns the warnings about the application's data.
+async fn answer(parts: &ApiParts, mut question: Question) -> (DecisionRecord, Vec<String>) {
+    let app = &question.app.app;
+    let (found, warnings) =
+        ask_and_warn(&parts.agent, app, question.old.as_ref(), &question.object).await;
+    let warnings: Vec<String> = warnings
+        .iter()
+        .map(|warning| format!("{}: {warning}", app.name))
+        .collect();
+    let mut memory = Memory::default();
+    memory.found_claims(question.app.generation, found, crate::clock::steady_now());
+    krake_owner::restrict(&question.app, &memory, &mut question.problem);
     if question.is_for_some {
         ask_all(parts, &mut question).await;
     }
@@ -154,19 +172,55 @@ async fn answer(parts: &ApiParts, mut question: Question) -> DecisionRecord {
     loop {
         let mut decision = decide(&question.problem).record;
         decision.trigger = Trigger::Plan;
+        krake_owner::explain(&question.app, &mut decision);
         leases::explain(question.problem.policy.failover_mode, &mut decision);
         let chosen = decision.chosen.clone();
         let chosen = chosen.filter(|chosen| Some(chosen) != question.problem.current.as_ref());
         let Some(chosen) = chosen.filter(|_| asked < ASKED_MAX) else {
-            return decision;
+            return (decision, warnings);
         };
         asked += 1;
         let refusal = refusal(parts, &question, &chosen, decision.needs).await;
         if refusal.is_none() {
-            return decision;
+            return (decision, warnings);
         }
         refuse(&mut question.problem, &chosen, refusal);
     }
+}
+
+/// Reads the spec of an application, and resolves it.
+fn checked(
+    parts: &ApiParts,
+    app: &AppKey,
+    index: usize,
+    object: &Value,
+) -> Result<(ApplicationSpec, (ResolvedPolicy, Needs)), ProblemJson> {
+    let invalid = |errors: Vec<Value>, detail: String| {
+        ProblemJson::new(
+            StatusCode::UNPROCESSABLE_ENTITY,
+            "krake::invalid-application",
+            detail,
+        )
+        .listing(errors)
+    };
+    let spec = object.get("spec").cloned().unwrap_or_default();
+    let spec: ApplicationSpec = serde_json::from_value(spec)
+        .map_err(|error| invalid(Vec::new(), format!("applications[{index}].spec: {error}")))?;
+    let definitions = parts.federation.definitions();
+    let resolved =
+        validate(&spec, &app.namespace, &definitions, &parts.defaults).map_err(|errors| {
+            let list: Vec<Value> = errors
+                .iter()
+                .map(|e| json!({"field": format!("applications[{index}].{}", e.path), "message": e.message}))
+                .collect();
+            let detail = errors
+                .iter()
+                .map(|e| format!("{}: {}", e.path, e.message))
+                .collect::<Vec<_>>()
+                .join("\n");
+            invalid(list, format!("{app}: {detail}"))
+        })?;
+    Ok((spec, resolved))
 }
 
 fn question(
@@ -188,50 +242,31 @@ fn question(
         let wanted = Wanted::new("patch", GROUP, "applications");
         caller.require(&wanted.of(&app.namespace, &app.name))?;
     }
-    let invalid = |errors: Vec<Value>, detail: String| {
-        ProblemJson::new(
-            StatusCode::UNPROCESSABLE_ENTITY,
-            "krake::invalid-application",
-            detail,
-        )
-        .listing(errors)
-    };
-    let spec = object.get("spec").cloned().unwrap_or_default();
-    let spec: ApplicationSpec = serde_json::from_value(spec)
-        .map_err(|error| invalid(Vec::new(), format!("applications[{index}].spec: {error}")))?;
     let definitions = parts.federation.definitions();
-    let (policy, needs) =
-        validate(&spec, &app.namespace, &definitions, &parts.defaults).map_err(|errors| {
-            let list: Vec<Value> = errors
-                .iter()
-                .map(|e| json!({"field": format!("applications[{index}].{}", e.path), "message": e.message}))
-                .collect();
-            let detail = errors
-                .iter()
-                .map(|e| format!("{}: {}", e.path, e.message))
-                .collect::<Vec<_>>()
-                .join("\n");
-            invalid(list, format!("{app}: {detail}"))
-        })?;
+    let (spec, resolved) = checked(parts, &app, index, object)?;
     let catalog = &parts.federation.catalog;
     let stored = stored(catalog, &app);
-    let status = stored.as_ref().map(|stored| &stored["status"]);
     let trigger = if changes(stored.as_ref(), &spec) {
         Trigger::SpecChanged
     } else {
         Trigger::Plan
     };
     let assign = catalog
-        .read::<records::AssignRecord>(catalog.group_of(&app), &records::assign_key(&app))
-        .map(|(assign, _)| assign);
-    let current = assign.as_ref().and_then(|assign| {
-        assign
-            .copy(krake_model::application::CopyRole::Active)
-            .map(|copy| copy.target.clone())
-    });
-    let uid = assign.map(|assign| assign.uid);
+        .read::<records::Assigned>(catalog.group_of(&app), &records::assign_key(&app))
+        .map(|(assign, entry)| (assign, entry.epoch()));
+    let uid = assign.as_ref().map(|(assign, _)| assign.uid);
+    let identity = uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4()));
+    let mut planned = StoredApp::new(app.clone(), identity, &spec, resolved);
+    (planned.assign, planned.kept) = (assign, crate::volumes::usable(catalog, &app));
+    let status = stored
+        .as_ref()
+        .and_then(|stored| Deserialize::deserialize(&stored["status"]).ok());
+    planned.status = status.unwrap_or_default();
+    let planned = planned.with_found_data(&Memory::default()).into_owned();
+    let (policy, needs) = (planned.policy.clone(), planned.needs.clone());
+    let current = planned.active().map(|copy| copy.target.clone());
     let request = Reserve {
-        uid: uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4())),
+        uid: identity,
         app: (app.namespace.clone(), app.name.clone()),
         backend: String::new(),
         needs: needs.resources,
@@ -244,9 +279,9 @@ fn question(
         .iter()
         .cloned()
         .map(|mut site| {
-            let sight = moment.sight(&site.target.node, policy.detect_after);
+            let liveness = moment.liveness(&site.target.node, policy.detect_after);
             let is_current = current.as_ref() == Some(&site.target);
-            site.lost = counts_as_lost(&policy, sight, is_current);
+            site.lost = counts_as_lost(&policy, liveness, is_current);
             site
         })
         .collect();
@@ -257,7 +292,7 @@ fn question(
         app,
         uid,
         growth: growth.unwrap_or_default(),
-        has_ended: status.is_some_and(says_it_ended),
+        has_ended: has_completed(&planned.status),
         jobs_done: false,
         generation: 0,
         needs,
@@ -273,6 +308,9 @@ fn question(
     Ok(Question {
         problem,
         request,
+        app: planned,
+        old: stored,
+        object: object.clone(),
         is_for_some: !cluster_kinds(&spec).is_empty(),
     })
 }
@@ -292,7 +330,7 @@ async fn appraise(parts: &ApiParts, object: &Value) -> Option<DecisionRecord> {
     }
     let question = question(parts, &parts.federation.moment(), 0, object).ok()?;
     let answer = tokio::time::timeout(APPRAISED_WITHIN, answer(parts, question));
-    answer.await.ok()
+    answer.await.ok().map(|(decision, _)| decision)
 }
 
 /// The stored copies and decisions of an application.

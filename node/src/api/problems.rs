@@ -54,6 +54,10 @@ const PAGES: &[(&str, &str)] = &[
         "Another site joined with this node's key: one of the two machines is a copy of the other. Remove node.key from the data directory and join again.",
     ),
     (
+        "level",
+        "The federation does not have the level that this needs, or cannot get it yet. Upgrade every node, and run krakectl upgrade finish while all of them answer.",
+    ),
+    (
         "left",
         "The node with this key left the federation permanently. Join with a new data directory, and so with another key.",
     ),
@@ -124,6 +128,10 @@ const PAGES: &[(&str, &str)] = &[
     (
         "too-many-requests",
         "The node works on as many requests of this kind as it takes. Nothing was done: try again, or ask another node.",
+    ),
+    (
+        "too-old",
+        "The federation has a level that this krake-node does not know. Install the version that its members run.",
     ),
     (
         "too-slow",

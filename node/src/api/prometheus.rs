@@ -191,8 +191,8 @@ fn peers(registry: &mut Registry, federation: &Federation) {
     let round_trips = federation.network.rtts();
     let members = federation.catalog.members().into_iter();
     for member in members.filter(|member| member.node != federation.own) {
-        let sight = federation::sight(&opinions, &member.node, federation.lost_after);
-        let state = member_state(sight, read_only.contains(&member.node));
+        let liveness = federation::liveness(&opinions, &member.node, federation.lost_after);
+        let state = member_state(liveness, read_only.contains(&member.node));
         states.get_or_create(&[("state", state)]).inc();
         if let Some(time) = round_trips.get(&member.node) {
             let peer = [("peer", member.site.name)];
@@ -548,8 +548,8 @@ mod tests {
     use super::*;
     use crate::catalog::PATIENCE;
     use crate::datadir::DataDir;
-    use crate::site::sources::ask::Measured;
     use crate::testing::{NOON, alone};
+    use krake_metric_sources::ask::Measured;
 
     /// The manual's page about alerts.
     const ALERTS: &str = include_str!("../../../docs/alerts.md");

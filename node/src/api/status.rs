@@ -11,10 +11,11 @@ use krake_model::GroupId;
 use serde_json::{Value, json};
 
 use super::ApiState;
-use super::json::{Answer, unavailable};
+use super::json::{Answer, ProblemJson, unavailable};
 use super::live_status::shown_state;
 use crate::catalog::Catalog;
-use crate::world::World as _;
+use crate::membership::level::{self, Unfinished};
+use krake_owner::world::World as _;
 
 pub(super) async fn livez(State(shared): State<ApiState>) -> Response {
     match shared.parts.federation.catalog.host.failure() {
@@ -92,19 +93,31 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     let sites: Vec<Value> = members
         .iter()
         .map(|member| {
-            let sight = moment.sight(&member.node, federation.lost_after);
+            let liveness = moment.liveness(&member.node, federation.lost_after);
             let is_read_only = read_only.contains(&member.node);
-            let state = shown_state(federation, &member.node, sight, is_read_only);
+            let state = shown_state(federation, &member.node, liveness, is_read_only);
             json!({"name": member.site.name, "node": member.node, "state": state, "addresses": member.addresses})
         })
         .collect();
     let id = federation.genesis.federation_id().map_err(unavailable)?;
     Ok(Json(json!({
         "federation": {"name": federation.genesis.name, "id": id, "shards": federation.genesis.shard_count},
+        "level": level::of(&federation.catalog),
+        "newestLevel": level::NEWEST,
         "servedBy": &*federation.site,
         "isolated": moment.isolated(),
         "catalogAgeSeconds": federation.catalog.age().map(|age| age.as_secs_f64()),
         "sites": sites,
         "groups": groups,
     })))
+}
+
+pub(super) async fn finish_upgrade(State(shared): State<ApiState>) -> Answer {
+    match level::finish(&shared.parts.federation).await {
+        Ok(before) => Ok(Json(json!({"level": level::NEWEST, "before": before}))),
+        Err(Unfinished::Refused(why)) => {
+            Err(ProblemJson::new(StatusCode::CONFLICT, "krake::level", why))
+        }
+        Err(Unfinished::Unavailable(why)) => Err(unavailable(why)),
+    }
 }

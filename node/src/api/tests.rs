@@ -102,7 +102,7 @@ impl Node {
             access,
             trail: Trail::new(federation.catalog.clone()),
             pods: Arc::new(Pods::new(federation.clone(), own)),
-            service: run::service(&federation, &store, &defaults),
+            service: run::service(&federation, &store, &agent, &defaults),
             store,
             owner: Owner::new(federation.clone(), defaults.clone(), agent.clone()),
             agent: agent.clone(),

@@ -17,10 +17,10 @@ use super::ApiState;
 use super::json::{Path, ProblemJson, body_of, unavailable, unread, unwritten, written};
 use crate::catalog::{PATIENCE, put};
 use crate::clock::now;
-use crate::config::check::is_dns_label;
 use crate::membership::invitations;
 use crate::records::{self, TokenRecord, TokenState};
 use crate::store::write_error;
+use krake_model::ids::is_dns_label;
 
 /// The default lifetime of a token, and the longest one, in seconds.
 const TOKEN_LIFETIME: u64 = 3600;

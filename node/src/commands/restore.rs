@@ -300,9 +300,9 @@ fn taken_over(
         let mut changed = Vec::new();
         for (key, entry) in backup.list(group, records::ASSIGN) {
             let mut assign: Assigned = records::read(key, &entry.value)?;
-            let copies = assign.sites.copies.iter_mut().map(|copy| &mut copy.target);
+            let copies = assign.copies.iter_mut().map(|copy| &mut copy.target);
             if copies
-                .chain(&mut assign.sites.pending)
+                .chain(&mut assign.pending)
                 .chain(&mut assign.back)
                 .filter_map(|at| take(at).then_some(()))
                 .count()

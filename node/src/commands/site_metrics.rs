@@ -14,8 +14,8 @@ use super::{ask_node, read_node};
 use crate::api::site_metrics::PATH;
 use crate::clock::now;
 use crate::config::Config;
-use crate::site::sources::ask::{Asker, Measured};
 use crate::site::units;
+use krake_metric_sources::ask::{Asker, Measured};
 
 /// Sets metrics of the running node's site, each given as `NAME=VALUE`.
 ///

@@ -7,15 +7,14 @@ use std::time::Duration;
 use krake_k8s_driver::{Growth, KindName};
 use krake_model::report::BACKENDS_MAX;
 
+use krake_model::ids::{LABEL_FORM, is_dns_label};
+
 use super::{Config, ConfigError};
 
 /// The largest size of a text about the site or the federation, in bytes.
 const TEXT_BYTES_MAX: usize = 253;
 /// The largest number of namespaces in `site.home_for`. Every node has them in memory.
 const HOME_FOR_MAX: usize = 200;
-/// The form of a DNS-1123 label.
-pub(super) const LABEL_FORM: &str =
-    "use a-z, 0-9 and `-`, at most 63 characters, starting and ending with a letter or digit";
 /// The longest wait that can be configured.
 const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -308,13 +307,4 @@ impl Config {
         }
         Ok(())
     }
-}
-
-/// Whether `name` is a DNS-1123 label (RFC 1123 §2.1 as Kubernetes uses it).
-pub fn is_dns_label(name: &str) -> bool {
-    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-    (1..=63).contains(&name.len())
-        && name.bytes().all(inner)
-        && !name.starts_with('-')
-        && !name.ends_with('-')
 }

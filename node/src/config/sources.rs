@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 use super::ConfigError;
-use super::metric_sources::{QUERY_KEYS, SOURCE_KEYS};
+use krake_metric_sources::config::{QUERY_KEYS, SOURCE_KEYS};
 
 /// The largest size of a configuration file in bytes. A wrong path may lead to anything.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -79,7 +79,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     (
         "backends",
-        "Array of {name, kubeconfig, context, namespace_template, pod_security, namespaces, cluster_scoped_kinds, denied_kinds, labels, metrics, lost_after, grows_to, shells}; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself",
+        "Array of {name, kubeconfig, context, namespace_template, pod_security, namespaces, cluster_scoped_kinds, denied_kinds, labels, metrics, lost_after, grows_to, shells, keep_volumes_for}; grows_to is {cpu, memory, machine = {cpu, memory}} of a cluster that adds machines by itself",
     ),
     (
         "metrics",
@@ -116,6 +116,10 @@ pub const KEYS: &[(&str, &str)] = &[
     (
         "defaults.ready_timeout",
         "Time a new copy may take to become ready",
+    ),
+    (
+        "defaults.overlap",
+        "Time for which both copies of a move run after the new one is ready (default: 30s)",
     ),
     (
         "defaults.reschedule_interval",

@@ -22,6 +22,7 @@ pub fn founded_defaults(genesis: &Genesis) -> PlacementDefaultsSpec {
     PlacementDefaultsSpec {
         weights: genesis.weights.clone(),
         stickiness: DEFAULT_STICKINESS,
+        exchanges: None,
     }
 }
 

@@ -23,9 +23,6 @@ pub const ROLE_BINDINGS: &str = "rolebindings";
 pub const CLUSTER_ROLE_BINDINGS: &str = "clusterrolebindings";
 /// The plural of the kind ResourceQuota.
 pub const QUOTAS: &str = "resourcequotas";
-/// The kinds that belong to a namespace and are in the meta group nevertheless, so that one replica
-/// has everything that decides about a request.
-pub const OF_NAMESPACES: [&str; 3] = [ROLES, ROLE_BINDINGS, QUOTAS];
 /// The label of a pod with the name of its application.
 pub const APP_LABEL: &str = "krake.dev/app";
 /// The label of a pod with the name of its site.

@@ -24,10 +24,10 @@ use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
 use crate::federation::Federation;
 use crate::kinds::{FORCED, MEMBER_FINALIZER};
-use crate::records::{self, AssignRecord, Departure, Leaving, Tombstone};
+use crate::records::{self, Assigned, Departure, Leaving, Tombstone};
 use crate::rpc::client::ask;
 use crate::rpc::{Reply, Request};
-use crate::world::{Sight, World as _};
+use krake_owner::world::{Liveness, World as _};
 
 /// How often the leaving sites are checked.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -334,7 +334,7 @@ async fn unaware_of(federation: &Federation, node: &NodeId) -> Vec<String> {
     let groups = federation.catalog.host.status().borrow().clone();
     let votes = |replica| groups.values().any(|group| group.voters.contains(&replica));
     let asked = members.iter().filter(|member| {
-        let is_lost = || moment.sight(&member.node, federation.lost_after) == Sight::Lost;
+        let is_lost = || moment.liveness(&member.node, federation.lost_after) == Liveness::Lost;
         let leads = votes(member.replica) && !read_only.contains(&member.node);
         member.node != *node && leads && !is_lost()
     });
@@ -401,7 +401,7 @@ fn copies_at(catalog: &Catalog, node: &NodeId, silent: &[Target]) -> Copies {
         }
     };
     for group in catalog.shard_groups() {
-        for (_, assign, _) in catalog.read_all::<AssignRecord>(group, records::ASSIGN) {
+        for (_, assign, _) in catalog.read_all::<Assigned>(group, records::ASSIGN) {
             for copy in &assign.copies {
                 take(&assign.app, &copy.target, copy.role == CopyRole::Deleting);
             }
@@ -572,12 +572,10 @@ mod tests {
             ),
             ("wiki", vec![copy(other, CopyRole::Active)]),
         ] {
-            let assign = AssignRecord {
-                uid: AppUid::new(uuid::Uuid::from_u128(7)),
-                app: AppKey::new("default", name),
-                generation: 1,
+            let uid = AppUid::new(uuid::Uuid::from_u128(7));
+            let assign = Assigned {
                 copies,
-                pending: None,
+                ..Assigned::empty(uid, AppKey::new("default", name), 1)
             };
             let (key, group) = (
                 records::assign_key(&assign.app),

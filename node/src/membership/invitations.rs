@@ -2,20 +2,20 @@
 
 use std::time::Duration;
 
-use krake_consensus::{Command, Expect, ProposeError};
+use krake_consensus::{Command, Expect, Operation, ProposeError};
 use krake_model::member::{SignedInvitation, join_proof_bytes};
 use krake_model::{GroupId, Invitation, Member, NodeId, Revision, Timestamp};
 use tracing::info;
 
-use super::objects;
 use super::replacement::replace_replica;
-use crate::catalog::{PATIENCE, put};
+use super::{level, objects};
+use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
-use crate::config::check::is_dns_label;
 use crate::datadir::Identity;
 use crate::federation::Federation;
 use crate::records::{self, TokenRecord, TokenState};
 use crate::rpc::{JoinReply, JoinRequest, Reply, accepted_until};
+use krake_model::ids::is_dns_label;
 
 /// Attempts to write one admission. An attempt fails when another node is admitted at that moment.
 const ATTEMPTS_MAX: usize = 20;
@@ -27,12 +27,21 @@ const ADDRESSES_MAX: usize = 3;
 /// Why a node is not admitted: a stable code, and the reason for people.
 type JoinError = (&'static str, String);
 
-/// Answers a node that asks to join: admits it when its invitation is valid.
-pub async fn admit(federation: &Federation, from: NodeId, request: &JoinRequest) -> JoinReply {
-    match try_admit(federation, from, request).await {
+/// Answers a node that asks to join: admits it when its invitation is valid, and the highest
+/// level that it `knows` is high enough.
+pub async fn admit(
+    federation: &Federation,
+    from: NodeId,
+    request: &JoinRequest,
+    knows: u32,
+) -> JoinReply {
+    match try_admit(federation, from, request, knows).await {
         Ok(reply) => reply,
         Err((code, message)) => {
-            info!(%from, code, message, "a node was not admitted");
+            // Every new node first asks as an old one does.
+            if code != level::TOO_OLD {
+                info!(%from, code, message, "a node was not admitted");
+            }
             JoinReply::Refused {
                 code: code.to_owned(),
                 message,
@@ -45,6 +54,7 @@ async fn try_admit(
     federation: &Federation,
     from: NodeId,
     request: &JoinRequest,
+    knows: u32,
 ) -> Result<JoinReply, JoinError> {
     let catalog = &federation.catalog;
     let own = federation
@@ -81,7 +91,7 @@ async fn try_admit(
         .await
         .map_err(|error| ("krake::unavailable", error.to_string()))?;
     for _ in 0..ATTEMPTS_MAX {
-        if let Some(reply) = admit_once(federation, request, &invitation).await? {
+        if let Some(reply) = admit_once(federation, request, &invitation, knows).await? {
             return Ok(reply);
         }
     }
@@ -117,14 +127,34 @@ fn check_new(
     Ok(())
 }
 
+/// Refuses a program that does not know the level. Returns the check that the level has not changed.
+fn check_level(catalog: &Catalog, knows: u32) -> Result<Operation, JoinError> {
+    let found = catalog.read::<u32>(GroupId::META, level::KEY);
+    if let Some((level, _)) = found.as_ref().filter(|(level, _)| *level > knows) {
+        let message = format!(
+            "the federation has level {level}, and this krake-node is too old for it; install the version that its members run"
+        );
+        return Err((level::TOO_OLD, message));
+    }
+    let expect = found.map_or(Expect::Absent, |(_, entry)| {
+        Expect::Revision(entry.modified)
+    });
+    Ok(Operation::Check {
+        key: level::KEY.to_owned(),
+        expect,
+    })
+}
+
 /// One attempt. `None` means that the catalog changed meanwhile: try again.
 async fn admit_once(
     federation: &Federation,
     request: &JoinRequest,
     invitation: &Invitation,
+    knows: u32,
 ) -> Result<Option<JoinReply>, JoinError> {
     let catalog = &federation.catalog;
     let meta = GroupId::META;
+    let same_level = check_level(catalog, knows)?;
     let key = records::token_key(&invitation.id);
     let Some((token, token_entry)) = catalog.read::<TokenRecord>(meta, &key) else {
         return Err((
@@ -172,6 +202,7 @@ async fn admit_once(
     };
     let (site, node) = objects(&member);
     let operations = vec![
+        same_level,
         put(
             key,
             records::write(&used),

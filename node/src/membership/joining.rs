@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use super::standing::Standing;
 use super::{
-    catalog_is_gone, catalog_path, failure_of, info_of, located, objects, owner_of, peers,
+    catalog_is_gone, catalog_path, failure_of, info_of, level, located, objects, owner_of, peers,
     put_catalog_aside, remove_unfinished,
 };
 use crate::admin_token::new_token;
@@ -128,6 +128,7 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
             Expect::Absent,
         ),
         token_record,
+        put(level::KEY, records::write(&level::NEWEST), Expect::Absent),
         put(
             records::member_key(&own.node),
             records::write(&own),
@@ -149,6 +150,7 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
         .map_err(|error| failure_of(&host, error))?;
     host.stop().await;
     let token_file = data.store_admin_token(&token)?;
+    data.raise(level::NEWEST)?;
     // Last, because a data directory without this file belongs to no federation.
     data.store_membership(&Membership {
         genesis: encoded,
@@ -189,6 +191,31 @@ fn contacts_of(invitation: &Invitation) -> Vec<(NodeId, Vec<String>)> {
     contacts
 }
 
+fn request_of(
+    config: &Config,
+    identity: &Identity,
+    invitation: &Invitation,
+    signed: SignedInvitation,
+) -> anyhow::Result<Box<JoinRequest>> {
+    let site = config.site_record();
+    let addresses = config.advertised();
+    let proof = identity.sign(&join_proof_bytes(
+        &invitation.federation,
+        &invitation.id,
+        &JoinRequest::site_bytes(&site, &addresses)?,
+    ));
+    let mut halves = [[0_u8; 32]; 2];
+    halves[0].copy_from_slice(&proof[..32]);
+    halves[1].copy_from_slice(&proof[32..]);
+    Ok(Box::new(JoinRequest {
+        invitation: signed,
+        node: identity.node(),
+        site,
+        addresses,
+        proof: halves,
+    }))
+}
+
 /// Joins the federation that an invitation is for; returns its name.
 ///
 /// # Errors
@@ -224,26 +251,22 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
         Arc::new(Joining),
     )
     .await?;
-    let site = config.site_record();
-    let addresses = config.advertised();
-    let proof = identity.sign(&join_proof_bytes(
-        &invitation.federation,
-        &invitation.id,
-        &JoinRequest::site_bytes(&site, &addresses)?,
-    ));
-    let mut halves = [[0_u8; 32]; 2];
-    halves[0].copy_from_slice(&proof[..32]);
-    halves[1].copy_from_slice(&proof[32..]);
-    let request = rpc::encode(&Knock::Join(Box::new(JoinRequest {
-        invitation: signed,
-        node: identity.node(),
-        site,
-        addresses,
-        proof: halves,
-    })))?;
+    let request = request_of(config, &identity, &invitation, signed)?;
+    let plain = rpc::encode(&Knock::Join(request.clone()))?;
+    let with_level = rpc::encode(&Knock::JoinAt(request, level::NEWEST))?;
     let mut failures = Vec::new();
     for (node, addresses) in &contacts_of(&invitation) {
-        match network.join(*node, addresses, &request, JOIN_TIME).await {
+        let mut answer = network.join(*node, addresses, &plain, JOIN_TIME).await;
+        let reply = answer
+            .as_ref()
+            .ok()
+            .and_then(|bytes| rpc::decode(bytes).ok());
+        let has_level =
+            matches!(reply, Some(JoinReply::Refused { code, .. }) if code == level::TOO_OLD);
+        if has_level {
+            answer = network.join(*node, addresses, &with_level, JOIN_TIME).await;
+        }
+        match answer {
             Err(error) => failures.push(format!("{} ({error})", addresses.join(", "))),
             Ok(bytes) => match rpc::decode::<JoinReply>(&bytes)? {
                 JoinReply::Refused { code, message }
@@ -274,6 +297,11 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
                         members.push(member(config, &identity, replica));
                     }
                     put_in_place(&data, &prepared)?;
+                    data.raise(if has_level {
+                        level::NEWEST
+                    } else {
+                        level::FIRST
+                    })?;
                     data.store_membership(&Membership {
                         genesis,
                         replica,

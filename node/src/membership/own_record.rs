@@ -8,6 +8,7 @@ use krake_access::identity::NodeApi;
 use krake_consensus::{Command, Expect};
 use krake_model::{GroupId, Member};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::objects;
@@ -23,8 +24,14 @@ use crate::site::agent::Agent;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Publishes this node's configuration, and the API kinds that its backends serve, whenever they
-/// differ from the catalog. Runs until the program ends.
-pub async fn publish(federation: Federation, config: Config, agent: Agent, api: NodeApi) {
+/// differ from the catalog. `level` is that of the data directory. Runs until the program ends.
+pub async fn publish(
+    federation: Federation,
+    config: Config,
+    agent: Agent,
+    api: NodeApi,
+    mut level: watch::Receiver<u32>,
+) {
     let catalog = &federation.catalog;
     let mut changes = agent.changes();
     loop {
@@ -36,9 +43,13 @@ pub async fn publish(federation: Federation, config: Config, agent: Agent, api: 
             .await
             .is_ok()
         {
-            match try_publish(&federation, &config, &served, &api).await {
-                Ok(()) if changes.changed().await.is_ok() => continue,
-                Ok(()) => return,
+            let marked = *level.borrow_and_update();
+            match try_publish(&federation, &config, &served, &api, marked).await {
+                Ok(()) => tokio::select! {
+                    Ok(()) = changes.changed() => continue,
+                    Ok(()) = level.changed() => continue,
+                    else => return,
+                },
                 Err(error) => {
                     warn!(%error, "the catalog does not have this site's configuration yet");
                 }
@@ -53,6 +64,7 @@ async fn try_publish(
     config: &Config,
     served: &BTreeMap<String, Vec<String>>,
     api: &NodeApi,
+    level: u32,
 ) -> anyhow::Result<()> {
     let meta = GroupId::META;
     let catalog = &federation.catalog;
@@ -93,6 +105,7 @@ async fn try_publish(
         } else {
             spec["reads"] = json!(READS);
             spec["api"] = json!(api);
+            spec["level"] = level.into();
         }
         if object["spec"] == spec {
             continue;

@@ -5,18 +5,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_model::decision::Target;
-use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
+use krake_model::{AppKey, GroupId, NodeId, Revision, Steady};
+use krake_owner::Memory;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::plan::Memory;
 use crate::work_queue::{IDLE_WAIT, WorkQueue};
+
+/// The longest time between two looks at an application.
+const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// The result of a look at an application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Looked {
     /// Look again at this time.
-    Again(Timestamp),
+    Again(Steady),
     /// The application does not exist any more.
     Gone,
     /// Another node owns it now.
@@ -105,17 +108,18 @@ impl OwnedApps {
     /// Queues a new decision about all applications. Those that no report of a site can help are
     /// left out, unless `excluded` is set.
     pub(super) fn decide_all(&mut self, excluded: bool) {
-        self.look_where(|memory| {
-            let is_meant = excluded || !memory.excluded;
-            if is_meant {
-                memory.wake();
-                memory.next_look = Timestamp::default();
-            }
-            is_meant
-        });
+        self.look_where(|memory| memory.reconsider(excluded));
     }
 
-    /// Queues a new decision about the applications that doze, because a site has changed.
+    /// Queues a new decision about an application, if this node owns it.
+    pub(super) fn decide(&mut self, app: &AppKey) {
+        if let Some(memory) = self.memories.get(app) {
+            memory.lock().reconsider(true);
+            self.queue.add(app.clone());
+        }
+    }
+
+    /// Queues a new decision about the idle applications, because a site has changed.
     pub(super) fn wake(&mut self) {
         self.look_where(Memory::wake);
     }
@@ -129,7 +133,7 @@ impl OwnedApps {
 
     /// Queues a look at the applications with a copy at one of these nodes.
     pub(super) fn look_at_copies(&mut self, nodes: &BTreeSet<NodeId>) {
-        self.look_where(|memory| !memory.nodes.is_disjoint(nodes));
+        self.look_where(|memory| memory.is_at(nodes));
     }
 
     /// Queues a look at the applications that wait for a site, because the backends that are
@@ -146,18 +150,18 @@ impl OwnedApps {
         Ok((app, memory))
     }
 
-    /// Ends a look at an application of this group. `clock` is the wall time, and `now` the time of
-    /// the timers, which do not follow it.
+    /// Ends a look at an application of this group. `clock` and `now` are the same moment, on the
+    /// clocks of decisions and of timers.
     pub(super) fn done(
         &mut self,
         app: &AppKey,
         group: GroupId,
         looked: Looked,
-        clock: Timestamp,
+        clock: Steady,
         now: Instant,
     ) {
         let wait = match looked {
-            Looked::Again(at) => Some(Duration::from_millis(at.millis_since(clock))),
+            Looked::Again(at) => Some((at - clock).min(WAIT_MAX)),
             // Another node led the group for a moment, which this node has not noticed.
             Looked::NotOurs if self.led.contains(&group) => Some(IDLE_WAIT),
             Looked::NotOurs | Looked::Gone => None,
@@ -176,7 +180,7 @@ mod tests {
 
     const GROUP: GroupId = GroupId::from_number(1);
     const OTHER: GroupId = GroupId::from_number(2);
-    const CLOCK: Timestamp = Timestamp::from_millis(1_000_000);
+    const CLOCK: Steady = Steady::NEVER.plus_millis(-1_000_000);
 
     /// Applications whose names begin with `o` are in [`OTHER`].
     fn group_of(app: &AppKey) -> GroupId {
@@ -281,50 +285,5 @@ mod tests {
         assert!(!apps.is_news(GROUP, &a, Revision::from_number(2)));
         assert!(apps.is_news(GROUP, &a, Revision::from_number(3)));
         assert!(!apps.is_news(OTHER, &a, Revision::from_number(3)));
-    }
-
-    /// Works through the queue, and returns the names. Nothing is due again before long.
-    fn look(apps: &mut OwnedApps, now: Instant) -> Vec<String> {
-        let far = CLOCK.plus_millis(60_000);
-        let mut looked = Vec::new();
-        while let Ok((app, memory)) = apps.next(now) {
-            looked.push(app.name.clone());
-            memory.lock().next_look = far;
-            apps.done(&app, GROUP, Looked::Again(far), CLOCK, now);
-        }
-        looked
-    }
-
-    #[test]
-    fn all_are_decided_anew_but_what_no_report_can_help() {
-        let (mut apps, now) = (apps(&["a", "b"]), Instant::now());
-        {
-            let memory = apps.memory(&app("b"));
-            let mut memory = memory.lock();
-            (memory.waiting, memory.excluded) = (Some((1, CLOCK)), true);
-        }
-        assert_eq!(look(&mut apps, now), ["a", "b"]);
-        assert_eq!(look(&mut apps, now), [""; 0]);
-        apps.decide_all(false);
-        let next_look = apps.memory(&app("a")).lock().next_look;
-        assert_eq!(next_look, Timestamp::default());
-        assert_eq!(look(&mut apps, now), ["a"]);
-        apps.ask_again(|_| true);
-        assert_eq!(look(&mut apps, now), [""; 0]);
-        apps.decide_all(true);
-        let next_look = apps.memory(&app("b")).lock().next_look;
-        assert_eq!(next_look, Timestamp::default());
-        assert_eq!(look(&mut apps, now), ["a", "b"]);
-    }
-
-    #[test]
-    fn silence_calls_for_a_look_at_what_has_a_copy_there() {
-        let (mut apps, now) = (apps(&["a", "b", "c"]), Instant::now());
-        let node = |number| NodeId::from_bytes([number; 32]);
-        apps.memory(&app("a")).lock().nodes = [node(1), node(2)].into();
-        apps.memory(&app("b")).lock().nodes = [node(3)].into();
-        assert_eq!(look(&mut apps, now), ["a", "b", "c"]);
-        apps.look_at_copies(&[node(2), node(4)].into());
-        assert_eq!(look(&mut apps, now), ["a"]);
     }
 }

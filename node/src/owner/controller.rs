@@ -5,33 +5,27 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use krake_consensus::{Batch, Change, Entry};
-use krake_model::application::ApplicationStatus;
 use krake_model::decision::Target;
-use krake_model::{AppKey, GroupId, Revision, Timestamp};
-use krake_placement::constraint::Constraint;
-use krake_placement::definitions::Definitions;
-use krake_placement::spec::{Defaults, resolve};
+use krake_model::{AppKey, GroupId, Revision};
+use krake_placement::spec::Defaults;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
-use tracing::{debug, info, warn};
+use tracing::{debug, info};
 
 use super::apps::OwnedApps;
 use super::effects::Effects;
 use super::exchange::Trades;
 use super::kept::Kept;
 use super::news::{News, Silence};
-use super::plan::StoredApp;
-use crate::catalog::{self, Catalog};
-use crate::clock::now;
+use crate::clock::steady_now;
 use crate::federation::Federation;
-use crate::kinds::{spec_of, unsupported};
-use crate::records::{self, Assigned, CopyReport, PlacementStatus, ReportedState, Tombstone};
+use crate::records::{self, CopyReport, ReportedState, Tombstone};
 use crate::tasks::Tasks;
-use crate::work_queue;
+use crate::{volumes, work_queue};
 
 /// Applications that are worked on at once. Each mostly waits for a site or for the catalog, so
 /// there may be many more than processors.
@@ -146,7 +140,13 @@ impl Owner {
 
     async fn follow_catalog(self) {
         let host = &self.inner.federation.catalog.host;
-        let others = [SITES, "applications/", records::ASSIGN, records::DEPARTED];
+        let others = [
+            SITES,
+            "applications/",
+            records::ASSIGN,
+            records::VOLUMES,
+            records::DEPARTED,
+        ];
         let mut batches = host.watch(&[&others[..], &DEFINITIONS].concat());
         loop {
             match batches.recv().await {
@@ -187,6 +187,13 @@ impl Owner {
         }
         if batch.reset {
             return self.look_at(self.apps_of(batch.group));
+        }
+        let kept = batch
+            .changes
+            .iter()
+            .filter(|change| change.key.starts_with(records::VOLUMES));
+        for app in kept.filter_map(|change| app_of_key(&change.key)) {
+            self.change(|owned| owned.decide(&app));
         }
         let is_news = |app: &AppKey| {
             let owned = self.inner.apps.lock();
@@ -296,23 +303,8 @@ impl Owner {
             if report.state == ReportedState::Gone {
                 tokio::spawn(self.clone().clear_tombstone(report.clone()));
             }
-            {
-                let memory = self.inner.apps.lock().memory(&app);
-                let key = (report.uid, report.node, report.backend.clone());
-                let mut memory = memory.lock();
-                let newer = memory
-                    .reports
-                    .get(&key)
-                    .is_none_or(|old| old.epoch <= report.epoch);
-                if newer {
-                    if report.state != ReportedState::Ready && !memory.reports.contains_key(&key) {
-                        // Without a report, its jobs counted as ended. That may affect the
-                        // decision.
-                        memory.next_look = Timestamp::default();
-                    }
-                    memory.reports.insert(key, report);
-                }
-            }
+            let memory = self.inner.apps.lock().memory(&app);
+            memory.lock().report(report);
             self.look_at([app]);
         }
     }
@@ -337,7 +329,7 @@ impl Owner {
         }
     }
 
-    /// Removes sites that left the federation from all tombstones.
+    /// Removes sites that left the federation from all tombstones, and the objects of their volumes.
     async fn release_departed(self, groups: Vec<GroupId>) {
         let catalog = &self.inner.federation.catalog;
         let departed = catalog.departures();
@@ -358,6 +350,11 @@ impl Owner {
                         info!(app = %tomb.app, %error, "a tombstone stays for now");
                     }
                 }
+                let kept = volumes::under(catalog, group, records::VOLUMES);
+                for volume in kept.iter().filter(|volume| !waits(&volume.spec.target)) {
+                    all_done = false;
+                    failed |= volumes::withdraw(catalog, &volume.spec).await.is_err();
+                }
                 if all_done {
                     break;
                 }
@@ -375,7 +372,7 @@ impl Owner {
             async move {
                 let looked = Effects::new(&owner).work_on(&app, &memory).await;
                 let group = owner.inner.federation.catalog.group_of(&app);
-                owner.change(|owned| owned.done(&app, group, looked, now(), Instant::now()));
+                owner.change(|owned| owned.done(&app, group, looked, steady_now(), Instant::now()));
             }
         };
         work_queue::dispatch(AT_ONCE, &self.inner.wake, next, work).await;
@@ -385,7 +382,7 @@ impl Owner {
 fn app_of_key(key: &str) -> Option<AppKey> {
     let mut parts = key.splitn(3, '/');
     let (_, namespace, name) = (parts.next()?, parts.next()?, parts.next()?);
-    Some(AppKey::new(namespace, name))
+    Some(records::app_of(namespace, name))
 }
 
 /// The applications that the owner has to look at after these changes. `is_news` leaves out the
@@ -431,149 +428,17 @@ fn concerns_owner(change: &Change) -> bool {
     change.key.starts_with(records::ASSIGN) || is_same() != Some(true)
 }
 
-/// An application with the catalog entries that it was read from.
-pub(super) struct Loaded {
-    pub(super) app: StoredApp,
-    pub(super) object: Value,
-    pub(super) entry: Entry,
-    pub(super) assign: Option<Entry>,
-    pub(super) placement: Option<(Value, Entry)>,
-    pub(super) status: PlacementStatus,
-    /// The status of the application.
-    pub(super) shown: ApplicationStatus,
-    /// What the policy was resolved with.
-    definitions: Arc<Definitions>,
-}
-
-impl Loaded {
-    /// Reads the assignment and the placement, if they have changed. `None`: the assignment cannot
-    /// be read, so the application may run anywhere.
-    fn read_rest(mut self, catalog: &Catalog, group: GroupId) -> Option<Self> {
-        let app = &self.app.app;
-        let assign_key = records::assign_key(app);
-        let placement_key = records::object_key("placements", &app.namespace, &app.name);
-        let revision = |key: &str| Some(catalog.host.get(group, key)?.modified);
-        let known = |entry: Option<&Entry>| entry.map(|entry| entry.modified);
-        let placement = self.placement.as_ref().map(|(_, entry)| entry);
-        if revision(&assign_key) == known(self.assign.as_ref())
-            && revision(&placement_key) == known(placement)
-        {
-            return Some(self);
-        }
-        let assign = catalog.find::<Assigned>(group, &assign_key);
-        let assign = assign
-            .inspect_err(|error| warn!(%app, error, "the application stays as it is"))
-            .ok()?;
-        let placement = catalog.read::<Value>(group, &placement_key);
-        self.status = placement
-            .as_ref()
-            .and_then(|(object, _)| object.get("status").cloned())
-            .and_then(|status| serde_json::from_value(status).ok())
-            .unwrap_or_default();
-        self.placement = placement;
-        self.app.decision.clone_from(&self.status.decision);
-        self.app.assign = assign
-            .as_ref()
-            .map(|(assign, entry)| (assign.clone(), entry.epoch()));
-        self.assign = assign.map(|(_, entry)| entry);
-        Some(self)
-    }
-
-    /// The size of its entries in the catalog.
-    pub(super) fn bytes(&self) -> usize {
-        let placement = self.placement.as_ref().map(|(_, entry)| entry);
-        let others = [self.assign.as_ref(), placement].into_iter().flatten();
-        let others: usize = others.map(|entry| entry.value.len()).sum();
-        self.entry.value.len() + others
-    }
-
-    /// Whether the application was not written since it was read.
-    pub(super) fn is_current(&self, catalog: &Catalog) -> bool {
-        let app = &self.app.app;
-        let key = records::object_key("applications", &app.namespace, &app.name);
-        let newest = catalog.host.get(catalog.group_of(app), &key);
-        newest.is_some_and(|newest| newest.modified == self.entry.modified)
-    }
-
-    /// The newest revision among its entries.
-    pub(super) fn revision(&self) -> Revision {
-        let others = [
-            self.assign.as_ref(),
-            self.placement.as_ref().map(|(_, entry)| entry),
-        ];
-        let others = others.into_iter().flatten().map(|entry| entry.modified);
-        others.fold(self.entry.modified, Revision::max)
-    }
-}
-
-/// Reads everything that is stored about an application. An unchanged object is taken from
-/// `before`. `None`: it does not exist, or is damaged.
-pub(super) fn load(
-    catalog: &Catalog,
-    federation: &Federation,
-    defaults: &Defaults,
-    app: &AppKey,
-    before: Option<Loaded>,
-) -> Option<Loaded> {
-    let group = catalog.group_of(app);
-    let key = records::object_key("applications", &app.namespace, &app.name);
-    let entry = catalog.host.get(group, &key)?;
-    let definitions = federation.definitions();
-    let is_same = |before: &Loaded| {
-        before.entry.modified == entry.modified && Arc::ptr_eq(&before.definitions, &definitions)
-    };
-    if let Some(before) = before.filter(is_same) {
-        return before.read_rest(catalog, group);
-    }
-    let object: Value = catalog::parse(&key, &entry)?;
-    let (spec, unread) = spec_of(&object);
-    let (mut policy, needs, errors) = resolve(&spec, &app.namespace, &definitions, defaults);
-    if let Some(error) = unread.or_else(|| errors.into_iter().next()) {
-        // An API server of another version has accepted this spec. No site suits it, so the
-        // application stays where it runs, shows the reason, and can be deleted.
-        let wrong = Constraint::Unsupported(unsupported(&error));
-        policy.require.insert(0, wrong);
-    }
-    let shown = object.get("status").cloned();
-    let shown = shown.and_then(|status| serde_json::from_value(status).ok());
-    let shown: ApplicationStatus = shown.unwrap_or_default();
-    let uid = object.pointer("/metadata/uid").and_then(Value::as_str)?;
-    let loaded = Loaded {
-        app: StoredApp {
-            app: app.clone(),
-            uid: uid.parse().ok()?,
-            generation: object
-                .pointer("/metadata/generation")
-                .and_then(Value::as_i64)
-                .unwrap_or(1),
-            spec,
-            needs,
-            policy,
-            deleting: object.pointer("/metadata/deletionTimestamp").is_some(),
-            assign: None,
-            decision: None,
-        },
-        object,
-        entry,
-        assign: None,
-        placement: None,
-        status: PlacementStatus::default(),
-        shown,
-        definitions,
-    };
-    loaded.read_rest(catalog, group)
-}
-
 #[cfg(test)]
 mod tests {
     use krake_consensus::{Command, Expect};
+    use krake_owner::{Memory, Step, plan};
     use serde_json::json;
 
     use super::*;
     use crate::catalog::put;
     use crate::config::Config;
     use crate::kinds::FINALIZER;
-    use crate::owner::plan::{Memory, Step, plan};
+    use crate::owner::loaded::{Loaded, load};
     use crate::run;
     use crate::testing::{LIMIT, alone};
 
@@ -671,7 +536,7 @@ mod tests {
         let (group, command) = (catalog.group_of(&shop), Command::new(vec![written]));
         catalog.host.propose(group, command, LIMIT).await.unwrap();
         let defaults = run::defaults(&Config::default());
-        load(catalog, federation, &defaults, &shop, None).unwrap()
+        load(federation, &defaults, &shop, None).unwrap()
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -709,7 +574,7 @@ mod tests {
             let told = loaded.app.policy.require[0].to_string();
             let expected = format!("{wrong} is not valid in this version of krake-node (");
             assert!(told.starts_with(&expected), "{told}");
-            let manifests = &loaded.app.spec.source.manifests;
+            let manifests = loaded.manifests(&federation.catalog, None);
             assert_eq!(manifests.len(), 1, "{wrong} says nothing of the rest");
             object["metadata"]["deletionTimestamp"] = "2026-12-17T00:00:00Z".into();
             let deleted = stored(&federation, &object).await;

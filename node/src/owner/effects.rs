@@ -1,28 +1,27 @@
-//! Carries out the steps of [`super::plan`], and writes the results to the catalog.
+//! Carries out the steps of [`krake_owner::plan`], and writes the results to the catalog.
 
 use std::sync::Arc;
 
 use krake_consensus::{Command, Entry, Expect, Operation, Part, ProposeError};
-use krake_model::application::{AppPhase, CopyRole, CopyState, CopyStatus};
+use krake_model::application::AppPhase;
 use krake_model::decision::{Outcome, Target};
-use krake_model::{AppKey, DecisionRecord, GroupId, Resources, Revision, Timestamp};
+use krake_model::{AppKey, DecisionRecord, GroupId, Resources, Revision, Steady};
+use krake_owner::exchange::is_voluntary;
+use krake_owner::leases::number;
+use krake_owner::status::{EventDraft, assign_event, says_the_same, status, status_events};
+use krake_owner::{Memory, Step, next_revision, plan};
 use krake_placement::trade::Terms;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::{debug, info};
 
 use super::apps::Looked;
-use super::controller::{Loaded, Owner, load};
-use super::plan::leases::number;
-use super::plan::{Memory, Step, StoredApp, is_change, is_voluntary, plan};
-use super::status::{
-    EventDraft, Inputs, assign_event, phase_event, says_it_ended, says_the_same, status,
-    volumes_event,
-};
+use super::controller::Owner;
+use super::loaded::{Loaded, Placement, load};
 use crate::catalog::{Catalog, PATIENCE};
-use crate::clock::now;
+use crate::clock::{now, steady_now};
 use crate::formats;
-use crate::kinds::{FINALIZER, has_finalizer};
+use crate::kinds::{FINALIZER, event};
 use crate::records::{self, Assigned, DecisionSummary, HISTORY_MAX, PlacementStatus, Tombstone};
 use crate::rpc::{Reply, Request, Reserve};
 
@@ -55,21 +54,15 @@ impl<'a> Effects<'a> {
 
     fn load(&self, app: &AppKey, before: Option<Loaded>) -> Option<Loaded> {
         let inner = &self.owner.inner;
-        load(
-            &inner.federation.catalog,
-            &inner.federation,
-            &inner.defaults,
-            app,
-            before,
-        )
+        load(&inner.federation, &inner.defaults, app, before)
     }
 
     /// When to look again after a failed step. If the application was written meanwhile, that may
     /// be the reason, and the owner looks again at once: it does not see changes of fields that it
     /// does not read.
-    fn retry_at(&self, loaded: &Loaded) -> Timestamp {
+    fn retry_at(&self, loaded: &Loaded) -> Steady {
         let is_current = loaded.is_current(self.catalog());
-        now().plus_millis(if is_current { RETRY_MS } else { 0 })
+        steady_now().plus_millis(if is_current { RETRY_MS } else { 0 })
     }
 
     /// Works on an application until there is nothing to do.
@@ -83,19 +76,8 @@ impl<'a> Effects<'a> {
                 return Looked::Gone;
             };
             self.owner.has_seen(app, loaded.revision());
-            if loaded.app.deleting && !has_finalizer(&loaded.object, FINALIZER) {
-                // No copy is left. Other programs' finalizers still keep the object.
+            if loaded.is_released {
                 return Looked::Gone;
-            }
-            forget_others(&loaded, memory);
-            let mut copies = loaded.status.copies.iter();
-            let has_ended = says_it_ended(&loaded.object["status"]);
-            let is_ready = |copy: &&CopyStatus| {
-                copy.role == CopyRole::Active && (copy.state == CopyState::Ready || has_ended)
-            };
-            if let Some(copy) = copies.find(is_ready) {
-                // The stored status counts, too: an earlier owner may have seen the copy ready.
-                memory.lock().was_ready = Some(copy.epoch);
             }
             let step = {
                 // Locked before the moment is taken, so that news which arrive later lead to
@@ -117,6 +99,14 @@ impl<'a> Effects<'a> {
                     self.owner.inner.kept.lock().put(loaded);
                     return Looked::Again(next);
                 }
+                Step::FindClaims => {
+                    let (agent, claims) = (&self.owner.inner.agent, &loaded.app.outline.claims);
+                    let found = agent.find_claims(app, claims).await;
+                    memory
+                        .lock()
+                        .found_claims(loaded.app.generation, found, steady_now());
+                    Ok(())
+                }
                 Step::Reserve(target, record) => {
                     self.reserve(&loaded, memory, target, *record).await;
                     Ok(())
@@ -133,8 +123,7 @@ impl<'a> Effects<'a> {
                     info!(%app, reason = decision.reason, "no site fits");
                     let written = self.write_status(&loaded, memory, Some(&decision)).await;
                     if written.is_err() {
-                        // The decision is not shown yet.
-                        memory.lock().unplaceable = None;
+                        memory.lock().not_written(true);
                     }
                     written
                 }
@@ -154,13 +143,12 @@ impl<'a> Effects<'a> {
             };
             if let Err(error) = result {
                 debug!(%app, error, "tried again later");
-                // The next look makes a new decision.
-                memory.lock().next_look = Timestamp::default();
+                memory.lock().not_written(false);
                 return Looked::Again(self.retry_at(&loaded));
             }
             before = Some(loaded);
         }
-        Looked::Again(now().plus_millis(RETRY_MS))
+        Looked::Again(steady_now().plus_millis(RETRY_MS))
     }
 
     async fn reserve(
@@ -175,19 +163,24 @@ impl<'a> Effects<'a> {
             is_voluntary: true,
             ..Terms::default()
         });
-        let reply = self.ask_for_room(app, &target, record.needs, terms).await;
+        let world = self.owner.inner.federation.moment();
+        let revision =
+            next_revision(app, &memory.lock(), &world).map(|earlier| &*earlier.outline.digest);
+        let reply = self
+            .ask_for_room(loaded, revision, &target, record.needs, terms)
+            .await;
         let mut memory = memory.lock();
         match reply {
-            Ok(Reply::Reserved) => memory.reserved = Some(Box::new((target, record))),
+            Ok(Reply::Reserved) => memory.reserved(target, record),
             Ok(Reply::Forbidden { reason }) => {
                 let (generation, site) = (app.generation, target.to_string());
-                if memory.forbid(target, generation, reason.clone(), now()) {
+                if memory.forbid(target, generation, reason.clone(), steady_now()) {
                     info!(app = %app.app, site, reason, "the site does not admit it");
                 }
             }
             Ok(Reply::Refused { reason }) => {
                 info!(app = %app.app, site = %target, reason, "the site refused");
-                memory.refuse(target, app.generation, reason, now());
+                memory.refuse(target, app.generation, reason, steady_now());
             }
             Ok(
                 Reply::Noted(_)
@@ -196,13 +189,14 @@ impl<'a> Effects<'a> {
                 | Reply::Readmitted { .. }
                 | Reply::Replica(_)
                 | Reply::IfTheseLeave(_)
+                | Reply::Backends(_)
                 | Reply::Cost(_),
             ) => {}
             Ok(Reply::Later) => debug!(app = %app.app, site = %target, "the site is asked later"),
             Ok(Reply::Error { message }) | Err(message) => {
                 let reason = format!("it could not be asked: {message}");
                 debug!(app = %app.app, site = %target, reason, "no reservation");
-                memory.not_asked(target, app.generation, reason, now());
+                memory.not_asked(target, app.generation, reason, steady_now());
             }
         }
     }
@@ -212,10 +206,17 @@ impl<'a> Effects<'a> {
         let app = &loaded.app;
         let decided = app.decision.as_ref().map(|decision| decision.needs);
         let needs = decided.unwrap_or(app.needs.resources);
-        match self.ask_for_room(app, &target, needs, None).await {
+        let fallback = app
+            .assigned()
+            .and_then(|assign| assign.legacy.fallback.as_ref());
+        let revision = fallback.map(|fallback| &*fallback.revision);
+        match self
+            .ask_for_room(loaded, revision, &target, needs, None)
+            .await
+        {
             Ok(Reply::Refused { reason } | Reply::Forbidden { reason }) => {
                 info!(app = %app.app, site = %target, reason, "the site does not keep the capacity");
-                memory.lock().not_held(app, target, reason, now());
+                memory.lock().not_held(app, target, reason, steady_now());
             }
             Ok(_) => {}
             // The promise lasts longer than a short interruption.
@@ -223,15 +224,17 @@ impl<'a> Effects<'a> {
         }
     }
 
-    /// Asks a site to reserve capacity, on these terms if there are any.
+    /// Asks a site to reserve capacity, on these terms if there are any. `revision` is the digest of
+    /// an earlier revision that is to run there.
     pub(super) async fn ask_for_room(
         &self,
-        app: &StoredApp,
+        loaded: &Loaded,
+        revision: Option<&str>,
         target: &Target,
         needs: Resources,
         terms: Option<Terms>,
     ) -> Result<Reply, String> {
-        let inner = &self.owner.inner;
+        let (inner, app) = (&self.owner.inner, &loaded.app);
         let group = self.catalog().group_of(&app.app);
         let term = self
             .catalog()
@@ -247,7 +250,8 @@ impl<'a> Effects<'a> {
             needs,
             term,
             generation: app.generation,
-            manifests: serde_json::to_vec(&app.spec.source.manifests).unwrap_or_default(),
+            manifests: serde_json::to_vec(&loaded.manifests(self.catalog(), revision))
+                .unwrap_or_default(),
         };
         let terms = terms.filter(|_| inner.federation.all_read(formats::EXCHANGE));
         if target.node == inner.federation.own {
@@ -288,7 +292,7 @@ impl<'a> Effects<'a> {
         }
         let mut operations = vec![
             Operation::Check {
-                key: records::object_key("applications", &app.namespace, &app.name),
+                key: records::app_key(app),
                 expect: Expect::Revision(loaded.entry.modified),
             },
             Operation::Put {
@@ -298,23 +302,14 @@ impl<'a> Effects<'a> {
             },
         ];
         if let Some(decision) = &decision {
-            let mut placement = loaded.status.clone();
-            push_decision(&mut placement, decision);
-            operations.push(put_placement(loaded, &placement));
+            let mut placement = loaded.placement();
+            push_decision(&mut placement.status, decision);
+            operations.push(put_placement(loaded, placement));
         }
-        let old = loaded.app.assign.as_ref().map(|(assign, _)| &assign.sites);
-        let draft = assign_event(old, &next, decision.as_ref());
+        let draft = assign_event(before, &next, decision.as_ref(), &memory.lock());
         operations.extend(self.event_operations(loaded, draft.as_slice()));
         self.propose(group, operations).await?;
-        {
-            let mut memory = memory.lock();
-            memory.reserved = None;
-            memory.unplaceable = None;
-            memory.waiting = None;
-            memory.excluded = false;
-            memory.better_since = None;
-            note_move(&mut memory, decision.as_ref(), now());
-        }
+        memory.lock().assigned(decision.as_ref(), now());
         // The status is written when the next plan has nothing to do.
         Ok(())
     }
@@ -325,17 +320,9 @@ impl<'a> Effects<'a> {
         memory: &Arc<Mutex<Memory>>,
         decision: Option<&DecisionRecord>,
     ) -> Result<(), Later> {
-        let before = &loaded.shown;
+        let before = &loaded.app.status;
         let world = self.owner.inner.federation.moment();
-        let mut after = {
-            let memory = memory.lock();
-            let inputs = Inputs {
-                app: &loaded.app,
-                memory: &memory,
-                before,
-            };
-            status(inputs, &world, loaded.app.policy.detect_after)
-        };
+        let mut after = status(&loaded.app, &memory.lock(), &world);
         // A new decision to stay is written even if the status does not change.
         let is_news = decision.is_some_and(|decision| decision.outcome == Outcome::Kept);
         let started = loaded
@@ -349,8 +336,7 @@ impl<'a> Effects<'a> {
             // Most copies are ready a moment later. This saves two of three writes.
             return Err("the copies have only just been assigned".to_owned());
         }
-        let drafts = [phase_event(before, &after), volumes_event(before, &after)];
-        let drafts: Vec<EventDraft> = drafts.into_iter().flatten().collect();
+        let drafts = status_events(before, &after);
         if !is_news && says_the_same(before, &after) && drafts.is_empty() {
             return Ok(());
         }
@@ -359,20 +345,20 @@ impl<'a> Effects<'a> {
             after.decision = Some(decision.id.clone());
         }
         let app = &loaded.app.app;
-        let mut object = loaded.object.clone();
+        let mut object = loaded.object();
         object["status"] = json!(after);
-        let mut placement = loaded.status.clone();
-        placement.copies.clone_from(&after.copies);
+        let mut placement = loaded.placement();
+        placement.status.copies.clone_from(&after.copies);
         if let Some(decision) = decision {
-            push_decision(&mut placement, decision);
+            push_decision(&mut placement.status, decision);
         }
         let mut operations = vec![Operation::Put {
-            key: records::object_key("applications", &app.namespace, &app.name),
+            key: records::app_key(app),
             value: records::write(&object),
             expect: Expect::Revision(loaded.entry.modified),
         }];
         if loaded.placement.is_some() || decision.is_some() {
-            operations.push(put_placement(loaded, &placement));
+            operations.push(put_placement(loaded, placement));
         }
         operations.extend(self.event_operations(loaded, &drafts));
         let group = self.catalog().group_of(app);
@@ -385,7 +371,7 @@ impl<'a> Effects<'a> {
     fn event_operations(&self, loaded: &Loaded, drafts: &[EventDraft]) -> Vec<Operation> {
         let app = &loaded.app.app;
         let group = self.catalog().group_of(app);
-        let prefix = format!("events/{}/{}.", app.namespace, app.name);
+        let prefix = records::prefix_of("events", app);
         let (known, _) = self.catalog().host.list(group, &prefix);
         let mut operations = Vec::new();
         let surplus = (known.len() + drafts.len()).saturating_sub(EVENTS_MAX);
@@ -402,7 +388,7 @@ impl<'a> Effects<'a> {
             let name = format!("{}.{}", app.name, &suffix[..16]);
             operations.push(Operation::Put {
                 key: records::object_key("events", &app.namespace, &name),
-                value: records::write(&event(loaded, draft, &name, now())),
+                value: records::write(&event(app, loaded.app.uid, draft, &name)),
                 expect: Expect::Any,
             });
         }
@@ -414,8 +400,8 @@ impl<'a> Effects<'a> {
     async fn finish(&self, loaded: &Loaded, tombstone: Option<Tombstone>) -> Result<(), Later> {
         let app = &loaded.app.app;
         let group = self.catalog().group_of(app);
-        let others: Vec<Value> = loaded
-            .object
+        let mut object = loaded.object();
+        let others: Vec<Value> = object
             .pointer("/metadata/finalizers")
             .and_then(Value::as_array)
             .into_iter()
@@ -423,7 +409,7 @@ impl<'a> Effects<'a> {
             .filter(|finalizer| *finalizer != FINALIZER)
             .cloned()
             .collect();
-        let key = records::object_key("applications", &app.namespace, &app.name);
+        let key = records::app_key(app);
         let unchanged = Expect::Revision(loaded.entry.modified);
         let mut operations = Vec::new();
         if others.is_empty() {
@@ -433,7 +419,6 @@ impl<'a> Effects<'a> {
             });
         } else {
             // Other programs' finalizers keep the object.
-            let mut object = loaded.object.clone();
             object["metadata"]["finalizers"] = others.into();
             operations.push(Operation::Put {
                 key,
@@ -441,15 +426,18 @@ impl<'a> Effects<'a> {
                 expect: unchanged,
             });
         }
-        operations.push(Operation::Delete {
-            key: records::assign_key(app),
-            expect: Expect::Any,
-        });
-        operations.push(Operation::Delete {
-            key: records::object_key("placements", &app.namespace, &app.name),
-            expect: Expect::Any,
-        });
-        let prefix = format!("events/{}/{}.", app.namespace, app.name);
+        let placement = records::object_key("placements", &app.namespace, &app.name);
+        for key in [
+            records::assign_key(app),
+            placement,
+            records::history_key(app),
+        ] {
+            operations.push(Operation::Delete {
+                key,
+                expect: Expect::Any,
+            });
+        }
+        let prefix = records::prefix_of("events", app);
         let events = Part {
             most: 200,
             ..Part::all(&prefix)
@@ -478,29 +466,6 @@ impl<'a> Effects<'a> {
     }
 }
 
-/// Notes an assignment for exchanges. It ends the one in which the application takes part.
-fn note_move(memory: &mut Memory, decision: Option<&DecisionRecord>, now: Timestamp) {
-    let Some(decision) = decision else {
-        return;
-    };
-    let ready = memory.trade.ready().map(|ready| &ready.site);
-    let is_exchange = ready.is_some() && ready == decision.chosen.as_ref();
-    if !is_exchange {
-        memory.trade.abort(now);
-    }
-    if decision.outcome == Outcome::Moved && (is_exchange || is_voluntary(decision)) {
-        memory.trade.moved(now);
-    } else {
-        memory.trade.placed();
-    }
-}
-
-/// Forgets reports about an earlier application of the same name.
-fn forget_others(loaded: &Loaded, memory: &Arc<Mutex<Memory>>) {
-    let uid = loaded.app.uid;
-    memory.lock().reports.retain(|(of, ..), _| *of == uid);
-}
-
 fn expect(entry: Option<&Entry>) -> Expect {
     entry.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified))
 }
@@ -511,7 +476,10 @@ fn push_decision(placement: &mut PlacementStatus, decision: &DecisionRecord) {
         [old.outcome, decision.outcome] == [Outcome::Unplaceable; 2]
     };
     if let Some(old) = placement.decision.take()
-        && is_change(old.outcome)
+        && matches!(
+            old.outcome,
+            Outcome::Placed | Outcome::Moved | Outcome::Unplaceable
+        )
         && !still(&old)
     {
         placement.history.insert(0, DecisionSummary::from(&old));
@@ -520,7 +488,7 @@ fn push_decision(placement: &mut PlacementStatus, decision: &DecisionRecord) {
     placement.decision = Some(decision.clone());
 }
 
-fn put_placement(loaded: &Loaded, placement: &PlacementStatus) -> Operation {
+fn put_placement(loaded: &Loaded, placement: Placement) -> Operation {
     let app = &loaded.app.app;
     let metadata = loaded.placement.as_ref().map_or_else(
         || {
@@ -533,7 +501,7 @@ fn put_placement(loaded: &Loaded, placement: &PlacementStatus) -> Operation {
                     "name": app.name, "uid": loaded.app.uid, "controller": true}],
             })
         },
-        |(object, _)| object.get("metadata").cloned().unwrap_or_default(),
+        |_| placement.metadata,
     );
     Operation::Put {
         key: records::object_key("placements", &app.namespace, &app.name),
@@ -541,41 +509,10 @@ fn put_placement(loaded: &Loaded, placement: &PlacementStatus) -> Operation {
             "apiVersion": "krake.dev/v1",
             "kind": "Placement",
             "metadata": metadata,
-            "status": placement,
+            "status": placement.status,
         })),
-        expect: expect(loaded.placement.as_ref().map(|(_, entry)| entry)),
+        expect: expect(loaded.placement.as_ref()),
     }
-}
-
-fn event(loaded: &Loaded, draft: &EventDraft, name: &str, at: Timestamp) -> Value {
-    let app = &loaded.app.app;
-    let time = at.to_seconds_string();
-    json!({
-        "apiVersion": "krake.dev/v1",
-        "kind": "Event",
-        "metadata": {
-            "name": name,
-            "namespace": app.namespace,
-            "uid": uuid::Uuid::new_v4(),
-            "creationTimestamp": time,
-        },
-        "involvedObject": {
-            "apiVersion": "krake.dev/v1",
-            "kind": "Application",
-            "namespace": app.namespace,
-            "name": app.name,
-            "uid": loaded.app.uid,
-        },
-        "type": draft.kind,
-        "reason": draft.reason,
-        "message": draft.message,
-        "source": {"component": "krake"},
-        "reportingComponent": "krake",
-        "reportingInstance": "",
-        "firstTimestamp": time,
-        "lastTimestamp": time,
-        "count": 1,
-    })
 }
 
 /// Writes a changed tombstone, or removes it when it names no site any more.

@@ -10,17 +10,19 @@ use std::time::Duration;
 use futures::future::{FutureExt as _, OptionFuture};
 use krake_model::decision::Target;
 use krake_model::{AppKey, AppUid, NodeId, Timestamp};
+use krake_owner::Memory;
+use krake_owner::exchange::{Displace, Told, displace, needs_now};
 use krake_placement::trade::{Action, Answer, Newcomer, Terms, Trade};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::debug;
 
-use super::controller::{Loaded, Owner, load};
+use super::controller::Owner;
 use super::effects::Effects;
-use super::plan::{Memory, Told, displace, needs_now};
+use super::loaded::{Loaded, load};
 use crate::clock::now;
 use crate::rpc::client::ask_within;
-use crate::rpc::{Displace, Release, Reply, Request};
+use crate::rpc::{Release, Reply, Request};
 
 /// How often exchanges continue, and sites learn of their copies.
 const TICK: Duration = Duration::from_secs(1);
@@ -126,8 +128,7 @@ impl Owner {
 
     fn stored(&self, app: &AppKey) -> Option<Loaded> {
         let inner = &self.inner;
-        let federation = &inner.federation;
-        load(&federation.catalog, federation, &inner.defaults, app, None)
+        load(&inner.federation, &inner.defaults, app, None)
     }
 
     async fn act(self, app: AppKey, action: Action) {
@@ -190,7 +191,7 @@ impl Owner {
             needs_now(&loaded.app, &memory)
         };
         let effects = Effects::new(self);
-        let asked = effects.ask_for_room(&loaded.app, site, needs, Some(terms));
+        let asked = effects.ask_for_room(&loaded, None, site, needs, Some(terms));
         match asked.await {
             Ok(Reply::Reserved) => Some(Answer::Reserved),
             Ok(Reply::IfTheseLeave(leavers)) => Some(Answer::IfTheseLeave(leavers)),

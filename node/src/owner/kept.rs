@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use krake_model::AppKey;
 
-use super::controller::Loaded;
+use super::loaded::Loaded;
 
 /// The largest size of what is kept, as it is stored in the catalog. In memory it takes several
 /// times as much. Applications beyond that are read again for each look.

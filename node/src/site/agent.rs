@@ -2,6 +2,7 @@
 //!
 //! For each application it compares the catalog with the backend, acts, and reports the result. It
 //! repeats this whenever one of them changes, and after a pause when something failed.
+//! [`krake_agent`] makes the decisions, and this module carries them out.
 
 mod copy_reports;
 mod exchange;
@@ -9,36 +10,33 @@ mod inventory;
 mod leases;
 mod probe;
 mod reconcile;
-mod replicas;
+mod removal;
 #[cfg(test)]
 mod tests;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use krake_agent::machine::{Machine, PAUSE_MAX, PAUSE_MIN};
 use krake_consensus::Batch;
 use krake_driver::{Backend, Inventory};
+use krake_model::application::Assignment;
+use krake_model::volume::KeptVolume;
 use krake_model::{AppKey, AppUid, Epoch, GroupId, NodeId, Resources};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast::error::RecvError, mpsc, watch};
 use tracing::{debug, warn};
 
 use crate::federation::{Federation, NOT_ASKED};
-use crate::records::{self, AssignRecord, CopyReport, Tombstone};
+use crate::records::{self, Assigned, CopyReport, Tombstone};
 use crate::site::ledger::Ledger;
 use crate::site::market::Market;
 use crate::site::reservations::Reservations;
 use crate::tasks::Tasks;
 use crate::work_queue::{self, WorkQueue};
 
-/// The pause after the first failure. It doubles with each further one.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
-/// The longest pause.
-const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// When repairs of a copy follow each other sooner than this, another program keeps changing it
-/// back, and the pauses between repairs grow.
-const REPAIRS_APART: Duration = Duration::from_secs(1);
 /// Applications that are worked on at once. Each mostly waits for the cluster's API server, which
 /// must not be overloaded.
 const AT_ONCE: usize = 32;
@@ -70,11 +68,16 @@ pub struct SiteBackend {
     pub promising: tokio::sync::Mutex<()>,
     /// Tells that the next inventory will end a reservation.
     has_settled: Notify,
+    /// How long volumes are kept. `None`: without end.
+    keep_volumes_for: Option<Duration>,
+    /// The volumes that it keeps, unless they have changed since they were read. Held while they are
+    /// changed or published.
+    kept: tokio::sync::Mutex<Option<Vec<KeptVolume>>>,
 }
 
 impl SiteBackend {
     /// A backend that has not been asked yet.
-    pub fn new(name: String, driver: Arc<dyn Backend>) -> Self {
+    pub fn new(name: String, driver: Arc<dyn Backend>, keep_volumes_for: Option<Duration>) -> Self {
         Self {
             name,
             driver,
@@ -85,6 +88,8 @@ impl SiteBackend {
             market: Mutex::default(),
             promising: tokio::sync::Mutex::default(),
             has_settled: Notify::new(),
+            keep_volumes_for,
+            kept: tokio::sync::Mutex::default(),
         }
     }
 }
@@ -111,13 +116,8 @@ struct Work {
     reports: BTreeMap<CopyKey, CopyReport>,
     /// Reports that the owner does not have yet.
     unsent: BTreeSet<CopyKey>,
-    /// The assignment that was last applied for each copy since the process started.
-    applied: BTreeMap<CopyKey, Epoch>,
-    /// The assignment for which capacity was last reserved.
-    promised: BTreeMap<CopyKey, Epoch>,
-    /// When each copy was last repaired after changes by others, and the shortest pause before the
-    /// next repair.
-    repairs: BTreeMap<CopyKey, (Instant, Duration)>,
+    /// The state machine of each copy that should run.
+    machines: BTreeMap<CopyKey, Machine>,
     /// Copies that the backends had when this node started, until they are known to be gone.
     orphans: BTreeMap<AppKey, BTreeMap<AppUid, Epoch>>,
     /// Copies outside the federation's view that were logged once. The restored catalog does not
@@ -147,6 +147,8 @@ struct Inner {
     leases: leases::Leases,
     wake: Notify,
     unsent: Notify,
+    /// Tells that kept volumes have changed.
+    volumes: Notify,
     /// Counts changes of capacity, health or API kinds.
     changed: watch::Sender<u64>,
     local_owner: mpsc::Sender<CopyReport>,
@@ -179,6 +181,7 @@ impl Agent {
                 leases: leases::Leases::default(),
                 wake: Notify::new(),
                 unsent: Notify::new(),
+                volumes: Notify::new(),
                 changed: watch::Sender::new(0),
                 local_owner,
             }),
@@ -209,6 +212,7 @@ impl Agent {
         tasks.spawn("agent::follow_leaders", self.clone().follow_leaders());
         tasks.spawn("agent::dispatch", self.clone().dispatch());
         tasks.spawn("agent::send_reports", self.clone().send_reports());
+        tasks.spawn("agent::tend_volumes", self.clone().tend_volumes());
         tasks.spawn("agent::keep_leases", self.clone().keep_leases());
     }
 
@@ -285,7 +289,7 @@ impl Agent {
         let mut apps = self.inner.ledger.apps();
         apps.extend(self.inner.work.lock().orphans.keys().cloned());
         for group in catalog.shard_groups() {
-            for (_, assign, _) in catalog.read_all::<AssignRecord>(group, records::ASSIGN) {
+            for (_, assign, _) in catalog.read_all::<Assigned>(group, records::ASSIGN) {
                 if listed_in(&assign, own) {
                     apps.push(assign.app);
                 }
@@ -325,7 +329,7 @@ impl Agent {
             let versions = [&change.entry, &change.previous];
             for entry in versions.into_iter().flatten() {
                 if change.key.starts_with(records::ASSIGN) {
-                    if let Ok(assign) = records::read::<AssignRecord>(&change.key, &entry.value)
+                    if let Ok(assign) = records::read::<Assigned>(&change.key, &entry.value)
                         && listed_in(&assign, own)
                     {
                         apps.push(assign.app);
@@ -433,32 +437,10 @@ impl Agent {
         work_queue::dispatch(AT_ONCE, &self.inner.wake, next, work).await;
     }
 
-    /// How long to wait before repairing a copy. `None`: the repair starts now. When another
-    /// program undoes each repair at once, the pauses grow.
-    fn before_repair(&self, copy: &CopyKey) -> Option<Duration> {
-        let now = Instant::now();
-        let mut work = self.inner.work.lock();
-        let (pause, since) = match work.repairs.get(copy) {
-            Some((at, pause)) => (*pause, now.duration_since(*at)),
-            None => (Duration::ZERO, Duration::MAX),
-        };
-        if since < pause {
-            return Some(pause - since);
-        }
-        let next = if since < pause * 2 + REPAIRS_APART {
-            (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)
-        } else {
-            Duration::ZERO
-        };
-        work.repairs.insert(copy.clone(), (now, next));
-        None
-    }
-
-    /// Notes the end of a repair. The next pause starts then.
-    fn after_repair(&self, copy: &CopyKey) {
-        if let Some((at, _)) = self.inner.work.lock().repairs.get_mut(copy) {
-            *at = Instant::now();
-        }
+    /// Uses the state machine of a copy.
+    fn machine<T>(&self, assignment: &Assignment, using: impl FnOnce(&mut Machine) -> T) -> T {
+        let key = (assignment.uid, assignment.backend.clone());
+        using(self.inner.work.lock().machines.entry(key).or_default())
     }
 
     /// The pause after a failure. It grows with each one.
@@ -473,6 +455,6 @@ impl Agent {
     }
 }
 
-fn listed_in(assign: &AssignRecord, own: NodeId) -> bool {
-    assign.copies.iter().any(|copy| copy.target.node == own)
+fn listed_in(assign: &Assigned, own: NodeId) -> bool {
+    assign.copy_at(own).is_some()
 }

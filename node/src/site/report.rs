@@ -14,14 +14,15 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::clock::now;
-use crate::config::metric_sources::{MetricSource, OWN};
+use crate::config::metric_sources::OWN;
 use crate::datadir::Identity;
 use crate::federation::Federation;
 use crate::formats;
 use crate::site::agent::Agent;
-use crate::site::sources::ask::{Answers, Measured};
 use crate::site::units;
 use crate::site::values::{SourceState, Values};
+use krake_metric_sources::ask::{Answers, Measured};
+use krake_metric_sources::config::MetricSource;
 
 /// The longest error message of a backend in a report.
 const MESSAGE_CHARS_MAX: usize = 500;
@@ -236,7 +237,7 @@ impl Reporter {
         let mut rooms = BTreeMap::new();
         let tells_rooms = self.federation.all_read(formats::REPORT_4);
         let mut prices = BTreeMap::new();
-        let tells_prices = self.federation.all_read(formats::EXCHANGE);
+        let tells_prices = self.federation.exchanges();
         let (mut total_cpu, mut free_cpu) = (0, 0);
         for backend in self.agent.backends() {
             let report = match self.agent.offer(backend) {

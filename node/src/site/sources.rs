@@ -1,18 +1,4 @@
 //! Reads the values of metrics from the site's sources, each at its own interval.
-//!
-//! `ask.rs` asks one source. The other files read the answers of each type, without any IO.
-
-mod answer;
-pub mod ask;
-mod client;
-mod document;
-mod exposition;
-mod flux;
-mod influxql;
-mod ksqldb;
-mod prometheus;
-#[cfg(test)]
-mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,10 +9,10 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use self::ask::Asker;
 use super::report::Reporter;
 use crate::config::Config;
-use crate::config::metric_sources::MetricSource;
+use krake_metric_sources::ask::{self, Asker};
+use krake_metric_sources::config::MetricSource;
 
 /// The smallest part of its interval after which a source is asked again. A part that changes
 /// spreads the requests of sites and sources that were started together.

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use krake_model::Timestamp;
 use krake_model::report::{PUSHED, Reading};
 
-use super::sources::ask::{Answers, Measured};
-use crate::config::metric_sources::{GIVEN_MAX, MetricSource};
+use crate::config::metric_sources::GIVEN_MAX;
+use krake_metric_sources::ask::{Answers, Measured};
+use krake_metric_sources::config::MetricSource;
 
 /// The longest problem of a source in a report, in bytes. All metrics may have one, and the size of
 /// a report is limited.

@@ -118,7 +118,7 @@ impl CatalogStore {
     fn events_of(self: &Arc<Self>, revision: u64, changes: &[Change]) -> Vec<Event> {
         let mut events = Vec::new();
         for (place, change) in changes.iter().enumerate() {
-            let Some(prefix) = WATCHED.iter().find(|kind| change.key.starts_with(**kind)) else {
+            let Some(prefix) = WATCHED.iter().find(|kind| change.key.starts_with(*kind)) else {
                 continue;
             };
             let plural = prefix.trim_end_matches('/').to_owned();
@@ -126,7 +126,7 @@ impl CatalogStore {
             // A client that is cut off between two events of one command continues from the first
             // one. So deletions before the last event have a lower revision: they may be repeated,
             // but are not missed. Written objects have their own revision.
-            let last = changes.iter().rposition(|one| one.key.starts_with(*prefix));
+            let last = changes.iter().rposition(|one| one.key.starts_with(prefix));
             let shown = revision - u64::from(last > Some(place));
             let later = |entry: Entry| {
                 let (overlay, key) = (Arc::clone(&self.overlay), change.key.clone());

@@ -88,6 +88,7 @@ pub fn decide(entries: &[(&str, &[u8])]) -> Vec<u8> {
         has_ended: false,
         jobs_done: false,
         policy: ResolvedPolicy {
+            pin: None,
             require: Vec::new(),
             home: Vec::new(),
             near: Vec::new(),
@@ -100,6 +101,7 @@ pub fn decide(entries: &[(&str, &[u8])]) -> Vec<u8> {
             migration_enabled: None,
             migration_strategy: MigrationStrategy::Surge,
             ready_timeout: Duration::from_secs(60),
+            overlap: Duration::ZERO,
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
         },

@@ -12,9 +12,12 @@ use super::compat::GoneFlags;
 use super::core_metrics::CoreCommand;
 use super::format::{Format, nameless};
 use super::login::LoginArgs;
+use super::moves::MoveArgs;
 use super::pods::exec::ExecArgs;
 use super::pods::forward::ForwardArgs;
 use super::pods::logs::LogsArgs;
+use super::rollout::RolloutCommand;
+use super::upgrade::UpgradeCommand;
 use super::user::UserCommand;
 use crate::client::with_query;
 
@@ -92,7 +95,7 @@ pub struct Global {
     /// Print only data and errors
     #[arg(short, long, global = true)]
     pub quiet: bool,
-    /// Skip the confirmation prompt (only `delete site` asks)
+    /// Skip the confirmation prompt of `delete`
     #[arg(short, long, global = true, env = "KRAKE_YES", hide_env_values = true, action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
     pub yes: bool,
     /// Never prompt: fail if a confirmation is needed and --yes is missing
@@ -134,12 +137,17 @@ pub enum Command {
     Apply(ApplyArgs),
     /// Explain why an application runs where it runs
     Why(WhyArgs),
-    /// List objects: apps, pods, sites, placements, nodes, events, users, …
+    /// List objects: apps, pods, volumes, sites, placements, nodes, events, users, …
     Get(GetArgs),
     /// Show details and events of objects
     Describe(DescribeArgs),
     /// Delete objects by name, or those in manifests
     Delete(DeleteArgs),
+    /// Move an application to a site now, and keep it there
+    Move(MoveArgs),
+    /// Show the revisions of an application, and go back to an earlier one
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
     /// Wait until objects are ready, placed or deleted, or have a condition
     Wait(WaitArgs),
     /// Print the logs of an application's pods
@@ -159,6 +167,9 @@ pub enum Command {
     /// Manage invitations for new sites
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Complete a rolling upgrade of the nodes
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
     /// Show the catalog's Raft groups, and move their leaders
     #[command(subcommand)]
     Consensus(ConsensusCommand),
@@ -517,6 +528,9 @@ pub struct DeleteArgs {
     /// or a metric that applications use
     #[arg(long)]
     pub force: bool,
+    /// Keep the volumes of the applications (see `krakectl get volumes`)
+    #[arg(long)]
+    pub keep_volumes: bool,
     /// No effect: kubectl has this flag, and the federation's messages name it
     #[arg(long, hide = true, allow_negative_numbers = true)]
     pub grace_period: Option<i64>,

@@ -168,6 +168,7 @@ pub(super) fn get_arguments(what: &[&str], all: bool, output: &Format) -> GetArg
 /// The arguments of `delete` for an earlier command.
 pub(super) fn delete_arguments(what: &[&str], wait: bool) -> DeleteArgs {
     DeleteArgs {
+        keep_volumes: false,
         what: selection(what),
         filename: Vec::new(),
         recursive: false,

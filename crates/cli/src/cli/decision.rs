@@ -218,8 +218,8 @@ pub async fn plan(session: &Session, arguments: &PlanArgs) -> Outcome {
             .into());
     }
     let apps: Vec<_> = documents.iter().map(|d| d.object.clone()).collect();
-    let records = match session.client.plan(&apps).await {
-        Ok(records) => records,
+    let (records, warnings) = match session.client.plan_with_warnings(&apps).await {
+        Ok(planned) => planned,
         Err(ClientError::Refused(mut refusal)) => {
             // The node names fields as `applications[3].spec…`.
             let mut reports = Vec::new();
@@ -252,6 +252,9 @@ pub async fn plan(session: &Session, arguments: &PlanArgs) -> Outcome {
     } else {
         let value = json!({"decisions": records});
         session.ui.out(&arguments.output.print(&value))?;
+    }
+    for warning in warnings {
+        session.ui.note(&format!("warning: {warning}"));
     }
     // An application that stays at a site its policy forbids fits nowhere either.
     let fits = |record: &DecisionRecord| {

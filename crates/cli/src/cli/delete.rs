@@ -1,8 +1,13 @@
 //! `delete`.
 
+use std::collections::BTreeSet;
+
 use krake_model::AppKey;
+use krake_model::volume::KEEP_VOLUMES;
+use krake_workload::data::Claims;
 use krake_workload::needs::with_volumes_at;
-use serde_json::Value;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::apply;
 use super::args::{DeleteArgs, DryRun};
@@ -47,6 +52,14 @@ pub async fn run(session: &Session, arguments: &DeleteArgs) -> Outcome {
         );
         return Err(Report::new(Exit::Usage, "usage", text).into());
     }
+    if arguments.keep_volumes {
+        // An older node would accept the annotation, and delete the volumes.
+        kinds::find(&session.client.resources().await?, "volumes").map_err(|_| {
+            let text = "this node is too old to keep volumes, so nothing was deleted";
+            Report::new(Exit::Failed, "too-old", text)
+                .help("upgrade every node, then run `krakectl upgrade finish`")
+        })?;
+    }
     let dry_run = matches!(arguments.dry_run, Some(DryRun::Server | DryRun::Client));
     let how = Deletion {
         force: arguments.force,
@@ -64,14 +77,26 @@ pub async fn run(session: &Session, arguments: &DeleteArgs) -> Outcome {
         }
         session.confirm(&effect).await?;
     }
+    if !dry_run && !arguments.keep_volumes && session.is_interactive() {
+        confirm_data(session, &objects).await?;
+    }
     let mut targets = Vec::new();
     let mut failure: Option<Failure> = None;
     for (resource, namespace, name) in objects {
-        let deleted = session
-            .client
-            .delete_object(&resource, &namespace, &name, how)
-            .await;
-        match deleted {
+        let deleted = async {
+            if arguments.keep_volumes && resource.kind == "Application" && !dry_run {
+                let patch = json!({"metadata": {"annotations": {KEEP_VOLUMES: "true"}}});
+                session
+                    .client
+                    .merge(&resource.object(&namespace, &name), &patch)
+                    .await?;
+            }
+            session
+                .client
+                .delete_object(&resource, &namespace, &name, how)
+                .await
+        };
+        match deleted.await {
             Ok(uid) => {
                 let suffix = if dry_run { " (server dry run)" } else { "" };
                 let title = resource.title(&name);
@@ -101,6 +126,53 @@ pub async fn run(session: &Session, arguments: &DeleteArgs) -> Outcome {
         }
     }
     failure.map_or(Ok(()), Err)
+}
+
+/// Asks before data is deleted.
+async fn confirm_data(session: &Session, objects: &[(Resource, String, String)]) -> Outcome {
+    let mut lines = Vec::new();
+    for (resource, namespace, name) in objects {
+        if resource.kind == "Volume" {
+            lines.push(format!("the kept volume {name}"));
+        } else if resource.kind == "Application"
+            && let Ok(app) = session.client.get(&resource.object(namespace, name)).await
+        {
+            lines.extend(
+                own_claims(&app)
+                    .into_iter()
+                    .map(|claim| format!("the claim {claim} of {name}")),
+            );
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let has_apps = objects
+        .iter()
+        .any(|(resource, ..)| resource.kind == "Application");
+    let help = if has_apps {
+        "Claims that Kubernetes or Helm would keep stay as kept volumes, and --keep-volumes keeps all"
+    } else {
+        "That cannot be undone"
+    };
+    session
+        .confirm(&format!(
+            "this deletes the data of\n  {}\n{help}",
+            lines.join("\n  ")
+        ))
+        .await
+}
+
+/// The claims that an application has created, unless they outlast it.
+fn own_claims(app: &Value) -> BTreeSet<String> {
+    if app["metadata"]["annotations"][KEEP_VOLUMES] == "true" {
+        return BTreeSet::new();
+    }
+    let manifests = app["spec"]["source"]["manifests"].as_array();
+    let claims = Claims::of(manifests.map_or(&[], Vec::as_slice));
+    let found: BTreeSet<String> =
+        Deserialize::deserialize(&app["status"]["claims"]).unwrap_or_default();
+    &(&found - &claims.named) | &claims.declared
 }
 
 /// Applications with volumes that run at one of the sites.

@@ -16,15 +16,18 @@ mod get;
 mod kinds;
 mod login;
 mod manage;
+mod moves;
 mod oidc;
 mod output;
 mod pods;
 pub(crate) mod report;
+mod rollout;
 mod session;
 mod status;
 mod submit;
 mod terminal;
 mod topics;
+mod upgrade;
 mod user;
 mod wait;
 
@@ -38,6 +41,7 @@ use exit::Exit;
 use output::Ui;
 use report::{Failure, Outcome, Report};
 use session::Session;
+use upgrade::UpgradeCommand;
 
 /// Runs `krakectl` with the arguments of this process.
 pub fn main() -> ExitCode {
@@ -164,6 +168,9 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Get(arguments) => get::run(session, arguments).await,
         Command::Describe(arguments) => describe::run(session, arguments).await,
         Command::Delete(arguments) => delete::run(session, arguments).await,
+        Command::Move(arguments) => moves::run(session, arguments).await,
+        Command::Rollout(command) => rollout::run(session, command).await,
+        Command::Upgrade(UpgradeCommand::Finish) => upgrade::finish(session).await,
         Command::Wait(arguments) => wait::run(session, arguments).await,
         Command::Site(command) => manage::site(session, command).await,
         Command::Consensus(command) => consensus::run(session, command).await,

@@ -260,6 +260,11 @@ impl Session {
         !matches!(self.consent, Consent::Given)
     }
 
+    /// Whether a person at a terminal answers [`Self::confirm`].
+    pub const fn is_interactive(&self) -> bool {
+        matches!(self.consent, Consent::Open)
+    }
+
     /// Asks the user to confirm `effect`, which is irreversible.
     ///
     /// # Errors

@@ -282,7 +282,8 @@ pub async fn run(session: &Session, arguments: &StatusArgs) -> Outcome {
         tokio::time::sleep(LOOK_AGAIN).await;
     };
     if arguments.output.is_table() {
-        session.ui.out(&text(&status, &findings))?;
+        let reminder = super::upgrade::reminder(&raw).unwrap_or_default();
+        session.ui.out(&(text(&status, &findings) + &reminder))?;
     } else {
         session.ui.out(&arguments.output.print(&raw))?;
     }

@@ -32,6 +32,8 @@ pub enum Goal {
     /// The newest spec runs at a site that its policy allows, and no move is in progress. It is an
     /// immediate error if no site fits.
     Running,
+    /// The application is ready at this site, and has no other copy that runs.
+    At(String),
     /// The object exists.
     Created,
     /// The object is gone.
@@ -123,6 +125,34 @@ pub struct Target {
 }
 
 impl Target {
+    /// The application that a command line names, as `NAME`, `NAMESPACE/NAME` or `app/NAME`.
+    pub fn application(session: &Session, text: &str) -> Self {
+        let (namespace, name) = match text.split_once('/') {
+            Some((
+                "app" | "apps" | "application" | "applications" | "application.krake.dev",
+                name,
+            )) => (session.namespace.as_str(), name),
+            Some(names) => names,
+            None => (session.namespace.as_str(), text),
+        };
+        Self {
+            resource: Resource::applications(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            uid: None,
+        }
+    }
+
+    /// Its path in the API.
+    pub fn path(&self) -> String {
+        self.resource.object(&self.namespace, &self.name)
+    }
+
+    /// Its name for people.
+    pub fn title(&self) -> String {
+        self.resource.title(&self.name)
+    }
+
     /// Remembers which object is being deleted, if another client has deleted it.
     fn note(&mut self, goal: &Goal, object: &Value) {
         if *goal == Goal::Deleted && self.uid.is_none() && is_being_deleted(object) {
@@ -339,7 +369,7 @@ async fn follow(
         target.resource.collection(Some(&target.namespace)),
         encode(&format!("metadata.name={}", target.name))
     );
-    let object_path = target.resource.object(&target.namespace, &target.name);
+    let object_path = target.path();
     let (listing, mut watch) = client.watch(&path, false).await?;
     let mut object = listing.items.into_iter().next();
     let mut confirm = tokio::time::interval_at(Instant::now() + CONFIRM, CONFIRM);
@@ -391,7 +421,7 @@ fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Progress {
             Goal::Created => return Progress::NotYet,
             _ => {}
         }
-        let title = target.resource.title(&target.name);
+        let title = target.title();
         let message = match target.uid {
             Some(_) => format!("{title} was deleted"),
             None => format!("there is no {title} in namespace {}", target.namespace),
@@ -407,6 +437,14 @@ fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Progress {
         // While the application moves it is ready at its old site, which is not what was applied.
         Goal::Running => {
             has_condition(object, "Ready", "True") && text(object, "/status/phase") == "Running"
+        }
+        Goal::At(site) => {
+            let mut copies = object["status"]["copies"].as_array().into_iter().flatten();
+            has_condition(object, "Ready", "True")
+                && copies.all(|copy| {
+                    copy["site"] == *site
+                        || (copy["role"] == "deleting" && copy["state"] == "Unknown")
+                })
         }
         Goal::Condition { name, status } => has_condition(object, name, status),
         Goal::Phase(phase) => {
@@ -426,6 +464,12 @@ fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Progress {
         Goal::Created => true,
         Goal::Deleted => false,
     };
+    let ready = condition(object, "Ready").filter(|ready| is_current(object, ready));
+    if matches!(goal, Goal::Running | Goal::At(_))
+        && ready.is_some_and(|ready| ready["reason"] == "RolledBack")
+    {
+        return Progress::Failed(Box::new(failed_report(target, Some(object)).into()));
+    }
     if *goal == Goal::Running {
         let name = format!("{}/{}", target.namespace, target.name);
         let is_unplaceable = text(object, "/status/phase") == "Unplaceable";
@@ -474,7 +518,7 @@ fn no_site(name: &str, message: String, object: &Value, explained: &str, next: &
 }
 
 fn called_off(target: &Target) -> Report {
-    let title = target.resource.title(&target.name);
+    let title = target.title();
     let report = |message| Report::new(Exit::Failed, "called-off", message);
     if target.resource.kind != "Site" {
         return report(format!("{title} stays: its deletion was cancelled"));
@@ -484,7 +528,7 @@ fn called_off(target: &Target) -> Report {
 }
 
 fn failed_report(target: &Target, object: Option<&Value>) -> Report {
-    let title = target.resource.title(&target.name);
+    let title = target.title();
     let report = Report::new(Exit::Failed, "failed", format!("{title} cannot run"));
     let message = object
         .and_then(|object| condition(object, "Ready"))
@@ -502,13 +546,14 @@ fn failed_report(target: &Target, object: Option<&Value>) -> Report {
 fn timed_out(target: &Target, goal: &Goal, timeout: Duration, state: Option<&Value>) -> Report {
     let wanted = match goal {
         Goal::Ready | Goal::Running => "ready".to_owned(),
+        Goal::At(site) => format!("ready at {site}"),
         Goal::Created => "there".to_owned(),
         Goal::Deleted => "gone".to_owned(),
         Goal::Condition { name, status } => format!("{name}={status}"),
         Goal::Phase(phase) => phase.clone(),
         Goal::Prints { value, .. } => value.clone().unwrap_or_else(|| "as expected".to_owned()),
     };
-    let title = target.resource.title(&target.name);
+    let title = target.title();
     let time = humantime::format_duration(timeout);
     let mut report = Report::new(
         Exit::TimedOut,
@@ -554,10 +599,7 @@ pub async fn run(session: &Session, arguments: &WaitArgs) -> Outcome {
             })
         })
         .collect();
-    let titles: Vec<String> = targets
-        .iter()
-        .map(|target| target.resource.title(&target.name))
-        .collect();
+    let titles: Vec<String> = targets.iter().map(Target::title).collect();
     until(session, targets, &goal, arguments.timeout).await?;
     let met = if goal == Goal::Deleted {
         "deleted"

@@ -646,14 +646,27 @@ impl Client {
     /// # Errors
     /// When no node answers, or one refuses.
     pub async fn plan(&self, apps: &[Value]) -> Result<Vec<DecisionRecord>, ClientError> {
+        Ok(self.plan_with_warnings(apps).await?.0)
+    }
+
+    /// Like [`Client::plan`], and also returns what applying them would do to their data.
+    ///
+    /// # Errors
+    /// When no node answers, or one refuses.
+    pub async fn plan_with_warnings(
+        &self,
+        apps: &[Value],
+    ) -> Result<(Vec<DecisionRecord>, Vec<String>), ClientError> {
         #[derive(Deserialize)]
         struct Plan {
             decisions: Vec<DecisionRecord>,
+            #[serde(default)]
+            warnings: Vec<String>,
         }
         let body = json!({"applications": apps}).to_string();
         let request = Request::write(Method::POST, "/v1/plan", "application/json", body);
         let plan: Plan = self.send(&request.repeatable()).await?.json()?;
-        Ok(plan.decisions)
+        Ok((plan.decisions, plan.warnings))
     }
 
     /// Asks why an application runs where it runs.

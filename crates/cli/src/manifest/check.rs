@@ -428,6 +428,7 @@ fn check_spec(document: &Document, reports: &mut Vec<Report>) {
     let defaults = Defaults {
         detect_after: unset,
         ready_timeout: unset,
+        overlap: unset,
         reschedule_interval: unset,
         hold_for: unset,
         max_metric_age: unset,

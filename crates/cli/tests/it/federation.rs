@@ -66,6 +66,7 @@ impl Federation {
                 defaults: Defaults {
                     detect_after: minute,
                     ready_timeout: minute,
+                    overlap: minute,
                     reschedule_interval: minute,
                     hold_for: minute,
                     max_metric_age: minute,

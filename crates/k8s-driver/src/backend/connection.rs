@@ -101,6 +101,7 @@ impl Inner {
             promised: parking_lot::Mutex::default(),
             owners: parking_lot::Mutex::default(),
             troubled,
+            may_rebind: parking_lot::Mutex::default(),
             changes,
         });
         tokio::spawn(notice_trouble(Arc::downgrade(&inner), pods));

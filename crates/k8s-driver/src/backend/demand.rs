@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use krake_driver::{BackendError, Code, Workload};
+use krake_workload::digest;
 use serde_json::Value;
 use tracing::debug;
 
@@ -11,7 +12,7 @@ use super::Inner;
 use crate::capacity::Capacity;
 use crate::cluster::call;
 use crate::fit::{Demand, Reach, Volumes, uses};
-use crate::ledger::{ObjectRef, digest};
+use crate::ledger::ObjectRef;
 
 /// How many volumes of one workload are looked up. Pods with others count as able to run anywhere.
 const VOLUMES_MAX: usize = 32;

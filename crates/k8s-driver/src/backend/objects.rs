@@ -9,13 +9,14 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::AppUid;
 use krake_workload::scalers::scalers_of;
+use krake_workload::{digest, is_custom};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Map, Value, json};
 
 use super::{Inner, MANAGER};
 use crate::cluster::{CALL_TIME, call, call_unless, status_code, write};
 use crate::leases::number_pods;
-use crate::ledger::{APP_ANNOTATION, Ledger, ObjectRef, UID_LABEL, digest};
+use crate::ledger::{APP_ANNOTATION, Ledger, ObjectRef, UID_LABEL};
 use crate::readiness;
 
 /// Kinds whose objects have pods.
@@ -508,8 +509,7 @@ impl Inner {
         }
         // Delete the pods and other dependents first: the application runs until they are gone. If
         // a pod never goes, because its worker is dead, stop waiting for it.
-        let owns =
-            OWNERS.contains(&object.kind.as_str()) || readiness::is_custom(&object.api_version);
+        let owns = OWNERS.contains(&object.kind.as_str()) || is_custom(&object.api_version);
         let how = match owns && !is_stuck {
             true => DeleteParams::foreground(),
             false => DeleteParams::background(),

@@ -1,16 +1,20 @@
 //! The state of an application, derived from what the watches show of its objects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use krake_driver::{Observed, Phase};
+use krake_workload::data::{CLAIM, is_numbered, mounted_by, templates_of};
+use krake_workload::is_custom;
+use krake_workload::pods::spec_in;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
+use super::claims::{STATEFUL_SET, may_have_claims};
 use super::objects::{fingerprint, uid};
 use super::{Inner, Known, STATUS_TIME};
 use crate::cache::Noticed;
-use crate::fit::Placed;
+use crate::capacity::Changed;
 use crate::ledger::{Ledger, ObjectRef};
 use crate::readiness::{self, End, Health};
 use crate::services::{self, SERVICES_MAX};
@@ -24,28 +28,6 @@ const WITH_PODS: [&str; 6] = [
     "Pod",
     "Job",
 ];
-/// Kinds that keep data.
-const WITH_DATA: [&str; 2] = ["PersistentVolumeClaim", "StatefulSet"];
-
-/// Whether an object is a claim that is bound to a volume, or a `StatefulSet` with such claims.
-/// Before that, no data was written.
-///
-/// The claims of a `StatefulSet` are not among the application's objects. `may_have_volume`
-/// receives the beginning of their names, without the pod's number.
-fn has_volume(object: &ObjectRef, found: &Value, may_have_volume: impl Fn(&str) -> bool) -> bool {
-    match object.kind.as_str() {
-        "PersistentVolumeClaim" => found["status"]["phase"] == "Bound",
-        "StatefulSet" => {
-            let templates = found["spec"]["volumeClaimTemplates"].as_array();
-            let mut names = templates.into_iter().flatten().filter_map(|template| {
-                let name = template["metadata"]["name"].as_str()?;
-                Some(format!("{name}-{}-", object.name))
-            });
-            names.any(|name| may_have_volume(&name))
-        }
-        _ => false,
-    }
-}
 
 /// Kind and name of an object, and the number of pods that it should have.
 fn replicas_of(object: &ObjectRef, found: &Value) -> Option<(String, u32)> {
@@ -97,12 +79,17 @@ impl Known {
     }
 }
 
-/// Announces a change of the application of each pod whose containers fail or recover.
-pub(super) async fn notice_trouble(inner: Weak<Inner>, mut pods: mpsc::Receiver<Placed>) {
-    while let Some((pod, inner)) = pods.recv().await.zip(inner.upgrade()) {
+/// Announces a change of each application whose pods or claims may have changed.
+pub(super) async fn notice_trouble(inner: Weak<Inner>, mut changes: mpsc::Receiver<Changed>) {
+    while let Some((changed, inner)) = changes.recv().await.zip(inner.upgrade()) {
         for Known { ledger, .. } in inner.known.lock().values() {
-            let mut objects = ledger.objects.iter();
-            if objects.any(|object| pod.is_of(&ledger.namespace, &object.kind, &object.name)) {
+            let is_concerned = |object: &ObjectRef| match &changed {
+                Changed::Pod(pod) => pod.is_of(&ledger.namespace, &object.kind, &object.name),
+                Changed::Claim(namespace) => {
+                    *namespace == ledger.namespace && may_have_claims(object)
+                }
+            };
+            if ledger.objects.iter().any(is_concerned) {
                 // An error only means that there is no receiver.
                 let _ = inner.changes.send(ledger.uid);
             }
@@ -179,7 +166,7 @@ impl Inner {
         let is_new = known.begun_at.is_some_and(|at| at.elapsed() < STATUS_TIME);
         is_new
             && value.get("status").is_none()
-            && readiness::is_custom(&object.api_version)
+            && is_custom(&object.api_version)
             && self.cluster.has_status(&object.api_version, &object.kind)
     }
 
@@ -222,16 +209,46 @@ impl Inner {
         }
     }
 
-    /// Whether an object has data, or may have some because the watch has not shown it yet.
-    fn may_have_data(&self, object: &ObjectRef, found: Option<&Value>, namespace: &str) -> bool {
+    /// Adds the bound claims that an object is, creates or mounts. Returns whether it may have
+    /// others, which the watches have not shown yet.
+    fn add_claims(
+        &self,
+        object: &ObjectRef,
+        found: Option<&Value>,
+        namespace: &str,
+        claims: &mut BTreeSet<String>,
+    ) -> bool {
         let Some(found) = found else {
             let is_known = self.cache.is_synced(&object.api_version, &object.kind);
-            return !is_known && WITH_DATA.contains(&object.kind.as_str());
+            return !is_known && [CLAIM, STATEFUL_SET].contains(&object.kind.as_str());
         };
-        has_volume(object, found, |name| {
-            let capacity = self.capacity.get();
-            capacity.is_none_or(|capacity| capacity.may_have_volume(namespace, name))
-        })
+        if object.kind == CLAIM && found["status"]["phase"] == "Bound" {
+            claims.insert(object.name.clone());
+        }
+        let pods = spec_in(found).into_iter();
+        let mounted: Vec<&str> = pods.flat_map(|(_, pod)| mounted_by(pod)).collect();
+        let templates: Vec<String> = templates_of(found).collect();
+        if mounted.is_empty() && templates.is_empty() {
+            return false;
+        }
+        let Some(capacity) = self
+            .capacity
+            .get()
+            .filter(|capacity| capacity.knows_claims())
+        else {
+            return true;
+        };
+        let bound = capacity
+            .volumes(namespace)
+            .into_iter()
+            .map(|(claim, _)| claim);
+        claims.extend(bound.filter(|claim| {
+            mounted.contains(&claim.as_str())
+                || templates
+                    .iter()
+                    .any(|template| is_numbered(claim, template))
+        }));
+        false
     }
 
     /// Addresses at which the application's services can be reached from outside the cluster.
@@ -255,7 +272,7 @@ impl Inner {
         let (mut have_pods, mut homeless) = (false, false);
         let mut plain = (0_u32, 0_u32);
         let (mut works, mut has_data) = (true, false);
-        let mut replicas = BTreeMap::new();
+        let (mut replicas, mut claims) = (BTreeMap::new(), BTreeSet::new());
         for object in &ledger.objects {
             let mut namespace = ledger.namespace.as_str();
             let mut found = self.cache.get(ledger.uid, object, namespace);
@@ -263,7 +280,7 @@ impl Inner {
                 namespace = "";
                 found = self.cache.get(ledger.uid, object, namespace);
             }
-            has_data |= self.may_have_data(object, found.as_deref(), namespace);
+            has_data |= self.add_claims(object, found.as_deref(), namespace, &mut claims);
             let pods = found.as_deref();
             let pods = pods.and_then(|it| replicas_of(object, it));
             replicas.extend(pods);
@@ -314,7 +331,13 @@ impl Inner {
             message,
             services: self.services(ledger),
             works: works && !all,
-            has_data,
+            has_data: has_data || !claims.is_empty(),
+            claims,
+            completed: ledger
+                .finished
+                .iter()
+                .map(|(_, digest)| digest.clone())
+                .collect(),
             homeless,
             drifted: known.drifted,
         }
@@ -354,26 +377,6 @@ mod tests {
         };
         let found = tokio::time::timeout(Duration::from_secs(30), look).await;
         found.expect("it is never seen")
-    }
-
-    #[test]
-    fn what_never_got_its_volume_has_no_data() {
-        let object = |kind: &str| ObjectRef {
-            api_version: "v1".to_owned(),
-            kind: kind.to_owned(),
-            name: "db".to_owned(),
-        };
-        for (phase, has_data) in [("Pending", false), ("Bound", true), ("Lost", false)] {
-            let claim = json!({"status": {"phase": phase}});
-            let found = has_volume(&object("PersistentVolumeClaim"), &claim, |_| true);
-            assert_eq!(found, has_data, "{phase}");
-        }
-        let set = json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
-        let of_set =
-            |set: &Value, made: &str| has_volume(&object("StatefulSet"), set, |name| name == made);
-        assert!(of_set(&set, "data-db-"));
-        assert!(!of_set(&set, "other-db-"));
-        assert!(!of_set(&json!({"spec": {}}), "data-db-"));
     }
 
     #[tokio::test]

@@ -20,13 +20,15 @@ const OWNERS_MAX: usize = 4;
 /// The most owners whose application is remembered.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// The applications of owners of pods, by the owner's UID.
-pub(super) type Owners = BTreeMap<String, Option<AppUid>>;
+/// An application, and its object as `Kind/name`.
+type Root = (AppUid, String);
+/// The objects of applications above owners of pods and claims, by the owner's UID.
+pub(super) type Owners = BTreeMap<String, Option<Root>>;
 
 /// The names of applications, and their namespaces in the cluster.
 type Apps = BTreeMap<AppUid, (AppKey, String)>;
 
-fn labelled(metadata: &ObjectMeta) -> Option<AppUid> {
+pub(super) fn labelled(metadata: &ObjectMeta) -> Option<AppUid> {
     metadata.labels.as_ref()?.get(UID_LABEL)?.parse().ok()
 }
 
@@ -41,13 +43,17 @@ impl Inner {
         Ok(apps.collect())
     }
 
-    async fn app_of(&self, pod: &ObjectMeta) -> Result<Option<AppUid>, BackendError> {
-        let owner_of = |object: &ObjectMeta| object.owner_references.as_ref()?.first().cloned();
-        let (None, Some(first)) = (labelled(pod), owner_of(pod)) else {
-            return Ok(labelled(pod));
+    /// The object of an application that owns a pod or a claim, also indirectly.
+    pub(super) async fn root_of(&self, pod: &ObjectMeta) -> Result<Option<Root>, BackendError> {
+        let owner_of = |object: &ObjectMeta| {
+            let mut owners = object.owner_references.iter().flatten();
+            owners.find(|owner| owner.kind != "Namespace").cloned()
+        };
+        let Some(first) = owner_of(pod) else {
+            return Ok(None);
         };
         if let Some(known) = self.owners.lock().get(&first.uid) {
-            return Ok(*known);
+            return Ok(known.clone());
         }
         let (mut next, mut found) = (Some(first.clone()), None);
         for _ in 0..OWNERS_MAX {
@@ -71,14 +77,15 @@ impl Inner {
                 // The owner is gone, or of a kind that the driver may not read.
                 _ => return Ok(None),
             };
-            found = labelled(&object.metadata);
+            found = labelled(&object.metadata)
+                .map(|uid| (uid, format!("{}/{}", owner.kind, owner.name)));
             next = owner_of(&object.metadata).filter(|_| found.is_none());
         }
         let mut owners = self.owners.lock();
         if owners.len() >= REMEMBERED_MAX {
             owners.clear();
         }
-        owners.insert(first.uid, found);
+        owners.insert(first.uid, found.clone());
         Ok(found)
     }
 
@@ -101,7 +108,10 @@ impl Inner {
                 }
             };
             for mut pod in found {
-                let app = self.app_of(&pod.metadata).await?;
+                let app = match labelled(&pod.metadata) {
+                    None => self.root_of(&pod.metadata).await?.map(|(uid, _)| uid),
+                    labelled => labelled,
+                };
                 let app = app.and_then(|uid| apps.get(&uid));
                 if let Some((app, _)) = app.filter(|(_, own)| own == place) {
                     pod.metadata.managed_fields = None;

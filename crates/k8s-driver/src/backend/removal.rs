@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt};
 use futures::stream::{self, StreamExt};
 use krake_driver::BackendError;
+use krake_workload::is_custom;
 
 use super::{AT_ONCE, Inner};
 use crate::ledger::{Ledger, ObjectRef};
-use crate::readiness::is_custom;
 
 /// How long the rest of an application waits for its custom objects to be deleted.
 const CUSTOM_TIME: Duration = Duration::from_secs(60);

@@ -72,6 +72,7 @@ fn problem(sites: Vec<SiteState>) -> Problem {
         has_ended: false,
         jobs_done: false,
         policy: ResolvedPolicy {
+            pin: None,
             require: Vec::new(),
             home: Vec::new(),
             near: Vec::new(),
@@ -84,6 +85,7 @@ fn problem(sites: Vec<SiteState>) -> Problem {
             migration_enabled: None,
             migration_strategy: MigrationStrategy::Surge,
             ready_timeout: Duration::from_secs(60),
+            overlap: Duration::ZERO,
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
         },

@@ -235,6 +235,7 @@ fn unseen(site: usize) -> SiteState {
 fn policy(weights: [f64; 3]) -> ResolvedPolicy {
     let names = METRICS.iter().map(|metric| (*metric).to_owned());
     ResolvedPolicy {
+        pin: None,
         require: Vec::new(),
         home: Vec::new(),
         near: Vec::new(),
@@ -247,6 +248,7 @@ fn policy(weights: [f64; 3]) -> ResolvedPolicy {
         migration_enabled: None,
         migration_strategy: MigrationStrategy::Surge,
         ready_timeout: Duration::from_secs(60),
+        overlap: Duration::ZERO,
         detect_after: Duration::from_secs(15),
         failover_mode: FailoverMode::Prompt,
     }

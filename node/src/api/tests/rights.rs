@@ -23,7 +23,7 @@ const USERS: [(char, &str, bool); 6] = [
 const ALL: &str = "nveasf";
 
 /// Each route, a method, and who may use it for what is named `own`. For other names, only `f` may.
-const ROUTES: [(&str, &str, &str); 21] = [
+const ROUTES: [(&str, &str, &str); 23] = [
     ("/livez", "GET", ALL),
     ("/healthz", "GET", ALL),
     ("/readyz", "GET", ALL),
@@ -33,6 +33,8 @@ const ROUTES: [(&str, &str, &str); 21] = [
     ("/v1/whoami", "GET", ALL),
     ("/v1/plan", "POST", ALL),
     (WHY, "GET", "veaf"),
+    (REVISIONS, "GET", "veaf"),
+    ("/v1/upgrade/finish", "POST", "f"),
     (LEAVING, "DELETE", "sf"),
     ("/v1/checks", "GET", "sf"),
     ("/v1/consensus", "GET", "sf"),
@@ -48,7 +50,8 @@ const ROUTES: [(&str, &str, &str); 21] = [
 ];
 
 /// Each kind, and who may list, get, create, and change or delete its objects in or named `own`.
-const KINDS: [(&str, [&str; 4]); 16] = [
+const KINDS: [(&str, [&str; 4]); 17] = [
+    ("volumes", ["veaf", "veaf", "eaf", "eaf"]),
     ("applications", ["veaf", "veaf", "eaf", "eaf"]),
     ("placements", ["veaf", "veaf", "f", "f"]),
     ("events", ["veaf", "veaf", "f", "f"]),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use krake_driver::{Observed, Phase};
+use krake_agent::reports::Reports;
 use krake_model::NodeId;
 use krake_model::application::Assignment;
 use tracing::debug;
 
-use super::{Agent, CopyKey, SiteBackend, replicas};
+use super::{Agent, CopyKey};
 use crate::records::{self, CopyReport, ReportedState};
 use crate::rpc::client::ask;
 use crate::rpc::{Reply, Request};
@@ -22,93 +22,29 @@ const REPORTS_AT_ONCE: usize = 100;
 type Sent = (CopyKey, CopyReport, u64);
 
 impl Agent {
-    pub(super) fn note_observed(
-        &self,
-        backend: &SiteBackend,
-        assignment: &Assignment,
-        observed: &Observed,
-    ) {
-        let state = match observed.phase {
-            Phase::Progressing => ReportedState::Progressing,
-            Phase::Ready => ReportedState::Ready,
-            Phase::Degraded => ReportedState::Degraded,
-        };
-        if observed.phase == Phase::Ready {
-            let key = (assignment.uid, backend.name.clone());
-            if backend.reservations.lock().has(&assignment.uid) {
-                let settled = &mut self.inner.work.lock().settled;
-                settled.entry(key).or_insert_with(Instant::now);
-                backend.has_settled.notify_one();
-            }
-        }
-        self.note(
+    pub(super) fn reports<'a>(&self, assignment: &'a Assignment) -> Reports<'a> {
+        Reports {
+            node: self.inner.federation.own,
             assignment,
-            Some(observed),
-            state,
-            observed.message.clone(),
-            observed.homeless,
-        );
+        }
     }
 
     /// Notes the state of a copy for its owner. Returns whether it has changed.
-    pub(super) fn note(
-        &self,
-        assignment: &Assignment,
-        observed: Option<&Observed>,
-        state: ReportedState,
-        message: Option<String>,
-        retry_elsewhere: bool,
-    ) -> bool {
-        self.keep_report(self.report(assignment, observed, state, message, retry_elsewhere))
-    }
-
-    /// Notes that a copy waits for its cluster, because the backend is, or may be, another cluster
-    /// now.
-    pub(super) fn note_waiting(
-        &self,
-        assignment: &Assignment,
-        state: ReportedState,
-        message: String,
-    ) {
-        let report = self.report(assignment, None, state, Some(message), false);
-        self.keep_report(CopyReport {
-            waits: true,
-            ..report
-        });
-    }
-
-    fn report(
-        &self,
-        assignment: &Assignment,
-        observed: Option<&Observed>,
-        state: ReportedState,
-        message: Option<String>,
-        retry_elsewhere: bool,
-    ) -> CopyReport {
-        CopyReport {
-            uid: assignment.uid,
-            app: assignment.app.clone(),
-            node: self.inner.federation.own,
-            backend: assignment.backend.clone(),
-            epoch: assignment.epoch,
-            state,
-            ready: observed.map_or(0, |o| o.ready),
-            wanted: observed.map_or(0, |o| o.wanted),
-            namespace: observed.map(|o| o.namespace.clone()),
-            message,
-            services: observed.map(|o| o.services.clone()).unwrap_or_default(),
-            retry_elsewhere,
-            has_data: observed.is_some_and(|o| o.has_data),
-            works: observed.is_some_and(|o| o.works) && state == ReportedState::Progressing,
-            waits: false,
-            replicas: observed
-                .map(|o| replicas::scaled(&assignment.manifests, &o.replicas))
-                .unwrap_or_default(),
-        }
-    }
-
-    fn keep_report(&self, report: CopyReport) -> bool {
+    pub(super) fn note(&self, report: CopyReport) -> bool {
         let key = (report.uid, report.backend.clone());
+        let ready = self
+            .backend(&report.backend)
+            .filter(|_| report.state == ReportedState::Ready);
+        if let Some(backend) = ready.filter(|backend| backend.reservations.lock().has(&report.uid))
+        {
+            self.inner
+                .work
+                .lock()
+                .settled
+                .entry(key.clone())
+                .or_insert_with(Instant::now);
+            backend.has_settled.notify_one();
+        }
         {
             let mut work = self.inner.work.lock();
             if work.reports.get(&key) == Some(&report) {

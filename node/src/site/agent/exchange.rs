@@ -15,7 +15,6 @@ use tracing::debug;
 use super::reconcile::workload_of;
 use super::{Agent, SiteBackend};
 use crate::clock::now;
-use crate::formats;
 use crate::rpc::Release;
 use crate::site::market::{Applicant, sizes};
 use crate::site::reservations::UNLIMITED;
@@ -199,7 +198,7 @@ impl Agent {
     pub(super) async fn follow_market(self, backend: Arc<SiteBackend>) {
         loop {
             tokio::time::sleep(LOOK).await;
-            if !backend.driver.knows_room() || !self.inner.federation.all_read(formats::EXCHANGE) {
+            if !backend.driver.knows_room() || !self.inner.federation.exchanges() {
                 continue;
             }
             let begun = Instant::now();

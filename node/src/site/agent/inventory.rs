@@ -7,8 +7,8 @@ use std::time::Duration;
 use krake_driver::{BackendError, Code, Observed, Workload};
 use krake_model::application::Assignment;
 use krake_model::{AppKey, AppUid, Epoch, Resources};
-use krake_placement::decide::JOB;
 use krake_placement::trade::Terms;
+use krake_workload::jobs::JOB;
 use krake_workload::needs::{kind_of, needs_of};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -295,8 +295,8 @@ impl Agent {
         let key = records::assign_key(&workload.app);
         let assign = federation.catalog.read::<Assigned>(group, &key);
         assign.is_some_and(|(assign, entry)| {
-            let copies = assign.sites.copies.iter().map(|copy| &copy.target);
-            let mut targets = copies.chain(&assign.sites.pending).chain(&assign.back);
+            let copies = assign.copies.iter().map(|copy| &copy.target);
+            let mut targets = copies.chain(&assign.pending).chain(&assign.back);
             entry.epoch().term > term && targets.all(|target| target.node != federation.own)
         })
     }
@@ -369,8 +369,11 @@ impl Agent {
                 let is_renewed = begun.is_some();
                 begun = now_begun;
                 if is_renewed {
-                    let applied = &mut self.inner.work.lock().applied;
-                    applied.retain(|(_, name), _| *name != backend.name);
+                    let machines = &mut self.inner.work.lock().machines;
+                    let own = machines
+                        .iter_mut()
+                        .filter(|((_, name), _)| *name == backend.name);
+                    own.for_each(|(_, machine)| machine.restart());
                 }
                 self.find_orphans(&backend).await;
                 if is_renewed {

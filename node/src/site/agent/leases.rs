@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use krake_agent::orders::Run;
 use krake_lease::{GUARD_MARGIN, RENEWAL_MAX, Tenant};
 use krake_model::application::{Assignment, CopyRole};
 use krake_model::{AppKey, AppUid, GroupId};
@@ -18,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::{Agent, PAUSE_MIN};
 use crate::clock::steady;
-use crate::records::{self, Assigned, Lease, ReportedState};
+use crate::records::{self, Assigned, CopyReport, Lease, ReportedState};
 
 /// How often the leases are checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -148,24 +149,24 @@ impl Agent {
             return Ok(Some(left));
         }
         let message = "this site cannot confirm its lease (failover.mode: exclusive): it does not reach a majority, or its disk is full";
-        let state = ReportedState::Progressing;
-        self.note(assignment, None, state, Some(message.to_owned()), true);
+        let report = self
+            .reports(assignment)
+            .state(ReportedState::Progressing, Some(message.to_owned()));
+        self.note(CopyReport {
+            retry_elsewhere: true,
+            ..report
+        });
         Err(self.pause(&assignment.app).max(PAUSE_MIN))
     }
 
     /// Works on a copy while this site may run it. What is not done when its lease ends is
     /// cancelled.
-    pub(super) async fn run_with_lease<F: Future<Output = Option<Duration>>>(
-        &self,
-        assignment: Assignment,
-        lease: Option<Lease>,
-        run: impl FnOnce(Assignment) -> F,
-    ) -> Option<Duration> {
-        match self.take_lease(&assignment, lease).await {
+    pub(super) async fn run_with_lease(&self, run: Run) -> Option<Duration> {
+        match self.take_lease(&run.assignment, run.lease).await {
             Err(pause) => Some(pause),
-            Ok(None) => run(assignment).await,
+            Ok(None) => self.run(run).await,
             Ok(Some(left)) => {
-                let done = tokio::time::timeout(left, run(assignment)).await;
+                let done = tokio::time::timeout(left, self.run(run)).await;
                 done.unwrap_or(Some(PAUSE_MIN))
             }
         }
@@ -235,7 +236,9 @@ impl Agent {
         }
         for (uid, backend, app) in restarted {
             info!(%app, "this site has its lease again, and starts its copy");
-            self.inner.work.lock().applied.remove(&(uid, backend));
+            if let Some(machine) = self.inner.work.lock().machines.get_mut(&(uid, backend)) {
+                machine.restart();
+            }
             self.look_at([app]);
         }
         // The guard gives the node more time than a call may take.

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use async_trait::async_trait;
 use krake_consensus::{Backup, Command, Expect, Operation};
-use krake_driver::{BackendError, Code, Deletion, Observed, Phase, Workload};
+use krake_driver::{BackendError, Claim, Code, Deletion, Observed, Phase, VolumeChange, Workload};
 use krake_model::application::{Assignment, CopyRole};
 use krake_model::decision::Target;
 use serde_json::{Value, json};
@@ -126,6 +126,22 @@ impl Backend for Probe {
         refusal.map_or(Ok(()), Err)
     }
 
+    async fn claims(&self, _: AppUid) -> Result<Vec<Claim>, BackendError> {
+        Ok(Vec::new())
+    }
+
+    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        Ok(Vec::new())
+    }
+
+    async fn change_volume(&self, change: &VolumeChange) -> Result<(), BackendError> {
+        panic!("it has no volumes: {change:?}")
+    }
+
+    async fn has_claims(&self, _: &AppKey, _: &[String]) -> Result<bool, BackendError> {
+        Ok(false)
+    }
+
     async fn observe(&self) -> Result<Vec<Observed>, BackendError> {
         Ok(Vec::new())
     }
@@ -173,12 +189,9 @@ async fn assigned(directory: &Path, other: Option<NodeId>) -> Federation {
         role: CopyRole::Active,
         since: NOON,
     };
-    let assign = AssignRecord {
-        uid: UID.parse().unwrap(),
-        app: app(),
-        generation: 1,
+    let assign = Assigned {
         copies: vec![copy],
-        pending: None,
+        ..Assigned::empty(UID.parse().unwrap(), app(), 1)
     };
     let written = [
         object(&json!({"source": {"manifests": []}})),
@@ -223,7 +236,7 @@ fn agent(
     driver: Probe,
     limit: Resources,
 ) -> (Agent, mpsc::Receiver<CopyReport>) {
-    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver));
+    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver), None);
     let (owner, reports) = mpsc::channel(100);
     let agent = Agent::new(
         federation.clone(),
@@ -268,20 +281,10 @@ fn restore(directory: &Path) {
 /// The application, ready since an assignment of this epoch.
 fn ready(epoch: Epoch) -> Observed {
     Observed {
-        uid: UID.parse().unwrap(),
-        app: app(),
-        epoch,
         phase: Phase::Ready,
         ready: 1,
         wanted: 1,
-        replicas: BTreeMap::new(),
-        namespace: "krake-default".to_owned(),
-        message: None,
-        services: BTreeMap::new(),
-        works: false,
-        has_data: false,
-        homeless: false,
-        drifted: false,
+        ..Observed::new(UID.parse().unwrap(), app(), epoch)
     }
 }
 
@@ -318,7 +321,7 @@ async fn a_site_that_was_away_hears_what_is_newest_before_it_applies() {
     let federation = open(directory.path(), 3).await;
     let group = before.group_of(&app());
     let key = records::assign_key(&app());
-    let old = federation.catalog.read::<AssignRecord>(group, &key);
+    let old = federation.catalog.read::<Assigned>(group, &key);
     assert!(
         old.is_some(),
         "it knows nothing that it could apply at once"

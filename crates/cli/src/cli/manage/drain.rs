@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use krake_model::AppKey;
 use krake_model::decision::Outcome as Decided;
-use krake_workload::needs::needs_of;
+use krake_workload::needs::has_data;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -41,12 +41,8 @@ fn is_at(app: &Value, site: &str) -> bool {
 /// move, or its user does not let it.
 fn is_to_stay(app: &Value) -> bool {
     let allowed = app["spec"]["migration"]["enabled"].as_bool();
-    let manifests = app["spec"]["source"]["manifests"].as_array();
-    let has_data = || {
-        let needs = manifests.and_then(|manifests| needs_of(manifests).ok());
-        needs.is_some_and(|needs| needs.has_data)
-    };
-    allowed.map_or_else(has_data, |allowed| !allowed)
+    app["spec"]["placement"].get("pin").is_some()
+        || allowed.map_or_else(|| has_data(app), |allowed| !allowed)
 }
 
 /// Records the current state of an application. Returns whether `rest` changed.
@@ -213,7 +209,7 @@ pub(super) async fn until_empty(
                 let names: Vec<String> = there.iter().map(|(key, _)| key.to_string()).collect();
                 let names = names.join(", ");
                 session.ui.note(&format!(
-                    "still there, because their data or their spec keeps them: {names}. They stop with the site; `migration.enabled: true` lets them restart elsewhere, with empty volumes"
+                    "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move APP --to SITE` moves one, and `migration.enabled: true` lets them restart elsewhere, with empty volumes"
                 ));
             }
             continue;

@@ -14,7 +14,7 @@ async fn due(health: Health, prepare: impl FnOnce(&SiteBackend)) -> (Duration, D
         health,
         ..probe(&federation)
     };
-    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver));
+    let backend = SiteBackend::new("default".to_owned(), Arc::new(driver), None);
     *backend.inventory.lock() = Ok(Inventory::default());
     prepare(&backend);
     let last = Instant::now();

@@ -1,0 +1,379 @@
+//! What the catalog tells a site to do about an application.
+
+use std::collections::BTreeMap;
+
+use krake_model::application::{ApplicationSpec, Assignment, CopyRole, FailoverMode, PinVolumes};
+use krake_model::assignment::{Assigned, AssignedCopy, Lease, Tombstone};
+use krake_model::volume::KeptReason;
+use krake_model::{AppUid, Epoch, NodeId};
+use krake_placement::spec::failover_mode;
+use krake_workload::digest;
+use krake_workload::history::{History, digest_of};
+use krake_workload::needs::needs_of;
+use serde_json::Value;
+
+use crate::volumes::{Disposal, Reuse};
+
+/// Higher than every epoch of a catalog.
+pub const LAST: Epoch = Epoch {
+    incarnation: u32::MAX,
+    term: u64::MAX,
+    index: u64::MAX,
+};
+
+/// What an agent reads of an Application object.
+#[derive(Clone, Debug)]
+pub struct Application {
+    /// Its identity.
+    pub uid: AppUid,
+    /// The generation of its spec.
+    pub generation: i64,
+    /// Its spec, as far as this version can read it.
+    pub spec: ApplicationSpec,
+    /// Why this version cannot read all of the spec.
+    pub unread: Option<String>,
+    /// What its user has said about its volumes, if it is being deleted.
+    pub deletion: Option<Disposal>,
+    /// Whether its status names claims that sites have found.
+    pub has_claims: bool,
+    /// Its earlier revisions. Only needed while one of them is assigned.
+    pub history: Option<History>,
+}
+
+/// What a site's replica of the catalog has under the name of an application.
+#[derive(Clone, Debug)]
+pub struct Records {
+    /// The site's node.
+    pub own: NodeId,
+    /// How often the catalog was restored from a backup.
+    pub incarnation: u32,
+    /// The application.
+    pub application: Option<Application>,
+    /// Its assignment, with the epoch of that record.
+    pub assign: Option<(Assigned, Epoch)>,
+    /// The tombstones of deleted applications of this name.
+    pub tombstones: Vec<Tombstone>,
+}
+
+/// The copies that a site has, or may have, under the name of an application. Each has the epoch of
+/// its assignment, unless the site has been told to remove it.
+pub type Held = BTreeMap<AppUid, Option<Epoch>>;
+
+/// What a site has to do about one copy.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Order {
+    /// Run it.
+    Run(Box<Run>),
+    /// Remove it.
+    Remove(Removal),
+    /// Leave it. The restored catalog does not know it, because it was created after the backup.
+    Leave,
+    /// Report it. It was assigned to this site after the backup, and its owner decides.
+    Report,
+    /// Report that it cannot run, for this reason. An earlier version stays as it is.
+    Refuse(Box<Assignment>, String),
+    /// Wait, because the catalog is being changed.
+    Wait,
+}
+
+/// The order to run a copy.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Run {
+    /// What to run, and where.
+    pub assignment: Assignment,
+    /// Whether it may start anew in another cluster.
+    pub failover: FailoverMode,
+    /// The number of pods with which its autoscaled objects start.
+    pub replicas: BTreeMap<String, u32>,
+    /// The lease without which it must not run.
+    pub lease: Option<Lease>,
+    /// Which kept volumes it starts with.
+    pub reuse: Reuse,
+}
+
+/// The order to remove a copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Removal {
+    /// The epoch of the assignment, or [`LAST`] if none names the copy any more.
+    pub epoch: Epoch,
+    /// The backend that the assignment names.
+    pub backend: Option<String>,
+    /// What happens to its volumes.
+    pub disposal: Disposal,
+}
+
+impl Records {
+    fn own_copy(&self) -> Option<(&Assigned, Epoch, &AssignedCopy)> {
+        let (assign, epoch) = self.assign.as_ref()?;
+        Some((assign, *epoch, assign.copy_at(self.own)?))
+    }
+
+    /// The copies that the site has, or may have, without an assignment. Only the newest state of
+    /// the catalog may decide about them.
+    pub fn unassigned(&self, held: &Held) -> Held {
+        let mut all = held.clone();
+        for tombstone in &self.tombstones {
+            if tombstone
+                .targets
+                .iter()
+                .any(|target| target.node == self.own)
+            {
+                all.entry(tombstone.uid).or_default();
+            }
+        }
+        if let Some((assign, ..)) = self.own_copy() {
+            all.remove(&assign.uid);
+        }
+        all
+    }
+
+    /// The order for each copy. Removals come first, so that a new application finds the volumes of
+    /// a deleted one among the kept ones. `obeyed` returns the site's last assignment of a copy.
+    pub fn orders(
+        &self,
+        held: &Held,
+        obeyed: impl Fn(&AppUid) -> Option<Assignment>,
+    ) -> Vec<(AppUid, Order)> {
+        let unassigned = self.unassigned(held).into_iter().map(|(uid, epoch)| {
+            let is_deleted = self.tombstones.iter().any(|tombstone| tombstone.uid == uid);
+            let is_older = epoch.is_some_and(|epoch| epoch.incarnation < self.incarnation);
+            let order = match self.application_of(uid) {
+                _ if is_deleted || !is_older => Order::Remove(self.removal(uid, LAST, None)),
+                Some(_) => Order::Report,
+                None => Order::Leave,
+            };
+            (uid, order)
+        });
+        let assigned = self.own_copy().map(|(assign, epoch, copy)| {
+            let order = match copy.role {
+                CopyRole::Deleting => Order::Remove(self.removal(
+                    assign.uid,
+                    epoch,
+                    Some(copy.target.backend.clone()),
+                )),
+                CopyRole::Active | CopyRole::Outgoing => {
+                    let obeyed = obeyed(&assign.uid).filter(|obeyed| !obeyed.delete);
+                    self.run(assign, epoch, copy, obeyed)
+                }
+            };
+            (assign.uid, order)
+        });
+        unassigned.chain(assigned).collect()
+    }
+
+    fn application_of(&self, uid: AppUid) -> Option<&Application> {
+        self.application
+            .as_ref()
+            .filter(|application| application.uid == uid)
+    }
+
+    /// Volumes are deleted only if the catalog has their user's word (I13).
+    fn removal(&self, uid: AppUid, epoch: Epoch, backend: Option<String>) -> Removal {
+        let mut tombstones = self.tombstones.iter();
+        let disposal = match self.application_of(uid) {
+            Some(application) => application
+                .deletion
+                .unwrap_or(Disposal::Keep(KeptReason::Moved)),
+            None if tombstones.any(|one| one.uid == uid && one.deletes_volumes) => Disposal::Delete,
+            None => Disposal::Keep(KeptReason::Deleted),
+        };
+        Removal {
+            epoch,
+            backend,
+            disposal,
+        }
+    }
+
+    fn run(
+        &self,
+        assign: &Assigned,
+        epoch: Epoch,
+        copy: &AssignedCopy,
+        obeyed: Option<Assignment>,
+    ) -> Order {
+        let Some(application) = self.application_of(assign.uid) else {
+            return Order::Wait;
+        };
+        let is_active = copy.role == CopyRole::Active;
+        let mut assignment = Assignment {
+            uid: assign.uid,
+            app: assign.app.clone(),
+            backend: copy.target.backend.clone(),
+            cluster: None,
+            epoch,
+            delete: false,
+            generation: assign.generation,
+            manifests: Vec::new(),
+        };
+        let is_same = |obeyed: &Assignment| obeyed.generation == assign.generation;
+        match (obeyed, &application.unread) {
+            // The copy that a move can go back to stays as it is (I14).
+            (Some(obeyed), _) if !is_active => {
+                (assignment.generation, assignment.manifests) =
+                    (obeyed.generation, obeyed.manifests);
+            }
+            _ if application.generation != assign.generation => return Order::Wait,
+            // An earlier version of this node could read the spec.
+            (Some(obeyed), Some(_)) if is_same(&obeyed) => assignment.manifests = obeyed.manifests,
+            (_, Some(why)) if is_active => return Order::Refuse(Box::new(assignment), why.clone()),
+            (_, Some(_)) => return Order::Wait,
+            (obeyed, None) => {
+                assignment.manifests = manifests(application, assign, obeyed.as_ref())
+            }
+        }
+        let mut needs = needs_of(&assignment.manifests).unwrap_or_default();
+        needs.has_data |= application.has_claims;
+        Order::Run(Box::new(Run {
+            assignment,
+            failover: failover_mode(&application.spec, &needs),
+            replicas: if is_active {
+                assign.replicas.clone()
+            } else {
+                BTreeMap::new()
+            },
+            lease: assign.lease,
+            reuse: reuse(application, assign, copy),
+        }))
+    }
+}
+
+/// The manifests of the assigned revision, without the run-once Jobs that have completed elsewhere.
+fn manifests(
+    application: &Application,
+    assign: &Assigned,
+    obeyed: Option<&Assignment>,
+) -> Vec<Value> {
+    let newest = &application.spec.source.manifests;
+    let earlier = || {
+        let fallback = assign.legacy.fallback.as_ref();
+        let fallback = fallback.filter(|fallback| fallback.instead_of == digest_of(newest))?;
+        let history = application.history.as_ref()?;
+        history.manifests(history.find(&fallback.revision)?, newest)
+    };
+    let mut manifests = earlier().unwrap_or_else(|| newest.clone());
+    if !assign.legacy.completed.is_empty() {
+        manifests.retain(|manifest| {
+            !assign.legacy.completed.contains(&digest(manifest))
+                || obeyed.is_some_and(|obeyed| obeyed.manifests.contains(manifest))
+        });
+    }
+    manifests
+}
+
+fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> Reuse {
+    let pin = application
+        .spec
+        .placement
+        .as_ref()
+        .and_then(|placement| placement.pin.as_ref());
+    let word = pin
+        .filter(|pin| pin.site == copy.target.site)
+        .and_then(|pin| pin.volumes);
+    match (&assign.legacy.data_at, word) {
+        (Some(at), Some(PinVolumes::Kept)) if *at == copy.target => Reuse::Any,
+        (Some(at), _) if *at == copy.target => Reuse::Last,
+        (Some(_), _) | (None, Some(PinVolumes::Empty)) => Reuse::Nothing,
+        (None, _) => Reuse::Inherited,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_model::Timestamp;
+    use krake_model::assignment::Fallback;
+    use krake_workload::history::Origin;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{UID, epoch, records, run, target};
+
+    fn removal(records: &Records) -> Removal {
+        match records
+            .orders(&Held::from([(UID, Some(epoch(1)))]), |_| None)
+            .remove(0)
+        {
+            (_, Order::Remove(removal)) => removal,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn volumes_are_deleted_only_at_the_word_of_their_user() {
+        let mut records = records(CopyRole::Deleting, &[]);
+        assert_eq!(
+            removal(&records).disposal,
+            Disposal::Keep(KeptReason::Moved)
+        );
+        records.application.as_mut().unwrap().deletion = Some(Disposal::Delete);
+        assert_eq!(removal(&records).disposal, Disposal::Delete);
+        let app = records.assign.take().unwrap().0.app;
+        records.application = None;
+        let kept = Disposal::Keep(KeptReason::Deleted);
+        assert_eq!(
+            (removal(&records).epoch, removal(&records).disposal),
+            (LAST, kept)
+        );
+        for (deletes_volumes, disposal) in [(false, kept), (true, Disposal::Delete)] {
+            let (app, targets, deleted_at) = (app.clone(), vec![target()], Timestamp::default());
+            records.tombstones = vec![Tombstone {
+                uid: UID,
+                app,
+                targets,
+                deleted_at,
+                deletes_volumes,
+            }];
+            assert_eq!(removal(&records).disposal, disposal);
+        }
+    }
+
+    #[test]
+    fn a_copy_from_before_a_restore_is_not_removed() {
+        let mut records = records(CopyRole::Active, &[]);
+        (records.assign, records.incarnation) = (None, 1);
+        let held = Held::from([(UID, Some(epoch(1)))]);
+        assert_eq!(records.orders(&held, |_| None), [(UID, Order::Report)]);
+        records.application = None;
+        assert_eq!(records.orders(&held, |_| None), [(UID, Order::Leave)]);
+    }
+
+    #[test]
+    fn an_outgoing_copy_keeps_its_manifests() {
+        let obeyed = run(&records(CopyRole::Active, &[json!(1)]), None).assignment;
+        let next = run(&records(CopyRole::Outgoing, &[json!(2)]), Some(&obeyed));
+        assert_eq!(next.assignment.manifests, [json!(1)]);
+    }
+
+    #[test]
+    fn a_fallback_runs_the_earlier_revision_until_there_is_a_new_one() {
+        let (good, bad) = ([json!(1)], [json!(2)]);
+        let mut history = History::begin(&good, Origin::default());
+        history.push(&good, &bad, Origin::default(), None);
+        let fallback = Fallback {
+            revision: digest_of(&good),
+            instead_of: digest_of(&bad),
+        };
+        for (newest, runs) in [(&bad, &good), (&[json!(3)], &[json!(3)])] {
+            let mut records = records(CopyRole::Active, newest);
+            records.application.as_mut().unwrap().history = Some(history.clone());
+            records.assign.as_mut().unwrap().0.legacy.fallback = Some(fallback.clone());
+            assert_eq!(run(&records, None).assignment.manifests, runs);
+        }
+    }
+
+    #[test]
+    fn a_completed_job_stays_where_it_ran_and_is_left_out_elsewhere() {
+        let both = [json!({"kind": "Job"}), json!({"kind": "Deployment"})];
+        let mut records = records(CopyRole::Active, &both);
+        let obeyed = run(&records, None).assignment;
+        records
+            .assign
+            .as_mut()
+            .unwrap()
+            .0
+            .legacy
+            .completed
+            .insert(digest(&both[0]));
+        assert_eq!(run(&records, Some(&obeyed)).assignment.manifests, both);
+        assert_eq!(run(&records, None).assignment.manifests, both[1..]);
+    }
+}

@@ -1,0 +1,90 @@
+//! What a site tells the owner about a copy.
+
+use krake_driver::{BackendError, Observed, Phase};
+use krake_model::NodeId;
+use krake_model::application::Assignment;
+use krake_model::assignment::{CopyReport, ReportedState};
+
+use crate::replicas;
+
+/// Builds the reports about one assignment.
+#[derive(Clone, Copy, Debug)]
+pub struct Reports<'a> {
+    /// The site's node.
+    pub node: NodeId,
+    /// The assignment.
+    pub assignment: &'a Assignment,
+}
+
+impl Reports<'_> {
+    /// A report that has only a state, and the reason for it.
+    pub fn state(self, state: ReportedState, message: Option<String>) -> CopyReport {
+        let Assignment {
+            uid,
+            app,
+            backend,
+            epoch,
+            ..
+        } = self.assignment;
+        CopyReport {
+            message,
+            ..CopyReport::new(*uid, app.clone(), (self.node, backend), *epoch, state)
+        }
+    }
+
+    /// The copy as its backend observes it.
+    pub fn observed(self, observed: &Observed) -> CopyReport {
+        let state = match observed.phase {
+            Phase::Progressing => ReportedState::Progressing,
+            Phase::Ready => ReportedState::Ready,
+            Phase::Degraded => ReportedState::Degraded,
+        };
+        CopyReport {
+            ready: observed.ready,
+            wanted: observed.wanted,
+            namespace: Some(observed.namespace.clone()),
+            services: observed.services.clone(),
+            retry_elsewhere: observed.homeless,
+            has_data: observed.has_data,
+            works: observed.works && state == ReportedState::Progressing,
+            replicas: replicas::scaled(&self.assignment.manifests, &observed.replicas),
+            claims: observed.claims.clone(),
+            completed: observed.completed.clone(),
+            ..self.state(state, observed.message.clone())
+        }
+    }
+
+    /// The site cannot run the assignment. `before` is what runs instead.
+    pub fn failed(
+        self,
+        before: Option<&Observed>,
+        why: String,
+        retry_elsewhere: bool,
+    ) -> CopyReport {
+        let (state, message) = (ReportedState::Failed, Some(why));
+        let known = before.map_or_else(|| self.state(state, None), |before| self.observed(before));
+        CopyReport {
+            state,
+            message,
+            retry_elsewhere,
+            works: false,
+            ..known
+        }
+    }
+
+    /// The backend has refused an apply. `before` is the copy until then.
+    pub fn not_applied(self, before: Option<&Observed>, error: &BackendError) -> CopyReport {
+        let mut why = error.message.clone();
+        if error.code.is_temporary() {
+            // Even a temporary error may last, for example a namespace that cannot be deleted.
+            return CopyReport {
+                state: ReportedState::Progressing,
+                ..self.failed(before, why, true)
+            };
+        }
+        if before.is_some_and(|before| before.ready > 0) {
+            why.push_str("; what was applied before keeps running");
+        }
+        self.failed(before, why, error.code.elsewhere())
+    }
+}

@@ -1,0 +1,415 @@
+//! What happens to volumes when copies come and go (I13).
+//!
+//! A volume that no copy uses any more is *kept*: its backend stores a note with it, and the site
+//! publishes it as a Volume object. Only [`chores`] deletes kept volumes that have data.
+
+use std::time::Duration;
+
+use krake_driver::{BackendError, Claim, Code, VolumeChange};
+use krake_model::Timestamp;
+use krake_model::application::Assignment;
+use krake_model::decision::Target;
+use krake_model::volume::{Keeping, KeptReason, KeptVolume, VolumeSpec};
+use krake_workload::data::Claims;
+
+/// How long before its end the deletion of a volume is announced, at most.
+const NOTICE_MAX_MS: i64 = 7 * 86_400_000;
+
+/// What happens to the volumes of a copy that is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disposal {
+    /// They are kept.
+    Keep(KeptReason),
+    /// Their user has deleted them. Those that the backend's own rules would keep are kept.
+    Delete,
+}
+
+/// Which kept volumes of its application a copy starts with. It always gets back those that an
+/// earlier version of the same copy had.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reuse {
+    /// None, because the newest data is elsewhere or its user wants empty volumes.
+    Nothing,
+    /// Those of a deleted application of the same name.
+    Inherited,
+    /// Those that it had last, because they have the newest data.
+    Last,
+    /// The newest ones, even if they were set aside, because its user has asked for them.
+    Any,
+}
+
+/// The volumes of a backend, as far as they concern one copy.
+#[derive(Clone, Copy, Debug)]
+pub struct Volumes<'a> {
+    /// The copy.
+    pub assignment: &'a Assignment,
+    /// Its claims.
+    pub claims: &'a [Claim],
+    /// The volumes that the backend keeps.
+    pub kept: &'a [KeptVolume],
+    /// The time.
+    pub now: Timestamp,
+    /// How long the site keeps volumes. `None`: without end.
+    pub keep_for: Option<Duration>,
+}
+
+/// Whether a kept volume still has the name of its claim.
+fn is_in_place(volume: &KeptVolume) -> bool {
+    volume.location.rsplit('/').next() == Some(&volume.keeping.claim)
+}
+
+impl Volumes<'_> {
+    fn keep(&self, claim: &Claim, reason: KeptReason) -> VolumeChange {
+        let keep_for = self.keep_for.filter(|_| !claim.outlasts);
+        let keeping = Keeping {
+            app: self.assignment.app.clone(),
+            uid: self.assignment.uid,
+            epoch: self.assignment.epoch,
+            claim: claim.name.clone(),
+            source: claim.source.clone(),
+            reason,
+            since: self.now,
+            until: keep_for.map(|time| self.now.plus_millis(time.as_millis() as i64)),
+        };
+        VolumeChange::Keep(claim.location.clone(), keeping)
+    }
+
+    /// What has to change before the copy is removed.
+    pub fn before_removal(&self, disposal: Disposal) -> Vec<VolumeChange> {
+        let kept = self.claims.iter().filter_map(|claim| match disposal {
+            Disposal::Keep(reason) => Some(self.keep(claim, reason)),
+            Disposal::Delete => claim
+                .outlasts
+                .then(|| self.keep(claim, KeptReason::Deleted)),
+        });
+        // A later copy at this site must not take these for its own.
+        let removed = self.kept.iter().filter(|volume| self.was_removed(volume));
+        let removed = removed
+            .filter(|_| disposal == Disposal::Keep(KeptReason::Moved))
+            .map(|volume| {
+                let keeping = Keeping {
+                    reason: KeptReason::Moved,
+                    ..volume.keeping.clone()
+                };
+                VolumeChange::Keep(volume.location.clone(), keeping)
+            });
+        kept.chain(removed).collect()
+    }
+
+    /// Whether an earlier version of this copy had the volume.
+    fn was_removed(&self, volume: &KeptVolume) -> bool {
+        (volume.keeping.reason, volume.keeping.uid) == (KeptReason::Removed, self.assignment.uid)
+    }
+
+    /// What has to change before manifests with the claims `wanted` are applied. `is_new`: nothing
+    /// of the copy exists yet.
+    ///
+    /// # Errors
+    /// When the copy would start with data that its user has not asked for.
+    pub fn before_apply(
+        &self,
+        wanted: &Claims,
+        reuse: Reuse,
+        is_new: bool,
+        site: &str,
+    ) -> Result<Vec<VolumeChange>, BackendError> {
+        let Assignment { app, uid, .. } = self.assignment;
+        let dropped = self
+            .claims
+            .iter()
+            .filter(|claim| !wanted.creates(&claim.name, &claim.source));
+        let mut changes: Vec<VolumeChange> = dropped
+            .map(|claim| self.keep(claim, KeptReason::Removed))
+            .collect();
+        let namesakes = self.kept.iter().filter(|volume| {
+            let keeping = &volume.keeping;
+            keeping.app.namespace == app.namespace
+                && wanted.creates(&keeping.claim, &keeping.source)
+        });
+        let mut has_reused = false;
+        for volume in namesakes.clone().filter(|volume| is_in_place(volume)) {
+            let is_allowed = match reuse {
+                Reuse::Nothing => false,
+                Reuse::Inherited => {
+                    volume.keeping.reason == KeptReason::Deleted && volume.keeping.uid != *uid
+                }
+                Reuse::Last | Reuse::Any => true,
+            };
+            let volume = volume.clone();
+            changes.push(if !volume.bound {
+                VolumeChange::Delete(volume)
+            } else if self.was_removed(&volume) || (is_allowed && volume.keeping.app == *app) {
+                has_reused = true;
+                VolumeChange::Reuse(volume, *uid)
+            } else if volume.can_set_aside {
+                VolumeChange::SetAside(volume)
+            } else {
+                return Err(in_the_way(&volume, &app.name, site));
+            });
+        }
+        if reuse == Reuse::Any && is_new && !has_reused {
+            let aside =
+                namesakes.filter(|volume| volume.keeping.app == *app && !is_in_place(volume));
+            let newest = aside.clone().map(|volume| volume.keeping.epoch).max();
+            let aside = aside.filter(|volume| Some(volume.keeping.epoch) == newest);
+            changes.extend(aside.map(|volume| VolumeChange::Reuse(volume.clone(), *uid)));
+        }
+        Ok(changes)
+    }
+}
+
+fn in_the_way(volume: &KeptVolume, name: &str, site: &str) -> BackendError {
+    let Keeping { claim, app, .. } = &volume.keeping;
+    let advice = if app.name == name {
+        format!(
+            "`krakectl move {name} --to {site} --use-kept-volumes` starts with that data; `--abandon-data` starts with empty volumes at another site, or here after the kept volume is deleted"
+        )
+    } else {
+        "rename the claim, or delete the kept volume".to_owned()
+    };
+    let message = format!(
+        "claim `{claim}` is a kept volume of {} with older data, and this site cannot set it aside: {advice} (`krakectl get volumes`)",
+        app.name
+    );
+    BackendError::new(Code::Forbidden, message)
+}
+
+/// A Volume object of the catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Published {
+    /// What it says.
+    pub spec: VolumeSpec,
+    /// Whether its user has deleted it.
+    pub is_deleted: bool,
+    /// When the site has announced the end of the volume.
+    pub announced: Option<Timestamp>,
+}
+
+/// A step that brings kept volumes and Volume objects in line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Chore {
+    /// Write the object.
+    Publish(VolumeSpec),
+    /// Write an event that names the end of the volume, and note that in the object.
+    Announce(VolumeSpec),
+    /// Delete the volume.
+    Delete(KeptVolume),
+    /// Delete the object, because its volume is gone or is used again.
+    Withdraw(VolumeSpec),
+}
+
+/// The chores for one backend. `is_needed` says whether an application at the site names a volume.
+pub fn chores(
+    target: &Target,
+    kept: &[KeptVolume],
+    published: &[Published],
+    now: Timestamp,
+    is_needed: impl Fn(&KeptVolume) -> bool,
+) -> Vec<Chore> {
+    let is_of = |object: &Published, volume: &KeptVolume| object.spec.volume.is(volume);
+    let gone = published
+        .iter()
+        .filter(|object| !kept.iter().any(|volume| is_of(object, volume)));
+    let withdrawn = gone.map(|object| Chore::Withdraw(object.spec.clone()));
+    let others = kept.iter().filter_map(|volume| {
+        let spec = VolumeSpec {
+            target: target.clone(),
+            volume: volume.clone(),
+        };
+        let Keeping {
+            reason,
+            since,
+            until,
+            ..
+        } = volume.keeping;
+        let object = match published.iter().find(|object| is_of(object, volume)) {
+            _ if !volume.bound && reason == KeptReason::Moved => {
+                return Some(Chore::Delete(spec.volume));
+            }
+            Some(object) if object.is_deleted => return Some(Chore::Delete(spec.volume)),
+            Some(object) if object.spec == spec => object,
+            _ => return Some(Chore::Publish(spec)),
+        };
+        let until = until?;
+        let notice = (until.millis_since(since) as i64 / 2).min(NOTICE_MAX_MS);
+        // After a late announcement, such as by a site that was down, the user still has time.
+        let due = object.announced.map_or(until.plus_millis(-notice), |at| {
+            until.max(at.plus_millis(notice / 2))
+        });
+        let chore = if object.announced.is_some() {
+            Chore::Delete(spec.volume)
+        } else {
+            Chore::Announce(spec)
+        };
+        (now >= due && !is_needed(volume)).then_some(chore)
+    });
+    withdrawn.chain(others).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_model::AppUid;
+    use krake_model::application::CopyRole;
+
+    use super::*;
+    use crate::testing::{UID, epoch, records, run, target};
+
+    const DAY: i64 = 86_400_000;
+
+    fn with<T>(claims: &[Claim], kept: &[KeptVolume], ask: impl Fn(&Volumes<'_>) -> T) -> T {
+        let assignment = &run(&records(CopyRole::Active, &[]), None).assignment;
+        let keep_for = Some(Duration::from_millis(30 * DAY as u64));
+        ask(&Volumes {
+            assignment,
+            claims,
+            kept,
+            now: Timestamp::from_millis(0),
+            keep_for,
+        })
+    }
+
+    fn claim(outlasts: bool) -> Claim {
+        Claim {
+            name: "data".to_owned(),
+            location: "ns/data".to_owned(),
+            source: String::new(),
+            outlasts,
+        }
+    }
+
+    fn kept(reason: KeptReason) -> KeptVolume {
+        let VolumeChange::Keep(location, keeping) =
+            with(&[], &[], |all| all.keep(&claim(false), reason))
+        else {
+            unreachable!()
+        };
+        KeptVolume {
+            keeping,
+            id: "1".to_owned(),
+            location,
+            size: "1Gi".to_owned(),
+            bound: true,
+            can_set_aside: true,
+        }
+    }
+
+    fn start(kept: &[KeptVolume], reuse: Reuse) -> Result<Vec<VolumeChange>, BackendError> {
+        let wanted = Claims {
+            declared: ["data".to_owned()].into(),
+            ..Claims::default()
+        };
+        with(&[], kept, |all| {
+            all.before_apply(&wanted, reuse, true, "oslo")
+        })
+    }
+
+    #[test]
+    fn a_deletion_keeps_only_what_the_backend_would_keep_and_that_without_end() {
+        let changes = with(&[claim(false), claim(true)], &[], |all| {
+            all.before_removal(Disposal::Delete)
+        });
+        let keeping = Keeping {
+            until: None,
+            ..kept(KeptReason::Deleted).keeping
+        };
+        assert_eq!(changes, [VolumeChange::Keep("ns/data".to_owned(), keeping)]);
+    }
+
+    #[test]
+    fn a_claim_that_the_next_version_lacks_is_kept_and_returns_with_a_later_one() {
+        let changes = with(&[claim(false)], &[], |all| {
+            all.before_apply(&Claims::default(), Reuse::Last, false, "")
+        });
+        let volume = kept(KeptReason::Removed);
+        assert_eq!(
+            changes,
+            Ok(vec![VolumeChange::Keep(
+                "ns/data".to_owned(),
+                volume.keeping.clone()
+            )])
+        );
+        assert_eq!(
+            start(std::slice::from_ref(&volume), Reuse::Nothing),
+            Ok(vec![VolumeChange::Reuse(volume, UID)])
+        );
+    }
+
+    #[test]
+    fn older_data_is_set_aside_or_keeps_the_copy_from_starting() {
+        let mut older = [kept(KeptReason::Moved)];
+        assert_eq!(
+            start(&older, Reuse::Inherited),
+            Ok(vec![VolumeChange::SetAside(older[0].clone())])
+        );
+        assert_eq!(
+            start(&older, Reuse::Last),
+            Ok(vec![VolumeChange::Reuse(older[0].clone(), UID)])
+        );
+        older[0].can_set_aside = false;
+        let why = start(&older, Reuse::Inherited).unwrap_err().message;
+        assert!(
+            why.contains("--use-kept-volumes") && why.contains("--abandon-data"),
+            "{why}"
+        );
+        older[0].keeping.reason = KeptReason::Deleted;
+        older[0].keeping.uid = AppUid::new(uuid::Uuid::from_u128(2));
+        assert_eq!(
+            start(&older, Reuse::Inherited),
+            Ok(vec![VolumeChange::Reuse(older[0].clone(), UID)])
+        );
+    }
+
+    #[test]
+    fn only_its_user_brings_back_the_newest_volume_that_was_set_aside() {
+        let aside = [3, 5].map(|index| {
+            let mut volume = KeptVolume {
+                location: format!("ns/data-{index}"),
+                ..kept(KeptReason::Moved)
+            };
+            volume.keeping.epoch = epoch(index);
+            volume
+        });
+        assert_eq!(start(&aside, Reuse::Last), Ok(Vec::new()));
+        assert_eq!(
+            start(&aside, Reuse::Any),
+            Ok(vec![VolumeChange::Reuse(aside[1].clone(), UID)])
+        );
+    }
+
+    #[test]
+    fn a_volume_is_published_then_announced_then_deleted() {
+        let kept = [kept(KeptReason::Moved)];
+        let spec = VolumeSpec {
+            target: target(),
+            volume: kept[0].clone(),
+        };
+        let on = |day: i64, objects: &[Published]| {
+            chores(
+                &target(),
+                &kept,
+                objects,
+                Timestamp::from_millis(day * DAY),
+                |_| false,
+            )
+        };
+        assert_eq!(on(99, &[]), [Chore::Publish(spec.clone())]);
+        let mut objects = [Published {
+            spec: spec.clone(),
+            is_deleted: false,
+            announced: None,
+        }];
+        assert_eq!(on(22, &objects), []);
+        assert_eq!(on(23, &objects), [Chore::Announce(spec.clone())]);
+        for (announced, last) in [(23, 29), (40, 43)] {
+            objects[0].announced = Some(Timestamp::from_millis(announced * DAY));
+            assert_eq!(on(last, &objects), []);
+            assert_eq!(on(last + 1, &objects), [Chore::Delete(kept[0].clone())]);
+        }
+        let late = Timestamp::from_millis(99 * DAY);
+        assert_eq!(chores(&target(), &kept, &objects, late, |_| true), []);
+        assert_eq!(
+            chores(&target(), &[], &objects, late, |_| false),
+            [Chore::Withdraw(spec)]
+        );
+    }
+}

@@ -1,0 +1,127 @@
+//! `move`: pins an application to a site, or lets the federation choose again.
+
+use std::time::Duration;
+
+use clap::Args;
+use krake_model::application::{Pin, PinVolumes};
+use krake_model::{AppKey, DecisionRecord};
+use serde_json::json;
+
+use super::args::duration;
+use super::exit::Exit;
+use super::report::{Outcome, Report};
+use super::session::Session;
+use super::wait::{self, Goal, Target};
+
+/// Arguments of `move`.
+#[derive(Debug, Args)]
+pub struct MoveArgs {
+    /// The application, as NAME or NAMESPACE/NAME
+    #[arg(value_name = "[NS/]APP")]
+    app: String,
+    /// The site where it runs from now on
+    #[arg(long, value_name = "SITE", required_unless_present = "auto")]
+    to: Option<String>,
+    /// Let the federation choose its site again
+    #[arg(long, conflicts_with_all = ["to", "abandon_data", "use_kept_volumes", "wait"])]
+    auto: bool,
+    /// Start there with empty volumes; the present ones are kept
+    #[arg(long, conflicts_with = "use_kept_volumes")]
+    abandon_data: bool,
+    /// Start there with the older volumes that the site has kept; the present ones are kept
+    #[arg(long)]
+    use_kept_volumes: bool,
+    /// Wait until it runs only there (exit code 8 if that site cannot take it now)
+    #[arg(long)]
+    wait: bool,
+    /// Time limit for --wait, such as 90s, 5m or 1h
+    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
+    timeout: Duration,
+}
+
+/// Why a decision has not chosen a site.
+fn obstacles<'a>(decision: &'a DecisionRecord, site: &str) -> Vec<&'a str> {
+    if decision
+        .chosen
+        .as_ref()
+        .is_some_and(|chosen| chosen.site == site)
+    {
+        return Vec::new();
+    }
+    let candidates = decision
+        .candidates
+        .iter()
+        .filter(|one| one.target.site == site);
+    candidates
+        .flat_map(|one| &one.rejections)
+        .map(|rejection| rejection.message.as_str())
+        .collect()
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// When data is at stake without a flag, or the application is not there in time.
+pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
+    let target = Target::application(session, &arguments.app);
+    let volumes = [
+        (arguments.abandon_data, PinVolumes::Empty),
+        (arguments.use_kept_volumes, PinVolumes::Kept),
+    ];
+    let volumes = volumes
+        .into_iter()
+        .find_map(|(is_given, volumes)| is_given.then_some(volumes));
+    let requested_at = jiff::Timestamp::now().to_string();
+    let mut pin = json!(arguments.to.clone().map(|site| Pin {
+        site,
+        volumes,
+        requested_at
+    }));
+    if pin.is_object() {
+        // A merge patch would keep the word of an earlier request.
+        pin["volumes"] = json!(volumes);
+    }
+    session
+        .client
+        .merge(
+            &target.path(),
+            &json!({"spec": {"placement": {"pin": pin}}}),
+        )
+        .await?;
+    let (title, name) = (target.title(), &target.name);
+    let Some(site) = &arguments.to else {
+        return session.ui.out(&format!("{title} is placed automatically"));
+    };
+    session.ui.out(&format!(
+        "{title} is pinned to {site}, until `krakectl move {name} --auto`"
+    ))?;
+    let why = session
+        .client
+        .why(&AppKey::new(&target.namespace, name))
+        .await?;
+    let obstacles = why
+        .now
+        .as_ref()
+        .map(|now| obstacles(now, site))
+        .unwrap_or_default();
+    if !obstacles.is_empty() {
+        let text = format!("{site} cannot take {name} now: {}", obstacles.join("; "));
+        let help = "it moves as soon as that changes";
+        if arguments.wait {
+            return Err(Report::new(Exit::Unplaceable, "no-suitable-site", text)
+                .help(help)
+                .into());
+        }
+        session.ui.note(&format!("warning: {text}; {help}"));
+    }
+    if arguments.wait {
+        wait::until(
+            session,
+            vec![target],
+            &Goal::At(site.clone()),
+            arguments.timeout,
+        )
+        .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,294 @@
+//! Kept volumes: claims that no application has any more.
+//!
+//! A kept claim has the label [`KEPT_LABEL`] instead of its application's, so no version of the
+//! driver removes it with that application. Its namespace is its owner. Kubernetes then does not
+//! collect it with any other owner, even one that an operator adds again.
+
+use std::time::{Duration, Instant};
+
+use krake_driver::{BackendError, Code};
+use krake_model::AppUid;
+use krake_model::volume::{Keeping, KeptVolume};
+use krake_workload::data::{CLAIM, mounted_by};
+use kube::ResourceExt as _;
+use kube::api::{
+    Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions,
+};
+use serde_json::{Value, json};
+
+use super::Inner;
+use crate::cluster::{call, call_unless};
+use crate::ledger::{FEDERATION_LABEL, SITE_LABEL, UID_LABEL};
+
+/// The label of kept claims. Its value is the reason.
+pub(super) const KEPT_LABEL: &str = "krake.dev/kept";
+/// The annotation of a kept claim, with the JSON of a [`Keeping`].
+const KEEPING_ANNOTATION: &str = "krake.dev/keeping";
+/// The annotation of a claim that was kept, with the UID of its application and its source.
+pub(super) const REUSED_ANNOTATION: &str = "krake.dev/reused";
+/// The kind of the volumes behind claims.
+const VOLUME: &str = "PersistentVolume";
+/// How long the driver remembers whether it may patch persistent volumes.
+const RIGHT_AGE: Duration = Duration::from_secs(10);
+/// The longest part of a claim's name that it keeps when it is set aside.
+const NAME_MAX: usize = 200;
+
+/// The persistent volume of a claim, unless another claim has taken it.
+fn volume_of(claim: &DynamicObject) -> Option<&str> {
+    let name = claim.data["spec"]["volumeName"].as_str();
+    name.filter(|name| !name.is_empty() && claim.data["status"]["phase"] != "Lost")
+}
+
+fn kept(claim: &DynamicObject) -> Option<KeptVolume> {
+    let size = [
+        "/status/capacity/storage",
+        "/spec/resources/requests/storage",
+    ];
+    let size = size
+        .iter()
+        .find_map(|pointer| claim.data.pointer(pointer)?.as_str());
+    Some(KeptVolume {
+        keeping: serde_json::from_str(claim.annotations().get(KEEPING_ANNOTATION)?).ok()?,
+        id: claim.uid()?,
+        location: format!("{}/{}", claim.namespace()?, claim.name_any()),
+        size: size.unwrap_or_default().to_owned(),
+        bound: volume_of(claim).is_some(),
+        can_set_aside: false,
+    })
+}
+
+fn busy(message: String) -> BackendError {
+    BackendError::new(Code::Busy, message)
+}
+
+async fn merge(api: &Api<DynamicObject>, name: &str, patch: &Value) -> Result<(), BackendError> {
+    let (what, params) = (format!("changing `{name}`"), PatchParams::default());
+    call(&what, api.patch(name, &params, &Patch::Merge(patch)))
+        .await
+        .map(drop)
+}
+
+/// Deletes a claim, unless it has changed since it was read.
+async fn delete(api: &Api<DynamicObject>, claim: &DynamicObject) -> Result<(), BackendError> {
+    let (name, mut params) = (claim.name_any(), DeleteParams::background());
+    params.preconditions = Some(Preconditions {
+        uid: claim.uid(),
+        resource_version: claim.resource_version(),
+    });
+    let what = format!("deleting claim `{name}`");
+    call_unless(404, &what, api.delete(&name, &params))
+        .await
+        .map(drop)
+}
+
+impl Inner {
+    pub(super) async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        let api = match self.core(CLAIM, None).await {
+            Err(error) if error.code == Code::Unsupported => return Ok(Vec::new()),
+            api => api?,
+        };
+        let params = ListParams::default().labels(KEPT_LABEL);
+        let mut volumes = Vec::new();
+        for claim in call("reading the kept volumes", api.list(&params)).await? {
+            if let Some(mut volume) =
+                kept(&claim).filter(|_| self.is_own(claim.metadata.labels.as_ref()))
+            {
+                volume.can_set_aside = self.may_rebind(volume_of(&claim)).await?;
+                volumes.push(volume);
+            }
+        }
+        Ok(volumes)
+    }
+
+    /// Whether the driver may give a persistent volume to another claim.
+    async fn may_rebind(&self, volume: Option<&str>) -> Result<bool, BackendError> {
+        let known = self
+            .may_rebind
+            .lock()
+            .filter(|(_, at)| at.elapsed() < RIGHT_AGE);
+        let (Some(volume), None) = (volume, known) else {
+            return Ok(volume.is_some() && known.is_some_and(|(may, _)| may));
+        };
+        let tried = async {
+            let (api, params) = (
+                self.core(VOLUME, None).await?,
+                PatchParams::default().dry_run(),
+            );
+            call_unless(
+                404,
+                "checking a right",
+                api.patch(volume, &params, &Patch::Merge(json!({}))),
+            )
+            .await
+        };
+        let may = match tried.await {
+            Ok(None) => return Ok(false),
+            Err(error) if error.code.is_temporary() => return Err(error),
+            answer => answer.is_ok(),
+        };
+        *self.may_rebind.lock() = Some((may, Instant::now()));
+        Ok(may)
+    }
+
+    /// The API of the claims beside a kept volume, and its claim if that still exists.
+    async fn claim_of(
+        &self,
+        volume: &KeptVolume,
+    ) -> Result<(Api<DynamicObject>, Option<DynamicObject>), BackendError> {
+        let (namespace, name) = volume.location.split_once('/').unwrap_or_default();
+        let api = self.core(CLAIM, Some(namespace)).await?;
+        let claim = call_unless(404, "reading a kept volume", api.get(name)).await?;
+        let is_it = |claim: &DynamicObject| kept(claim).is_some_and(|found| found.id == volume.id);
+        Ok((api, claim.filter(is_it)))
+    }
+
+    pub(super) async fn keep(&self, location: &str, keeping: &Keeping) -> Result<(), BackendError> {
+        let (namespace, name) = location.split_once('/').unwrap_or_default();
+        let namespaces = self.core("Namespace", None).await?;
+        let owner = call("reading a namespace", namespaces.get(namespace))
+            .await?
+            .uid();
+        let mut metadata = json!({
+            "labels": {UID_LABEL: null, KEPT_LABEL: keeping.reason},
+            "annotations": {KEEPING_ANNOTATION: json!(keeping).to_string(), REUSED_ANNOTATION: null},
+            "ownerReferences": [{"apiVersion": "v1", "kind": "Namespace", "name": namespace, "uid": owner}],
+        });
+        for (key, own) in self.marks() {
+            metadata["labels"][key] = own.into();
+        }
+        merge(
+            &self.core(CLAIM, Some(namespace)).await?,
+            name,
+            &json!({"metadata": metadata}),
+        )
+        .await
+    }
+
+    pub(super) async fn reuse(&self, volume: &KeptVolume, uid: AppUid) -> Result<(), BackendError> {
+        let (api, Some(claim)) = self.claim_of(volume).await? else {
+            return Ok(());
+        };
+        let Keeping {
+            claim: name,
+            source,
+            ..
+        } = &volume.keeping;
+        if claim.metadata.deletion_timestamp.is_some() {
+            return Err(busy(format!("claim `{name}` is still being deleted")));
+        }
+        if claim.name_any() != *name && !self.rename(&api, &claim, name).await? {
+            // The application has a claim of this name again.
+            return Ok(());
+        }
+        let label = source.starts_with(CLAIM).then_some(uid);
+        let metadata = json!({
+            "labels": {UID_LABEL: label, KEPT_LABEL: null, FEDERATION_LABEL: null, SITE_LABEL: null},
+            "annotations": {KEEPING_ANNOTATION: null, REUSED_ANNOTATION: format!("{uid} {source}")},
+            "ownerReferences": null,
+        });
+        merge(&api, name, &json!({"metadata": metadata})).await
+    }
+
+    pub(super) async fn set_aside(&self, volume: &KeptVolume) -> Result<(), BackendError> {
+        let (api, Some(claim)) = self.claim_of(volume).await? else {
+            return Ok(());
+        };
+        let name = format!("{:.NAME_MAX$}-kept-{:.8}", volume.keeping.claim, volume.id);
+        if claim.metadata.deletion_timestamp.is_none() {
+            self.rename(&api, &claim, &name).await?;
+        }
+        Self::has_gone(&api, &claim).await
+    }
+
+    async fn has_gone(api: &Api<DynamicObject>, claim: &DynamicObject) -> Result<(), BackendError> {
+        let name = claim.name_any();
+        match call_unless(404, "reading a kept volume", api.get(&name)).await? {
+            Some(found) if found.uid() == claim.uid() => Err(busy(format!(
+                "the kept claim `{name}` is still being removed"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives the volume of a claim to a new claim of another name, and deletes the old one. The
+    /// volume always belongs to a claim that exists, so Kubernetes never reclaims it. `false`: the
+    /// name belongs to a claim of another volume.
+    async fn rename(
+        &self,
+        api: &Api<DynamicObject>,
+        claim: &DynamicObject,
+        name: &str,
+    ) -> Result<bool, BackendError> {
+        self.check_unused(claim).await?;
+        let (mut spec, what) = (
+            claim.data["spec"].clone(),
+            format!("creating claim `{name}`"),
+        );
+        let Some(volume) = spec["volumeName"].as_str().map(str::to_owned) else {
+            return Err(busy(format!("claim `{}` has no volume", claim.name_any())));
+        };
+        if let Some(spec) = spec.as_object_mut() {
+            spec.retain(|key, _| !key.starts_with("dataSource"));
+        }
+        let mut annotations = claim.annotations().clone();
+        // With these, Kubernetes would take the new claim for one that has lost its volume.
+        annotations.retain(|key, _| !key.starts_with("pv.kubernetes.io/"));
+        let metadata = json!({"name": name, "labels": claim.labels(), "annotations": annotations, "ownerReferences": claim.owner_references()});
+        let new = json!({"apiVersion": "v1", "kind": CLAIM, "metadata": metadata, "spec": spec});
+        let new: DynamicObject =
+            serde_json::from_value(new).map_err(|error| busy(format!("{what}: {error}")))?;
+        let new = match call_unless(409, &what, api.create(&PostParams::default(), &new)).await? {
+            Some(new) => new,
+            None => call(&what, api.get(name)).await?,
+        };
+        if new.data["spec"]["volumeName"] != volume.as_str() {
+            return Ok(false);
+        }
+        if new.metadata.deletion_timestamp.is_some() {
+            return Err(busy(format!("claim `{name}` is still being deleted")));
+        }
+        let reference = json!({"name": name, "uid": new.uid(), "resourceVersion": null});
+        merge(
+            &self.core(VOLUME, None).await?,
+            &volume,
+            &json!({"spec": {"claimRef": reference}}),
+        )
+        .await?;
+        // The old claim changes now: Kubernetes marks it as lost.
+        let mut old = claim.clone();
+        old.metadata.resource_version = None;
+        delete(api, &old).await.map(|()| true)
+    }
+
+    /// Fails while a pod mounts the claim.
+    async fn check_unused(&self, claim: &DynamicObject) -> Result<(), BackendError> {
+        let (name, api) = (
+            claim.name_any(),
+            self.core("Pod", claim.metadata.namespace.as_deref())
+                .await?,
+        );
+        let pods = call("listing pods", api.list(&ListParams::default())).await?;
+        match pods
+            .iter()
+            .find(|pod| mounted_by(&pod.data["spec"]).any(|mounted| mounted == name))
+        {
+            Some(pod) => Err(busy(format!(
+                "pod `{}` still mounts the kept claim `{name}`",
+                pod.name_any()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn delete_volume(&self, volume: &KeptVolume) -> Result<(), BackendError> {
+        let (api, Some(claim)) = self.claim_of(volume).await? else {
+            return Ok(());
+        };
+        if volume_of(&claim).is_some() != volume.bound {
+            return Err(busy(format!("claim `{}` has changed", claim.name_any())));
+        }
+        self.check_unused(&claim).await?;
+        delete(&api, &claim).await?;
+        Self::has_gone(&api, &claim).await
+    }
+}

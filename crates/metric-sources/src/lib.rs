@@ -1,0 +1,23 @@
+//! Reads the values of metrics from the systems that a site already has: Prometheus, InfluxDB,
+//! ksqlDB, documents on a web server, and files.
+//!
+//! [`config`] describes a source, and [`ask`] asks one. The other files read the answers of each
+//! type, without any IO.
+
+mod answer;
+pub mod ask;
+mod client;
+pub mod config;
+mod document;
+mod exposition;
+mod flux;
+mod influxql;
+mod ksqldb;
+mod prometheus;
+#[cfg(test)]
+mod tests;
+
+/// The wall time.
+fn now() -> krake_model::Timestamp {
+    krake_model::Timestamp::from_millis(jiff::Timestamp::now().as_millisecond())
+}

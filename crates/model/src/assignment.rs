@@ -1,0 +1,295 @@
+//! What owners and sites tell each other about copies: assignments, tombstones and reports.
+//!
+//! All of these are JSON. An older node ignores the fields that it does not know, and drops them
+//! when it writes the record. So the absence of a field must always be safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use krake_lease::Terms;
+use serde::{Deserialize, Serialize};
+
+use crate::application::{CopyRole, CopyState};
+use crate::decision::Target;
+use crate::{AppKey, AppUid, Epoch, NodeId, Timestamp};
+
+/// One site's copy in an assignment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AssignedCopy {
+    /// The backend that has it.
+    pub target: Target,
+    /// Its role.
+    pub role: CopyRole,
+    /// When it got this role.
+    pub since: Timestamp,
+}
+
+/// The sites that run an application. The (term, index) of this entry is the epoch of all copies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Assigned {
+    /// The app's identity.
+    pub uid: AppUid,
+    /// Its name.
+    pub app: AppKey,
+    /// The generation of the spec that the copies run.
+    pub generation: i64,
+    /// All copies. Removed ones stay in the list until their site has confirmed the removal.
+    pub copies: Vec<AssignedCopy>,
+    /// Where it runs next, once the old copy is gone (migration `recreate`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending: Option<Target>,
+    /// The application left the outgoing copy only because its cluster did not answer. If the
+    /// cluster answers before the new copy is ready, the move is called off.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub from_silent: bool,
+    /// Where the application ran before its copy there was deleted (migration `recreate`). It goes
+    /// back if the new copy does not become ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub back: Option<Target>,
+    /// The number of pods with which the new copy starts, for each object that an autoscaler
+    /// scales.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replicas: BTreeMap<String, u32>,
+    /// The lease without which no site runs it (`failover.mode: exclusive`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease: Option<Lease>,
+    /// What lasts from one copy to the next.
+    #[serde(default, skip_serializing_if = "Legacy::is_empty")]
+    pub legacy: Box<Legacy>,
+}
+
+impl Assigned {
+    /// An assignment without copies.
+    pub fn empty(uid: AppUid, app: AppKey, generation: i64) -> Self {
+        Self {
+            uid,
+            app,
+            generation,
+            copies: Vec::new(),
+            pending: None,
+            from_silent: false,
+            back: None,
+            replicas: BTreeMap::new(),
+            lease: None,
+            legacy: Box::default(),
+        }
+    }
+
+    /// The copy with `role`, if there is one.
+    pub fn copy(&self, role: CopyRole) -> Option<&AssignedCopy> {
+        self.copies.iter().find(|copy| copy.role == role)
+    }
+
+    /// The copy at a node, which has one at most.
+    pub fn copy_at(&self, node: NodeId) -> Option<&AssignedCopy> {
+        self.copies.iter().find(|copy| copy.target.node == node)
+    }
+}
+
+/// What earlier copies of an application pass on to later ones.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Legacy {
+    /// The backend with the newest data, until a copy has proven itself. Only a copy at this
+    /// backend may use kept volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_at: Option<Target>,
+    /// The revision that runs instead of the newest one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<Fallback>,
+    /// Digests of the run-once Jobs that have completed. New copies leave them out.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub completed: BTreeSet<String>,
+    /// The copies that never became ready, since the last one that did.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<Failure>,
+    /// The `requestedAt` of the last pin that was carried out. Its word about volumes counts once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<String>,
+}
+
+impl Legacy {
+    /// Whether there is nothing to pass on.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// An earlier revision that runs, because the newest one has never been ready.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Fallback {
+    /// The digest of the revision that runs.
+    pub revision: String,
+    /// The digest of the newest revision. Any other one ends the fallback.
+    pub instead_of: String,
+}
+
+/// A copy that never became ready.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// Where it was.
+    pub target: Target,
+    /// The digest of its revision.
+    pub revision: String,
+    /// The kind of failure, in words that are the same at every site.
+    pub cause: String,
+}
+
+/// The lease of an exclusive application: see [`krake_lease`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Lease {
+    /// How long the copy runs without a renewal, in milliseconds.
+    pub run_millis: u64,
+    /// How long stopping it may take.
+    pub stop_millis: u64,
+    /// The number of the copy, which its pods get as `KRAKE_EPOCH`. Every later copy has a higher
+    /// one, also after a restore from a backup: it is a revision of the catalog.
+    pub number: u64,
+    /// The application ran without a lease before, and its site may not know of this one yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_new: bool,
+}
+
+impl Lease {
+    /// How long it lasts.
+    pub const fn terms(&self) -> Terms {
+        Terms {
+            run: Duration::from_millis(self.run_millis),
+            stop: Duration::from_millis(self.stop_millis),
+        }
+    }
+}
+
+/// Copies of a deleted application at sites that were away when it was deleted, or whose cluster
+/// did not answer (I11).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Tombstone {
+    /// The app's identity.
+    pub uid: AppUid,
+    /// Its name.
+    pub app: AppKey,
+    /// Backends that may still have a copy.
+    pub targets: Vec<Target>,
+    /// When it was deleted.
+    pub deleted_at: Timestamp,
+    /// Whether its user has deleted its volumes with it. Otherwise the sites keep them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deletes_volumes: bool,
+}
+
+/// A site's report about its copy, for the application's owner.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CopyReport {
+    /// The app's identity.
+    pub uid: AppUid,
+    /// Its name.
+    pub app: AppKey,
+    /// The reporting node.
+    pub node: NodeId,
+    /// The backend that has the copy.
+    pub backend: String,
+    /// The assignment that the site has acted upon.
+    pub epoch: Epoch,
+    /// The state of the copy.
+    pub state: ReportedState,
+    /// Number of ready pods (or objects).
+    pub ready: u32,
+    /// Number of pods (or objects) that should be ready.
+    pub wanted: u32,
+    /// The namespace at the site.
+    pub namespace: Option<String>,
+    /// Why the copy is not ready.
+    pub message: Option<String>,
+    /// Addresses as `host:port` at which its services can be reached from outside, by service name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub services: BTreeMap<String, Vec<String>>,
+    /// Whether another site may succeed, because this one has no capacity or its policy refuses it.
+    pub retry_elsewhere: bool,
+    /// The copy is not ready only because its jobs are still running.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub works: bool,
+    /// It has, or may have, data at the site that would be left behind if it moved.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_data: bool,
+    /// It waits for the cluster that it was applied to, and may still run there. The site has
+    /// another cluster now, or may have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits: bool,
+    /// The number of pods of each object that an autoscaler scales, such as `Deployment/web`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub replicas: BTreeMap<String, u32>,
+    /// The claims that have its data, including those that no manifest describes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub claims: BTreeSet<String>,
+    /// Digests of the manifests of its Jobs that have completed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub completed: BTreeSet<String>,
+}
+
+impl CopyReport {
+    /// A report that has nothing but a state.
+    pub fn new(
+        uid: AppUid,
+        app: AppKey,
+        at: (NodeId, &str),
+        epoch: Epoch,
+        state: ReportedState,
+    ) -> Self {
+        Self {
+            uid,
+            app,
+            node: at.0,
+            backend: at.1.to_owned(),
+            epoch,
+            state,
+            ready: 0,
+            wanted: 0,
+            namespace: None,
+            message: None,
+            services: BTreeMap::new(),
+            retry_elsewhere: false,
+            works: false,
+            has_data: false,
+            waits: false,
+            replicas: BTreeMap::new(),
+            claims: BTreeSet::new(),
+            completed: BTreeSet::new(),
+        }
+    }
+}
+
+/// The state in a [`CopyReport`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReportedState {
+    /// Being applied, or not ready yet.
+    Progressing,
+    /// All objects are ready.
+    Ready,
+    /// Applied, not healthy.
+    Degraded,
+    /// Cannot be applied.
+    Failed,
+    /// Being deleted.
+    Deleting,
+    /// Nothing of it is left.
+    Gone,
+}
+
+impl ReportedState {
+    /// The state that a status shows.
+    pub const fn copy_state(self) -> CopyState {
+        match self {
+            Self::Progressing => CopyState::Progressing,
+            Self::Ready => CopyState::Ready,
+            Self::Degraded => CopyState::Degraded,
+            Self::Failed => CopyState::Failed,
+            Self::Deleting | Self::Gone => CopyState::Deleting,
+        }
+    }
+}

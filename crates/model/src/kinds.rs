@@ -1,0 +1,112 @@
+//! One descriptor for each kind that the API serves. Storage, watches, the built-in roles and the
+//! gate for upgrades all follow from it.
+
+/// The API group of the federation's own kinds.
+pub const KRAKE: &str = "krake.dev";
+/// The API group of roles and bindings.
+pub const RBAC: &str = "rbac.authorization.k8s.io";
+/// The format of metrics as objects, and of site reports that say where each value comes from.
+pub const FORMAT_METRICS: &str = "metrics";
+/// The format of users, roles, quotas and audit records, and of tunnels to the pods of a site.
+pub const FORMAT_ACCESS: &str = "access";
+
+/// Where the objects of a kind are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Storage {
+    /// In the meta group. They belong to no namespace.
+    Federation,
+    /// In the meta group, although they belong to a namespace: one replica has everything that
+    /// decides about a request.
+    Rights,
+    /// In the shard of the application with their name, or with their name up to a dot.
+    Application,
+    /// At the sites, which are asked for them.
+    Sites,
+}
+
+/// The lowest built-in role that has a right. The roles of a namespace include the lower ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holder {
+    /// Every user.
+    Basic,
+    /// The role `view`.
+    View,
+    /// The role `edit`.
+    Edit,
+    /// The role `admin`.
+    Admin,
+    /// Only administrators of the federation.
+    FederationAdmin,
+}
+
+/// A kind of the API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Descriptor {
+    /// Its API group.
+    pub group: &'static str,
+    /// Its name in paths, roles and keys.
+    pub plural: &'static str,
+    /// Where its objects are.
+    pub storage: Storage,
+    /// The role that reads them.
+    pub reader: Holder,
+    /// The role that writes them, as far as the API allows that.
+    pub writer: Holder,
+    /// The format that all members must read before clients write such objects.
+    pub format: Option<&'static str>,
+}
+
+const fn kind(
+    (group, plural): (&'static str, &'static str),
+    storage: Storage,
+    (reader, writer): (Holder, Holder),
+    format: Option<&'static str>,
+) -> Descriptor {
+    Descriptor {
+        group,
+        plural,
+        storage,
+        reader,
+        writer,
+        format,
+    }
+}
+
+/// All kinds.
+#[rustfmt::skip]
+pub const KINDS: [Descriptor; 18] = {
+    use Holder::{Admin, Basic, Edit, FederationAdmin as Top, View};
+    use Storage::{Application, Federation, Rights, Sites};
+    let (metrics, access) = (Some(FORMAT_METRICS), Some(FORMAT_ACCESS));
+    [
+        kind((KRAKE, "applications"),       Application, (View, Edit),   None),
+        kind((KRAKE, "placements"),         Application, (View, Top),    None),
+        kind((KRAKE, "events"),             Application, (View, Top),    None),
+        kind((KRAKE, "volumes"),            Application, (View, Edit),   None),
+        kind((KRAKE, "sites"),              Federation,  (Basic, Top),   None),
+        kind((KRAKE, "nodes"),              Federation,  (Basic, Top),   None),
+        kind((KRAKE, "metrics"),            Federation,  (Basic, Top),   metrics),
+        kind((KRAKE, "placementdefaults"),  Federation,  (Basic, Top),   metrics),
+        kind((KRAKE, "users"),              Federation,  (Top, Top),     access),
+        kind((KRAKE, "issuers"),            Federation,  (Top, Top),     access),
+        kind(("", "pods"),                  Sites,       (View, Top),    None),
+        kind(("", "events"),                Application, (View, Top),    None),
+        kind(("", "namespaces"),            Federation,  (Top, Top),     None),
+        kind(("", "resourcequotas"),        Rights,      (View, Top),    access),
+        kind((RBAC, "roles"),               Rights,      (Admin, Admin), access),
+        kind((RBAC, "rolebindings"),        Rights,      (Admin, Admin), access),
+        kind((RBAC, "clusterroles"),        Federation,  (Top, Top),     access),
+        kind((RBAC, "clusterrolebindings"), Federation,  (Top, Top),     access),
+    ]
+};
+
+/// The descriptor of a kind.
+pub fn descriptor(plural: &str) -> Option<&'static Descriptor> {
+    KINDS.iter().find(|kind| kind.plural == plural)
+}
+
+/// The plurals of the kinds that are stored in this way.
+pub fn stored_as(storage: Storage) -> impl Iterator<Item = &'static str> + Clone {
+    let kinds = KINDS.iter().filter(move |kind| kind.storage == storage);
+    kinds.map(|kind| kind.plural)
+}

@@ -1,0 +1,132 @@
+//! Kept volumes: volumes that no copy uses any more, and that Krake has not deleted.
+
+use std::sync::LazyLock;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::decision::Target;
+use crate::schema::structural_schema;
+use crate::{AppKey, AppUid, Epoch, Timestamp};
+
+/// With this annotation set to `"true"`, the volumes of an application outlast its deletion.
+pub const KEEP_VOLUMES: &str = "krake.dev/keep-volumes";
+
+/// Why no copy uses a volume any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum KeptReason {
+    /// The application has moved or failed over.
+    Moved,
+    /// A later version of the application does not have the claim.
+    Removed,
+    /// The application was deleted.
+    Deleted,
+}
+
+/// What a site notes on a volume that it keeps. The backend stores it with the volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Keeping {
+    /// The application that used the volume.
+    pub app: AppKey,
+    /// The identity of that application.
+    pub uid: AppUid,
+    /// The last assignment under which the application used it.
+    pub epoch: Epoch,
+    /// The name by which the application knows the claim.
+    pub claim: String,
+    /// The object among the manifests that the claim comes from, as `Kind/name`.
+    pub source: String,
+    /// Why the application does not use it any more.
+    pub reason: KeptReason,
+    /// Since when it is kept.
+    pub since: Timestamp,
+    /// When the site deletes it. `None`: never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<Timestamp>,
+}
+
+/// A kept volume as its backend sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KeptVolume {
+    /// What the site has noted.
+    #[serde(flatten)]
+    pub keeping: Keeping,
+    /// Identifies the volume at its backend. No later one has the same id.
+    pub id: String,
+    /// Where the backend has it: `NAMESPACE/CLAIM` in Kubernetes.
+    pub location: String,
+    /// Its size, such as `20Gi`.
+    pub size: String,
+    /// Whether it has storage. A claim that never got any has no data.
+    pub bound: bool,
+    /// Whether the site can set it aside, so that a new copy starts with empty volumes.
+    pub can_set_aside: bool,
+}
+
+impl KeptVolume {
+    /// Whether both are the same volume, and no copy has used it in between.
+    pub fn is(&self, other: &Self) -> bool {
+        self.id == other.id && self.keeping.epoch == other.keeping.epoch
+    }
+}
+
+/// The `spec` of a Volume object. Its site writes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeSpec {
+    /// The backend that has the volume.
+    #[serde(flatten)]
+    pub target: Target,
+    /// The volume.
+    #[serde(flatten)]
+    pub volume: KeptVolume,
+}
+
+/// The fields of [`VolumeSpec`] that users read.
+#[derive(JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[allow(dead_code, reason = "only its schema is used")]
+struct Explained {
+    /// The site that has the volume.
+    site: String,
+    /// The name by which the application knows the claim.
+    claim: String,
+    /// The namespace and the name of the claim in the site's cluster.
+    location: String,
+    /// The size of the volume.
+    size: String,
+    /// Why no copy uses the volume any more.
+    reason: KeptReason,
+    /// When the site deletes the volume. Absent if it never does.
+    until: Option<String>,
+    /// Whether the site can set the volume aside, so that the application starts there with empty
+    /// volumes. That needs the right to patch persistent volumes.
+    can_set_aside: bool,
+}
+
+impl VolumeSpec {
+    /// The schema of `spec`, for `kubectl explain`.
+    pub fn schema() -> &'static Value {
+        static SCHEMA: LazyLock<Value> = LazyLock::new(|| {
+            let mut schema = structural_schema::<Explained>();
+            schema["x-kubernetes-preserve-unknown-fields"] = true.into();
+            schema
+        });
+        &SCHEMA
+    }
+
+    /// The name of the object: application, site, backend unless it is the default, and claim.
+    pub fn name(&self) -> String {
+        /// Kubernetes' limit of names, less the room for the id.
+        const BYTES_MAX: usize = 240;
+        let claim = self.volume.location.rsplit('/').next().unwrap_or_default();
+        let place = self.target.to_string().replace('/', ".");
+        let name = format!("{}.{place}.{claim}", self.volume.keeping.app.name);
+        match name.get(..BYTES_MAX) {
+            Some(start) => format!("{start}{:.8}", self.volume.id),
+            None => name,
+        }
+    }
+}

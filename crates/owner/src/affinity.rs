@@ -1,0 +1,282 @@
+//! What binds an application to some sites, or keeps it from them, whatever the scores: its user's
+//! pin, its data, and a revision that has not proven itself.
+//!
+//! Each rule adds a reason against sites to the problem, so `krakectl why` shows it.
+
+use krake_model::application::{CopyRole, Pin, PinVolumes};
+use krake_model::assignment::Assigned;
+use krake_model::decision::Target;
+use krake_model::volume::{KeptReason, VolumeSpec};
+use krake_model::{DecisionRecord, Steady};
+use krake_placement::appraisal::best_site;
+use krake_placement::decide::{Problem, SiteState};
+
+use crate::classify::classify;
+use crate::world::World;
+use crate::{Memory, StoredApp, revisions};
+
+/// How long the answers of sites about claims are used.
+const CLAIMS_AGE_MS: u64 = 10_000;
+/// Why an application does not move for a better score.
+const UNPROVEN: &str = "the application's newest revision has not been ready yet";
+
+/// The kept volumes that have the names of the application's claims, and data.
+fn namesakes(app: &StoredApp) -> impl Iterator<Item = &VolumeSpec> + Clone {
+    app.kept.iter().filter(|kept| {
+        let keeping = &kept.volume.keeping;
+        kept.volume.bound && app.outline.claims.creates(&keeping.claim, &keeping.source)
+    })
+}
+
+/// Where the newest data is while no copy has proven itself.
+fn data_at(app: &StoredApp) -> Option<&Target> {
+    app.legacy()?.data_at.as_ref()
+}
+
+/// The backend with the volumes of a deleted application of the same name, while this one has no
+/// data of its own.
+pub(crate) fn inherited(app: &StoredApp) -> Option<&Target> {
+    let has_own = app.active().is_some() || data_at(app).is_some();
+    let deleted = namesakes(app).filter(|kept| {
+        let keeping = &kept.volume.keeping;
+        !has_own && keeping.reason == KeptReason::Deleted && keeping.uid != app.uid
+    });
+    deleted
+        .max_by_key(|kept| kept.volume.keeping.epoch)
+        .map(|kept| &kept.target)
+}
+
+/// What the user has said about volumes, unless a move has used that already.
+fn word(app: &StoredApp, pin: &Pin) -> Option<PinVolumes> {
+    let used = app.legacy().and_then(|legacy| legacy.pinned.as_ref());
+    pin.volumes.filter(|_| used != Some(&pin.requested_at))
+}
+
+/// The pin, unless obeying it would leave data behind without the user's word.
+fn pin(app: &StoredApp) -> Option<&Pin> {
+    let pin = app.policy.pin.as_deref()?;
+    let current = app.active().map(|copy| &copy.target);
+    let data = current
+        .filter(|_| app.needs.has_data)
+        .or(data_at(app))
+        .or(inherited(app));
+    let is_free = data.is_none_or(|data| data.site == pin.site);
+    (is_free || word(app, pin).is_some()).then_some(pin)
+}
+
+/// Whether the user wants the application at another site than that of its active copy.
+pub(crate) fn is_sent_away(app: &StoredApp) -> bool {
+    pin(app)
+        .zip(app.active())
+        .is_some_and(|(pin, copy)| copy.target.site != pin.site)
+}
+
+/// Whether a new copy at `target` starts with the volumes that are kept there.
+fn uses_kept(app: &StoredApp, target: &Target) -> bool {
+    let pin = app
+        .policy
+        .pin
+        .as_deref()
+        .filter(|pin| pin.site == target.site);
+    match pin.and_then(|pin| word(app, pin)) {
+        Some(word) => word == PinVolumes::Kept,
+        None => data_at(app).or(inherited(app)) == Some(target),
+    }
+}
+
+/// Whether the copy at `target` has data, or may have some.
+fn may_have_data(app: &StoredApp, memory: &Memory, target: &Target) -> bool {
+    let report = memory.copies.current(app, target);
+    app.needs.has_data && report.is_none_or(|report| report.has_data || report.ready > 0)
+}
+
+/// Whether the sites have to be asked for the claims that the manifests only name. A copy that has
+/// data stays with it.
+pub(crate) fn needs_claims(app: &StoredApp, memory: &Memory, now: Steady) -> bool {
+    let found = memory.search.claims.as_ref();
+    let is_known = found.is_some_and(|found| {
+        found.generation == app.generation && now.millis_since(found.at) < CLAIMS_AGE_MS
+    });
+    !app.outline.claims.named.is_empty() && !is_known && !stays_with_data(app, memory)
+}
+
+fn stays_with_data(app: &StoredApp, memory: &Memory) -> bool {
+    let has_data = |target: &Target| may_have_data(app, memory, target);
+    !app.may_move() && app.active().is_some_and(|copy| has_data(&copy.target))
+}
+
+/// Notes in the assignment of a move where the newest data is.
+pub(crate) fn note_move(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    chosen: &Target,
+    next: &mut Assigned,
+) {
+    let has_outgoing = app.copies().any(|copy| copy.role == CopyRole::Outgoing);
+    let legacy = &mut next.legacy;
+    if let Some(old) = app
+        .active()
+        .map(|copy| &copy.target)
+        .filter(|_| app.needs.has_data)
+    {
+        // A copy at a lost site may have started, and written newer data, without a report.
+        let is_lost = classify(app, memory, world, old).is_lost() && !has_outgoing;
+        if is_lost || (legacy.data_at.is_none() && may_have_data(app, memory, old)) {
+            legacy.data_at = Some(old.clone());
+        }
+    }
+    let pin = app
+        .policy
+        .pin
+        .as_deref()
+        .filter(|pin| pin.site == chosen.site);
+    if let Some((pin, word)) = pin.and_then(|pin| Some((pin, word(app, pin)?))) {
+        legacy.pinned = Some(pin.requested_at.clone());
+        match word {
+            PinVolumes::Kept => legacy.data_at = Some(chosen.clone()),
+            PinVolumes::Empty => drop(legacy.data_at.take_if(|at| at == chosen)),
+        }
+    }
+}
+
+/// Adds the reason that `rule` has against each site.
+fn refuse(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
+    for site in &mut problem.sites {
+        let reason = rule(site);
+        site.refusals.extend(reason);
+    }
+}
+
+/// The same, unless no site would be left.
+fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
+    let before = problem.sites.clone();
+    refuse(problem, rule);
+    if best_site(problem).is_none() {
+        problem.sites = before;
+    }
+}
+
+/// Adds to a problem everything that speaks against its sites because of a pin, data or revisions.
+pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
+    let current = problem.current.clone();
+    let is_other = |site: &SiteState| current.as_ref() != Some(&site.target);
+    let name = &app.app.name;
+    let has_older = |site: &SiteState| is_other(site) && !uses_kept(app, &site.target);
+    if app.needs.has_data || !app.kept.is_empty() {
+        refuse(problem, |site| {
+            in_the_way(app, &site.target).filter(|_| has_older(site))
+        });
+    }
+    if !bind(app, memory, problem) && current.is_some() && !revisions::has_been_ready(app, memory) {
+        prefer(problem, |site| is_other(site).then(|| UNPROVEN.to_owned()));
+    }
+    if current
+        .as_ref()
+        .is_some_and(|at| memory.backoff.refusals.contains_key(at))
+    {
+        let failures = app.legacy().map_or(&[][..], |legacy| &legacy.failures);
+        refuse(problem, |site| {
+            let failure = failures
+                .iter()
+                .find(|one| one.target == site.target && is_other(site))?;
+            (failure.revision == revisions::assigned(app))
+                .then(|| format!("this revision never became ready there ({})", failure.cause))
+        });
+    }
+    if namesakes(app).next().is_some() {
+        prefer(problem, |site| {
+            let is_there = namesakes(app).any(|kept| kept.target == site.target);
+            (is_there && has_older(site))
+                .then(|| format!("it keeps older volumes of {name}, so it is chosen last"))
+        });
+    }
+}
+
+/// Why a copy with empty volumes cannot start at `target`.
+fn in_the_way(app: &StoredApp, target: &Target) -> Option<String> {
+    let mut copies = app.copies();
+    if copies.any(|copy| copy.role == CopyRole::Deleting && copy.target == *target) {
+        return Some("its old copy here, with older data, is still being removed".to_owned());
+    }
+    let stuck = namesakes(app).find(|kept| kept.target == *target && !kept.volume.can_set_aside)?;
+    let (name, volume) = (&app.app.name, stuck.name());
+    Some(format!(
+        "it keeps volume {volume} with older data, and cannot set it aside. `krakectl move {name} --to {} --use-kept-volumes` starts with that data; `--abandon-data` starts with empty volumes at another site, or here after `krakectl delete volume {volume}`",
+        target.site
+    ))
+}
+
+/// Applies the first rule that says where the application has to run. Returns whether there is one.
+fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem) -> bool {
+    let name = &app.app.name;
+    let current = problem.current.clone();
+    let is_current = |site: &SiteState| current.as_ref() == Some(&site.target);
+    let is_usable = |pin: &&Pin| {
+        let mut sites = problem.sites.iter();
+        sites.any(|site| site.target.site == pin.site && !site.lost && !site.leaving)
+    };
+    let found = memory.search.claims.as_ref().filter(|found| {
+        found.generation == app.generation
+            && !found.targets.is_empty()
+            && !stays_with_data(app, memory)
+    });
+    if let Some(pin) = pin(app).filter(is_usable) {
+        let rule = |site: &SiteState| {
+            (site.target.site != pin.site).then(|| format!("{name} is pinned to {}", pin.site))
+        };
+        // A failover does not wait for room at the pinned site.
+        match problem
+            .sites
+            .iter()
+            .any(|site| is_current(site) && site.lost)
+        {
+            true => prefer(problem, rule),
+            false => refuse(problem, rule),
+        }
+    } else if let Some(found) = found {
+        let claims = Vec::from_iter(app.outline.claims.named.iter().cloned()).join(", ");
+        refuse(problem, |site| {
+            (!found.targets.contains(&site.target)).then(|| {
+                format!(
+                    "it does not have the claim {claims}, which {} has",
+                    found.targets[0]
+                )
+            })
+        });
+    } else if let Some(target) = inherited(app) {
+        refuse(problem, |site| {
+            (site.target != *target).then(|| format!(
+                "{target} keeps the volumes of a deleted application {name}; `krakectl move {name} --to {} --abandon-data` starts without them",
+                site.target.site
+            ))
+        });
+    } else {
+        if let Some(target) = data_at(app).filter(|at| current.as_ref() != Some(at)) {
+            prefer(problem, |site| {
+                (site.target != *target && !is_current(site))
+                    .then(|| format!("{target} has the newest data"))
+            });
+        }
+        return false;
+    }
+    true
+}
+
+/// Corrects the reason of a decision that one of these rules has made.
+pub fn explain(app: &StoredApp, record: &mut DecisionRecord) {
+    let Some(chosen) = &record.chosen else {
+        return;
+    };
+    let mut rejections = record.candidates.iter().flat_map(|one| &one.rejections);
+    let name = &app.app.name;
+    if pin(app).is_some_and(|pin| pin.site == chosen.site) {
+        record.reason = format!("it is pinned to {chosen}, until `krakectl move {name} --auto`");
+    } else if inherited(app) == Some(chosen) {
+        record.reason = format!(
+            "{chosen} keeps the volumes of a deleted application {name}, and it starts with them"
+        );
+    } else if rejections.any(|rejection| rejection.message == UNPROVEN) {
+        record.reason = format!("{chosen} stays: {UNPROVEN}");
+    }
+}

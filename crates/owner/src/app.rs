@@ -1,0 +1,164 @@
+//! What is stored about one application.
+
+use std::borrow::Cow;
+
+use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode};
+use krake_model::assignment::{Assigned, AssignedCopy, Legacy};
+use krake_model::volume::VolumeSpec;
+use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
+use krake_placement::spec::{ResolvedPolicy, failover_mode};
+use krake_workload::needs::{Needs, needs_of};
+use krake_workload::outline::Outline;
+use serde_json::Value;
+
+use crate::Memory;
+
+/// An earlier revision of an application's manifests.
+#[derive(Clone, Debug)]
+pub struct Revision {
+    /// Its number in the history.
+    pub number: u64,
+    /// What it needs.
+    pub needs: Needs,
+    /// What else its manifests say.
+    pub outline: Outline,
+}
+
+impl Revision {
+    /// Reads the manifests of a revision.
+    pub fn of(number: u64, manifests: &[Value]) -> Self {
+        Self {
+            number,
+            needs: needs_of(manifests).unwrap_or_default(),
+            outline: Outline::of(manifests),
+        }
+    }
+}
+
+/// Everything that is stored about one application, without its manifests.
+#[derive(Clone, Debug)]
+pub struct StoredApp {
+    /// Its namespace and name.
+    pub app: AppKey,
+    /// Its identity.
+    pub uid: AppUid,
+    /// The generation of its spec.
+    pub generation: i64,
+    /// What the spec needs.
+    pub needs: Needs,
+    /// What else its manifests say.
+    pub outline: Outline,
+    /// The spec's policy with defaults filled in.
+    pub policy: ResolvedPolicy,
+    /// Its failover mode if a site finds data that the manifests do not show.
+    mode_with_data: FailoverMode,
+    /// Whether it is being deleted.
+    pub deleting: bool,
+    /// Whether its volumes outlast its deletion.
+    pub keeps_volumes: bool,
+    /// Its assignment to sites, with the epoch of that record.
+    pub assign: Option<(Assigned, Epoch)>,
+    /// The decision that is shown for it.
+    pub decision: Option<DecisionRecord>,
+    /// The status that is shown for it.
+    pub status: ApplicationStatus,
+    /// The revision that the status names as ready last, if that is an earlier one.
+    pub earlier: Option<Box<Revision>>,
+    /// The kept volumes of applications that have, or had, its name.
+    pub kept: Vec<VolumeSpec>,
+}
+
+impl StoredApp {
+    /// An application that has only a spec. `resolved` is what the spec has been resolved to.
+    pub fn new(
+        app: AppKey,
+        uid: AppUid,
+        spec: &ApplicationSpec,
+        resolved: (ResolvedPolicy, Needs),
+    ) -> Self {
+        let with_data = Needs {
+            has_data: true,
+            ..Needs::default()
+        };
+        Self {
+            app,
+            uid,
+            generation: 1,
+            outline: Outline::of(&spec.source.manifests),
+            policy: resolved.0,
+            needs: resolved.1,
+            mode_with_data: failover_mode(spec, &with_data),
+            deleting: false,
+            keeps_volumes: false,
+            assign: None,
+            decision: None,
+            status: ApplicationStatus::default(),
+            earlier: None,
+            kept: Vec::new(),
+        }
+    }
+
+    /// The application with the data that its sites have found, such as the claims of an operator.
+    pub fn with_found_data(&self, memory: &Memory) -> Cow<'_, Self> {
+        let has_claims = |copy: &AssignedCopy| {
+            let report = memory.copies.newest(self, &copy.target);
+            copy.role != CopyRole::Deleting && report.is_some_and(|one| !one.claims.is_empty())
+        };
+        let is_found = || {
+            !self.status.claims.is_empty()
+                || self.copies().any(has_claims)
+                || self.legacy().is_some_and(|legacy| legacy.data_at.is_some())
+        };
+        if self.needs.has_data || !is_found() {
+            return Cow::Borrowed(self);
+        }
+        let mut app = self.clone();
+        app.needs.has_data = true;
+        app.policy.failover_mode = self.mode_with_data;
+        Cow::Owned(app)
+    }
+
+    /// Its assignment.
+    pub fn assigned(&self) -> Option<&Assigned> {
+        self.assign.as_ref().map(|(assign, _)| assign)
+    }
+
+    /// The epoch of its assignment.
+    pub fn epoch(&self) -> Option<Epoch> {
+        self.assign.as_ref().map(|(_, epoch)| *epoch)
+    }
+
+    /// Its copies.
+    pub fn copies(&self) -> impl Iterator<Item = &AssignedCopy> + Clone {
+        self.assign.iter().flat_map(|(assign, _)| &assign.copies)
+    }
+
+    /// The copy that should run.
+    pub fn active(&self) -> Option<&AssignedCopy> {
+        self.assigned()?.copy(CopyRole::Active)
+    }
+
+    /// What its earlier copies have passed on.
+    pub(crate) fn legacy(&self) -> Option<&Legacy> {
+        self.assigned().map(|assign| &*assign.legacy)
+    }
+
+    /// An assignment to change: the present one, or one without copies.
+    pub(crate) fn next_assignment(&self) -> Assigned {
+        let empty = || Assigned::empty(self.uid, self.app.clone(), self.generation);
+        self.assigned().cloned().unwrap_or_else(empty)
+    }
+
+    /// Whether its newest spec is assigned to the sites.
+    pub fn is_newest(&self) -> bool {
+        self.assigned()
+            .is_some_and(|assign| assign.generation == self.generation)
+    }
+
+    /// Whether it may move while its site is alive. An application with volumes restarts elsewhere
+    /// with empty ones, so it moves only if its user allows that.
+    pub fn may_move(&self) -> bool {
+        let allowed = self.policy.migration_enabled;
+        allowed.unwrap_or(!self.needs.has_data)
+    }
+}

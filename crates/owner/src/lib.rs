@@ -1,0 +1,41 @@
+//! The decisions of an application's owner, without IO, clocks or randomness.
+//!
+//! [`plan`] returns the next step for one application, and [`status::status`] what its user sees.
+//! Both follow from what is stored ([`StoredApp`]), what the owner remembers ([`Memory`]), and what
+//! it sees of the federation ([`world::World`]).
+//!
+//! Each step first classifies, then decides:
+//!
+//! 1. `classify.rs` gives each copy one named state.
+//! 2. `phase.rs` names the phase of the move from the assignment.
+//! 3. `migration.rs` continues a move, and `running.rs` decides whether one should begin.
+//! 4. `placement.rs` chooses its site, within the limits that `affinity.rs` sets.
+//!
+//! `tests/simulation` runs this crate together with that of the agent, under faults.
+
+mod affinity;
+mod app;
+mod classify;
+mod deletion;
+pub mod exchange;
+pub mod leases;
+mod memory;
+mod migration;
+mod phase;
+mod placement;
+mod plan;
+mod restored;
+mod revisions;
+mod running;
+pub mod status;
+#[cfg(test)]
+mod testing;
+mod unplaceable;
+pub mod world;
+
+pub use self::affinity::{explain, restrict};
+pub use self::app::{Revision, StoredApp};
+pub use self::memory::Memory;
+pub use self::placement::counts_as_lost;
+pub use self::plan::{Step, plan};
+pub use self::revisions::next_revision;

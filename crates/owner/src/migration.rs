@@ -1,0 +1,885 @@
+//! Moving an application between sites: when the new copy starts, and when the old one is removed.
+
+use std::time::Duration;
+
+use krake_model::Steady;
+use krake_model::application::CONTAINER_TROUBLE;
+use krake_model::application::{CopyRole, FailoverMode, MigrationStrategy};
+use krake_model::assignment::{Assigned, AssignedCopy, CopyReport};
+use krake_model::decision::Target;
+
+use crate::classify::{State, classify, takes_back};
+use crate::phase::{Phase, assign_role, set_role};
+use crate::running::never_became_ready;
+use crate::world::{Liveness, World};
+use crate::{Memory, StoredApp, affinity, leases, revisions};
+
+/// The shortest pause before a move is checked again.
+const CHECK_MS_MIN: i64 = 100;
+/// The most phases that a move passes in one assignment.
+const PHASES_MAX: usize = 3;
+
+/// The assignment after a decision to run at `chosen`.
+pub(crate) fn moved(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    chosen: Target,
+) -> Assigned {
+    let now = world.now();
+    let mut next = app.next_assignment();
+    next.generation = app.generation;
+    let old = app.active().map(|copy| copy.target.clone());
+    let state = old.as_ref().map(|old| classify(app, memory, world, old));
+    let is_lost = state == Some(State::NodeLost);
+    next.from_silent = state == Some(State::BackendLost);
+    affinity::note_move(app, memory, world, &chosen, &mut next);
+    let is_refused = |at: &Target| memory.backoff.refusals.contains_key(at);
+    if let Some(old) = old
+        .as_ref()
+        .filter(|old| is_refused(old) && never_became_ready(app, memory, old))
+    {
+        revisions::note_failure(app, memory, old, &mut next);
+    }
+    next.legacy.fallback =
+        revisions::falling_back(app, revisions::next_revision(app, memory, world));
+    // A site has one copy of an application at a time, even with several backends.
+    let stays = old.as_ref().is_some_and(|old| old.node == chosen.node);
+    let recreates = app.policy.migration_strategy == MigrationStrategy::Recreate;
+    // Nothing can be deleted in a cluster that does not answer.
+    let recreate = stays || (recreates && !next.from_silent);
+    let outgoing = next
+        .copy(CopyRole::Outgoing)
+        .map(|copy| copy.target.clone());
+    // The outgoing copy of an unfinished move has proven itself, and stays the one to go back to.
+    let old_role = if recreate || is_lost || outgoing.is_some() {
+        CopyRole::Deleting
+    } else {
+        CopyRole::Outgoing
+    };
+    for copy in &mut next.copies {
+        match copy.role {
+            CopyRole::Active => set_role(copy, old_role, now),
+            // From a move that began under another strategy.
+            CopyRole::Outgoing if recreates => set_role(copy, CopyRole::Deleting, now),
+            CopyRole::Outgoing | CopyRole::Deleting => {}
+        }
+    }
+    // A copy that was being deleted at the chosen site is wanted again.
+    next.copies.retain(|copy| copy.target != chosen);
+    // At a lost site nothing is known of the load, and a small start is better than none.
+    if let Some(old) = old.as_ref().filter(|_| !is_lost && !next.from_silent)
+        && next.replicas.is_empty()
+        && let Some(report) = memory.copies.newest(app, old)
+    {
+        next.replicas.clone_from(&report.replicas);
+    }
+    let before = next.back.take().or_else(|| old.clone());
+    let waits = if app.policy.failover_mode == FailoverMode::Exclusive {
+        !next.copies.is_empty()
+    } else {
+        recreate && old.is_some() && !is_lost
+    };
+    // A copy that still runs there stays. If it waited as `pending`, it would be removed first.
+    if waits && outgoing.as_ref() != Some(&chosen) {
+        // It does not go back to a site that could not run it.
+        next.back = before.filter(|at| *at != chosen && !is_refused(at));
+        next.pending = Some(chosen);
+    } else {
+        next.pending = None;
+        assign_role(&mut next, &chosen, CopyRole::Active, now);
+    }
+    next
+}
+
+/// Continues a move after reports from the sites. `None`: nothing changes.
+pub(crate) fn advance(
+    app: &StoredApp,
+    assign: &Assigned,
+    memory: &mut Memory,
+    world: &dyn World,
+) -> Option<Assigned> {
+    let mut next = assign.clone();
+    next.copies.retain(|copy| {
+        let is_gone = || classify(app, memory, world, &copy.target) == State::Gone;
+        !(copy.role == CopyRole::Deleting && is_gone()
+            || leases::has_left(app, memory, world, copy))
+    });
+    leases::end_departed(app, world, &mut next);
+    // The chosen site may not keep its reservation until the old copy is gone.
+    next.pending
+        .take_if(|at| world.has_left(&at.node) || memory.backoff.refusals.contains_key(at));
+    let mut step = Move {
+        app,
+        memory,
+        world,
+        next,
+    };
+    for _ in 0..PHASES_MAX {
+        let phase = Phase::of(&step.next);
+        match &phase {
+            Phase::Unplaced => step.next.generation = app.generation,
+            Phase::Running(copy) => step.run(copy),
+            Phase::Surging { old, new } => step.surge(old, new),
+            Phase::Stranded { old } => step.assign(&old.target, CopyRole::Active),
+            Phase::Stopping { next } => step.start(next),
+            Phase::Recreating { new, back } => step.recreate(new, back),
+            Phase::Returning { back } => step.go_back(back),
+        }
+        if Phase::of(&step.next) == phase {
+            break;
+        }
+    }
+    (step.next != *assign).then_some(step.next)
+}
+
+/// How far the new copy of a move is.
+enum Arrival {
+    /// It has been up since then.
+    Up(Steady),
+    /// It may still become ready.
+    Starting,
+    /// It did not become ready in time, failed, or is lost.
+    Failed(String),
+}
+
+/// Which addresses the status names while both copies of a move run. Each stage takes a third of
+/// `migration.overlap`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Handover {
+    /// Only the old one: the network of the new site needs a moment after its pods are ready.
+    Old,
+    /// The new one, then the old one.
+    Both,
+    /// Only the new one, while clients finish their requests at the old one.
+    New,
+}
+
+/// The stage of the handover, if the application is moving with `surge`.
+pub(crate) fn handover(app: &StoredApp, memory: &Memory, now: Steady) -> Option<Handover> {
+    app.active().zip(app.assigned()?.copy(CopyRole::Outgoing))?;
+    let up_since = memory
+        .copies
+        .start
+        .as_ref()
+        .and_then(|start| start.up_since);
+    let third = app.policy.overlap / 3;
+    Some(match up_since.map(|since| now - since) {
+        Some(up) if up >= third * 2 => Handover::New,
+        Some(up) if up >= third => Handover::Both,
+        _ => Handover::Old,
+    })
+}
+
+/// When a move has to be checked again without a report.
+pub(crate) fn next_check(app: &StoredApp, memory: &Memory, now: Steady) -> Steady {
+    let due = memory
+        .copies
+        .start
+        .as_ref()
+        .and_then(|start| match start.up_since {
+            None => Some((start.at + app.policy.ready_timeout).plus_millis(1)),
+            Some(up) => (1..=3)
+                .map(|thirds| up + app.policy.overlap * thirds / 3)
+                .find(|at| *at > now),
+        });
+    due.unwrap_or_default().max(now.plus_millis(CHECK_MS_MIN))
+}
+
+/// An assignment that is being changed.
+struct Move<'a> {
+    app: &'a StoredApp,
+    memory: &'a mut Memory,
+    world: &'a dyn World,
+    next: Assigned,
+}
+
+impl Move<'_> {
+    fn assign(&mut self, target: &Target, role: CopyRole) {
+        assign_role(&mut self.next, target, role, self.world.now());
+    }
+
+    fn state(&self, target: &Target) -> State {
+        classify(self.app, self.memory, self.world, target)
+    }
+
+    fn is_alive(&self, target: &Target) -> bool {
+        self.world
+            .liveness(&target.node, self.app.policy.detect_after)
+            == Liveness::Alive
+    }
+
+    fn takes_back(&self, target: &Target) -> bool {
+        takes_back(self.app, self.memory, self.world, target)
+    }
+
+    fn fail(&mut self, target: &Target, why: String) {
+        self.memory.fail(
+            target.clone(),
+            self.app.generation,
+            why,
+            self.world.steady(),
+        );
+    }
+
+    /// Drops what a copy no longer needs from earlier ones.
+    fn run(&mut self, copy: &AssignedCopy) {
+        let report = self.memory.copies.current(self.app, &copy.target);
+        let is_up = self.state(&copy.target) == State::Up;
+        if is_up || report.is_some_and(|report| report.ready > 0) {
+            self.next.legacy.data_at = None;
+        }
+        if is_up {
+            // From now on its autoscaler decides.
+            self.next.replicas.clear();
+            self.next.legacy.failures.clear();
+        }
+    }
+
+    /// Starts the next copy when the old ones have ended.
+    fn start(&mut self, next: &Target) {
+        let (app, world) = (self.app, self.world);
+        // A copy at a lost site, or in a lost cluster, may still run.
+        let may_run_twice = app.policy.failover_mode == FailoverMode::Prompt;
+        let has_ended = |old: &AssignedCopy| {
+            may_run_twice && self.state(&old.target).is_lost()
+                || leases::is_over(app, self.memory, world, old)
+        };
+        let mut going = self
+            .next
+            .copies
+            .iter()
+            .filter(|copy| copy.role == CopyRole::Deleting);
+        // A site has one copy at a time.
+        if going.any(|old| old.target.node == next.node || !has_ended(old)) {
+            return;
+        }
+        self.next.pending = None;
+        // If its site has become silent, the application goes back. It never ran there.
+        if self.is_alive(next) {
+            self.assign(next, CopyRole::Active);
+        }
+    }
+
+    /// How far a new copy is. `missing` is a Service of it that still needs an address.
+    fn arrival(&mut self, new: &AssignedCopy, missing: Option<String>) -> Arrival {
+        let (app, now) = (self.app, self.world.steady());
+        let state = self.state(&new.target);
+        let report = self.memory.copies.current(app, &new.target);
+        let message = report.and_then(|report| report.message.clone());
+        let has_died = report.is_some_and(|report| report.ready == 0)
+            || message
+                .as_ref()
+                .is_some_and(|message| message.contains(CONTAINER_TROUBLE));
+        let start = self.memory.copies.start_of(new, self.next.generation, now);
+        let timeout = app.policy.ready_timeout;
+        let is_late = now - start.at > timeout;
+        let why = match (state, start.up_since) {
+            (State::Up, _) if missing.is_none() => {
+                return Arrival::Up(*start.up_since.get_or_insert(now));
+            }
+            (State::NodeLost | State::BackendLost, _) => Some("the site was lost".to_owned()),
+            (State::Failed, _) => message.or(Some("the site cannot run it".to_owned())),
+            (State::NotReady, Some(_)) if has_died => Some(format!(
+                "it failed after it was ready: {}",
+                message.unwrap_or_default()
+            )),
+            // Each change of the assignment needs a new report.
+            (State::Unreported, Some(_)) if !is_late => return Arrival::Starting,
+            _ if !is_late => None,
+            (State::Up, _) => missing.map(|service| {
+                format!(
+                    "Service `{service}` has no external address after {} s",
+                    timeout.as_secs()
+                )
+            }),
+            _ => message.or(Some(format!("not ready within {} s", timeout.as_secs()))),
+        };
+        start.up_since = None;
+        why.map_or(Arrival::Starting, Arrival::Failed)
+    }
+
+    /// A Service that can be reached from outside at the old site, and not at the new one.
+    fn missing_address(&mut self, old: &AssignedCopy, new: &AssignedCopy) -> Option<String> {
+        let (app, now) = (self.app, self.world.steady());
+        let started = self
+            .memory
+            .copies
+            .start_of(new, self.next.generation, now)
+            .at;
+        let is_late = now - started > app.policy.ready_timeout;
+        let [before, after] = [old, new].map(|copy| self.memory.copies.newest(app, &copy.target));
+        let has_address = |report: &CopyReport, service: &String| {
+            report
+                .services
+                .get(service)
+                .is_some_and(|addresses| !addresses.is_empty())
+        };
+        let missing = app.outline.exposed.iter().find(|service| {
+            // A new owner may not have heard from the old site yet.
+            before.map_or(!is_late, |before| has_address(before, service))
+                && !after.is_some_and(|after| has_address(after, service))
+        });
+        // An application that cannot stay runs without the address.
+        missing
+            .filter(|_| !is_late || self.takes_back(&old.target))
+            .cloned()
+    }
+
+    /// Whether the old copy of a move may go, now that the new one has been up since `up_since`.
+    fn has_overlapped(&self, old: &AssignedCopy, new: &AssignedCopy, up_since: Steady) -> bool {
+        let app = self.app;
+        let before = self.memory.copies.newest(app, &old.target);
+        let serves = before.is_none_or(|report| report.ready > 0 || report.wanted == 0);
+        let overlap = if serves {
+            app.policy.overlap
+        } else {
+            Duration::ZERO
+        };
+        let mut shown = app
+            .status
+            .copies
+            .iter()
+            .filter(|copy| copy.site == old.target.site);
+        let is_named = serves && shown.any(|copy| !copy.services.is_empty());
+        self.world.steady() - up_since >= overlap && !is_named && self.is_alive(&new.target)
+    }
+
+    /// Continues a move that starts the new copy first. The old copy goes when the new one has
+    /// proven itself. It stays when the new one fails, or when its cluster answers again that had
+    /// been silent.
+    fn surge(&mut self, old: &AssignedCopy, new: &AssignedCopy) {
+        let from_silent = self.next.from_silent;
+        let missing = if from_silent {
+            None
+        } else {
+            self.missing_address(old, new)
+        };
+        let (stays, goes) = match (self.state(&old.target), self.arrival(new, missing)) {
+            (State::NodeLost, _) => (new, old),
+            (_, Arrival::Up(since)) if from_silent || self.has_overlapped(old, new, since) => {
+                (new, old)
+            }
+            (_, Arrival::Failed(why)) => {
+                self.fail(&new.target, why);
+                if !self.next.legacy.failures.is_empty() {
+                    revisions::note_failure(self.app, self.memory, &new.target, &mut self.next);
+                }
+                (old, new)
+            }
+            (_, Arrival::Starting) if from_silent && self.takes_back(&old.target) => (old, new),
+            (_, Arrival::Up(_) | Arrival::Starting) => return,
+        };
+        if stays == old && self.next.legacy.data_at.is_some() {
+            self.next.legacy.data_at = Some(old.target.clone());
+        }
+        self.assign(&goes.target, CopyRole::Deleting);
+        self.assign(&stays.target, CopyRole::Active);
+        self.next.from_silent = false;
+    }
+
+    /// Continues a move that has deleted the old copy first. If the new copy does not become ready,
+    /// the application goes back to where it ran, unless it cannot run there any more. Then another
+    /// site is chosen.
+    fn recreate(&mut self, new: &AssignedCopy, back: &Target) {
+        match self.arrival(new, None) {
+            Arrival::Up(_) => self.next.back = None,
+            Arrival::Starting => {}
+            Arrival::Failed(why) => {
+                self.fail(&new.target, why);
+                if self.takes_back(back) {
+                    self.assign(&new.target, CopyRole::Deleting);
+                }
+                self.go_back(back);
+            }
+        }
+    }
+
+    /// Returns to where the application ran, with the data and the revision that it had there.
+    fn go_back(&mut self, back: &Target) {
+        self.next.back = None;
+        if !self.takes_back(back) {
+            return;
+        }
+        let app = self.app;
+        let legacy = &mut self.next.legacy;
+        legacy.data_at = app.needs.has_data.then(|| back.clone());
+        legacy.fallback = revisions::falling_back(app, revisions::last_good(app, self.memory));
+        match &self.next.copies[..] {
+            // It is being deleted, and is wanted again.
+            [old] if old.target == *back => self.assign(back, CopyRole::Active),
+            _ => self.next.pending = Some(back.clone()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::time::Duration;
+
+    use serde_json::json;
+
+    use krake_model::assignment::ReportedState;
+
+    use super::*;
+    use crate::testing::node;
+    use crate::testing::{HOLD, Play};
+
+    #[test]
+    fn an_app_moves_from_a_leaving_site_before_its_old_copy_goes() {
+        let mut play = Play::new(&[20.0, 300.0]);
+        play.settle();
+        play.report(1, ReportedState::Ready);
+        play.world.sites[0].leaving = true;
+        play.pass(0);
+        play.settle();
+        assert_eq!(play.copies(), "site1:outgoing site2:active");
+        play.report(2, ReportedState::Ready);
+        play.settle();
+        assert_eq!(play.copies(), "site1:deleting site2:active");
+        play.report(1, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+    }
+
+    #[test]
+    fn a_move_waits_for_its_time_and_the_old_copy_for_the_new() {
+        let mut play = Play::new(&[300.0, 20.0]);
+        play.settle();
+        play.report(2, ReportedState::Ready);
+        play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+        play.pass(1);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active", "a small gain moves nothing");
+        play.world.sites[1]
+            .metrics
+            .insert("carbon".to_owned(), 400.0);
+        play.pass(1);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active", "the gain must last");
+        play.pass(HOLD - 1);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+        play.pass(1);
+        play.settle();
+        assert_eq!(play.copies(), "site2:outgoing site1:active");
+        play.report(1, ReportedState::Progressing);
+        play.settle();
+        assert_eq!(play.copies(), "site2:outgoing site1:active");
+        play.report(1, ReportedState::Ready);
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting site1:active");
+        play.report(1, ReportedState::Ready);
+        play.report(2, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site1:active");
+    }
+
+    #[test]
+    fn a_new_copy_that_fails_leaves_the_old_one_running() {
+        let mut play = Play::new(&[500.0, 300.0]);
+        play.settle();
+        play.report(2, ReportedState::Ready);
+        play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+        play.pass(1);
+        play.settle();
+        play.pass(HOLD);
+        play.settle();
+        assert_eq!(play.copies(), "site2:outgoing site1:active");
+        play.report(1, ReportedState::Failed);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active site1:deleting");
+    }
+
+    #[test]
+    fn the_apps_of_a_lost_site_run_elsewhere_and_its_copy_is_removed_when_it_returns() {
+        let mut play = Play::new(&[300.0, 20.0]);
+        play.settle();
+        play.world.lost.insert(node(2));
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting site1:active");
+        play.report(1, ReportedState::Ready);
+        play.settle();
+        assert_eq!(
+            play.copies(),
+            "site2:deleting site1:active",
+            "unseen is not gone (I11)"
+        );
+        play.world.lost.clear();
+        play.report(2, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site1:active");
+    }
+
+    #[test]
+    fn the_apps_of_a_lost_cluster_run_elsewhere_unless_it_answers_before_they_do() {
+        for strategy in ["surge", "recreate"] {
+            let begun = || {
+                let migration = json!({"migration": {"strategy": strategy}});
+                let mut play = Play::with(&[300.0, 20.0], migration);
+                play.settle();
+                play.report(2, ReportedState::Ready);
+                play.world.sites[1].unhealthy = Some("connection refused".to_owned());
+                let look = play.settle();
+                assert_eq!(play.copies(), "site2:active", "it may only restart");
+                assert!(look.millis_since(play.world.now) <= 15_000);
+                play.pass(15_000);
+                play.settle();
+                assert_eq!(play.copies(), "site2:outgoing site1:active");
+                let reason = play.app.decision.as_ref().unwrap().reason.clone();
+                assert!(reason.contains("the cluster of site2 is lost"), "{reason}");
+                play.report(1, ReportedState::Progressing);
+                play.settle();
+                assert_eq!(play.copies(), "site2:outgoing site1:active");
+                play
+            };
+            let mut play = begun();
+            play.report(1, ReportedState::Ready);
+            play.settle();
+            assert_eq!(play.copies(), "site2:deleting site1:active");
+            // The old copy is removed when its cluster is back.
+            play.world.sites[1].unhealthy = None;
+            play.settle();
+            assert_eq!(play.copies(), "site2:deleting site1:active");
+            play.report(1, ReportedState::Ready);
+            play.report(2, ReportedState::Gone);
+            play.settle();
+            assert_eq!(play.copies(), "site1:active");
+
+            let mut back = begun();
+            back.world.sites[1].unhealthy = None;
+            back.settle();
+            assert_eq!(back.copies(), "site2:active site1:deleting");
+            // An operator who empties the site does not want the application back.
+            let mut drained = begun();
+            drained.world.sites[1].unhealthy = None;
+            drained.world.sites[1].draining = true;
+            drained.settle();
+            assert_eq!(drained.copies(), "site2:outgoing site1:active");
+        }
+    }
+
+    #[test]
+    fn an_operator_gives_a_cluster_more_time_but_not_while_the_site_is_emptied() {
+        let mut play = Play::new(&[300.0, 20.0]);
+        play.settle();
+        play.report(2, ReportedState::Ready);
+        play.world.lost_after = Duration::from_secs(600);
+        play.world.sites[1].unhealthy = Some("it is being upgraded".to_owned());
+        play.settle();
+        play.pass(599_999);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+        let mut drained = play;
+        drained.world.sites[1].draining = true;
+        drained.settle();
+        assert_eq!(drained.copies(), "site2:outgoing site1:active");
+        let mut play = Play::new(&[300.0, 20.0]);
+        play.settle();
+        play.world.lost_after = Duration::from_secs(600);
+        play.world.sites[1].unhealthy = Some("it is being upgraded".to_owned());
+        play.settle();
+        play.pass(600_000);
+        play.settle();
+        assert_eq!(play.copies(), "site2:outgoing site1:active");
+    }
+
+    #[test]
+    fn a_departed_site_need_not_confirm_a_removal() {
+        // During a move, the new copy's site leaves, and the old one's stays.
+        let mut play = Play::new(&[20.0, 300.0, 400.0]);
+        play.settle();
+        play.report(1, ReportedState::Ready);
+        play.world.sites[0].leaving = true;
+        play.pass(0);
+        play.settle();
+        assert_eq!(play.copies(), "site1:outgoing site2:active");
+        play.world.sites.remove(1);
+        play.world.left.insert(node(2));
+        play.pass(0);
+        play.settle();
+        assert_eq!(play.copies(), "site1:outgoing site3:active");
+        // After a deletion, a site that left is in no tombstone.
+        play.world.sites.remove(0);
+        play.world.left.insert(node(1));
+        play.app.deleting = true;
+        play.settle();
+        play.report(3, ReportedState::Gone);
+        play.settle();
+        assert!(play.finished && play.tombstone.is_none());
+    }
+
+    #[test]
+    fn recreate_removes_the_old_copy_first() {
+        let mut play = Play::with(
+            &[500.0, 300.0],
+            json!({"migration": {"strategy": "recreate"}}),
+        );
+        play.settle();
+        play.report(2, ReportedState::Ready);
+        play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+        play.pass(1);
+        play.settle();
+        play.pass(HOLD);
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting");
+        play.report(2, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site1:active");
+    }
+
+    #[test]
+    fn a_new_copy_starts_with_the_pods_that_an_autoscaler_has_made() {
+        let eight = BTreeMap::from([("Deployment/web".to_owned(), 8)]);
+        for strategy in ["surge", "recreate"] {
+            let migration = json!({"migration": {"strategy": strategy}});
+            let mut play = Play::with(&[20.0, 300.0], migration);
+            play.settle();
+            play.report(1, ReportedState::Ready);
+            let report = play.reported(1);
+            report.replicas.clone_from(&eight);
+            play.world.sites[0].leaving = true;
+            play.pass(0);
+            play.settle();
+            play.report(1, ReportedState::Gone);
+            play.settle();
+            assert!(play.copies().contains("site2:active"), "{}", play.copies());
+            let replicas = |play: &Play| play.app.assign.as_ref().unwrap().0.replicas.clone();
+            assert_eq!(replicas(&play), eight);
+            play.report(2, ReportedState::Ready);
+            play.settle();
+            assert_eq!(replicas(&play), BTreeMap::new(), "its autoscaler decides");
+        }
+    }
+
+    #[test]
+    fn the_old_address_stays_until_the_new_copy_has_one() {
+        let moving = |kind: &str| {
+            let service = json!({"apiVersion": "v1", "kind": "Service",
+                "metadata": {"name": "web"}, "spec": {"type": kind}});
+            let source = json!({"source": {"manifests": [service]}});
+            let mut play = Play::with(&[500.0, 300.0], source);
+            for site in &mut play.world.sites {
+                site.kinds = play.app.needs.kinds.clone().into();
+            }
+            play.settle();
+            play.report(2, ReportedState::Ready);
+            play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+            play.pass(1);
+            play.settle();
+            play.pass(HOLD);
+            play.settle();
+            play.report(1, ReportedState::Ready);
+            let report = play.reported(1);
+            report.services.clear();
+            play.settle();
+            play
+        };
+        let mut play = moving("LoadBalancer");
+        assert_eq!(play.copies(), "site2:outgoing site1:active");
+        play.report(1, ReportedState::Ready);
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting site1:active");
+        // The site has no load balancer.
+        let mut play = moving("LoadBalancer");
+        play.pass(60_001);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active site1:deleting");
+        // The old site is being emptied, so the application goes without an address.
+        let mut play = moving("LoadBalancer");
+        play.world.sites[1].draining = true;
+        play.pass(60_000);
+        play.settle();
+        assert_eq!(play.copies(), "site2:outgoing site1:active");
+        play.pass(1);
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting site1:active");
+        // The new version is only for the cluster.
+        assert_eq!(moving("ClusterIP").copies(), "site2:deleting site1:active");
+    }
+
+    /// An application that is recreated at site 1, because it has become better than site 2.
+    fn recreated(carbon: &[f64]) -> Play {
+        let recreate = json!({"migration": {"strategy": "recreate"}});
+        let mut play = Play::with(carbon, recreate);
+        play.settle();
+        play.report(2, ReportedState::Ready);
+        play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+        play.pass(1);
+        play.settle();
+        play.pass(HOLD);
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting");
+        play
+    }
+
+    #[test]
+    fn a_failed_recreate_goes_back_to_the_old_site() {
+        let started = |carbon: &[f64]| {
+            let mut play = recreated(carbon);
+            play.report(2, ReportedState::Gone);
+            play.settle();
+            assert_eq!(play.copies(), "site1:active");
+            play.report(1, ReportedState::Progressing);
+            play.settle();
+            play
+        };
+        let fail = |play: &mut Play| {
+            play.report(1, ReportedState::Failed);
+            play.settle();
+        };
+        let late = |play: &mut Play| {
+            play.pass(60_000);
+            play.settle();
+            assert_eq!(play.copies(), "site1:active");
+            play.pass(1);
+            play.settle();
+        };
+        let ends: [&dyn Fn(&mut Play); 2] = [&fail, &late];
+        for end in ends {
+            let mut play = started(&[500.0, 300.0, 400.0]);
+            end(&mut play);
+            assert_eq!(play.copies(), "site1:deleting");
+            play.report(1, ReportedState::Gone);
+            play.settle();
+            assert_eq!(play.copies(), "site2:active");
+            play.report(2, ReportedState::Ready);
+            play.settle();
+            assert_eq!(
+                play.copies(),
+                "site2:active",
+                "site1 is avoided for a while"
+            );
+
+            // Its old site is being drained, so it is placed anew.
+            let mut play = started(&[500.0, 300.0, 400.0]);
+            play.world.sites[1].draining = true;
+            end(&mut play);
+            play.report(1, ReportedState::Gone);
+            play.settle();
+            assert_eq!(play.copies(), "site3:active");
+        }
+        let mut play = started(&[500.0, 300.0]);
+        play.report(1, ReportedState::Ready);
+        play.settle();
+        play.pass(60_001);
+        fail(&mut play);
+        assert_eq!(
+            play.copies(),
+            "site1:deleting",
+            "it has arrived, and fails later"
+        );
+    }
+
+    #[test]
+    fn a_site_keeps_its_reservation_until_the_old_copy_is_gone() {
+        let mut play = recreated(&[500.0, 300.0]);
+        assert!(play.held.is_empty(), "the site has just promised it");
+        for _ in 0..60 {
+            play.report(2, ReportedState::Deleting);
+            play.pass(1000);
+            play.settle();
+        }
+        assert_eq!(play.held, ["site1"; 6]);
+        play.report(2, ReportedState::Gone);
+        play.settle();
+        // The old site keeps room until the new copy is ready.
+        play.held.clear();
+        play.pass(10_000);
+        play.settle();
+        assert_eq!(play.held, ["site2"]);
+        play.report(1, ReportedState::Ready);
+        play.settle();
+        play.held.clear();
+        play.pass(10_000);
+        play.settle();
+        assert!(play.held.is_empty());
+
+        // It has given the room away, for example after a restart of its node.
+        let mut play = recreated(&[500.0, 300.0]);
+        play.refusing.insert(node(1));
+        play.pass(10_000);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+    }
+
+    #[test]
+    fn a_move_that_is_to_recreate_from_now_on_ends_with_one_copy() {
+        let half_moved = || {
+            let mut play = Play::new(&[20.0, 300.0, 400.0]);
+            play.settle();
+            play.report(1, ReportedState::Ready);
+            play.world.sites[0].leaving = true;
+            play.pass(0);
+            play.settle();
+            assert_eq!(play.copies(), "site1:outgoing site2:active");
+            play.app.policy.migration_strategy = MigrationStrategy::Recreate;
+            play.app.generation += 1;
+            play.world.sites[1].leaving = true;
+            play
+        };
+        let mut play = half_moved();
+        play.settle();
+        assert_eq!(play.copies(), "site1:deleting site2:deleting");
+        play.report(2, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site1:deleting");
+        play.report(1, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site3:active");
+        // The old copy is wanted again, and is never removed.
+        let mut play = half_moved();
+        play.world.sites[0].leaving = false;
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting site1:active");
+    }
+
+    #[test]
+    fn a_move_between_two_backends_of_a_site_removes_the_old_copy_first() {
+        let mut play = Play::new(&[300.0, 20.0]);
+        play.world.sites[0].target.node = node(2);
+        play.world.sites[0].target.backend = "other".to_owned();
+        play.settle();
+        play.report(2, ReportedState::Ready);
+        assert_eq!(play.copies(), "site2:active");
+        play.world.sites[1].labels.clear();
+        play.world.sites[1].kinds = BTreeSet::new().into();
+        // A cluster that does not answer cannot remove it.
+        play.world.sites[1].unhealthy = Some("gone".to_owned());
+        play.pass(HOLD);
+        play.settle();
+        play.pass(HOLD);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+        play.world.sites[1].unhealthy = None;
+        play.pass(HOLD);
+        play.settle();
+        play.pass(HOLD);
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting");
+        play.report(2, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site1:active");
+    }
+
+    #[test]
+    fn a_site_that_dies_before_the_old_copy_is_gone_is_not_waited_for() {
+        let recreate =
+            json!({"failover": {"mode": "never"}, "migration": {"strategy": "recreate"}});
+        let mut play = Play::with(&[500.0, 300.0], recreate);
+        play.settle();
+        play.report(2, ReportedState::Ready);
+        play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+        play.pass(1);
+        play.settle();
+        play.pass(HOLD);
+        play.settle();
+        assert_eq!(play.copies(), "site2:deleting");
+        play.world.lost.insert(node(1));
+        play.world.sites[0].lost = true;
+        play.report(2, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+    }
+}

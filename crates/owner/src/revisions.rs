@@ -1,0 +1,151 @@
+//! Which revision of an application a new copy starts, and what copies that never become ready say
+//! about that revision.
+
+use std::collections::BTreeSet;
+
+use krake_model::application::{CONTAINER_TROUBLE, CopyRole};
+use krake_model::assignment::{Assigned, CopyReport, Failure, Fallback};
+use krake_model::decision::Target;
+
+use crate::affinity::is_sent_away;
+use crate::classify::is_emptied;
+use crate::world::World;
+use crate::{Memory, Revision, StoredApp};
+
+/// The most sites at which a revision is tried that becomes ready nowhere.
+const FAILURES_MAX: usize = 8;
+/// The cause of a copy whose pods fit on no machine.
+pub(crate) const NO_ROOM: &str = "no room";
+/// The cause of a copy whose image cannot be pulled.
+pub(crate) const NO_IMAGE: &str = "no image";
+
+/// The earlier revision that is assigned instead of the newest one.
+pub(crate) fn fallback(app: &StoredApp) -> Option<&Fallback> {
+    let fallback = app.legacy()?.fallback.as_ref();
+    fallback.filter(|fallback| fallback.instead_of == app.outline.digest)
+}
+
+/// The digest of the revision that the active copy should run.
+pub(crate) fn assigned(app: &StoredApp) -> &str {
+    fallback(app).map_or(&app.outline.digest, |fallback| &fallback.revision)
+}
+
+/// Whether the assigned revision has been ready.
+pub(crate) fn has_been_ready(app: &StoredApp, memory: &Memory) -> bool {
+    let last = memory.copies.last_ready(app);
+    last.is_some_and(|last| last.revision == assigned(app))
+}
+
+/// Whether the last copy that was ready is the one at `target`, with any revision.
+pub(crate) fn was_ready_at(app: &StoredApp, memory: &Memory, target: &Target) -> bool {
+    let last = memory.copies.last_ready(app);
+    last.is_some_and(|last| last.site == target.to_string())
+}
+
+/// The last revision that was ready, if the newest one has never been.
+pub(crate) fn last_good<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Revision> {
+    let last = memory.copies.last_ready(app)?;
+    app.earlier
+        .as_deref()
+        .filter(|earlier| earlier.outline.digest == last.revision)
+}
+
+/// The earlier revision that a new copy would start now. `None` stands for the newest one, which
+/// starts if it has been ready, if no site has tried it, or if the move is for its sake.
+pub fn next_revision<'a>(
+    app: &'a StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+) -> Option<&'a Revision> {
+    let earlier = last_good(app, memory)?;
+    let is_refused = app.active().is_some_and(|copy| {
+        memory.backoff.refusals.contains_key(&copy.target) && !is_emptied(world, &copy.target)
+    });
+    let is_tried = app.is_newest() && !is_refused;
+    (is_tried || fallback(app).is_some() || is_sent_away(app)).then_some(earlier)
+}
+
+/// The record that assigns an earlier revision.
+pub(crate) fn falling_back(app: &StoredApp, earlier: Option<&Revision>) -> Option<Fallback> {
+    earlier.map(|earlier| Fallback {
+        revision: earlier.outline.digest.clone(),
+        instead_of: app.outline.digest.clone(),
+    })
+}
+
+/// The run-once Jobs of the newest revision, or of the last ready one, that have completed.
+pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
+    let reports = memory
+        .copies
+        .reports
+        .iter()
+        .flat_map(|report| &report.completed);
+    let noted = app
+        .legacy()
+        .into_iter()
+        .flat_map(|legacy| &legacy.completed);
+    let all = reports.chain(noted).chain(&app.status.completed_jobs);
+    let is_run_once = |job: &&String| {
+        let earlier = app.earlier.as_ref();
+        app.outline.run_once.contains(*job)
+            || earlier.is_some_and(|one| one.outline.run_once.contains(*job))
+    };
+    all.filter(is_run_once).cloned().collect()
+}
+
+/// Brings what an assignment passes on to later copies up to date.
+pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
+    let legacy = &mut next.legacy;
+    legacy
+        .fallback
+        .take_if(|fallback| fallback.instead_of != app.outline.digest);
+    let revision = legacy
+        .fallback
+        .as_ref()
+        .map_or(&app.outline.digest, |one| &one.revision)
+        .clone();
+    legacy
+        .failures
+        .retain(|failure| failure.revision == revision);
+    legacy.completed = completed(app, memory);
+    legacy.pinned.take_if(|_| app.policy.pin.is_none());
+}
+
+/// Why a copy is not ready, in words that are the same at every site.
+pub(crate) fn cause(report: Option<&CopyReport>) -> &'static str {
+    let message = report.and_then(|report| report.message.as_deref());
+    let trouble = message.and_then(|message| message.split_once(CONTAINER_TROUBLE));
+    match trouble {
+        _ if report.is_some_and(|report| report.retry_elsewhere) => NO_ROOM,
+        Some((_, why)) if why.contains("ErrImage") || why.contains("ImagePull") => NO_IMAGE,
+        // Between two crashes a container runs for a moment, so these two cannot be told apart.
+        Some(_) | None => "not ready",
+    }
+}
+
+/// Notes that the copy at `target` never became ready.
+pub(crate) fn note_failure(app: &StoredApp, memory: &Memory, target: &Target, next: &mut Assigned) {
+    let failures = &mut next.legacy.failures;
+    failures.retain(|failure| failure.target != *target);
+    failures.push(Failure {
+        target: target.clone(),
+        revision: assigned(app).to_owned(),
+        cause: cause(memory.copies.newest(app, target)).to_owned(),
+    });
+}
+
+/// The other site at which the revision has failed as it does at that of the active copy. The fault
+/// is then the revision's, and no further site is tried.
+pub(crate) fn same_failure<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
+    let (assign, active) = (app.assigned()?, app.active()?);
+    let cause = cause(memory.copies.newest(app, &active.target));
+    let failures = &assign.legacy.failures;
+    let mut others = failures
+        .iter()
+        .filter(|one| one.target != active.target && one.revision == assigned(app));
+    let same = others.find(|one| one.cause == cause || failures.len() >= FAILURES_MAX)?;
+    assign
+        .copy(CopyRole::Outgoing)
+        .is_none()
+        .then_some(&same.target)
+}

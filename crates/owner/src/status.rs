@@ -1,0 +1,574 @@
+//! The status of an application: a pure function of its assignment, the reports of sites, and what
+//! this node sees. No copy at a lost site is shown as ready.
+
+mod events;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use krake_model::application::{
+    AppPhase, ApplicationStatus, Condition, CopyRole, CopyState, CopyStatus, FailoverMode,
+};
+use krake_model::assignment::AssignedCopy;
+use krake_model::decision::Target;
+use krake_model::{DecisionRecord, Epoch, Timestamp};
+use krake_placement::constraint::Constraint;
+use krake_workload::jobs::runs_once;
+
+pub use self::events::{EventDraft, assign_event, status_events};
+use crate::migration::{Handover, handover};
+use crate::running::never_became_ready;
+use crate::world::{Liveness, World};
+use crate::{Memory, StoredApp, revisions};
+
+/// The reason of `Ready` and `Synced` while an earlier revision runs instead of the newest one.
+pub const ROLLED_BACK: &str = "RolledBack";
+/// The reason of `Ready` when all jobs of an application have ended.
+const ENDED: &str = "Completed";
+/// The reason of `Ready` while the copies run an older spec.
+const NOT_APPLIED: &str = "NotApplied";
+/// The state of a copy at a lost site.
+const LOST: &str = "the site is lost, so its state is unknown";
+/// The state of a copy in a silent cluster. The error of the connection is left out, since it
+/// changes all the time.
+const SILENT: &str = "its cluster does not answer, so its state is unknown";
+
+/// The setting that lets an application leave a site that is alive.
+const MIGRATES: &str = "spec.migration.enabled: true";
+/// The setting that lets it leave a lost site or cluster.
+const FAILS_OVER: &str = "spec.failover.mode: prompt";
+
+/// The condition of an application that left the data of its volumes behind.
+const VOLUMES: &str = "VolumesKept";
+
+/// The inputs of a status.
+#[derive(Clone, Copy)]
+struct Inputs<'a> {
+    /// Everything that is stored about the application.
+    app: &'a StoredApp,
+    /// The owner's memory, with the reports of sites.
+    memory: &'a Memory,
+    /// The last status. Unchanged states and conditions keep their times.
+    before: &'a ApplicationStatus,
+}
+
+/// Makes the current status.
+pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> ApplicationStatus {
+    let app = &*app.with_found_data(memory);
+    let inputs = Inputs {
+        app,
+        memory,
+        before: &app.status,
+    };
+    let copies = copies(inputs, world);
+    let (phase, conditions) = conditions(inputs, &copies, world);
+    ApplicationStatus {
+        observed_generation: Some(app.generation),
+        phase: Some(phase),
+        conditions,
+        copies,
+        decision: app.decision.as_ref().map(|decision| decision.id.clone()),
+        last_ready: memory.copies.last_ready(app).cloned(),
+        claims: claims(inputs),
+        completed_jobs: revisions::completed(app, memory),
+    }
+}
+
+/// The copies. During a move, clients that use the first address never get one that does not serve.
+fn copies(inputs: Inputs<'_>, world: &dyn World) -> Vec<CopyStatus> {
+    let app = inputs.app;
+    let (epoch, limit) = (app.epoch().unwrap_or_default(), app.policy.detect_after);
+    let mut copies: Vec<CopyStatus> = app
+        .copies()
+        .map(|copy| copy_status(copy, epoch, inputs, world, limit))
+        .collect();
+    let serves =
+        |copy: &CopyStatus| copy.role == CopyRole::Outgoing && copy.state == CopyState::Ready;
+    let stage = handover(app, inputs.memory, world.steady());
+    let hidden = match stage {
+        Some(Handover::Old) if copies.iter().any(serves) => CopyRole::Active,
+        Some(Handover::New) => CopyRole::Outgoing,
+        _ => CopyRole::Deleting,
+    };
+    for copy in copies.iter_mut().filter(|copy| copy.role == hidden) {
+        copy.services.clear();
+    }
+    if matches!(stage, Some(Handover::Both | Handover::New)) {
+        copies.sort_by_key(|copy| copy.role != CopyRole::Active);
+    }
+    copies
+}
+
+/// The claims that have the application's data. They are known until its site reports others.
+fn claims(
+    Inputs {
+        app,
+        memory,
+        before,
+    }: Inputs<'_>,
+) -> BTreeSet<String> {
+    let report = app
+        .active()
+        .and_then(|copy| memory.copies.current(app, &copy.target));
+    // A report without a namespace is from a site that could not look at the copy.
+    let seen = report.filter(|report| report.namespace.is_some());
+    let seen = seen.filter(|report| !report.claims.is_empty() || crate::classify::is_up(report));
+    seen.map_or(&before.claims, |report| &report.claims).clone()
+}
+
+/// Says that an earlier revision runs.
+fn rolled_back(app: &StoredApp) -> Option<String> {
+    revisions::fallback(app)?;
+    let number = app.earlier.as_ref().map_or_else(
+        || "an earlier revision".to_owned(),
+        |earlier| format!("revision {}", earlier.number),
+    );
+    Some(format!(
+        "it runs {number}, because the newest one has never been ready: apply a corrected version, or run `krakectl rollout undo {}`",
+        app.app.name
+    ))
+}
+
+fn conditions(
+    inputs: Inputs<'_>,
+    copies: &[CopyStatus],
+    world: &dyn World,
+) -> (AppPhase, Vec<Condition>) {
+    let Inputs {
+        app,
+        memory,
+        before,
+    } = inputs;
+    let now = world.now();
+    let (phase, mut message) = phase(app, memory, copies);
+    let placed = app.active();
+    let is_stuck = placed.is_some_and(|copy| never_became_ready(app, memory, &copy.target));
+    if let Some(other) = revisions::same_failure(app, memory).filter(|_| is_stuck) {
+        message += &format!(
+            "; it failed in the same way at {other}, so the fault is probably in this version, and it stays"
+        );
+    }
+    let rolled_back = rolled_back(app);
+    if let Some(rolled_back) = &rolled_back {
+        message += &format!("; {rolled_back}");
+    }
+    let is_newest = app.is_newest();
+    let runs = matches!(phase, AppPhase::Running | AppPhase::Moving);
+    let has_ended = runs && has_ended(app, memory, copies);
+    let reason = if has_ended {
+        ENDED.to_owned()
+    } else {
+        format!("{phase:?}")
+    };
+    let synced = copies.iter().any(|copy| {
+        copy.role == CopyRole::Active
+            && matches!(
+                copy.state,
+                CopyState::Ready | CopyState::Progressing | CopyState::Degraded
+            )
+    }) && is_newest
+        && rolled_back.is_none();
+    let condition = |kind: &str, holds: bool, reason: String, message: String| {
+        let status = if holds { "True" } else { "False" };
+        let old = before.conditions.iter().find(|c| c.kind == kind);
+        Condition {
+            kind: kind.to_owned(),
+            status: status.to_owned(),
+            reason,
+            message,
+            last_transition_time: old.filter(|c| c.status == status).map_or_else(
+                || now.to_seconds_string(),
+                |c| c.last_transition_time.clone(),
+            ),
+            observed_generation: Some(app.generation),
+        }
+    };
+    let placed_text = match (&placed, &memory.search.unplaceable) {
+        (Some(copy), _) => format!("runs at {}", copy.target),
+        (None, Some(decision)) => decision.reason.clone(),
+        (None, None) => message.clone(),
+    };
+    let placed_reason = match phase {
+        AppPhase::Unplaceable => "NoSuitableSite",
+        AppPhase::Lost => "SiteLost",
+        _ if placed.is_some() => "Placed",
+        _ => "Pending",
+    };
+    let mut conditions = vec![
+        // Reports about an older spec say nothing about the newest one.
+        if runs && !is_newest {
+            let message = "no site has the newest spec yet".to_owned();
+            condition("Ready", false, NOT_APPLIED.to_owned(), message)
+        } else if runs && rolled_back.is_some() {
+            condition("Ready", false, ROLLED_BACK.to_owned(), message.clone())
+        } else {
+            condition("Ready", runs, reason, message.clone())
+        },
+        condition(
+            "Placed",
+            placed.is_some(),
+            placed_reason.to_owned(),
+            placed_text,
+        ),
+        match rolled_back {
+            Some(message) => condition("Synced", false, ROLLED_BACK.to_owned(), message),
+            None if synced => condition(
+                "Synced",
+                true,
+                "Applied".to_owned(),
+                "the spec is applied at its site".to_owned(),
+            ),
+            None => condition("Synced", false, NOT_APPLIED.to_owned(), message),
+        },
+    ];
+    conditions.extend(volumes(inputs, placed, condition));
+    // An application that has ended runs nowhere, so no constraint applies.
+    if !has_ended {
+        conditions.extend(policy(inputs, placed, condition));
+    }
+    (phase, conditions)
+}
+
+/// The condition whether the constraints hold where the application runs. It has no measured
+/// values, because they change with each report.
+fn policy(
+    inputs: Inputs<'_>,
+    placed: Option<&AssignedCopy>,
+    condition: impl Fn(&str, bool, String, String) -> Condition,
+) -> Option<Condition> {
+    const KIND: &str = "PolicyMet";
+    let placed = placed?;
+    let decided = inputs.memory.search.broken.as_ref();
+    let Some((target, broken)) = decided.filter(|(target, _)| *target == placed.target) else {
+        // A new owner keeps the condition until it has made a decision.
+        let mut said = inputs.before.conditions.iter();
+        return said.find(|said| said.kind == KIND).cloned();
+    };
+    let (reason, message) = if broken.is_empty() {
+        (
+            "ConstraintsHold",
+            format!("its constraints hold at {target}"),
+        )
+    } else {
+        let broken = broken.join(", ");
+        let stays = if inputs.app.may_move() || unsupported(inputs.app).is_some() {
+            String::new()
+        } else {
+            format!("; it stays: {}", way_out(inputs.app, MIGRATES))
+        };
+        (
+            "ConstraintsBroken",
+            format!("does not hold at {target}: {broken}{stays}"),
+        )
+    };
+    Some(condition(
+        KIND,
+        broken.is_empty(),
+        reason.to_owned(),
+        message,
+    ))
+}
+
+/// Says that the application's volumes are new, and where the old ones were. This stays until the
+/// application restarts at yet another site, since its user may still want the old data.
+fn volumes(
+    inputs: Inputs<'_>,
+    placed: Option<&AssignedCopy>,
+    condition: impl Fn(&str, bool, String, String) -> Condition,
+) -> Option<Condition> {
+    let Inputs { app, before, .. } = inputs;
+    if !app.needs.has_data {
+        return None;
+    }
+    // A copy that never started has left no data behind.
+    let has_run = |copy: &&CopyStatus| {
+        let has_started = !matches!(copy.state, CopyState::Pending | CopyState::Failed);
+        copy.role == CopyRole::Active && has_started
+    };
+    let is_same = |copy: &CopyStatus| {
+        placed.is_some_and(|placed| {
+            placed.target.site == copy.site && placed.target.backend == copy.backend
+        })
+    };
+    let mut copies = before.copies.iter();
+    let data_at = app.legacy().and_then(|legacy| legacy.data_at.as_ref());
+    let uses_kept = |at: &Target| data_at == Some(at);
+    if copies.any(|copy| copy.role == CopyRole::Outgoing && is_same(copy))
+        || placed.is_some_and(|copy| uses_kept(&copy.target))
+    {
+        // It stays where it was, or starts with the volumes that were kept there.
+        return None;
+    }
+    let mut copies = before.copies.iter().filter(has_run);
+    let is_kept = |copy: &&CopyStatus| {
+        app.assigned()
+            .is_some_and(|assign| assign.pending.as_ref().is_some_and(uses_kept))
+            || is_same(copy)
+    };
+    let Some(left) = copies.find(|copy| !is_kept(copy)) else {
+        let mut said = before.conditions.iter();
+        return said.find(|said| said.kind == VOLUMES).cloned();
+    };
+    let namespace = left.namespace.as_ref();
+    let namespace = namespace.map_or_else(String::new, |name| format!(" (namespace {name})"));
+    let message = format!(
+        "its volumes are new and began empty; the old ones were at {}/{}{namespace}, and `krakectl get volumes` shows those that are kept",
+        left.site, left.backend
+    );
+    Some(condition(VOLUMES, false, "NewVolumes".to_owned(), message))
+}
+
+/// Why this version cannot read the spec, which another version has accepted. No setting makes the
+/// application move then.
+fn unsupported(app: &StoredApp) -> Option<&str> {
+    app.policy
+        .require
+        .iter()
+        .find_map(|constraint| match constraint {
+            Constraint::Unsupported(why) => Some(why.as_str()),
+            _ => None,
+        })
+}
+
+/// The effect of a setting on an application that stays, or waits for its site.
+fn way_out(app: &StoredApp, setting: &str) -> String {
+    let price = if app.needs.has_data {
+        " with empty volumes"
+    } else {
+        ""
+    };
+    format!("with `{setting}` it would restart elsewhere{price}")
+}
+
+/// Says that an application waits for its lost site, and which setting would end that. Empty if it
+/// does not wait.
+fn waiting(app: &StoredApp) -> String {
+    if let Some(why) = unsupported(app) {
+        return format!("; the application waits for it: {why}");
+    }
+    match app.policy.failover_mode {
+        FailoverMode::Prompt => return String::new(),
+        FailoverMode::Exclusive => {
+            return "; another copy starts only when this one has certainly stopped".to_owned();
+        }
+        FailoverMode::Never => {}
+    }
+    format!(
+        "; the application waits for it: {}",
+        way_out(app, FAILS_OVER)
+    )
+}
+
+/// Whether the last status was about copies with the spec that is assigned now.
+fn was_applied(Inputs { app, before, .. }: Inputs<'_>) -> bool {
+    let is_newest =
+        |condition: &Condition| condition.kind == "Ready" && condition.reason != NOT_APPLIED;
+    before.observed_generation == Some(app.generation)
+        && app.is_newest()
+        && before.conditions.iter().any(is_newest)
+}
+
+fn copy_status(
+    copy: &AssignedCopy,
+    epoch: Epoch,
+    inputs: Inputs<'_>,
+    world: &dyn World,
+    lost_after: Duration,
+) -> CopyStatus {
+    let reported = inputs
+        .memory
+        .copies
+        .newest(inputs.app, &copy.target)
+        .filter(|report| report.epoch == epoch || copy.role == CopyRole::Outgoing);
+    let lost = world.liveness(&copy.target.node, lost_after) == Liveness::Lost;
+    let old = inputs
+        .before
+        .copies
+        .iter()
+        .find(|c| c.site == copy.target.site && c.backend == copy.target.backend);
+    // A new owner has not seen how long the cluster has been silent, and relies on the last status.
+    let was_silent = old.is_some_and(|old| old.state == CopyState::Unknown);
+    let limit = if was_silent {
+        Duration::ZERO
+    } else {
+        lost_after
+    };
+    let silent = inputs
+        .memory
+        .copies
+        .is_silent(&copy.target, world.steady(), limit);
+    let unknown = lost || silent;
+    // A copy keeps its state until its site reports another one, if it still runs the same spec.
+    // Each step of a move has a new epoch, and a new owner has no reports yet.
+    let said = old.filter(|old| {
+        let is_same_spec = old.epoch.incarnation == epoch.incarnation && was_applied(inputs);
+        let runs = ![old.role, copy.role].contains(&CopyRole::Deleting);
+        let same = old.epoch == epoch || (is_same_spec && runs);
+        same && old.state != CopyState::Unknown && reported.is_none()
+    });
+    let state = match (copy.role, unknown, reported) {
+        (_, true, _) => CopyState::Unknown,
+        (CopyRole::Deleting, false, _) => CopyState::Deleting,
+        (_, false, Some(report)) => report.state.copy_state(),
+        (_, false, None) => said.map_or(CopyState::Pending, |said| said.state),
+    };
+    let message = if unknown {
+        let waits = if copy.role == CopyRole::Active {
+            waiting(inputs.app)
+        } else {
+            String::new()
+        };
+        Some(format!("{}{waits}", if lost { LOST } else { SILENT }))
+    } else {
+        let reported = reported.and_then(|report| report.message.clone());
+        reported.or_else(|| said.and_then(|said| said.message.clone()))
+    };
+    let ready = match (unknown, reported, said) {
+        (false, Some(report), _) => format!("{}/{}", report.ready, report.wanted),
+        (true, Some(report), _) => format!("0/{}", report.wanted),
+        (false, None, Some(said)) => said.ready.clone(),
+        (_, None, _) => format!("0/{}", inputs.app.needs.resources.pods),
+    };
+    // A lost site has no reachable addresses. A new version of the application keeps those of the
+    // last one.
+    let services = match (unknown, reported) {
+        (true, _) => None,
+        (false, Some(report)) => Some(&report.services),
+        (false, None) => old
+            .filter(|old| old.role == copy.role)
+            .or(said)
+            .map(|old| &old.services),
+    };
+    CopyStatus {
+        site: copy.target.site.clone(),
+        backend: copy.target.backend.clone(),
+        namespace: reported
+            .and_then(|r| r.namespace.clone())
+            .or_else(|| old.and_then(|c| c.namespace.clone())),
+        role: copy.role,
+        state,
+        ready,
+        message,
+        services: services.cloned().unwrap_or_default(),
+        since: old
+            .filter(|c| c.state == state)
+            .map_or_else(|| world.now(), |c| c.since),
+        epoch,
+    }
+}
+
+fn phase(app: &StoredApp, memory: &Memory, copies: &[CopyStatus]) -> (AppPhase, String) {
+    if app.deleting {
+        let message = if copies.is_empty() {
+            "no copy is left".to_owned()
+        } else {
+            format!("is being removed at {}", what_is_left(copies))
+        };
+        return (AppPhase::Deleting, message);
+    }
+    let active = copies.iter().find(|c| c.role == CopyRole::Active);
+    let outgoing = copies.iter().find(|c| c.role == CopyRole::Outgoing);
+    match (active, outgoing, &memory.search.unplaceable) {
+        (Some(new), Some(old), _) if old.state == CopyState::Ready => (
+            AppPhase::Moving,
+            format!("moves from {} to {}", old.site, new.site),
+        ),
+        (Some(copy), ..) if has_ended(app, memory, copies) => {
+            let message = format!("completed at {}", copy.site);
+            (AppPhase::Running, message)
+        }
+        (Some(copy), _, unplaceable) => phase_of_active(copy, unplaceable.as_deref()),
+        (None, _, Some(decision)) => (AppPhase::Unplaceable, decision.reason.clone()),
+        (None, _, None) => {
+            let assign = app.assign.as_ref().map(|(assign, _)| assign);
+            match assign.and_then(|assign| assign.pending.as_ref()) {
+                Some(next) => {
+                    let left = what_is_left(copies);
+                    let has_lease = assign.is_some_and(|assign| assign.lease.is_some());
+                    let end = if has_lease {
+                        "has certainly stopped at"
+                    } else {
+                        "is gone from"
+                    };
+                    let message = format!("starts at {next} when its copy {end} {left}");
+                    (AppPhase::Progressing, message)
+                }
+                None => (AppPhase::Pending, "waiting for a decision".to_owned()),
+            }
+        }
+    }
+}
+
+/// The sites that still have a copy, with the reason if it is known.
+fn what_is_left(copies: &[CopyStatus]) -> String {
+    let left = copies.iter().map(|copy| match &copy.message {
+        Some(message) => format!("{} ({message})", copy.site),
+        None => copy.site.clone(),
+    });
+    left.collect::<Vec<_>>().join(", ")
+}
+
+/// Whether all jobs of an application have ended. It stays so when the site or its cluster does not
+/// answer later.
+fn has_ended(app: &StoredApp, memory: &Memory, copies: &[CopyStatus]) -> bool {
+    let ended = |copy: &CopyStatus| {
+        copy.state == CopyState::Ready || memory.copies.was_ready == Some(copy.epoch)
+    };
+    let mut active = copies.iter().filter(|copy| copy.role == CopyRole::Active);
+    app.is_newest() && runs_once(&app.needs) && active.any(ended)
+}
+
+/// Whether a status says that all jobs have ended.
+pub fn has_completed(status: &ApplicationStatus) -> bool {
+    let mut conditions = status.conditions.iter();
+    conditions.any(|condition| condition.kind == "Ready" && condition.reason == ENDED)
+}
+
+fn phase_of_active(copy: &CopyStatus, unplaceable: Option<&DecisionRecord>) -> (AppPhase, String) {
+    let detail = |text: &str| match &copy.message {
+        Some(message) => format!("{text} at {}: {message}", copy.site),
+        None => format!("{text} at {}", copy.site),
+    };
+    match copy.state {
+        CopyState::Ready => (AppPhase::Running, format!("ready at {}", copy.site)),
+        CopyState::Pending | CopyState::Progressing => {
+            (AppPhase::Progressing, detail("is starting"))
+        }
+        CopyState::Degraded => (AppPhase::Degraded, detail("is not healthy")),
+        CopyState::Failed => (AppPhase::Failed, detail("cannot run")),
+        CopyState::Deleting => (AppPhase::Progressing, detail("is being replaced")),
+        CopyState::Unknown => {
+            let next = unplaceable.map_or_else(String::new, |d| format!("; {}", d.reason));
+            let message = copy.message.as_deref().unwrap_or_default();
+            let (text, waits) = match message.strip_prefix(SILENT) {
+                Some(waits) => (
+                    format!("the cluster of site {} does not answer", copy.site),
+                    waits,
+                ),
+                None => (
+                    format!("site {} is lost", copy.site),
+                    message.strip_prefix(LOST).unwrap_or_default(),
+                ),
+            };
+            (AppPhase::Lost, format!("{text}{waits}{next}"))
+        }
+    }
+}
+
+/// Whether two statuses differ only in their times.
+pub fn says_the_same(a: &ApplicationStatus, b: &ApplicationStatus) -> bool {
+    let strip = |status: &ApplicationStatus| {
+        let mut status = status.clone();
+        for copy in &mut status.copies {
+            copy.since = Timestamp::default();
+        }
+        for condition in &mut status.conditions {
+            condition.last_transition_time.clear();
+        }
+        status
+    };
+    strip(a) == strip(b)
+}
+
+#[cfg(test)]
+mod tests;

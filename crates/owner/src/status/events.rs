@@ -1,0 +1,125 @@
+//! The events that follow from changes of an application's assignment and status.
+
+use krake_model::DecisionRecord;
+use krake_model::application::{AppPhase, ApplicationStatus, CopyRole};
+use krake_model::assignment::Assigned;
+use krake_model::decision::Trigger;
+
+use super::{ROLLED_BACK, VOLUMES};
+use crate::Memory;
+
+/// An event about an application, as Kubernetes has them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EventDraft {
+    /// `Normal` or `Warning`.
+    pub kind: &'static str,
+    /// The reason, in CamelCase.
+    pub reason: &'static str,
+    /// The message for people.
+    pub message: String,
+}
+
+/// The event for a new assignment, if it needs one.
+pub fn assign_event(
+    old: Option<&Assigned>,
+    new: &Assigned,
+    decision: Option<&DecisionRecord>,
+    memory: &Memory,
+) -> Option<EventDraft> {
+    let active = |assign: &Assigned| {
+        assign
+            .copy(CopyRole::Active)
+            .map(|copy| copy.target.to_string())
+    };
+    let before = old.and_then(active);
+    let Some(decision) = decision else {
+        return called_off(old?, new, memory);
+    };
+    if before == active(new) {
+        return None;
+    }
+    let pending = || new.pending.as_ref().map(ToString::to_string);
+    let site = active(new).or_else(pending)?;
+    let reason = match decision.trigger {
+        Trigger::SiteLost => "FailedOver",
+        _ if before.is_some() => "Moving",
+        _ => "Placed",
+    };
+    Some(EventDraft {
+        kind: "Normal",
+        reason,
+        message: format!("{site}: {}", decision.reason),
+    })
+}
+
+/// The event for a change of phase, if it needs one.
+fn phase_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option<EventDraft> {
+    if before.phase == after.phase {
+        return None;
+    }
+    let (kind, reason) = match after.phase? {
+        AppPhase::Running => ("Normal", "Ready"),
+        AppPhase::Unplaceable => ("Warning", "NoSuitableSite"),
+        AppPhase::Degraded => ("Warning", "Degraded"),
+        AppPhase::Failed => ("Warning", "Failed"),
+        AppPhase::Lost => ("Warning", "SiteLost"),
+        AppPhase::Deleting => ("Normal", "Deleting"),
+        AppPhase::Pending | AppPhase::Progressing | AppPhase::Moving => return None,
+    };
+    let ready = after.conditions.iter().find(|c| c.kind == "Ready")?;
+    Some(EventDraft {
+        kind,
+        reason,
+        message: ready.message.clone(),
+    })
+}
+
+/// The event for an application that had to begin with empty volumes.
+pub(super) fn volumes_event(
+    before: &ApplicationStatus,
+    after: &ApplicationStatus,
+) -> Option<EventDraft> {
+    let said = |status: &ApplicationStatus| {
+        let mut conditions = status.conditions.iter();
+        let found = conditions.find(|condition| condition.kind == VOLUMES)?;
+        Some(found.message.clone())
+    };
+    let message = said(after)?;
+    (said(before).as_ref() != Some(&message)).then_some(EventDraft {
+        kind: "Warning",
+        reason: "NewVolumes",
+        message,
+    })
+}
+
+/// The event for a move whose new copy has failed.
+fn called_off(old: &Assigned, new: &Assigned, memory: &Memory) -> Option<EventDraft> {
+    let failed = &old.copy(CopyRole::Active)?.target;
+    let why = &memory.backoff.refusals.get(failed)?.reason;
+    (new.copy_at(failed.node)?.role == CopyRole::Deleting).then(|| EventDraft {
+        kind: "Warning",
+        reason: "MoveCalledOff",
+        message: format!("{failed}: {why}"),
+    })
+}
+
+/// The event for an application that has begun to run an earlier revision.
+fn fallback_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option<EventDraft> {
+    let said = |status: &ApplicationStatus| {
+        let mut conditions = status.conditions.iter();
+        let found = conditions.find(|one| one.kind == "Synced" && one.reason == ROLLED_BACK)?;
+        Some(found.message.clone())
+    };
+    let message = said(after).filter(|_| said(before).is_none())?;
+    Some(EventDraft {
+        kind: "Warning",
+        reason: ROLLED_BACK,
+        message,
+    })
+}
+
+/// The events for a change of status.
+pub fn status_events(before: &ApplicationStatus, after: &ApplicationStatus) -> Vec<EventDraft> {
+    let events = [phase_event, volumes_event, fallback_event].map(|event| event(before, after));
+    events.into_iter().flatten().collect()
+}

@@ -1,0 +1,183 @@
+//! What the catalog has about each application.
+
+use std::time::Duration;
+
+use krake_agent::orders::{Application, Records};
+use krake_agent::volumes::{Disposal, Published};
+use krake_model::assignment::Tombstone;
+use krake_model::volume::KeptReason;
+use krake_model::{AppKey, AppUid, ApplicationSpec, NodeId};
+use krake_owner::{Revision, StoredApp};
+use krake_placement::definitions::Definitions;
+use krake_placement::spec::{Defaults, validate};
+use krake_workload::history::{History, Origin};
+use serde_json::{Value, json};
+
+use crate::{Mistake, Simulation};
+
+pub(crate) const DETECT_AFTER: Duration = Duration::from_secs(15);
+/// The grace period of all pods.
+pub(crate) const GRACE: Duration = Duration::from_secs(2);
+
+/// The manifests of a version. An image that begins with `bad` never becomes ready.
+pub(crate) fn manifests(image: &str, claim: Option<&str>) -> Vec<Value> {
+    let pod = json!({"containers": [{"name": "main", "image": image}], "terminationGracePeriodSeconds": GRACE.as_secs()});
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "main"},
+        "spec": {"template": {"spec": pod}}});
+    let claim = claim.map(|name| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}}));
+    [deployment].into_iter().chain(claim).collect()
+}
+
+#[derive(Clone)]
+pub(crate) struct App {
+    pub(crate) spec: ApplicationSpec,
+    pub(crate) stored: StoredApp,
+    pub(crate) history: History,
+    pub(crate) volumes: Vec<Published>,
+    /// Set when the application is gone, with its tombstone if it has one.
+    pub(crate) end: Option<Vec<Tombstone>>,
+    mistake: Option<Mistake>,
+}
+
+impl App {
+    /// One application of each way to move.
+    pub(crate) fn all(mistake: Option<Mistake>) -> Vec<Self> {
+        let policies = [
+            ("web", false, json!({})),
+            (
+                "worker",
+                false,
+                json!({"migration": {"strategy": "recreate"}}),
+            ),
+            ("files", true, json!({})),
+            (
+                "cache",
+                true,
+                json!({"migration": {"enabled": true}, "failover": {"mode": "prompt"}}),
+            ),
+            ("db", true, json!({"failover": {"mode": "exclusive"}})),
+        ];
+        let app = |((name, has_claim, mut spec), number): ((&str, bool, Value), u128)| {
+            spec["source"] = json!({"manifests": manifests("first", has_claim.then_some(name))});
+            spec["placement"] = json!({"weights": {"carbon": 1.0}});
+            let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
+            let (key, uid) = (
+                AppKey::new("default", name),
+                AppUid::new(uuid::Uuid::from_u128(number)),
+            );
+            Self {
+                stored: resolve(key, uid, &spec, mistake),
+                history: History::begin(&spec.source.manifests, Origin::default()),
+                spec,
+                volumes: Vec::new(),
+                end: None,
+                mistake,
+            }
+        };
+        policies.into_iter().zip(1..).map(app).collect()
+    }
+
+    /// A user changes the spec.
+    pub(crate) fn edit(&mut self, change: impl FnOnce(&mut ApplicationSpec)) {
+        let before = self.spec.source.manifests.clone();
+        change(&mut self.spec);
+        let (stored, after) = (&mut self.stored, &self.spec.source.manifests);
+        if before != *after {
+            let ready = stored
+                .status
+                .last_ready
+                .as_ref()
+                .map(|last| &*last.revision);
+            self.history.push(&before, after, Origin::default(), ready);
+        }
+        let next = resolve(stored.app.clone(), stored.uid, &self.spec, self.mistake);
+        (stored.needs, stored.outline, stored.policy) = (next.needs, next.outline, next.policy);
+        stored.generation += 1;
+    }
+
+    /// Derives what the owner reads of the history and the volumes.
+    fn derive(&mut self) {
+        let stored = &mut self.stored;
+        let ready = stored
+            .status
+            .last_ready
+            .as_ref()
+            .filter(|last| last.revision != stored.outline.digest);
+        let ready = ready.filter(|_| self.mistake != Some(Mistake::NoFallback));
+        stored.earlier = ready.and_then(|last| {
+            let revision = self.history.find(&last.revision)?;
+            let manifests = self
+                .history
+                .manifests(revision, &self.spec.source.manifests)?;
+            Some(Box::new(Revision::of(revision.number, &manifests)))
+        });
+        let usable = self.volumes.iter().filter(|one| !one.is_deleted);
+        stored.kept = usable.map(|one| one.spec.clone()).collect();
+    }
+
+    /// What the agent of a node reads.
+    pub(crate) fn records(&self, own: NodeId) -> Records {
+        let stored = &self.stored;
+        let disposal = if stored.keeps_volumes {
+            Disposal::Keep(KeptReason::Deleted)
+        } else {
+            Disposal::Delete
+        };
+        let application = self.end.is_none().then(|| Application {
+            uid: stored.uid,
+            generation: stored.generation,
+            spec: self.spec.clone(),
+            unread: None,
+            deletion: stored.deleting.then_some(disposal),
+            has_claims: !stored.status.claims.is_empty(),
+            history: stored.earlier.as_ref().map(|_| self.history.clone()),
+        });
+        let tombstones = self.end.clone().unwrap_or_default();
+        Records {
+            own,
+            incarnation: 0,
+            application,
+            assign: stored.assign.clone(),
+            tombstones,
+        }
+    }
+}
+
+fn resolve(
+    key: AppKey,
+    uid: AppUid,
+    spec: &ApplicationSpec,
+    mistake: Option<Mistake>,
+) -> StoredApp {
+    let seconds = Duration::from_secs;
+    let defaults = Defaults {
+        detect_after: DETECT_AFTER,
+        ready_timeout: seconds(40),
+        overlap: seconds(if mistake == Some(Mistake::NoOverlap) {
+            0
+        } else {
+            15
+        }),
+        reschedule_interval: seconds(10),
+        hold_for: seconds(10),
+        max_metric_age: seconds(900),
+    };
+    let resolved = validate(spec, "default", &Definitions::default(), &defaults).unwrap();
+    StoredApp::new(key, uid, spec, resolved)
+}
+
+impl Simulation {
+    /// The committed state of an application.
+    pub(crate) fn app(&self, app: usize) -> &App {
+        self.catalog[app].last().unwrap()
+    }
+
+    /// Commits a change.
+    pub(crate) fn commit(&mut self, app: usize, change: impl FnOnce(&mut App)) {
+        let mut next = self.app(app).clone();
+        change(&mut next);
+        next.derive();
+        self.catalog[app].push(next);
+        self.owner.look_at(app);
+    }
+}

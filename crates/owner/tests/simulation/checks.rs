@@ -1,0 +1,247 @@
+//! The invariants.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_model::application::{AppPhase, CopyRole, FailoverMode, MigrationStrategy, PinVolumes};
+use krake_model::assignment::Assigned;
+use krake_model::decision::Trigger;
+use krake_model::{AppUid, DecisionRecord, Epoch};
+
+use crate::catalog::{App, DETECT_AFTER};
+use crate::faults::Weather;
+use crate::site::Site;
+use crate::{Simulation, wall};
+
+/// A volume, by site and id.
+type VolumeId = (usize, String);
+
+/// What the checks remember.
+#[derive(Default)]
+pub(crate) struct Checks {
+    /// The stage of the run.
+    stage: usize,
+    /// The highest epoch that each site has applied of each application.
+    applied: BTreeMap<(usize, AppUid), Epoch>,
+    /// The volume with which each application has last run as its only copy, by the name of its
+    /// claim, and all volumes with which it has.
+    newest: BTreeMap<String, VolumeId>,
+    proven: BTreeSet<VolumeId>,
+}
+
+fn require(holds: bool, why: impl FnOnce() -> String) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(why)
+}
+
+impl Simulation {
+    pub(crate) fn check(&mut self) -> Result<(), String> {
+        for app in 0..self.catalog.len() {
+            self.check_copies(app)?;
+            self.check_data(app)?;
+            if self.weather == Weather::Changes && self.checks.stage > 0 {
+                self.check_requests(self.app(app))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_copies(&mut self, app: usize) -> Result<(), String> {
+        let stored = &self.catalog[app].last().unwrap().stored;
+        let mut running = 0;
+        for (index, site) in self.sites.iter().enumerate() {
+            let Some(copy) = site.cluster.copies.get(&stored.uid) else {
+                continue;
+            };
+            let epoch = copy.assignment.epoch;
+            let before = self.checks.applied.insert((index, stored.uid), epoch);
+            require(before <= Some(epoch), || {
+                format!(
+                    "I3: {} has applied an older epoch of {}",
+                    site.target, stored.app
+                )
+            })?;
+            running += usize::from(copy.runs(self.now));
+        }
+        let is_exclusive = stored.policy.failover_mode == FailoverMode::Exclusive;
+        require(!is_exclusive || running <= 1, || {
+            format!("I4: {} runs twice at {:?}", stored.app, self.now)
+        })
+    }
+
+    /// A client that uses the first address in the status loses no request.
+    fn check_requests(&self, app: &App) -> Result<(), String> {
+        let stored = &app.stored;
+        if stored.policy.migration_strategy == MigrationStrategy::Recreate
+            || stored.policy.failover_mode == FailoverMode::Exclusive
+        {
+            return Ok(());
+        }
+        let named = stored
+            .status
+            .copies
+            .iter()
+            .find(|copy| !copy.services.is_empty());
+        let site = self
+            .sites
+            .iter()
+            .find(|site| named.is_some_and(|copy| copy.site == site.target.site));
+        let serves = site
+            .and_then(|site| site.cluster.copies.get(&stored.uid))
+            .is_some_and(|copy| copy.serves(self.now));
+        // A copy that crashes is noticed, and the status changes, a moment later.
+        let has_crashed = stored.copies().any(|copy| copy.role == CopyRole::Outgoing)
+            && named.is_some_and(|copy| copy.role == CopyRole::Active);
+        require(serves || has_crashed, || {
+            format!("I14: {} loses a request at {:?}", stored.app, self.now)
+        })
+    }
+
+    /// No application runs with older data than it last had, unless its user has asked for that.
+    fn check_data(&mut self, app: usize) -> Result<(), String> {
+        let stored = &self.catalog[app].last().unwrap().stored;
+        let Some(active) = stored.active().filter(|_| stored.needs.has_data) else {
+            return Ok(());
+        };
+        let site = self
+            .sites
+            .iter()
+            .position(|site| site.target == active.target)
+            .unwrap();
+        let cluster = &self.sites[site].cluster;
+        let copy = cluster
+            .copies
+            .get(&stored.uid)
+            .filter(|copy| Some(copy.assignment.epoch) == stored.epoch());
+        let Some(volume) = copy.and_then(|_| cluster.mounted(stored.uid)) else {
+            return Ok(());
+        };
+        let (id, checks) = ((site, volume.id.clone()), &mut self.checks);
+        let claim = volume.id.rsplit_once('-').unwrap().0;
+        let mut pins = self.catalog[app]
+            .iter()
+            .filter_map(|version| version.stored.policy.pin.as_deref());
+        let is_older = checks.proven.contains(&id) && checks.newest[claim] != id;
+        let is_asked = is_older
+            && pins
+                .any(|pin| pin.site == active.target.site && pin.volumes == Some(PinVolumes::Kept));
+        require(!is_older || is_asked, || {
+            format!(
+                "I13: {} runs with the older volume {id:?} at {:?}",
+                stored.app, self.now
+            )
+        })?;
+        let is_shown = stored
+            .status
+            .copies
+            .iter()
+            .any(|copy| Some(copy.epoch) == stored.epoch());
+        if is_shown && stored.status.phase == Some(AppPhase::Running) && stored.is_newest() {
+            checks.newest.insert(claim.to_owned(), id.clone());
+            checks.proven.insert(id);
+        }
+        Ok(())
+    }
+
+    /// A volume is deleted only at its user's word, or after its site has announced that.
+    pub(crate) fn check_deleted(&mut self, site: usize) -> Result<(), String> {
+        for volume in std::mem::take(&mut self.sites[site].cluster.deleted) {
+            let app = (0..self.catalog.len())
+                .map(|app| self.app(app))
+                .find(|app| app.stored.uid == volume.uid)
+                .unwrap();
+            let mut objects = app.volumes.iter().filter(|one| {
+                one.spec.volume.id == volume.id && one.spec.target == self.sites[site].target
+            });
+            let has_ended = volume
+                .keeping
+                .and_then(|keeping| keeping.until)
+                .is_some_and(|end| end <= wall(self.now));
+            let is_allowed = (app.stored.deleting && !app.stored.keeps_volumes)
+                || objects.any(|one| one.is_deleted || (has_ended && one.announced.is_some()));
+            require(is_allowed, || {
+                format!(
+                    "I13: site{site} has deleted the volume {} at {:?}",
+                    volume.id, self.now
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_assignment(
+        &self,
+        app: usize,
+        next: &Assigned,
+        decision: Option<&DecisionRecord>,
+    ) -> Result<(), String> {
+        let (stored, now) = (&self.app(app).stored, self.now);
+        let active = |assign: &Assigned| {
+            assign
+                .copy(CopyRole::Active)
+                .map(|copy| copy.target.clone())
+        };
+        let Some(left) = stored
+            .assigned()
+            .and_then(active)
+            .filter(|old| Some(old) != active(next).as_ref())
+        else {
+            return Ok(());
+        };
+        let is_lost = |site: &Site| {
+            let mut silences = [&site.silent, &site.cluster.silent].into_iter();
+            site.target == left
+                && silences
+                    .any(|silent| silent.contains(&now) && now - silent.start >= DETECT_AFTER)
+        };
+        let is_failover = decision.is_some_and(|decision| decision.trigger == Trigger::SiteLost);
+        let is_unfounded =
+            self.weather == Weather::Blips || (is_failover && !self.sites.iter().any(is_lost));
+        require(!is_unfounded, || {
+            format!(
+                "I11: {} leaves {left}, which is not lost, at {now:?}",
+                stored.app
+            )
+        })?;
+        require(self.checks.stage < 3, || {
+            format!(
+                "I12: {} leaves {left} while nothing changes, at {now:?}",
+                stored.app
+            )
+        })
+    }
+
+    pub(crate) fn end_stage(&mut self, stage: usize) -> Result<(), String> {
+        self.checks.stage = stage + 1;
+        if stage == 1 {
+            self.sites
+                .iter_mut()
+                .for_each(|site| site.cluster.repair(self.now));
+        }
+        if stage < 3 {
+            return Ok(());
+        }
+        for App { stored, end, .. } in self.catalog.iter().filter_map(|versions| versions.last()) {
+            let copies: Vec<_> = self
+                .sites
+                .iter()
+                .filter_map(|site| site.cluster.copies.get(&stored.uid))
+                .collect();
+            let (app, status) = (&stored.app, &stored.status);
+            if stored.deleting {
+                require(end.is_some() && copies.is_empty(), || {
+                    format!("{app} is not deleted: {status:?}")
+                })?;
+                continue;
+            }
+            require(copies.len() <= 1, || {
+                format!("I12: {app} is still moving: {status:?}")
+            })?;
+            // After a loss, it may wait for its user, or have only a bad version left.
+            let may_be_down = self.weather == Weather::Storm;
+            let serves = copies.iter().any(|copy| copy.serves(self.now));
+            require(serves || may_be_down, || {
+                format!("I14: {app} has lost its working version: {status:?}")
+            })?;
+        }
+        Ok(())
+    }
+}

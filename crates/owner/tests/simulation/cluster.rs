@@ -1,0 +1,242 @@
+//! A model of a cluster: pods that start slowly or fail, and claims with data.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use krake_driver::{Claim, Observed, Phase, VolumeChange};
+use krake_model::application::Assignment;
+use krake_model::volume::{Keeping, KeptVolume};
+use krake_model::{AppUid, Steady};
+use krake_workload::data::Claims;
+use serde_json::Value;
+
+use crate::catalog::GRACE;
+
+/// How long after a pod is ready its Service answers.
+const NETWORK_TIME: Duration = Duration::from_secs(1);
+/// How long a pod lives that crashes after it was ready.
+const CRASH_TIME: Duration = Duration::from_secs(4);
+
+/// What happens to pods that start in a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fate {
+    #[default]
+    Quick,
+    Slow,
+    Crash,
+    NoImage,
+}
+
+struct Pod {
+    image: String,
+    ready: std::ops::Range<Steady>,
+}
+
+pub(crate) struct Copy {
+    pub(crate) assignment: Assignment,
+    /// The newest pod is the last one. An earlier one stays until that is ready.
+    pods: Vec<Pod>,
+    /// When its pods were told to end, because it is deleted or has no lease.
+    pub(crate) stopped: Option<Steady>,
+    /// When the guard stops it.
+    pub(crate) guarded_until: Option<Steady>,
+}
+
+impl Copy {
+    pub(crate) fn runs(&self, now: Steady) -> bool {
+        self.stopped.is_none_or(|at| now < at + GRACE)
+    }
+
+    pub(crate) fn serves(&self, now: Steady) -> bool {
+        let serves = |pod: &Pod| pod.ready.contains(&now) && now >= pod.ready.start + NETWORK_TIME;
+        self.stopped.is_none() && self.pods.iter().any(serves)
+    }
+}
+
+pub(crate) struct Volume {
+    pub(crate) id: String,
+    pub(crate) uid: AppUid,
+    name: String,
+    pub(crate) keeping: Option<Keeping>,
+}
+
+#[derive(Default)]
+pub(crate) struct Cluster {
+    pub(crate) copies: BTreeMap<AppUid, Copy>,
+    pub(crate) volumes: Vec<Volume>,
+    /// The volumes that were deleted since the last check.
+    pub(crate) deleted: Vec<Volume>,
+    pub(crate) fate: Fate,
+    pub(crate) can_set_aside: bool,
+    /// When its API server stopped answering, and when it answers again.
+    pub(crate) silent: std::ops::Range<Steady>,
+}
+
+impl Cluster {
+    pub(crate) fn pass(&mut self, now: Steady) {
+        for copy in self.copies.values_mut() {
+            if copy.guarded_until.is_some_and(|until| now >= until) {
+                copy.stopped.get_or_insert(now);
+            }
+            // As with `minReadySeconds`, a pod that crashes does not replace one that works.
+            if copy.pods.last().is_some_and(|pod| {
+                pod.ready.end == Steady::NEVER && now > pod.ready.start + NETWORK_TIME
+            }) {
+                copy.pods.drain(..copy.pods.len() - 1);
+            }
+        }
+    }
+
+    pub(crate) fn apply(&mut self, assignment: &Assignment, manifests: &[Value], now: Steady) {
+        let uid = assignment.uid;
+        let image = manifests[0]["spec"]["template"]["spec"]["containers"][0]["image"]
+            .as_str()
+            .unwrap();
+        let new = || Copy {
+            assignment: assignment.clone(),
+            pods: Vec::new(),
+            stopped: None,
+            guarded_until: None,
+        };
+        let copy = self.copies.entry(uid).or_insert_with(new);
+        if copy.stopped.take().is_some() {
+            copy.pods.clear();
+        }
+        copy.assignment = assignment.clone();
+        match copy.pods.iter().position(|pod| pod.image == image) {
+            Some(known) => copy.pods.truncate(known + 1),
+            None => {
+                let after = |seconds: u64| now + Duration::from_secs(seconds);
+                let ready = match self.fate {
+                    _ if image.starts_with("bad") => Steady::NEVER..Steady::NEVER,
+                    Fate::NoImage => Steady::NEVER..Steady::NEVER,
+                    Fate::Crash if copy.pods.is_empty() => after(2)..after(2) + CRASH_TIME,
+                    Fate::Slow => after(25)..Steady::NEVER,
+                    Fate::Quick | Fate::Crash => after(2)..Steady::NEVER,
+                };
+                copy.pods.push(Pod {
+                    image: image.to_owned(),
+                    ready,
+                });
+            }
+        }
+        let declared = Claims::of(manifests).declared;
+        self.remove_claims(|volume| volume.uid == uid && !declared.contains(&volume.name));
+        for name in declared {
+            if !self.volumes.iter().any(|volume| volume.name == name) {
+                let id = format!("{name}-{}", assignment.epoch.index);
+                self.volumes.push(Volume {
+                    id,
+                    uid,
+                    name,
+                    keeping: None,
+                });
+            }
+        }
+    }
+
+    /// Lets the pods that have failed start again, as after a repair of the cluster.
+    pub(crate) fn repair(&mut self, now: Steady) {
+        self.fate = Fate::Quick;
+        let pods = self.copies.values_mut().flat_map(|copy| &mut copy.pods);
+        for pod in pods.filter(|pod| !pod.image.starts_with("bad")) {
+            pod.ready = pod.ready.start.min(now)..Steady::NEVER;
+        }
+    }
+
+    fn remove_claims(&mut self, is_meant: impl Fn(&Volume) -> bool) {
+        let removed = self
+            .volumes
+            .extract_if(.., |volume| volume.keeping.is_none() && is_meant(volume));
+        self.deleted.extend(removed);
+    }
+
+    /// Returns whether the copy is gone.
+    pub(crate) fn delete(&mut self, uid: AppUid, now: Steady) -> bool {
+        self.remove_claims(|volume| volume.uid == uid);
+        self.copies
+            .retain(|of, copy| *of != uid || now < *copy.stopped.get_or_insert(now) + GRACE);
+        !self.copies.contains_key(&uid)
+    }
+
+    pub(crate) fn observe(&self, uid: AppUid, now: Steady) -> Option<Observed> {
+        let copy = self.copies.get(&uid)?;
+        let is_ready = |pod: &Pod| copy.stopped.is_none() && pod.ready.contains(&now);
+        let claims = self.claims(uid).into_iter().map(|claim| claim.name);
+        let observed = Observed {
+            phase: if copy.pods.last().is_some_and(is_ready) {
+                Phase::Ready
+            } else {
+                Phase::Progressing
+            },
+            ready: copy.pods.iter().any(is_ready).into(),
+            wanted: 1,
+            services: [("main".to_owned(), vec!["address".to_owned()])].into(),
+            claims: claims.collect(),
+            ..Observed::new(uid, copy.assignment.app.clone(), copy.assignment.epoch)
+        };
+        Some(Observed {
+            has_data: !observed.claims.is_empty(),
+            ..observed
+        })
+    }
+
+    /// The volume that a copy has mounted.
+    pub(crate) fn mounted(&self, uid: AppUid) -> Option<&Volume> {
+        let declared = Claims::of(&self.copies.get(&uid)?.assignment.manifests).declared;
+        self.volumes
+            .iter()
+            .find(|volume| declared.contains(&volume.name))
+    }
+
+    pub(crate) fn claims(&self, uid: AppUid) -> Vec<Claim> {
+        let own = self
+            .volumes
+            .iter()
+            .filter(|volume| volume.uid == uid && volume.keeping.is_none());
+        let claim = |volume: &Volume| Claim {
+            name: volume.name.clone(),
+            location: volume.name.clone(),
+            source: String::new(),
+            outlasts: false,
+        };
+        own.map(claim).collect()
+    }
+
+    pub(crate) fn kept(&self) -> Vec<KeptVolume> {
+        let kept = self.volumes.iter().filter_map(|volume| {
+            Some(KeptVolume {
+                keeping: volume.keeping.clone()?,
+                id: volume.id.clone(),
+                location: volume.name.clone(),
+                size: String::new(),
+                bound: true,
+                can_set_aside: self.can_set_aside,
+            })
+        });
+        kept.collect()
+    }
+
+    pub(crate) fn change(&mut self, change: VolumeChange) {
+        let location = match &change {
+            VolumeChange::Keep(location, _) => location,
+            VolumeChange::Reuse(kept, _)
+            | VolumeChange::SetAside(kept)
+            | VolumeChange::Delete(kept) => &kept.location,
+        };
+        let index = self
+            .volumes
+            .iter()
+            .position(|volume| volume.name == *location)
+            .unwrap();
+        let volume = &mut self.volumes[index];
+        match change {
+            VolumeChange::Keep(_, keeping) => volume.keeping = Some(keeping),
+            VolumeChange::Reuse(kept, _) => {
+                (volume.name, volume.keeping) = (kept.keeping.claim, None)
+            }
+            VolumeChange::SetAside(_) => volume.name = format!("kept-{}", volume.id),
+            VolumeChange::Delete(_) => self.deleted.push(self.volumes.remove(index)),
+        }
+    }
+}

@@ -1,0 +1,156 @@
+//! What happens to the federation, and what its users do.
+
+use std::time::Duration;
+
+use krake_model::application::{Pin, PinVolumes};
+use rand::RngExt as _;
+
+use crate::catalog::manifests;
+use crate::cluster::Fate;
+use crate::site::Process;
+use crate::{SITES, Simulation, trace};
+
+/// The faults of one run. Each kind allows stricter checks than a mix of all would.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Weather {
+    /// New leaders, and outages that are too short to count as a loss. Nothing may move.
+    Blips,
+    /// New leaders, other metrics, drains, edits, and pods that fail. No request may be lost.
+    Changes,
+    /// All of these, long outages, and deletions.
+    Storm,
+}
+
+impl Weather {
+    pub(crate) const fn of(seed: u64) -> Self {
+        [
+            Self::Blips,
+            Self::Changes,
+            Self::Storm,
+            Self::Changes,
+            Self::Storm,
+        ][(seed % 5) as usize]
+    }
+}
+
+impl Simulation {
+    pub(crate) fn disturb(&mut self) {
+        if !self.random.random_bool(0.05) {
+            return;
+        }
+        let (site, app) = (
+            self.random.random_range(0..SITES),
+            self.random.random_range(0..self.catalog.len()),
+        );
+        let kinds = match self.weather {
+            Weather::Blips => 0..4,
+            Weather::Changes => 3..11,
+            Weather::Storm => 0..13,
+        };
+        let (kind, now) = (self.random.random_range(kinds), self.now);
+        trace(now, || {
+            format!(
+                "event {kind} at site{site}, or for {}",
+                self.app(app).stored.app
+            )
+        });
+        match kind {
+            0..3 => self.outage(site, kind),
+            3 if !self.sites[site].silent.contains(&now) => self.elect(site),
+            4 | 5 => self.sites[site].carbon = self.random.random_range(0.0..800.0),
+            6 => self.sites[site].draining ^= true,
+            7 => {
+                self.sites[site].cluster.fate =
+                    [Fate::Quick, Fate::Slow, Fate::Crash, Fate::NoImage]
+                        [self.random.random_range(0..4)]
+            }
+            8 | 9 => self.edit(app),
+            10 => self.pin(app, site),
+            11 => self.commit(app, |app| {
+                app.volumes
+                    .iter_mut()
+                    .take(1)
+                    .for_each(|one| one.is_deleted = true)
+            }),
+            12 if self.random.random_bool(0.3) && !self.app(app).stored.deleting => {
+                self.commit(app, |app| {
+                    (app.stored.deleting, app.stored.keeps_volumes) = (true, site == 0)
+                });
+            }
+            _ => {}
+        }
+        self.owner.reconsider();
+    }
+
+    /// A cluster does not answer, a node is cut off, or it crashes.
+    fn outage(&mut self, site: usize, kind: u32) {
+        let now = self.now;
+        // A majority stays, and two outages do not add up to a long one.
+        let pause = Duration::from_secs(3);
+        if self
+            .sites
+            .iter()
+            .any(|one| now < one.silent.end + pause || now < one.cluster.silent.end + pause)
+        {
+            return;
+        }
+        let longest = if self.weather == Weather::Blips {
+            10
+        } else {
+            90
+        };
+        let time = now..now + Duration::from_secs(self.random.random_range(1..longest));
+        trace(now, || format!("until {:?}", time.end.uptime()));
+        let site = &mut self.sites[site];
+        match kind {
+            0 => site.cluster.silent = time,
+            1 => site.silent = time,
+            _ => {
+                // It does not know which of its last entries are committed, and may not hear of
+                // that at once.
+                site.silent = now..time.end + pause;
+                (site.down, site.process) = (time, Process::default());
+                site.replica
+                    .values_mut()
+                    .for_each(|version| *version = version.saturating_sub(8));
+            }
+        }
+    }
+
+    fn edit(&mut self, app: usize) {
+        let quality = if self.random.random_bool(0.5) {
+            "bad"
+        } else {
+            "good"
+        };
+        let stored = &self.app(app).stored;
+        let image = format!("{quality}-{}", stored.generation);
+        let claim = stored.outline.claims.declared.first().cloned();
+        // The claim changes between two names.
+        let renames = self.weather == Weather::Storm && self.random.random_bool(0.2);
+        let claim = claim.map(|name| match name.strip_suffix("-2") {
+            _ if !renames => name,
+            Some(first) => first.to_owned(),
+            None => format!("{name}-2"),
+        });
+        trace(self.now, || format!("{image} with {claim:?}"));
+        self.commit(app, |app| {
+            app.edit(|spec| spec.source.manifests = manifests(&image, claim.as_deref()))
+        });
+    }
+
+    fn pin(&mut self, app: usize, site: usize) {
+        let volumes =
+            [None, Some(PinVolumes::Empty), Some(PinVolumes::Kept)][self.random.random_range(0..3)];
+        let pin = Pin {
+            site: self.sites[site].target.site.clone(),
+            volumes,
+            requested_at: format!("{:?}", self.now),
+        };
+        let pin = self.random.random_bool(0.6).then_some(pin);
+        trace(self.now, || format!("{pin:?}"));
+        self.commit(app, |app| {
+            app.edit(|spec| spec.placement.get_or_insert_default().pin = pin)
+        });
+    }
+}

@@ -1,0 +1,144 @@
+//! Owners, agents and model backends together, under seeded faults.
+//!
+//! The decisions are those of `krake-owner` and `krake-agent`. Everything around them is a model:
+//! the catalog, its lagging replicas, the network, and clusters with pods and volumes. `checks.rs`
+//! has the invariants. `KRAKE_SEEDS=FIRST..END` runs other seeds, and `KRAKE_TRACE=1` prints what
+//! happens.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "a test, which can print its trace"
+)]
+
+mod catalog;
+mod checks;
+mod cluster;
+mod faults;
+mod owner;
+mod site;
+
+use std::ops::Range;
+use std::time::Duration;
+
+use krake_model::{Steady, Timestamp};
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+
+use crate::catalog::App;
+use crate::checks::Checks;
+use crate::faults::Weather;
+use crate::owner::Owner;
+use crate::site::Site;
+
+const SITES: usize = 3;
+const TICK: Duration = Duration::from_millis(500);
+/// The time for the first placement, for faults, for recovery, and at rest.
+const STAGES: [u64; 4] = [30, 400, 900, 200];
+
+/// A mistake that is planted around the decisions, to show that the checks find it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mistake {
+    /// A site obeys an assignment without comparing epochs.
+    NoFencing,
+    /// Pods outlive their lease when the node is down.
+    NoGuard,
+    /// A site counts as lost as soon as it is silent.
+    HastyLoss,
+    /// The owner counts the application's own pods against their site.
+    SelfRepulsion,
+    /// A site removes a copy without keeping its volumes.
+    DeletesVolumes,
+    /// A site starts a copy with whatever volumes it has.
+    ReusesVolumes,
+    /// The old copy of a move goes as soon as the new one is ready.
+    NoOverlap,
+    /// The owner does not read the history.
+    NoFallback,
+}
+
+/// The whole federation.
+struct Simulation {
+    random: StdRng,
+    weather: Weather,
+    mistake: Option<Mistake>,
+    now: Steady,
+    /// The committed state of each application, after those that replicas may still have.
+    catalog: Vec<Vec<App>>,
+    owner: Owner,
+    sites: Vec<Site>,
+    checks: Checks,
+}
+
+fn wall(now: Steady) -> Timestamp {
+    Timestamp::from_millis(now.uptime().as_millis() as i64)
+}
+
+fn trace(now: Steady, text: impl FnOnce() -> String) {
+    if std::env::var_os("KRAKE_TRACE").is_some() {
+        println!("{:7.1} {}", now.uptime().as_secs_f32(), text());
+    }
+}
+
+/// Runs one seed. The error begins with the invariant that does not hold.
+fn run(seed: u64, mistake: Option<Mistake>) -> Result<(), String> {
+    let apps = App::all(mistake);
+    let mut simulation = Simulation {
+        random: StdRng::seed_from_u64(seed),
+        weather: Weather::of(seed),
+        mistake,
+        now: Steady::default(),
+        owner: Owner::new(0, 1, apps.len()),
+        sites: (0..SITES).map(Site::new).collect(),
+        checks: Checks::default(),
+        catalog: apps.into_iter().map(|app| vec![app]).collect(),
+    };
+    for (stage, seconds) in STAGES.into_iter().enumerate() {
+        let end = simulation.now + Duration::from_secs(seconds);
+        while simulation.now < end {
+            simulation.now = simulation.now + TICK;
+            if stage == 1 {
+                simulation.disturb();
+            }
+            simulation.run_sites()?;
+            simulation.run_owner()?;
+            simulation.check()?;
+        }
+        simulation.end_stage(stage)?;
+    }
+    Ok(())
+}
+
+fn seeds() -> Range<u64> {
+    let given = std::env::var("KRAKE_SEEDS").ok();
+    let given = given.as_ref().and_then(|text| text.split_once(".."));
+    given.map_or(0..45, |(first, end)| {
+        first.parse().unwrap()..end.parse().unwrap()
+    })
+}
+
+#[test]
+fn the_invariants_hold_under_faults() {
+    let failed =
+        seeds().filter_map(|seed| Some(format!("seed {seed}: {}", run(seed, None).err()?)));
+    let failed: Vec<String> = failed.collect();
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
+#[test]
+fn planted_mistakes_are_found() {
+    for (mistake, weather, invariant) in [
+        (Mistake::NoFencing, Weather::Storm, "I3"),
+        (Mistake::NoGuard, Weather::Storm, "I4"),
+        (Mistake::HastyLoss, Weather::Blips, "I11"),
+        (Mistake::SelfRepulsion, Weather::Changes, "I12"),
+        (Mistake::DeletesVolumes, Weather::Storm, "I13"),
+        (Mistake::ReusesVolumes, Weather::Storm, "I13"),
+        (Mistake::NoOverlap, Weather::Changes, "I14"),
+        (Mistake::NoFallback, Weather::Changes, "I14"),
+    ] {
+        let mut seeds = (0..150).filter(|seed| Weather::of(*seed) == weather);
+        let finds = |seed| run(seed, Some(mistake)).is_err_and(|why| why.starts_with(invariant));
+        assert!(seeds.any(finds), "{mistake:?} does not break {invariant}");
+    }
+}

@@ -1,0 +1,282 @@
+//! The leader of the shard: its view of the federation, and the loop around the owner's decisions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_model::assignment::CopyReport;
+use krake_model::decision::Target;
+use krake_model::{Epoch, NodeId, Resources, Steady, Timestamp};
+use krake_owner::status::{says_the_same, status};
+use krake_owner::world::{Liveness, World};
+use krake_owner::{Memory, Step, plan};
+use krake_placement::decide::SiteState;
+use krake_placement::definitions::Definitions;
+use krake_placement::near::Geography;
+
+use crate::{Mistake, Simulation, trace, wall};
+
+/// How long a node is silent before it is suspect.
+const SUSPECT_AFTER: Duration = Duration::from_secs(2);
+/// More steps in a row would be an endless loop.
+const STEPS_MAX: usize = 32;
+
+pub(crate) struct Owner {
+    pub(crate) site: usize,
+    pub(crate) term: u64,
+    /// What it remembers of each application, and when it looks at it again.
+    apps: Vec<(Memory, Steady)>,
+    /// Whether each node and each cluster was silent at the last look.
+    silent: Vec<(bool, bool)>,
+    definitions: Arc<Definitions>,
+}
+
+impl Owner {
+    pub(crate) fn new(site: usize, term: u64, apps: usize) -> Self {
+        Self {
+            site,
+            term,
+            apps: vec![Default::default(); apps],
+            silent: Vec::new(),
+            definitions: Arc::default(),
+        }
+    }
+
+    pub(crate) fn look_at(&mut self, app: usize) {
+        self.apps[app].1 = Steady::default();
+    }
+
+    pub(crate) fn take(&mut self, app: usize, report: CopyReport) {
+        self.apps[app].0.report(report);
+        self.look_at(app);
+    }
+
+    pub(crate) fn reconsider(&mut self) {
+        for (memory, due) in &mut self.apps {
+            memory.reconsider(true);
+            *due = Steady::default();
+        }
+    }
+}
+
+struct View {
+    sites: Vec<SiteState>,
+    /// For how long each node has been silent.
+    silences: Vec<Duration>,
+    is_hasty: bool,
+    definitions: Arc<Definitions>,
+    geography: Geography,
+    now: Steady,
+}
+
+impl World for View {
+    fn sites(&self) -> &[SiteState] {
+        &self.sites
+    }
+    fn liveness(&self, node: &NodeId, detect_after: Duration) -> Liveness {
+        let site = self.sites.iter().position(|site| site.target.node == *node);
+        match self.silences[site.unwrap()] {
+            silence if silence < SUSPECT_AFTER => Liveness::Alive,
+            silence if silence < detect_after && !self.is_hasty => Liveness::Suspect,
+            _ => Liveness::Lost,
+        }
+    }
+    fn lost_after(&self, _: &Target) -> Duration {
+        Duration::ZERO
+    }
+    fn silence(&self, _: &Target) -> Duration {
+        Duration::ZERO
+    }
+    fn has_left(&self, _: &NodeId) -> bool {
+        false
+    }
+    fn knows_leases(&self, _: &NodeId) -> bool {
+        true
+    }
+    fn isolated(&self) -> bool {
+        false
+    }
+    fn awaits_members(&self) -> bool {
+        false
+    }
+    fn definitions(&self) -> &Arc<Definitions> {
+        &self.definitions
+    }
+    fn geography(&self) -> &Geography {
+        &self.geography
+    }
+    fn decided_by(&self) -> &'static str {
+        "leader"
+    }
+    fn now(&self) -> Timestamp {
+        wall(self.now)
+    }
+    fn steady(&self) -> Steady {
+        self.now
+    }
+}
+
+impl Simulation {
+    fn view(&self, app: usize) -> View {
+        let now = self.now;
+        let active = self.app(app).stored.active().map(|copy| &copy.target);
+        let sites = self.sites.iter().map(|site| {
+            let is_repelled =
+                self.mistake == Some(Mistake::SelfRepulsion) && active == Some(&site.target);
+            SiteState {
+                metrics: [(
+                    "carbon".to_owned(),
+                    if is_repelled { 2000.0 } else { site.carbon },
+                )]
+                .into(),
+                free: Resources {
+                    cpu_millis: 1000,
+                    memory_bytes: 1 << 30,
+                    pods: 10,
+                },
+                kinds: Arc::new(
+                    ["apps/v1/Deployment", "v1/PersistentVolumeClaim"]
+                        .map(str::to_owned)
+                        .into(),
+                ),
+                unhealthy: site
+                    .cluster
+                    .silent
+                    .contains(&now)
+                    .then(|| "no answer".to_owned()),
+                cordoned: site.draining,
+                draining: site.draining,
+                report_age: Some(Duration::ZERO),
+                ..SiteState::unreported(site.target.clone())
+            }
+        });
+        let silence = |silent: &std::ops::Range<Steady>| {
+            if silent.contains(&now) {
+                now - silent.start
+            } else {
+                Duration::ZERO
+            }
+        };
+        View {
+            sites: sites.collect(),
+            silences: self
+                .sites
+                .iter()
+                .map(|site| silence(&site.silent))
+                .collect(),
+            is_hasty: self.mistake == Some(Mistake::HastyLoss),
+            definitions: Arc::clone(&self.owner.definitions),
+            geography: Geography::default(),
+            now,
+        }
+    }
+
+    /// Another node, or the same one after a restart, leads from now on.
+    pub(crate) fn elect(&mut self, site: usize) {
+        trace(self.now, || format!("site{site} leads"));
+        self.owner = Owner::new(site, self.owner.term + 1, self.catalog.len());
+    }
+
+    pub(crate) fn run_owner(&mut self) -> Result<(), String> {
+        let now = self.now;
+        if self.sites[self.owner.site].silent.contains(&now) {
+            let heard = self
+                .sites
+                .iter()
+                .position(|site| !site.silent.contains(&now));
+            self.elect(heard.unwrap());
+            return Ok(());
+        }
+        let silent = self.sites.iter().map(|site| {
+            (
+                site.silent.contains(&now) && now - site.silent.start >= SUSPECT_AFTER,
+                site.cluster.silent.contains(&now),
+            )
+        });
+        let silent: Vec<(bool, bool)> = silent.collect();
+        if std::mem::replace(&mut self.owner.silent, silent) != self.owner.silent {
+            self.owner.reconsider();
+        }
+        for app in 0..self.catalog.len() {
+            if now >= self.owner.apps[app].1 && self.app(app).end.is_none() {
+                let mut memory = std::mem::take(&mut self.owner.apps[app].0);
+                let due = self.work_on(app, &mut memory)?;
+                self.owner.apps[app] = (memory, due);
+            }
+        }
+        Ok(())
+    }
+
+    fn work_on(&mut self, app: usize, memory: &mut Memory) -> Result<Steady, String> {
+        let now = self.now;
+        for _ in 0..STEPS_MAX {
+            let (view, stored) = (self.view(app), &self.app(app).stored);
+            let answers = |target: &Target| {
+                let mut sites = self.sites.iter();
+                sites.any(|site| {
+                    site.target == *target
+                        && !site.silent.contains(&now)
+                        && !site.cluster.silent.contains(&now)
+                })
+            };
+            match plan(stored, memory, &view) {
+                Step::Wait(until) => {
+                    let next = status(stored, memory, &view);
+                    if !says_the_same(&stored.status, &next) {
+                        self.commit(app, |app| app.stored.status = next);
+                    }
+                    return Ok(until);
+                }
+                Step::FindClaims => memory.found_claims(stored.generation, Vec::new(), now),
+                Step::Reserve(target, decision) if answers(&target) => {
+                    memory.reserved(target, *decision)
+                }
+                Step::Reserve(target, _) => {
+                    memory.not_asked(target, stored.generation, "no answer".to_owned(), now)
+                }
+                Step::Hold(_) => {}
+                Step::Assign(next, decision) => {
+                    trace(now, || {
+                        let copies = next
+                            .copies
+                            .iter()
+                            .map(|copy| format!("{}:{:?}", copy.target, copy.role));
+                        format!(
+                            "{} is assigned to {:?} then {:?}, {:?}: {:?}",
+                            next.app,
+                            copies.collect::<Vec<_>>(),
+                            next.pending.as_ref().map(ToString::to_string),
+                            next.legacy,
+                            decision.as_ref().map(|one| &one.reason)
+                        )
+                    });
+                    self.check_assignment(app, &next, decision.as_deref())?;
+                    let epoch = Epoch {
+                        incarnation: 0,
+                        term: self.owner.term,
+                        index: self.catalog[app].len() as u64,
+                    };
+                    memory.assigned(decision.as_deref(), wall(now));
+                    self.commit(app, |app| {
+                        app.stored.assign = Some((*next, epoch));
+                        app.stored.decision = decision
+                            .map(|decision| *decision)
+                            .or(app.stored.decision.take());
+                    });
+                }
+                Step::Unplaceable(decision) | Step::Stays(decision) => {
+                    self.commit(app, |app| app.stored.decision = Some(*decision))
+                }
+                Step::Finish(tombstone) => {
+                    self.commit(app, |app| {
+                        (app.stored.assign, app.end) = (None, Some(Vec::from_iter(tombstone)))
+                    });
+                    return Ok(Steady::NEVER);
+                }
+            }
+        }
+        Err(format!(
+            "the owner of {} does not come to rest",
+            self.app(app).stored.app
+        ))
+    }
+}

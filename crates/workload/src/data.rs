@@ -1,0 +1,145 @@
+//! The claims of an application: those that its manifests create, and those that they only name.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::needs::kind_of;
+use crate::pods::spec_in;
+use crate::{is_custom, list, title};
+
+/// The kind of claims.
+pub const CLAIM: &str = "PersistentVolumeClaim";
+/// Helm does not delete an object whose annotation of this name is `keep`.
+pub const HELM_POLICY: &str = "helm.sh/resource-policy";
+
+/// Where the manifests of an application have their data.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Claims {
+    /// The claims among the manifests.
+    pub declared: BTreeSet<String>,
+    /// The names of the claims of StatefulSets, without the number of the pod.
+    pub templates: BTreeSet<String>,
+    /// The claims that pods mount, and that no manifest creates.
+    pub named: BTreeSet<String>,
+    /// Custom objects, as `Kind/name`. Their operators may create claims.
+    pub custom: BTreeSet<String>,
+}
+
+/// Whether `claim` is `template` with the number of a pod behind it.
+pub fn is_numbered(claim: &str, template: &str) -> bool {
+    let number = claim.strip_prefix(template);
+    number.is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
+/// The names of the claims of a StatefulSet, without the number of the pod.
+pub fn templates_of(set: &Value) -> impl Iterator<Item = String> {
+    let name = set["metadata"]["name"].as_str().unwrap_or_default();
+    let templates = list(&set["spec"], "volumeClaimTemplates").iter();
+    templates.map(move |template| {
+        let template = template["metadata"]["name"].as_str().unwrap_or_default();
+        format!("{template}-{name}-")
+    })
+}
+
+/// The claims that a pod mounts.
+pub fn mounted_by(pod: &Value) -> impl Iterator<Item = &str> {
+    let volumes = list(pod, "volumes").iter();
+    volumes.filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+impl Claims {
+    /// Reads manifests.
+    pub fn of(manifests: &[Value]) -> Self {
+        let mut claims = Self::default();
+        for manifest in manifests {
+            let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
+            match kind_of(manifest).as_str() {
+                "v1/PersistentVolumeClaim" => drop(claims.declared.insert(name.to_owned())),
+                "apps/v1/StatefulSet" => claims.templates.extend(templates_of(manifest)),
+                _ if manifest["apiVersion"].as_str().is_some_and(is_custom) => {
+                    claims.custom.insert(title(manifest));
+                }
+                _ => {}
+            }
+            let mounted = spec_in(manifest)
+                .into_iter()
+                .flat_map(|(_, pod)| mounted_by(pod));
+            claims.named.extend(mounted.map(str::to_owned));
+        }
+        let named = std::mem::take(&mut claims.named).into_iter();
+        claims.named = named.filter(|name| !claims.creates(name, "")).collect();
+        claims
+    }
+
+    /// Whether the manifests show that the application has data.
+    pub fn has_data(&self) -> bool {
+        !(self.declared.is_empty() && self.templates.is_empty() && self.named.is_empty())
+    }
+
+    /// Whether the manifests would create a claim of this name. `source` is the object that
+    /// created it before, as `Kind/name`.
+    pub fn creates(&self, claim: &str, source: &str) -> bool {
+        self.declared.contains(claim)
+            || self.custom.contains(source)
+            || self
+                .templates
+                .iter()
+                .any(|template| is_numbered(claim, template))
+    }
+
+    /// The claims that a later version does not create any more. Those of a StatefulSet end in `*`.
+    pub fn dropped_by(&self, later: &Self) -> Vec<String> {
+        let declared = self.declared.iter().filter(|name| !later.creates(name, ""));
+        let templates = self.templates.difference(&later.templates);
+        declared
+            .cloned()
+            .chain(templates.map(|name| format!("{name}*")))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn claims() -> Claims {
+        let volumes = ["logs", "shared", "data-db-0"]
+            .map(|name| json!({"persistentVolumeClaim": {"claimName": name}}));
+        Claims::of(&[
+            json!({"apiVersion": "v1", "kind": CLAIM, "metadata": {"name": "logs"}}),
+            json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},
+                "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}}),
+            json!({"apiVersion": "v1", "kind": "Pod",
+                "spec": {"containers": [], "volumes": volumes}}),
+            json!({"apiVersion": "example.org/v1", "kind": "Database", "metadata": {"name": "d"}}),
+        ])
+    }
+
+    #[test]
+    fn claims_are_created_by_manifests_statefulsets_and_operators_or_only_named() {
+        let claims = claims();
+        assert_eq!(claims.named, ["shared".to_owned()].into());
+        for (claim, source, is_created) in [
+            ("logs", "", true),
+            ("data-db-12", "", true),
+            ("data-db-replica-0", "", false),
+            ("d-1", "Database/d", true),
+            ("e-1", "Database/e", false),
+            ("shared", "", false),
+        ] {
+            assert_eq!(claims.creates(claim, source), is_created, "{claim}");
+        }
+    }
+
+    #[test]
+    fn a_later_version_drops_the_claims_that_it_does_not_create() {
+        assert_eq!(
+            claims().dropped_by(&Claims::default()),
+            ["logs", "data-db-*"]
+        );
+        assert_eq!(claims().dropped_by(&claims()), [""; 0]);
+    }
+}

@@ -1,0 +1,185 @@
+//! The revisions of an application: the versions that its manifests have had.
+//!
+//! Each manifest is stored once. Those of the newest revision are in the Application, and a
+//! [`History`] has only the others. So an application that never changed needs no history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::digest;
+
+/// The most revisions that are kept, as in a Deployment.
+pub const REVISIONS_MAX: usize = 10;
+/// The most bytes of earlier manifests. Every node has them in memory.
+const BYTES_MAX: usize = 512 * 1024;
+
+/// The digest of a revision. The order of the manifests does not count.
+pub fn digest_of(manifests: &[Value]) -> String {
+    let digests: BTreeSet<String> = manifests.iter().map(digest).collect();
+    digest(&digests.into_iter().collect())
+}
+
+/// When and by which user a revision was written, as far as that is known.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Origin {
+    /// The time, in RFC 3339.
+    pub created_at: String,
+    /// The user.
+    pub changed_by: String,
+    /// The application's annotation `kubernetes.io/change-cause`.
+    pub change_cause: String,
+}
+
+/// One version of an application's manifests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revision {
+    /// Counts from 1. Manifests that come back get a new number.
+    pub number: u64,
+    /// See [`digest_of`].
+    pub digest: String,
+    /// The digests of its manifests, in their order.
+    pub manifests: Vec<String>,
+    /// When and by which user it was written.
+    #[serde(flatten)]
+    pub origin: Origin,
+}
+
+/// The last revisions of an application, oldest first. The last one is the Application's.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// The revisions.
+    pub revisions: Vec<Revision>,
+    /// The manifests that the newest revision does not have, by digest.
+    manifests: BTreeMap<String, Value>,
+}
+
+impl History {
+    /// The history of an application that has only had these manifests.
+    pub fn begin(manifests: &[Value], origin: Origin) -> Self {
+        let mut history = Self::default();
+        history.push(&[], manifests, origin, None);
+        history
+    }
+
+    /// Notes that `after` replaces the manifests `before`. The revision with the digest `ready`
+    /// outlasts all others, because failovers need it.
+    pub fn push(&mut self, before: &[Value], after: &[Value], origin: Origin, ready: Option<&str>) {
+        let newest = Revision {
+            number: self.revisions.last().map_or(1, |last| last.number + 1),
+            digest: digest_of(after),
+            manifests: after.iter().map(digest).collect(),
+            origin,
+        };
+        self.manifests
+            .extend(before.iter().map(|one| (digest(one), one.clone())));
+        self.manifests
+            .retain(|digest, _| !newest.manifests.contains(digest));
+        self.revisions.retain(|one| one.digest != newest.digest);
+        while self.revisions.len() >= REVISIONS_MAX || self.collect() > BYTES_MAX {
+            let mut revisions = self.revisions.iter();
+            match revisions.position(|one| Some(one.digest.as_str()) != ready) {
+                Some(oldest) => self.revisions.remove(oldest),
+                None => break,
+            };
+        }
+        self.revisions.push(newest);
+    }
+
+    /// Drops the manifests that no revision has. Returns the size of the others.
+    fn collect(&mut self) -> usize {
+        let used: BTreeSet<&String> = self
+            .revisions
+            .iter()
+            .flat_map(|one| &one.manifests)
+            .collect();
+        self.manifests.retain(|digest, _| used.contains(digest));
+        self.manifests
+            .values()
+            .map(|one| one.to_string().len())
+            .sum()
+    }
+
+    /// The revision with a digest.
+    pub fn find(&self, digest: &str) -> Option<&Revision> {
+        self.revisions.iter().find(|one| one.digest == digest)
+    }
+
+    /// The manifests of a revision. `newest` are those of the Application.
+    pub fn manifests(&self, revision: &Revision, newest: &[Value]) -> Option<Vec<Value>> {
+        let newest: BTreeMap<String, &Value> =
+            newest.iter().map(|one| (digest(one), one)).collect();
+        let find = |digest: &String| self.manifests.get(digest).or(newest.get(digest).copied());
+        revision
+            .manifests
+            .iter()
+            .map(|digest| find(digest).cloned())
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn version(image: impl Into<Value>) -> Vec<Value> {
+        vec![json!({"kind": "Service"}), json!({"image": image.into()})]
+    }
+
+    /// The history after these versions, of which the first was ready.
+    fn after(versions: &[Vec<Value>]) -> History {
+        let mut history = History::begin(&versions[0], Origin::default());
+        let ready = digest_of(&versions[0]);
+        for two in versions.windows(2) {
+            history.push(&two[0], &two[1], Origin::default(), Some(&ready));
+        }
+        history
+    }
+
+    fn numbers(history: &History) -> Vec<u64> {
+        history.revisions.iter().map(|one| one.number).collect()
+    }
+
+    #[test]
+    fn each_manifest_is_stored_once_and_a_revision_that_returns_gets_a_new_number() {
+        let history = after(&[1, 2, 3, 1].map(version));
+        assert_eq!(numbers(&history), [2, 3, 4]);
+        assert_eq!(history.manifests.len(), 2);
+        for (revision, image) in history.revisions.iter().zip([2, 3, 1]) {
+            assert_eq!(
+                history.manifests(revision, &version(1)),
+                Some(version(image))
+            );
+        }
+    }
+
+    #[test]
+    fn old_revisions_go_first_except_the_ready_one() {
+        let many: Vec<_> = (1..=14).map(version).collect();
+        assert_eq!(numbers(&after(&many)), [1, 6, 7, 8, 9, 10, 11, 12, 13, 14]);
+        let large = ["a", "b", "c", "d", "e"].map(|letter| version(letter.repeat(200_000)));
+        let history = after(&large);
+        assert_eq!(numbers(&history), [1, 4, 5]);
+        assert_eq!(
+            history.manifests(&history.revisions[0], &large[4]).as_ref(),
+            Some(&large[0])
+        );
+    }
+
+    #[test]
+    fn a_history_is_this_text() {
+        let text = serde_json::to_value(after(&[vec![json!(1)], vec![json!(2)]])).unwrap();
+        let (one, two) = (digest(&json!(1)), digest(&json!(2)));
+        assert_eq!(one, "d63bd9a826af91c1");
+        let revision = |number: u64, manifest: &str| {
+            json!({"number": number, "digest": digest(&json!([manifest])), "manifests": [manifest],
+                "createdAt": "", "changedBy": "", "changeCause": ""})
+        };
+        let revisions = [revision(1, &one), revision(2, &two)];
+        assert_eq!(text, json!({"revisions": revisions, "manifests": {one: 1}}));
+    }
+}

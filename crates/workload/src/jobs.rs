@@ -1,0 +1,32 @@
+//! Jobs: objects that run to an end.
+
+use serde_json::Value;
+
+use crate::needs::{Needs, RUN_ONCE, kind_of};
+
+/// The kind of objects that run once, and start over when they move.
+pub const JOB: &str = "batch/v1/Job";
+
+/// Kinds that do not run by themselves. An application of these kinds is over when its jobs are.
+const PASSIVE: [&str; 9] = [
+    JOB,
+    "v1/ConfigMap",
+    "v1/Secret",
+    "v1/Service",
+    "v1/ServiceAccount",
+    "v1/PersistentVolumeClaim",
+    "networking.k8s.io/v1/NetworkPolicy",
+    "rbac.authorization.k8s.io/v1/Role",
+    "rbac.authorization.k8s.io/v1/RoleBinding",
+];
+
+/// Whether an application ends: it has a job, and nothing else that keeps running.
+pub fn runs_once(needs: &Needs) -> bool {
+    let is_passive = |kind: &String| PASSIVE.contains(&kind.as_str());
+    needs.kinds.contains(JOB) && needs.kinds.iter().all(is_passive)
+}
+
+/// Whether this is a Job that must not run again at another site once it has completed.
+pub fn is_run_once(manifest: &Value) -> bool {
+    manifest["metadata"]["annotations"][RUN_ONCE] == "true" && kind_of(manifest) == JOB
+}

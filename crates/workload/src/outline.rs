@@ -1,0 +1,47 @@
+//! What an owner has to know of manifests. It is much smaller than they are.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::data::Claims;
+use crate::jobs::is_run_once;
+use crate::{digest, history, pods};
+
+/// The facts about one revision of an application's manifests.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Outline {
+    /// The digest of the revision.
+    pub digest: String,
+    /// The longest time that a pod gets to stop.
+    pub grace: Duration,
+    /// The Services whose ports are reached from outside the cluster.
+    pub exposed: BTreeSet<String>,
+    /// Where its data is.
+    pub claims: Claims,
+    /// Digests of the Jobs that must not run again at another site.
+    pub run_once: BTreeSet<String>,
+}
+
+impl Outline {
+    /// Reads manifests.
+    pub fn of(manifests: &[Value]) -> Self {
+        let exposed = manifests.iter().filter(|manifest| {
+            let kind = manifest["spec"]["type"].as_str();
+            manifest["kind"] == "Service" && matches!(kind, Some("LoadBalancer" | "NodePort"))
+        });
+        let exposed = exposed.filter_map(|service| service["metadata"]["name"].as_str());
+        Self {
+            digest: history::digest_of(manifests),
+            grace: pods::grace(manifests),
+            exposed: exposed.map(str::to_owned).collect(),
+            claims: Claims::of(manifests),
+            run_once: manifests
+                .iter()
+                .filter(|one| is_run_once(one))
+                .map(digest)
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Checks and warnings about what a change does to an application's place and data.
+
+use krake_kube_api::Cause;
+use krake_model::application::{ApplicationStatus, CopyRole, FailoverMode, Pin, PinVolumes};
+use krake_model::decision::Target;
+use krake_model::{AppKey, ApplicationSpec, GroupId};
+use krake_workload::data::Claims;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::federation::Federation;
+use crate::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, spec_of};
+use crate::membership::level;
+use crate::site::agent::Agent;
+use crate::store::history::manifests_of;
+use crate::{formats, records, volumes};
+
+/// The fields that older nodes would misread, by the plural of their kind.
+const OF_LEVEL: [(&str, &str); 3] = [
+    ("applications", "/spec/placement/pin"),
+    ("applications", "/spec/migration/overlap"),
+    (PLACEMENT_DEFAULTS, "/spec/exchanges"),
+];
+
+/// Refuses fields that need a higher level of the federation.
+pub(crate) fn check_level(
+    federation: &Federation,
+    plural: &str,
+    object: &Value,
+) -> Result<(), Cause> {
+    let mut fields = OF_LEVEL.iter();
+    match fields.find(|(of, field)| *of == plural && object.pointer(field).is_some()) {
+        Some((_, field)) if level::of(&federation.catalog) < level::NEWEST => {
+            Err(Cause::new(field[1..].replace('/', "."), level::NEEDED))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn status_of(application: Option<&Value>) -> ApplicationStatus {
+    let status =
+        application.and_then(|object| ApplicationStatus::deserialize(&object["status"]).ok());
+    status.unwrap_or_default()
+}
+
+/// Refuses a change that would lose data, or that no site can carry out.
+pub(crate) fn check(
+    federation: &Federation,
+    app: &AppKey,
+    old: Option<&Value>,
+    object: &Value,
+) -> Result<(), Cause> {
+    if keeps_volumes(object) && !old.is_some_and(keeps_volumes) {
+        let older = federation.not_reading(formats::VOLUMES);
+        let mut copies = status_of(old).copies.into_iter();
+        if let Some(copy) = copies.find(|copy| older.contains(&copy.site)) {
+            let message = format!(
+                "the krake-node of {} is too old to keep volumes, and would delete them. Keeping them {}",
+                copy.site,
+                level::NEEDED
+            );
+            return Err(Cause::new(
+                "metadata.annotations[krake.dev/keep-volumes]",
+                message,
+            ));
+        }
+    }
+    let pin_of = |object: &Value| Pin::deserialize(&object["spec"]["placement"]["pin"]).ok();
+    let Some(pin) = pin_of(object).filter(|pin| old.and_then(pin_of).as_ref() != Some(pin)) else {
+        return Ok(());
+    };
+    let (catalog, site, name) = (&federation.catalog, &pin.site, &app.name);
+    if catalog
+        .host
+        .get(GroupId::META, &records::object_key("sites", "", site))
+        .is_none()
+    {
+        let message = format!(
+            "there is no site `{}`: `krakectl get sites` lists them",
+            site.escape_debug()
+        );
+        return Err(Cause::new("spec.placement.pin.site", message));
+    }
+    let status = status_of(old);
+    let active = status
+        .copies
+        .iter()
+        .find(|copy| copy.role == CopyRole::Active);
+    let left = active.map(|copy| &copy.site).filter(|at| *at != site);
+    let is_at_stake = !status.claims.is_empty()
+        || (status.last_ready.is_some() && Claims::of(manifests_of(object)).has_data());
+    let has_kept = volumes::usable(catalog, app)
+        .iter()
+        .any(|kept| kept.target.site == *site);
+    let message = match (pin.volumes, left) {
+        (None, Some(left)) if is_at_stake => format!(
+            "{name} has data at {left}, and volumes do not move. `krakectl move {name} --to {site} --abandon-data` starts it with empty volumes, and `--use-kept-volumes` with older ones that {site} has kept. Either way, {left} keeps the present ones"
+        ),
+        (Some(PinVolumes::Kept), _) if !has_kept && (left.is_some() || active.is_none()) => {
+            format!(
+                "{site} keeps no volume of {name} (`krakectl get volumes`); `--abandon-data` starts it with empty ones"
+            )
+        }
+        (Some(PinVolumes::Kept), None) if has_kept && active.is_some() => format!(
+            "{name} runs at {site} with newer volumes. To go back to the kept ones, move it to another site, delete the volumes that it leaves at {site}, and repeat this"
+        ),
+        _ => return Ok(()),
+    };
+    Err(Cause::new("spec.placement.pin.volumes", message))
+}
+
+/// Warnings about the data of an application. `is_found`: a site has the claims that it only names.
+fn warnings(old: Option<&Value>, object: &Value, claims: &Claims, is_found: bool) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let before = old
+        .map(|old| Claims::of(manifests_of(old)))
+        .unwrap_or_default();
+    for claim in before.dropped_by(claims) {
+        warnings.push(format!("this version no longer has the claim {claim}. Its data is kept: see `krakectl get volumes`"));
+    }
+    let found = status_of(old).claims;
+    if !found.is_empty() {
+        for source in before.custom.difference(&claims.custom) {
+            warnings.push(format!("this version no longer has {source}. If it has claims, their data is kept: see `krakectl get volumes`"));
+        }
+    }
+    if !is_found {
+        for claim in &claims.named {
+            warnings.push(format!("no manifest creates the claim {claim}, and no site that answers has it. The pods that mount it wait until one does"));
+        }
+    }
+    if claims.has_data() || !found.is_empty() {
+        warnings.extend(empty_restart(&spec_of(object).0).map(|setting| {
+            format!("with {setting}, the application can restart at another site with empty volumes, because volumes do not move. The old ones are kept")
+        }));
+    }
+    warnings
+}
+
+/// The setting with which an application that has data can leave it behind.
+fn empty_restart(spec: &ApplicationSpec) -> Option<&'static str> {
+    let migrates = spec
+        .migration
+        .as_ref()
+        .is_some_and(|migration| migration.enabled == Some(true));
+    match spec.failover.as_ref().and_then(|failover| failover.mode) {
+        _ if migrates => Some("spec.migration.enabled: true"),
+        Some(FailoverMode::Prompt) => Some("spec.failover.mode: prompt"),
+        Some(FailoverMode::Exclusive) => Some("spec.failover.mode: exclusive"),
+        Some(FailoverMode::Never) | None => None,
+    }
+}
+
+/// The backends that have the claims that an application only names, and the warnings about its data.
+pub(crate) async fn ask_and_warn(
+    agent: &Agent,
+    app: &AppKey,
+    old: Option<&Value>,
+    object: &Value,
+) -> (Vec<Target>, Vec<String>) {
+    let claims = Claims::of(manifests_of(object));
+    let found = agent.find_claims(app, &claims).await;
+    // A claim that the last version created is kept, so it is there.
+    let had = old
+        .map(|old| Claims::of(manifests_of(old)))
+        .unwrap_or_default();
+    let is_found = !found.is_empty() || claims.named.iter().all(|claim| had.creates(claim, ""));
+    (found, warnings(old, object, &claims, is_found))
+}

@@ -1,0 +1,170 @@
+//! The level of a federation: a number that only rises, and that every member's program has to know.
+//!
+//! Formats say what the members read now, and an operator can still go back to an older program. The
+//! level rules that out: it is in the data directory of each node, and a node that joins has to know
+//! it. So features that an older node would misread wait for the level.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_consensus::{Command, Expect, Operation};
+use krake_model::{GroupId, Member};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use crate::catalog::{Catalog, PATIENCE, put};
+use crate::datadir::DataDir;
+use crate::federation::Federation;
+use crate::rpc::client::ask;
+use crate::rpc::{Reply, Request};
+use crate::{formats, records};
+
+/// The level of federations that 0.4.0 or an earlier version has founded.
+pub const FIRST: u32 = 1;
+/// The level of new federations. It allows pins, overlaps of applications, the history of
+/// revisions, and the setting for exchanges.
+pub const NEWEST: u32 = 2;
+/// The meta group's key of the level. It is absent at the first one.
+pub const KEY: &str = "level";
+/// The code with which a node is refused that does not know the level.
+pub const TOO_OLD: &str = "krake::too-old";
+/// Why a feature is refused at the first level.
+pub const NEEDED: &str =
+    "needs level 2 of the federation: upgrade every node, then run `krakectl upgrade finish`";
+/// How often a node looks at the level, and at the confirmations of the others.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// The level in this node's replica.
+pub fn of(catalog: &Catalog) -> u32 {
+    catalog
+        .read(GroupId::META, KEY)
+        .map_or(FIRST, |(level, _)| level)
+}
+
+/// Raises the level of the data directory to that of the federation, and announces it in `marked`.
+/// Runs until the program ends.
+pub async fn follow(catalog: Catalog, data: Arc<DataDir>, marked: watch::Sender<u32>) {
+    let mut has_warned = false;
+    while *marked.borrow() < NEWEST {
+        if of(&catalog) >= NEWEST {
+            match data.raise(NEWEST) {
+                Ok(()) => drop(marked.send_replace(NEWEST)),
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    warn!(%error, "the level of the federation could not be stored")
+                }
+                Err(_) => {}
+            }
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+    std::future::pending::<()>().await;
+}
+
+/// Why the level was not raised.
+#[derive(Debug)]
+pub enum Unfinished {
+    /// A member is not ready for it.
+    Refused(String),
+    /// The catalog or a member did not answer in time.
+    Unavailable(String),
+}
+
+/// Raises the level to the newest one, and waits until every member has stored that. Returns the
+/// level before.
+///
+/// # Errors
+/// When a member is old or silent. Nothing has changed then.
+pub async fn finish(federation: &Federation) -> Result<u32, Unfinished> {
+    let (catalog, meta) = (&federation.catalog, GroupId::META);
+    let unavailable = |error: &dyn std::error::Error| Unfinished::Unavailable(error.to_string());
+    catalog
+        .host
+        .read_barrier(&[meta], PATIENCE)
+        .await
+        .map_err(|error| unavailable(&error))?;
+    // Read before the members: a node that joins meanwhile changes this record.
+    let joined = catalog.host.get(meta, records::NEXT_REPLICA);
+    let before = of(catalog);
+    if before < NEWEST {
+        check_members(federation).await?;
+        let expect = joined.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified));
+        let check = Operation::Check {
+            key: records::NEXT_REPLICA.to_owned(),
+            expect,
+        };
+        let command = Command::new(vec![check, put(KEY, records::write(&NEWEST), Expect::Any)]);
+        catalog
+            .host
+            .propose(meta, command, PATIENCE)
+            .await
+            .map_err(|error| unavailable(&error))?;
+        info!(level = NEWEST, "the level of the federation was raised");
+    }
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        let nodes = catalog.read_all::<Value>(meta, "nodes/").into_iter();
+        let behind = nodes.filter(|(_, node, _)| node["spec"]["level"] != NEWEST);
+        let behind: Vec<String> = behind
+            .map(|(key, ..)| records::object_names(&key).1)
+            .collect();
+        if behind.is_empty() {
+            return Ok(before);
+        }
+        if Instant::now() >= deadline {
+            return Err(Unfinished::Unavailable(format!(
+                "the federation has level {NEWEST}, but these nodes have not stored it yet: {}. Check that they run, and repeat this command",
+                behind.join(", ")
+            )));
+        }
+        tokio::time::sleep(INTERVAL / 5).await;
+    }
+}
+
+/// Asks every member now. Its Node object may be from before a restart with an older program.
+async fn check_members(federation: &Federation) -> Result<(), Unfinished> {
+    let mut old = federation.not_reading(formats::VOLUMES);
+    let members = federation.catalog.members();
+    let others = members
+        .iter()
+        .filter(|member| member.node != federation.own && !old.contains(&member.site.name));
+    let asked = others.map(async |member: &Member| {
+        let question = Request::FindClaims(krake_model::AppKey::new("", ""), Vec::new());
+        (
+            member.site.name.clone(),
+            ask(&federation.network, member.node, &question).await,
+        )
+    });
+    let mut silent = Vec::new();
+    for (site, reply) in futures::future::join_all(asked).await {
+        match reply {
+            Ok(Reply::Backends(_)) => {}
+            Ok(_) => old.push(site),
+            Err(_) => silent.push(site),
+        }
+    }
+    let problems = [
+        (
+            old,
+            "run an older krake-node, or have not started yet",
+            "Upgrade them",
+        ),
+        (
+            silent,
+            "are silent",
+            "Start them, or remove lost ones with `krakectl delete site NAME --force`",
+        ),
+    ];
+    let problems = problems.into_iter().filter(|(sites, ..)| !sites.is_empty());
+    let problems: Vec<String> = problems
+        .map(|(sites, what, help)| format!("these sites {what}: {}. {help}", sites.join(", ")))
+        .collect();
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(Unfinished::Refused(format!(
+            "the level stays at {FIRST}, because {}",
+            problems.join("; and ")
+        ))),
+    }
+}

@@ -1,0 +1,205 @@
+//! Reads an application from the catalog.
+
+use std::sync::Arc;
+
+use krake_consensus::Entry;
+use krake_model::{AppKey, ApplicationSpec, GroupId, Revision};
+use krake_owner::StoredApp;
+use krake_placement::constraint::Constraint;
+use krake_placement::definitions::Definitions;
+use krake_placement::spec::{Defaults, resolve};
+use krake_workload::history::History;
+use serde::Deserialize;
+use serde_json::Value;
+use tracing::warn;
+
+use crate::catalog::{self, Catalog};
+use crate::federation::Federation;
+use crate::kinds::{FINALIZER, has_finalizer, keeps_volumes, spec_of, unsupported};
+use crate::records::{self, Assigned, PlacementStatus};
+use crate::volumes;
+
+/// A Placement object.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Placement {
+    pub(super) metadata: Value,
+    pub(super) status: PlacementStatus,
+}
+
+/// An application with the catalog entries that it was read from. A parsed object takes many times
+/// the memory of its text, so the entries are parsed again for each write.
+pub(super) struct Loaded {
+    pub(super) app: StoredApp,
+    pub(super) entry: Entry,
+    pub(super) assign: Option<Entry>,
+    pub(super) placement: Option<Entry>,
+    /// It is deleted, no copy is left, and only finalizers of other programs keep the object.
+    pub(super) is_released: bool,
+    /// What the policy was resolved with.
+    definitions: Arc<Definitions>,
+}
+
+impl Loaded {
+    /// Reads the volumes, and the assignment and the placement if they have changed. `None`: the
+    /// assignment cannot be read, so the application may run anywhere.
+    fn read_rest(mut self, catalog: &Catalog, group: GroupId) -> Option<Self> {
+        let app = &self.app.app;
+        self.app.kept = volumes::usable(catalog, app);
+        let assign_key = records::assign_key(app);
+        let placement = catalog.host.get(
+            group,
+            &records::object_key("placements", &app.namespace, &app.name),
+        );
+        let revision = |entry: Option<&Entry>| entry.map(|entry| entry.modified);
+        if revision(catalog.host.get(group, &assign_key).as_ref()) == revision(self.assign.as_ref())
+            && revision(placement.as_ref()) == revision(self.placement.as_ref())
+        {
+            return Some(self);
+        }
+        let assign = catalog.find::<Assigned>(group, &assign_key);
+        let assign = assign
+            .inspect_err(|error| warn!(%app, error, "the application stays as it is"))
+            .ok()?;
+        self.placement = placement;
+        self.app.decision = self.placement().status.decision;
+        self.assign = assign.as_ref().map(|(_, entry)| entry.clone());
+        self.app.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
+        Some(self)
+    }
+
+    /// The Application object.
+    pub(super) fn object(&self) -> Value {
+        serde_json::from_slice(&self.entry.value).unwrap_or_default()
+    }
+
+    /// The Placement object, or an empty one.
+    pub(super) fn placement(&self) -> Placement {
+        let read = |entry: &Entry| serde_json::from_slice(&entry.value).ok();
+        self.placement.as_ref().and_then(read).unwrap_or_default()
+    }
+
+    /// The manifests of the newest revision, or of the earlier one with this digest.
+    pub(super) fn manifests(&self, catalog: &Catalog, digest: Option<&str>) -> Vec<Value> {
+        let newest = spec_of(&self.object()).0.source.manifests;
+        let earlier = digest.and_then(|digest| earlier(catalog, &self.app.app, digest, &newest));
+        earlier.map_or(newest, |(_, manifests)| manifests)
+    }
+
+    /// The size of its entries in the catalog.
+    pub(super) fn bytes(&self) -> usize {
+        self.entries().map(|entry| entry.value.len()).sum()
+    }
+
+    fn entries(&self) -> impl Iterator<Item = &Entry> {
+        self.assign
+            .iter()
+            .chain(&self.placement)
+            .chain([&self.entry])
+    }
+
+    /// Whether the application was not written since it was read.
+    pub(super) fn is_current(&self, catalog: &Catalog) -> bool {
+        let app = &self.app.app;
+        let newest = catalog
+            .host
+            .get(catalog.group_of(app), &records::app_key(app));
+        newest.is_some_and(|newest| newest.modified == self.entry.modified)
+    }
+
+    /// The newest revision among its entries.
+    pub(super) fn revision(&self) -> Revision {
+        self.entries()
+            .map(|entry| entry.modified)
+            .fold(Revision::NONE, Revision::max)
+    }
+}
+
+/// The number and the manifests of the revision with a digest.
+fn earlier(
+    catalog: &Catalog,
+    app: &AppKey,
+    digest: &str,
+    newest: &[Value],
+) -> Option<(u64, Vec<Value>)> {
+    let (history, _) =
+        catalog.read::<History>(catalog.group_of(app), &records::history_key(app))?;
+    let revision = history.find(digest)?;
+    Some((revision.number, history.manifests(revision, newest)?))
+}
+
+fn read(
+    catalog: &Catalog,
+    app: &AppKey,
+    object: &Value,
+    spec: &ApplicationSpec,
+    resolved: Resolved,
+) -> Option<StoredApp> {
+    let metadata = &object["metadata"];
+    let mut stored = StoredApp::new(
+        app.clone(),
+        metadata["uid"].as_str()?.parse().ok()?,
+        spec,
+        resolved,
+    );
+    stored.generation = metadata["generation"].as_i64().unwrap_or(1);
+    stored.deleting = metadata.get("deletionTimestamp").is_some();
+    stored.keeps_volumes = keeps_volumes(object);
+    stored.status = Deserialize::deserialize(&object["status"]).unwrap_or_default();
+    let ready = stored
+        .status
+        .last_ready
+        .as_ref()
+        .filter(|last| last.revision != stored.outline.digest);
+    let ready =
+        ready.and_then(|last| earlier(catalog, app, &last.revision, &spec.source.manifests));
+    stored.earlier =
+        ready.map(|(number, manifests)| Box::new(krake_owner::Revision::of(number, &manifests)));
+    Some(stored)
+}
+
+type Resolved = (
+    krake_placement::spec::ResolvedPolicy,
+    krake_workload::needs::Needs,
+);
+
+/// Reads everything that is stored about an application. An unchanged object is taken from
+/// `before`. `None`: it does not exist, or is damaged.
+pub(super) fn load(
+    federation: &Federation,
+    defaults: &Defaults,
+    app: &AppKey,
+    before: Option<Loaded>,
+) -> Option<Loaded> {
+    let catalog = &federation.catalog;
+    let (group, key) = (catalog.group_of(app), records::app_key(app));
+    let entry = catalog.host.get(group, &key)?;
+    let definitions = federation.definitions();
+    let is_same = |before: &Loaded| {
+        before.entry.modified == entry.modified && Arc::ptr_eq(&before.definitions, &definitions)
+    };
+    if let Some(before) = before.filter(is_same) {
+        return before.read_rest(catalog, group);
+    }
+    let object: Value = catalog::parse(&key, &entry)?;
+    let (spec, unread) = spec_of(&object);
+    let (mut policy, needs, errors) = resolve(&spec, &app.namespace, &definitions, defaults);
+    if let Some(error) = unread.or_else(|| errors.into_iter().next()) {
+        // An API server of another version has accepted this spec. No site suits it, so the
+        // application stays where it runs, shows the reason, and can be deleted.
+        policy
+            .require
+            .insert(0, Constraint::Unsupported(unsupported(&error)));
+    }
+    let app = read(catalog, app, &object, &spec, (policy, needs))?;
+    let is_released = app.deleting && !has_finalizer(&object, FINALIZER);
+    Loaded {
+        app,
+        entry,
+        assign: None,
+        placement: None,
+        is_released,
+        definitions,
+    }
+    .read_rest(catalog, group)
+}

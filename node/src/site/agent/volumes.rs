@@ -1,0 +1,305 @@
+//! Carries out the decisions of [`krake_agent::volumes`], and keeps the Volume objects up to date.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use krake_agent::orders::{LAST, Run};
+use krake_agent::volumes::{Chore, Disposal, Published, Volumes, chores};
+use krake_driver::{BackendError, Code, VolumeChange};
+use krake_model::AppKey;
+use krake_model::application::Assignment;
+use krake_model::decision::Target;
+use krake_model::volume::KeptVolume;
+use krake_owner::world::{Liveness, World as _};
+use krake_workload::data::Claims;
+use tracing::{debug, info};
+
+use super::{Agent, SiteBackend};
+use crate::clock::now;
+use crate::rpc::client::ask_within;
+use crate::rpc::{Reply, Request};
+use crate::{formats, records, volumes};
+
+/// How often the kept volumes are read, without a change in the catalog.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// The same while a volume is about to end, or could not be changed.
+const SOON: Duration = Duration::from_secs(1);
+/// How long a site may take to say which claims it has.
+const ANSWER_TIME: Duration = Duration::from_secs(3);
+
+impl Agent {
+    /// Changes the volumes of a copy as `decide` says. For a copy without claims, the kept
+    /// volumes are read only if that `is_needed`.
+    async fn change_volumes(
+        &self,
+        backend: &SiteBackend,
+        assignment: &Assignment,
+        is_needed: bool,
+        decide: impl FnOnce(&Volumes<'_>) -> Result<Vec<VolumeChange>, BackendError>,
+    ) -> Result<(), BackendError> {
+        let claims = &backend.driver.claims(assignment.uid).await?;
+        if claims.is_empty() && !is_needed {
+            return Ok(());
+        }
+        let mut known = backend.kept.lock().await;
+        let kept = &backend.driver.kept_volumes().await?;
+        let keep_for = backend.keep_volumes_for;
+        for change in decide(&Volumes {
+            assignment,
+            claims,
+            kept,
+            now: now(),
+            keep_for,
+        })? {
+            *known = None;
+            self.inner.volumes.notify_one();
+            backend.driver.change_volume(&change).await?;
+            let (what, claim) = match &change {
+                VolumeChange::Keep(location, _) => ("a volume is kept", location),
+                VolumeChange::Reuse(volume, _) => ("a kept volume is used again", &volume.location),
+                VolumeChange::SetAside(volume) => ("a kept volume was set aside", &volume.location),
+                VolumeChange::Delete(volume) => ("an empty claim was deleted", &volume.location),
+            };
+            info!(app = %assignment.app, claim, "{what}");
+        }
+        Ok(())
+    }
+
+    /// Keeps the claims that the next manifests lack, and decides about kept ones that they name.
+    pub(super) async fn prepare_volumes(
+        &self,
+        backend: &SiteBackend,
+        run: &Run,
+        is_new: bool,
+    ) -> Result<(), BackendError> {
+        let wanted = Claims::of(&run.assignment.manifests);
+        let is_needed = wanted.has_data() || !wanted.custom.is_empty();
+        let site = &self.inner.federation.site;
+        let decide = |volumes: &Volumes<'_>| volumes.before_apply(&wanted, run.reuse, is_new, site);
+        self.change_volumes(backend, &run.assignment, is_needed, decide)
+            .await
+    }
+
+    /// Keeps the volumes of a copy that is being removed.
+    pub(super) async fn keep_volumes(
+        &self,
+        backend: &SiteBackend,
+        noted: &Assignment,
+        disposal: Disposal,
+    ) -> Result<(), BackendError> {
+        let mut noted = noted.clone();
+        if noted.epoch == LAST {
+            let observed = backend.driver.observe_one(noted.uid).await?;
+            noted.epoch = observed.map(|observed| observed.epoch).unwrap_or_default();
+        }
+        let has_own = |kept: &Vec<KeptVolume>| kept.iter().any(|one| one.keeping.uid == noted.uid);
+        let is_needed = backend.kept.lock().await.as_ref().is_none_or(has_own);
+        self.change_volumes(backend, &noted, is_needed, |volumes| {
+            Ok(volumes.before_removal(disposal))
+        })
+        .await
+    }
+
+    /// Writes the Volume objects of an application.
+    pub(super) async fn publish_volumes(
+        &self,
+        backend: &SiteBackend,
+        app: &AppKey,
+    ) -> Result<(), BackendError> {
+        let mut known = backend.kept.lock().await;
+        let kept = match known.take() {
+            Some(kept) => kept,
+            None => backend.driver.kept_volumes().await?,
+        };
+        let own = known
+            .insert(kept)
+            .iter()
+            .filter(|volume| volume.keeping.app == *app);
+        let own: Vec<KeptVolume> = own.cloned().collect();
+        let catalog = &self.inner.federation.catalog;
+        let chores = self.chores(&backend.name, &own, &volumes::of_app(catalog, app));
+        for chore in chores
+            .iter()
+            .filter(|chore| !matches!(chore, Chore::Delete(_)))
+        {
+            self.do_chore(Some(backend), chore).await?;
+        }
+        Ok(())
+    }
+
+    fn chores(&self, backend: &str, kept: &[KeptVolume], all: &[Published]) -> Vec<Chore> {
+        let federation = &self.inner.federation;
+        let target = Target {
+            node: federation.own,
+            site: federation.site.to_string(),
+            backend: backend.to_owned(),
+        };
+        // A site that joins again has another node id.
+        let is_here = |at: &Target| at.site == target.site && at.backend == backend;
+        let published: Vec<Published> = all
+            .iter()
+            .filter(|one| is_here(&one.spec.target))
+            .cloned()
+            .collect();
+        let is_needed = |volume: &KeptVolume| {
+            let mut assigned = self.inner.ledger.at(backend).into_iter();
+            assigned.any(|one| {
+                one.app.namespace == volume.keeping.app.namespace
+                    && Claims::of(&one.manifests)
+                        .named
+                        .contains(&volume.keeping.claim)
+            })
+        };
+        chores(&target, kept, &published, now(), is_needed)
+    }
+
+    async fn do_chore(
+        &self,
+        backend: Option<&SiteBackend>,
+        chore: &Chore,
+    ) -> Result<(), BackendError> {
+        let catalog = &self.inner.federation.catalog;
+        let written = match (chore, backend) {
+            (Chore::Publish(spec), _) => volumes::publish(catalog, spec, false).await,
+            (Chore::Announce(spec), _) => volumes::publish(catalog, spec, true).await,
+            (Chore::Withdraw(spec), _) => volumes::withdraw(catalog, spec).await,
+            (Chore::Delete(volume), Some(backend)) => {
+                backend
+                    .driver
+                    .change_volume(&VolumeChange::Delete(volume.clone()))
+                    .await?;
+                info!(app = %volume.keeping.app, claim = volume.location, "a kept volume was deleted");
+                self.inner.volumes.notify_one();
+                Ok(())
+            }
+            (Chore::Delete(_), None) => Ok(()),
+        };
+        written.map_err(|error| {
+            BackendError::new(
+                Code::Busy,
+                format!("its kept volumes are not in the catalog yet: {error}"),
+            )
+        })
+    }
+
+    /// Does the chores of a backend. Returns whether there may be more soon.
+    async fn tend(&self, backend: &SiteBackend, all: &[Published]) -> Result<bool, BackendError> {
+        if backend.inventory.lock().is_err() {
+            return Ok(true);
+        }
+        let mut known = backend.kept.lock().await;
+        let kept = known.insert(backend.driver.kept_volumes().await?);
+        let mut ends = kept.iter().filter_map(|volume| volume.keeping.until);
+        let mut is_soon = ends.any(|end| {
+            end.as_millis().abs_diff(now().as_millis()) < 2 * INTERVAL.as_millis() as u64
+        });
+        for chore in self.chores(&backend.name, kept, all) {
+            if let Err(error) = self.do_chore(Some(backend), &chore).await {
+                debug!(backend = backend.name, %error, "a kept volume is looked at again later");
+                is_soon = true;
+            }
+        }
+        Ok(is_soon)
+    }
+
+    /// Keeps volumes and their objects in line, until the program ends.
+    pub(super) async fn tend_volumes(self) {
+        let federation = &self.inner.federation;
+        let mut changes = federation.catalog.host.watch(&[records::VOLUMES]);
+        loop {
+            let mut all = volumes::all(&federation.catalog);
+            all.retain(|one| *one.spec.target.site == *federation.site);
+            let mut pause = INTERVAL;
+            for tended in join_all(
+                self.inner
+                    .backends
+                    .iter()
+                    .map(|backend| self.tend(backend, &all)),
+            )
+            .await
+            {
+                if tended != Ok(false) {
+                    pause = SOON;
+                }
+            }
+            for orphan in all
+                .into_iter()
+                .filter(|one| self.backend(&one.spec.target.backend).is_none())
+            {
+                let _ = self.do_chore(None, &Chore::Withdraw(orphan.spec)).await;
+            }
+            let changed = async {
+                // Other sites write their objects, too.
+                let own = format!(".{}.", federation.site);
+                while let Ok(round) = changes.recv().await {
+                    if round
+                        .iter()
+                        .flat_map(|batch| &*batch.changes)
+                        .any(|change| {
+                            change.key.starts_with(records::VOLUMES) && change.key.contains(&own)
+                        })
+                    {
+                        break;
+                    }
+                }
+            };
+            tokio::select! {
+                () = changed => {}
+                () = self.inner.volumes.notified() => {}
+                () = tokio::time::sleep(pause) => {}
+            }
+            tokio::time::sleep(SOON / 10).await;
+        }
+    }
+
+    /// The backends of this site at which an application would find all these claims.
+    pub async fn backends_with(&self, app: &AppKey, names: &[String]) -> Vec<String> {
+        let backends = self.inner.backends.iter().filter(|_| !names.is_empty());
+        let asked = backends.map(async |backend| {
+            let has =
+                tokio::time::timeout(ANSWER_TIME, backend.driver.has_claims(app, names)).await;
+            matches!(has, Ok(Ok(true))).then(|| backend.name.clone())
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// The same among all sites that answer.
+    pub async fn find_claims(&self, app: &AppKey, claims: &Claims) -> Vec<Target> {
+        let names: Vec<String> = claims.named.iter().cloned().collect();
+        if names.is_empty() {
+            return Vec::new();
+        }
+        let federation = &self.inner.federation;
+        let (world, old) = (
+            federation.moment(),
+            federation.not_reading(formats::VOLUMES),
+        );
+        let mut members = federation.catalog.members();
+        members.retain(|member| {
+            !old.contains(&member.site.name)
+                && world.liveness(&member.node, federation.lost_after) != Liveness::Lost
+        });
+        let asked = members.into_iter().map(async |member| {
+            let request = Request::FindClaims(app.clone(), names.clone());
+            let backends = if member.node == federation.own {
+                self.backends_with(app, &names).await
+            } else if let Ok(Reply::Backends(backends)) =
+                ask_within(&federation.network, member.node, &request, ANSWER_TIME).await
+            {
+                backends
+            } else {
+                Vec::new()
+            };
+            let (node, site) = (member.node, member.site.name);
+            backends
+                .into_iter()
+                .map(|backend| Target {
+                    node,
+                    site: site.clone(),
+                    backend,
+                })
+                .collect::<Vec<_>>()
+        });
+        join_all(asked).await.concat()
+    }
+}

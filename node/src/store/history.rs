@@ -1,0 +1,105 @@
+//! Writes the history of an application in the same command as its new manifests.
+
+use krake_consensus::{Expect, Operation};
+use krake_kube_api::ApiError;
+use krake_kube_api::store::revision_of;
+use krake_model::{AppKey, Revision};
+use krake_workload::history::{History, Origin};
+use serde_json::Value;
+
+use super::{CatalogStore, read_error};
+use crate::admission::CHANGED_BY;
+use crate::catalog::{Catalog, PATIENCE, put};
+use crate::clock::now;
+use crate::membership::level;
+use crate::records;
+
+/// The annotation in which users of Kubernetes note why they changed an object.
+const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+
+/// The manifests of an Application object.
+pub fn manifests_of(application: &Value) -> &[Value] {
+    application["spec"]["source"]["manifests"]
+        .as_array()
+        .map_or(&[], Vec::as_slice)
+}
+
+fn origin(application: &Value, created_at: String) -> Origin {
+    let noted = |key: &str| {
+        application["metadata"]["annotations"][key]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    Origin {
+        created_at,
+        changed_by: noted(CHANGED_BY),
+        change_cause: noted(CHANGE_CAUSE),
+    }
+}
+
+/// The history of a stored application. Without a stored one, it has only its present manifests.
+pub fn history_of(catalog: &Catalog, app: &AppKey, application: &Value) -> History {
+    let stored = catalog.read(catalog.group_of(app), &records::history_key(app));
+    stored.map_or_else(
+        || {
+            let created = application["metadata"]["creationTimestamp"]
+                .as_str()
+                .unwrap_or_default();
+            History::begin(
+                manifests_of(application),
+                origin(application, created.to_owned()),
+            )
+        },
+        |(history, _)| history,
+    )
+}
+
+impl CatalogStore {
+    /// The write of the history, if `object` has other manifests than the revision that it replaces.
+    pub(super) async fn history(
+        &self,
+        app: &AppKey,
+        object: &Value,
+        replaces: Revision,
+    ) -> Result<Option<Operation>, ApiError> {
+        // An older node would change the manifests without the history, which refers to them.
+        if object["metadata"]["generation"] == 1 || level::of(&self.catalog) < level::NEWEST {
+            return Ok(None);
+        }
+        let (host, group, key) = (
+            &self.catalog.host,
+            self.catalog.group_of(app),
+            records::app_key(app),
+        );
+        let is_same = |old: &Value| manifests_of(old) == manifests_of(object);
+        let ahead = self.ahead.get(host, &key);
+        if ahead.is_some_and(|old| revision_of(&old) == replaces.number() && is_same(&old)) {
+            return Ok(None);
+        }
+        if host.revision(group) < replaces {
+            host.read_barrier(&[group], PATIENCE)
+                .await
+                .map_err(|error| read_error(&error))?;
+        }
+        // If the application has changed since, the write fails anyway.
+        let old = self.catalog.read::<Value>(group, &key);
+        let Some((old, _)) = old.filter(|(old, entry)| entry.modified == replaces && !is_same(old))
+        else {
+            return Ok(None);
+        };
+        let mut history = history_of(&self.catalog, app, &old);
+        let ready = old["status"]["lastReady"]["revision"].as_str();
+        history.push(
+            manifests_of(&old),
+            manifests_of(object),
+            origin(object, now().to_seconds_string()),
+            ready,
+        );
+        Ok(Some(put(
+            records::history_key(app),
+            records::write(&history),
+            Expect::Any,
+        )))
+    }
+}

@@ -1,0 +1,181 @@
+//! Volume objects: the kept volumes of all sites, as users see them.
+//!
+//! The site that keeps a volume writes its object, in the shard of its application. A user who
+//! deletes the object tells the site to delete the volume.
+
+use krake_agent::volumes::Published;
+use krake_consensus::{Command, Entry, Expect, Operation, ProposeError};
+use krake_model::volume::VolumeSpec;
+use krake_model::{AppKey, GroupId};
+use krake_owner::status::EventDraft;
+use serde_json::{Value, json};
+
+use crate::catalog::{Catalog, PATIENCE, put};
+use crate::clock::now;
+use crate::kinds::access::{APP_LABEL, SITE_LABEL};
+use crate::kinds::event;
+use crate::records;
+
+/// The plural of the kind Volume.
+pub const PLURAL: &str = "volumes";
+/// Keeps a deleted object until its site has deleted the volume.
+const FINALIZER: &str = "krake.dev/volume";
+/// The annotation with the time at which the site has announced the end of the volume.
+const ANNOUNCED: &str = "krake.dev/announced";
+
+fn read(object: &Value) -> Option<Published> {
+    let metadata = &object["metadata"];
+    Some(Published {
+        spec: serde_json::from_value(object["spec"].clone()).ok()?,
+        is_deleted: metadata.get("deletionTimestamp").is_some(),
+        announced: serde_json::from_value(metadata["annotations"][ANNOUNCED].clone()).ok(),
+    })
+}
+
+/// The objects under a prefix of keys.
+pub fn under(catalog: &Catalog, group: GroupId, prefix: &str) -> Vec<Published> {
+    let objects = catalog.read_all::<Value>(group, prefix).into_iter();
+    objects.filter_map(|(_, object, _)| read(&object)).collect()
+}
+
+/// The objects of all sites.
+pub fn all(catalog: &Catalog) -> Vec<Published> {
+    let groups = catalog.shard_groups().into_iter();
+    groups
+        .flat_map(|group| under(catalog, group, records::VOLUMES))
+        .collect()
+}
+
+/// The objects of the applications that have, or had, a name.
+pub fn of_app(catalog: &Catalog, app: &AppKey) -> Vec<Published> {
+    under(
+        catalog,
+        catalog.group_of(app),
+        &records::prefix_of(PLURAL, app),
+    )
+}
+
+/// The volumes that an application can use, because their user has not deleted them.
+pub fn usable(catalog: &Catalog, app: &AppKey) -> Vec<VolumeSpec> {
+    let objects = of_app(catalog, app).into_iter();
+    objects
+        .filter(|one| !one.is_deleted)
+        .map(|one| one.spec)
+        .collect()
+}
+
+/// The key of the object of a volume, and what is stored there.
+fn stored(catalog: &Catalog, spec: &VolumeSpec) -> (String, Option<(Value, Entry)>) {
+    let app = &spec.volume.keeping.app;
+    let key = records::object_key(PLURAL, &app.namespace, &spec.name());
+    let found = catalog.read(catalog.group_of(app), &key);
+    (key, found)
+}
+
+fn is_of(object: &Value, spec: &VolumeSpec) -> bool {
+    read(object).is_some_and(|known| known.spec.volume.is(&spec.volume))
+}
+
+/// The name and the key of the event that announces the end of a volume.
+fn event_of(spec: &VolumeSpec) -> (String, String) {
+    let (app, hash) = (
+        &spec.volume.keeping.app,
+        blake3::hash(spec.volume.id.as_bytes()),
+    );
+    let name = format!("{}.{:.16}", app.name, hash.to_hex());
+    let key = records::object_key("events", &app.namespace, &name);
+    (name, key)
+}
+
+async fn propose(
+    catalog: &Catalog,
+    app: &AppKey,
+    operations: Vec<Operation>,
+) -> Result<(), ProposeError> {
+    let proposed = catalog
+        .host
+        .propose(catalog.group_of(app), Command::new(operations), PATIENCE);
+    proposed.await.map(drop)
+}
+
+/// Writes the object of a volume. With `announces`, an event names the end of the volume.
+///
+/// # Errors
+/// When the catalog does not accept the write.
+pub async fn publish(
+    catalog: &Catalog,
+    spec: &VolumeSpec,
+    announces: bool,
+) -> Result<(), ProposeError> {
+    let (keeping, (key, found)) = (&spec.volume.keeping, stored(catalog, spec));
+    let expect = found.as_ref().map_or(Expect::Absent, |(_, entry)| {
+        Expect::Revision(entry.modified)
+    });
+    let known = found
+        .map(|(object, _)| object)
+        .filter(|object| is_of(object, spec));
+    let mut object = known.unwrap_or_else(|| {
+        json!({"apiVersion": "krake.dev/v1", "kind": "Volume", "metadata": {
+            "name": spec.name(),
+            "namespace": keeping.app.namespace,
+            "uid": uuid::Uuid::new_v4(),
+            "creationTimestamp": keeping.since.to_seconds_string(),
+            "labels": {APP_LABEL: keeping.app.name, SITE_LABEL: spec.target.site},
+            "finalizers": [FINALIZER],
+        }})
+    });
+    object["spec"] = json!(spec);
+    let mut operations = Vec::new();
+    if let Some(until) = keeping.until.filter(|_| announces) {
+        object["metadata"]["annotations"][ANNOUNCED] = json!(now());
+        let message = format!(
+            "{} deletes the kept volume {} ({}) at {} or soon after; copy what you still need of it",
+            spec.target.site,
+            spec.name(),
+            spec.volume.size,
+            until.to_seconds_string()
+        );
+        let (draft, (name, key)) = (
+            EventDraft {
+                kind: "Warning",
+                reason: "VolumeExpiring",
+                message,
+            },
+            event_of(spec),
+        );
+        operations.push(put(
+            key,
+            records::write(&event(&keeping.app, keeping.uid, &draft, &name)),
+            Expect::Any,
+        ));
+    }
+    operations.push(put(key, records::write(&object), expect));
+    propose(catalog, &keeping.app, operations).await
+}
+
+/// Deletes the object of a volume.
+///
+/// # Errors
+/// When the catalog does not accept the write.
+pub async fn withdraw(catalog: &Catalog, spec: &VolumeSpec) -> Result<(), ProposeError> {
+    let (app, (key, found)) = (&spec.volume.keeping.app, stored(catalog, spec));
+    let Some((_, entry)) = found.filter(|(object, _)| is_of(object, spec)) else {
+        return Ok(());
+    };
+    let mut operations = vec![Operation::Delete {
+        key,
+        expect: Expect::Revision(entry.modified),
+    }];
+    if catalog
+        .host
+        .get(catalog.group_of(app), &records::app_key(app))
+        .is_none()
+    {
+        // No owner is left that would delete it.
+        operations.push(Operation::Delete {
+            key: event_of(spec).1,
+            expect: Expect::Any,
+        });
+    }
+    propose(catalog, app, operations).await
+}

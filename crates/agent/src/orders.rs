@@ -351,6 +351,7 @@ mod tests {
         let fallback = Fallback {
             revision: digest_of(&good),
             instead_of: digest_of(&bad),
+            is_untried: false,
         };
         for (newest, runs) in [(&bad, &good), (&[json!(3)], &[json!(3)])] {
             let mut records = records(CopyRole::Active, newest);

@@ -125,6 +125,9 @@ pub struct Fallback {
     pub revision: String,
     /// The digest of the newest revision. Any other one ends the fallback.
     pub instead_of: String,
+    /// The newest revision came during a move. It is tried when the earlier one runs again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_untried: bool,
 }
 
 /// A copy that never became ready.

@@ -196,6 +196,7 @@ mod tests {
         play.settle();
         assert_eq!(play.copies(), "site1:active");
         play.report(1, ReportedState::Ready);
+        play.settle();
         play.world.exchanges = true;
         play
     }
@@ -294,7 +295,6 @@ mod tests {
         };
         let ask =
             |play: &mut Play| displace(&play.app, &mut play.memory, &play.world, request.clone());
-        play.report(1, krake_model::assignment::ReportedState::Ready);
         assert!(ask(&mut play));
         let (site, now) = (play.world.sites[1].target.clone(), play.world.now());
         play.memory.trade.answered(&site, Answer::Reserved, now);

@@ -229,6 +229,17 @@ impl Move<'_> {
         if is_up || report.is_some_and(|report| report.ready > 0) {
             self.next.legacy.data_at = None;
         }
+        let now = self.world.steady();
+        if revisions::is_untried(self.app) && self.app.is_newest() {
+            let started = self
+                .memory
+                .copies
+                .start_of(copy, self.next.generation, now)
+                .at;
+            if is_up || now - started > self.app.policy.ready_timeout {
+                self.next.legacy.fallback = None;
+            }
+        }
         if is_up {
             // From now on its autoscaler decides.
             self.next.replicas.clear();

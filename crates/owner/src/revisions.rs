@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use krake_model::application::{CONTAINER_TROUBLE, CopyRole};
-use krake_model::assignment::{Assigned, CopyReport, Failure, Fallback};
+use krake_model::assignment::{Assigned, AssignedCopy, CopyReport, Failure, Fallback};
 use krake_model::decision::Target;
 
 use crate::affinity::is_sent_away;
@@ -23,6 +23,11 @@ pub(crate) const NO_IMAGE: &str = "no image";
 pub(crate) fn fallback(app: &StoredApp) -> Option<&Fallback> {
     let fallback = app.legacy()?.fallback.as_ref();
     fallback.filter(|fallback| fallback.instead_of == app.outline.digest)
+}
+
+/// Whether the newest revision waits for the end of a move.
+pub(crate) fn is_untried(app: &StoredApp) -> bool {
+    fallback(app).is_some_and(|fallback| fallback.is_untried)
 }
 
 /// The digest of the revision that the active copy should run.
@@ -70,6 +75,7 @@ pub(crate) fn falling_back(app: &StoredApp, earlier: Option<&Revision>) -> Optio
     earlier.map(|earlier| Fallback {
         revision: earlier.outline.digest.clone(),
         instead_of: app.outline.digest.clone(),
+        is_untried: !app.is_newest() && fallback(app).is_none() || is_untried(app),
     })
 }
 
@@ -96,9 +102,25 @@ pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
 /// Brings what an assignment passes on to later copies up to date.
 pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
     let legacy = &mut next.legacy;
+    let is_up = |copy: &AssignedCopy| {
+        memory
+            .copies
+            .current(app, &copy.target)
+            .is_some_and(|report| report.ready > 0)
+    };
+    let is_starting = app.legacy().is_some_and(|legacy| legacy.fallback.is_some())
+        && !app.active().is_some_and(is_up)
+        && fallback(app).is_none();
     legacy
         .fallback
         .take_if(|fallback| fallback.instead_of != app.outline.digest);
+    // No pods of the earlier revision would serve while a new one is tried.
+    let is_between_sites = app
+        .assigned()
+        .is_some_and(|now| now.pending.is_some() || now.back.is_some());
+    if legacy.fallback.is_none() && (is_between_sites || is_starting) && !app.is_newest() {
+        legacy.fallback = falling_back(app, last_good(app, memory));
+    }
     let revision = legacy
         .fallback
         .as_ref()

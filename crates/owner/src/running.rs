@@ -9,6 +9,7 @@ use krake_workload::jobs::JOB;
 use crate::affinity::is_sent_away;
 use crate::classify::{State, classify, is_up};
 use crate::exchange::take_up;
+use crate::migration::{Handover, handover};
 use crate::placement::plan_placement;
 use crate::plan::LOST_CHECK_MS;
 use crate::revisions::{self, NO_IMAGE, NO_ROOM};
@@ -77,11 +78,7 @@ pub(crate) fn needs_decision(
         _ if stays && (is_away || app.is_newest()) => return Some(wait),
         // The site reports nothing about older specs, even when it has the right cluster again. So
         // it gets the new one.
-        _ if stays => {
-            let mut next = app.next_assignment();
-            next.generation = app.generation;
-            return Some(Step::Assign(Box::new(next), None));
-        }
+        _ if stays => return Some(assign_newest(app)),
         // A report of the site triggers the next step.
         State::Unknown => return Some(wait),
         State::NodeLost | State::BackendLost => {
@@ -98,6 +95,10 @@ pub(crate) fn needs_decision(
         memory.backoff.refusals.remove(target);
     }
     let is_late = is_unschedulable_for_long(app, memory, report.as_ref(), now);
+    if !app.is_newest() && handover(app, memory, now).is_some_and(|stage| stage != Handover::Old) {
+        // Clients have the address of the new copy, so it stays until this move has ended.
+        return Some(assign_newest(app));
+    }
     if !app.is_newest() {
         // A failure of an earlier version says nothing about this one.
         return Some(plan_placement(app, memory, world, Trigger::SpecChanged));
@@ -109,6 +110,12 @@ pub(crate) fn needs_decision(
         && is_free(app, &report)
         && (surges || !earlier_serves(app, memory, target, &report));
     (is_late || is_refused).then(|| give_up(app, target, memory, world))?
+}
+
+fn assign_newest(app: &StoredApp) -> Step {
+    let mut next = app.next_assignment();
+    next.generation = app.generation;
+    Step::Assign(Box::new(next), None)
 }
 
 /// Looks for another site, unless this one is avoided already.

@@ -118,7 +118,7 @@ fn claims(
 
 /// Says that an earlier revision runs.
 fn rolled_back(app: &StoredApp) -> Option<String> {
-    revisions::fallback(app)?;
+    revisions::fallback(app).filter(|fallback| !fallback.is_untried)?;
     let number = app.earlier.as_ref().map_or_else(
         || "an earlier revision".to_owned(),
         |earlier| format!("revision {}", earlier.number),
@@ -152,7 +152,7 @@ fn conditions(
     if let Some(rolled_back) = &rolled_back {
         message += &format!("; {rolled_back}");
     }
-    let is_newest = app.is_newest();
+    let is_newest = app.is_newest() && !revisions::is_untried(app);
     let runs = matches!(phase, AppPhase::Running | AppPhase::Moving);
     let has_ended = runs && has_ended(app, memory, copies);
     let reason = if has_ended {
@@ -435,8 +435,9 @@ fn copy_status(
         (true, _) => None,
         (false, Some(report)) => Some(&report.services),
         (false, None) => old
-            .filter(|old| old.role == copy.role)
-            .or(said)
+            .filter(|old| {
+                old.role == copy.role || ![old.role, copy.role].contains(&CopyRole::Deleting)
+            })
             .map(|old| &old.services),
     };
     CopyStatus {

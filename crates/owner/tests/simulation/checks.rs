@@ -134,7 +134,12 @@ impl Simulation {
             .copies
             .iter()
             .any(|copy| Some(copy.epoch) == stored.epoch());
-        if is_shown && stored.status.phase == Some(AppPhase::Running) && stored.is_newest() {
+        let is_alone = stored.copies().all(|copy| copy.role != CopyRole::Outgoing);
+        if is_shown
+            && is_alone
+            && stored.status.phase == Some(AppPhase::Running)
+            && stored.is_newest()
+        {
             checks.newest.insert(claim.to_owned(), id.clone());
             checks.proven.insert(id);
         }

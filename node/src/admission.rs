@@ -16,17 +16,14 @@ use krake_placement::definitions::Definitions;
 use krake_placement::spec::{Defaults, cluster_kinds, validate};
 use serde_json::{Value, json};
 
-use crate::kinds::{self, DECIDED, FINALIZER, FORCED, MEMBER_FINALIZER, has_finalizer};
+use crate::kinds::{
+    self, CHANGED_BY, CREATED_BY, DECIDED, FINALIZER, FORCED, MEMBER_FINALIZER, has_finalizer,
+};
 use crate::{formats, volumes};
 use krake_model::ids::is_dns_label;
 
 /// The largest size of an application in bytes. Every node has all applications in memory.
 const APPLICATION_BYTES_MAX: usize = 512 * 1024;
-
-/// The annotation of an application with the user that has created it.
-pub const CREATED_BY: &str = "krake.dev/created-by";
-/// The annotation of an application with the user that has changed its spec last.
-pub const CHANGED_BY: &str = "krake.dev/changed-by";
 
 /// Checks that another site stays when the site of this name leaves. The error says what to do.
 pub type MayLeave = dyn Fn(&str) -> Result<(), String> + Send + Sync;

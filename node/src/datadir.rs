@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::membership::level;
+use crate::level;
 
 /// The files of a membership. They are useless after the node has left.
 const MEMBERS_FILES: [&str; 3] = ["membership", "node.key", "catalog"];

@@ -31,6 +31,11 @@ pub const MEMBER_FINALIZER: &str = "krake.dev/member";
 /// Annotation of a site that leaves without waiting for the applications that run there.
 pub const FORCED: &str = "krake.dev/forced";
 
+/// The annotation of an application with the user that has created it.
+pub const CREATED_BY: &str = "krake.dev/created-by";
+/// The annotation of an application with the user that has changed its spec last.
+pub const CHANGED_BY: &str = "krake.dev/changed-by";
+
 /// Fields of a site's spec that operators set through the API. The site's node writes the others.
 pub const DECIDED: [&str; 2] = ["cordoned", "draining"];
 
@@ -49,6 +54,13 @@ pub fn has_finalizer(object: &Value, name: &str) -> bool {
     let finalizers = object.pointer("/metadata/finalizers");
     let mut finalizers = finalizers.and_then(Value::as_array).into_iter().flatten();
     finalizers.any(|finalizer| finalizer == name)
+}
+
+/// The manifests of an Application object.
+pub fn manifests_of(application: &Value) -> &[Value] {
+    application["spec"]["source"]["manifests"]
+        .as_array()
+        .map_or(&[], Vec::as_slice)
 }
 
 /// Whether the volumes of an application outlast its deletion.
@@ -496,7 +508,7 @@ fn volume() -> Kind {
             )
             .wide(),
         ],
-        ..kind("Volume", crate::volumes::PLURAL, &["vol"], true)
+        ..kind("Volume", "volumes", &["vol"], true)
     }
 }
 

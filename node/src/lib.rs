@@ -16,6 +16,7 @@ pub mod federation;
 pub mod formats;
 mod health_log;
 pub mod kinds;
+pub mod level;
 pub mod membership;
 mod namespaces;
 pub mod open_files;

@@ -6,10 +6,10 @@ pub mod departure;
 pub mod follower;
 pub mod invitations;
 pub mod joining;
-pub mod level;
 pub mod own_record;
 pub mod replacement;
 pub mod standing;
+pub mod upgrade;
 pub mod voters;
 
 use std::collections::BTreeMap;

@@ -10,7 +10,8 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::federation::Federation;
-use crate::membership::{invitations, level, replacement, standing};
+use crate::level;
+use crate::membership::{invitations, replacement, standing};
 use crate::owner::controller::Owner;
 use crate::records::{self, CopyReport};
 use crate::rpc::client::{FOR_CONSENSUS, FOR_NODE};

@@ -31,7 +31,8 @@ use crate::config::{BackendConfig, Config};
 use crate::datadir::{DataDir, Membership};
 use crate::federation::Federation;
 use crate::health_log;
-use crate::membership::{self, Follower, departure, joining, level, own_record};
+use crate::level;
+use crate::membership::{self, Follower, departure, joining, own_record, upgrade};
 use crate::namespaces;
 use crate::open_files;
 use crate::owner::controller::Owner;
@@ -363,7 +364,13 @@ pub(crate) fn service(
             inner,
             federation: federation.clone(),
             store: Arc::clone(store),
-            agent: agent.clone(),
+            find_claims: {
+                let agent = agent.clone();
+                Arc::new(move |app, claims| {
+                    let agent = agent.clone();
+                    Box::pin(async move { agent.find_claims(&app, &claims).await })
+                })
+            },
         }),
         version: json!({
             "major": "1", "minor": "33", "gitVersion": format!("v1.33.0+krake-{}", env!("CARGO_PKG_VERSION")),
@@ -456,7 +463,7 @@ async fn compose(
     let (marked, level) = watch::channel(level::FIRST);
     tasks.spawn(
         "level",
-        level::follow(federation.catalog.clone(), Arc::clone(data), marked),
+        upgrade::follow(federation.catalog.clone(), Arc::clone(data), marked),
     );
     tokio::spawn(own_record::publish(
         federation.clone(),

@@ -106,7 +106,7 @@ static WATCHED: LazyLock<Vec<String>> = LazyLock::new(|| {
 /// Other records in the meta group. They are followed so that a quiet watch of sites gets their
 /// revisions, too.
 const META_RECORDS: [&str; 7] = [
-    crate::membership::level::KEY,
+    crate::level::KEY,
     records::MEMBERS,
     records::LEAVING,
     records::DEPARTED,

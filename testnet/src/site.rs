@@ -63,8 +63,13 @@ fn insert(table: &mut Table, key: &str, value: Value) -> anyhow::Result<()> {
             let inner = table
                 .entry(first.to_owned())
                 .or_insert_with(|| Value::Table(Table::new()));
+            // A site has one backend, so `backends.KEY` names a key of that.
+            let inner = match inner {
+                Value::Array(tables) => tables.first_mut(),
+                other => Some(other),
+            };
             let inner = inner
-                .as_table_mut()
+                .and_then(Value::as_table_mut)
                 .with_context(|| format!("`{first}` is not a section"))?;
             insert(inner, rest, value)
         }

@@ -23,7 +23,9 @@ fn resource(plural: &str) -> (&'static str, Scope) {
         "applications" | "placements" | "events" | "volumes" => {
             ("/apis/krake.dev/v1", Scope::Namespaced)
         }
-        "metrics" | "nodes" | "sites" => ("/apis/krake.dev/v1", Scope::Cluster),
+        "metrics" | "placementdefaults" | "nodes" | "sites" => {
+            ("/apis/krake.dev/v1", Scope::Cluster)
+        }
         "configmaps" | "persistentvolumeclaims" | "pods" | "services" => {
             ("/api/v1", Scope::Namespaced)
         }
@@ -123,6 +125,14 @@ impl Site {
         let path = path(&[&plural, name, "-n", namespace]);
         let path = format!("{path}?fieldManager=kubectl&fieldValidation=Strict");
         send(&self.api_kubeconfig, Method::PATCH, &path, Some(object))
+    }
+
+    /// Applies an object at a path of the site's cluster, by server-side apply, and returns it.
+    pub fn cluster_put(&self, path: &str, object: &Value) -> Value {
+        let path = format!("{path}?fieldManager=test&force=true");
+        wait_for(&format!("{path} is applied"), ANSWER_WITHIN, || {
+            json(&send(&self.kubeconfig, Method::PATCH, &path, Some(object)))
+        })
     }
 
     /// Deletes an object at the node as `kubectl delete --force` does, without waiting.

@@ -1,5 +1,6 @@
 //! Applications for tests of placement, and where they run.
 
+use std::process::Output;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -49,6 +50,51 @@ pub fn runs_at(net: &Testnet, name: &str, site: &str) {
         let is_there = copies.any(|copy| copy["role"] == "active" && copy["site"] == site);
         (is_there && app["status"]["phase"] == "Running").then_some(())
     });
+}
+
+/// Waits until the only copy of an application runs at a site, with its newest spec. Returns the
+/// application.
+pub fn runs_only_at(net: &Testnet, name: &str, site: &str) -> Value {
+    until(net, name, &format!("runs only at {site}"), |app| {
+        let status = &app["status"];
+        let is_newest = status["observedGeneration"] == app["metadata"]["generation"];
+        let is_there = matches!(status["copies"].as_array().map(Vec::as_slice), Some([copy]) if copy["site"] == site);
+        is_newest && is_there && status["phase"] == "Running"
+    })
+}
+
+/// Waits until something holds of an application, and returns it.
+pub fn until(net: &Testnet, name: &str, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
+    wait_for(&format!("{name} {what}"), LATER, || {
+        node(net).get(&["applications", name]).filter(&holds)
+    })
+}
+
+/// Waits until the status of an application has a text.
+pub fn says(net: &Testnet, name: &str, text: &str) -> Value {
+    until(net, name, &format!("says `{text}`"), |app| {
+        app["status"].to_string().contains(text)
+    })
+}
+
+/// Runs `krakectl` with the words of a line.
+pub fn ctl(net: &Testnet, line: &str) -> Output {
+    net.krakectl(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Runs `krakectl` with the words of a line, and a file that has this object.
+pub fn ctl_with(net: &Testnet, line: &str, object: &Value) -> Output {
+    let file = tempfile::NamedTempFile::with_suffix(".json").expect("a file");
+    std::fs::write(&file, object.to_string()).expect("the file can be written");
+    ctl(net, &format!("{line} -f {}", file.path().display()))
+}
+
+/// Waits until there is a kept volume of this name, and returns its spec.
+pub fn kept(net: &Testnet, name: &str) -> Value {
+    wait_for(&format!("{name} is kept"), LATER, || {
+        node(net).get(&["volumes", name])
+    })["spec"]
+        .take()
 }
 
 /// Applies an application, and waits until it runs at this site.

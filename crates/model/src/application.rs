@@ -269,8 +269,8 @@ pub struct FailoverSpec {
     /// about 2 × `detectAfter` + `terminationGracePeriodSeconds` + 10 s, and also moves stop the
     /// old copy first.
     ///
-    /// Default: `prompt`. For an application with volumeClaimTemplates or a PersistentVolumeClaim,
-    /// whose data would stay behind, it is `never` unless `migration.enabled` is `true`.
+    /// Default: `prompt`. For an application that has data, which would stay behind, it is `never`
+    /// unless `migration.enabled` is `true`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<FailoverMode>,
 }
@@ -368,7 +368,7 @@ pub struct Condition {
 pub enum CopyRole {
     /// The copy that should run.
     Active,
-    /// The old copy, kept until the new one is ready.
+    /// The old copy, kept until the new one has proven itself.
     Outgoing,
     /// Being deleted. The entry stays until the site has confirmed the deletion (I11).
     Deleting,

@@ -3,25 +3,28 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use krake_access::identity::{IssuerSpec, UserSpec, is_reserved};
 use krake_access::rbac::{self, Binding, Role, Rule, Wanted};
 use krake_access::{quota, roles, token};
 use krake_consensus::Part;
 use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
+use krake_model::decision::Target;
 use krake_model::kinds::{Storage, descriptor, stored_as};
 use krake_model::{AppKey, GroupId};
+use krake_workload::data::Claims;
 use krake_workload::secrets;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Caller, Directory, certificates, oidc};
-use crate::admission::{CHANGED_BY, CREATED_BY, KrakeAdmission, moves};
+use crate::admission::{KrakeAdmission, moves};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
 use crate::formats;
 use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLES, USERS};
+use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of};
 use crate::namespaces::one_in;
-use crate::site::agent::Agent;
 use crate::store::{CatalogStore, read_error};
 use crate::volumes;
 
@@ -32,8 +35,10 @@ const OF_NAMESPACE_MAX: usize = 100;
 /// The most single rights of a role.
 const RIGHTS_MAX: usize = 2_000;
 
+/// Finds the backends that have the claims that an application only names.
+pub type FindClaims = dyn Fn(AppKey, Claims) -> BoxFuture<'static, Vec<Target>> + Send + Sync;
+
 /// Adds the checks of users and their rights to all others.
-#[derive(Debug)]
 pub struct AccessAdmission {
     /// The other checks.
     pub inner: KrakeAdmission,
@@ -41,8 +46,14 @@ pub struct AccessAdmission {
     pub federation: Federation,
     /// The store, which knows the quotas.
     pub store: Arc<CatalogStore>,
-    /// The agent, which asks the sites for claims.
-    pub agent: Agent,
+    /// Asks the sites for claims.
+    pub find_claims: Arc<FindClaims>,
+}
+
+impl std::fmt::Debug for AccessAdmission {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("AccessAdmission").finish_non_exhaustive()
+    }
 }
 
 /// The right to read the Secrets in the applications of a namespace.
@@ -382,8 +393,12 @@ impl Admission for AccessAdmission {
         let mut warnings = self.inner.warnings(kind, old, object).await;
         if kind.plural == "applications" && old.is_none_or(|old| old["spec"] != object["spec"]) {
             let (namespace, name) = names(object);
-            let (_, about_data) =
-                moves::ask_and_warn(&self.agent, &AppKey::new(namespace, name), old, object).await;
+            let sites = (self.find_claims)(
+                AppKey::new(namespace, name),
+                Claims::of(manifests_of(object)),
+            )
+            .await;
+            let about_data = moves::warnings(old, object, &sites);
             warnings.extend(
                 about_data
                     .into_iter()

@@ -9,10 +9,8 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::federation::Federation;
-use crate::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, spec_of};
-use crate::membership::level;
-use crate::site::agent::Agent;
-use crate::store::history::manifests_of;
+use crate::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, manifests_of, spec_of};
+use crate::level;
 use crate::{formats, records, volumes};
 
 /// The fields that older nodes would misread, by the plural of their kind.
@@ -109,8 +107,9 @@ pub(crate) fn check(
     Err(Cause::new("spec.placement.pin.volumes", message))
 }
 
-/// Warnings about the data of an application. `is_found`: a site has the claims that it only names.
-fn warnings(old: Option<&Value>, object: &Value, claims: &Claims, is_found: bool) -> Vec<String> {
+/// Warnings about the data of an application. `sites` have the claims that it only names.
+pub(crate) fn warnings(old: Option<&Value>, object: &Value, sites: &[Target]) -> Vec<String> {
+    let claims = &Claims::of(manifests_of(object));
     let mut warnings = Vec::new();
     let before = old
         .map(|old| Claims::of(manifests_of(old)))
@@ -124,8 +123,13 @@ fn warnings(old: Option<&Value>, object: &Value, claims: &Claims, is_found: bool
             warnings.push(format!("this version no longer has {source}. If it has claims, their data is kept: see `krakectl get volumes`"));
         }
     }
-    if !is_found {
-        for claim in &claims.named {
+    if sites.is_empty() {
+        // A claim that the last version created is kept, so it is there.
+        for claim in claims
+            .named
+            .iter()
+            .filter(|claim| !before.creates(claim, ""))
+        {
             warnings.push(format!("no manifest creates the claim {claim}, and no site that answers has it. The pods that mount it wait until one does"));
         }
     }
@@ -149,21 +153,4 @@ fn empty_restart(spec: &ApplicationSpec) -> Option<&'static str> {
         Some(FailoverMode::Exclusive) => Some("spec.failover.mode: exclusive"),
         Some(FailoverMode::Never) | None => None,
     }
-}
-
-/// The backends that have the claims that an application only names, and the warnings about its data.
-pub(crate) async fn ask_and_warn(
-    agent: &Agent,
-    app: &AppKey,
-    old: Option<&Value>,
-    object: &Value,
-) -> (Vec<Target>, Vec<String>) {
-    let claims = Claims::of(manifests_of(object));
-    let found = agent.find_claims(app, &claims).await;
-    // A claim that the last version created is kept, so it is there.
-    let had = old
-        .map(|old| Claims::of(manifests_of(old)))
-        .unwrap_or_default();
-    let is_found = !found.is_empty() || claims.named.iter().all(|claim| had.creates(claim, ""));
-    (found, warnings(old, object, &claims, is_found))
 }

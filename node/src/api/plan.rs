@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use super::json::{Answer, Path, ProblemJson, body_of, unread};
 use super::{ApiParts, ApiState};
 use crate::access::Caller;
-use crate::admission::moves::ask_and_warn;
+use crate::admission::moves;
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::federation::Moment;
@@ -156,8 +156,11 @@ fn refuse(problem: &mut Problem, target: &Target, refusal: Option<String>) {
 /// best site is asked. Also returns the warnings about the application's data.
 async fn answer(parts: &ApiParts, mut question: Question) -> (DecisionRecord, Vec<String>) {
     let app = &question.app.app;
-    let (found, warnings) =
-        ask_and_warn(&parts.agent, app, question.old.as_ref(), &question.object).await;
+    let found = parts
+        .agent
+        .find_claims(app, &question.app.outline.claims)
+        .await;
+    let warnings = moves::warnings(question.old.as_ref(), &question.object, &found);
     let warnings: Vec<String> = warnings
         .iter()
         .map(|warning| format!("{}: {warning}", app.name))

@@ -54,12 +54,12 @@ const PAGES: &[(&str, &str)] = &[
         "Another site joined with this node's key: one of the two machines is a copy of the other. Remove node.key from the data directory and join again.",
     ),
     (
-        "level",
-        "The federation does not have the level that this needs, or cannot get it yet. Upgrade every node, and run krakectl upgrade finish while all of them answer.",
-    ),
-    (
         "left",
         "The node with this key left the federation permanently. Join with a new data directory, and so with another key.",
+    ),
+    (
+        "level",
+        "The federation does not have the level that this needs, or cannot get it yet. Upgrade every node, and run krakectl upgrade finish while all of them answer.",
     ),
     (
         "method-not-allowed",

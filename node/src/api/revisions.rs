@@ -12,9 +12,10 @@ use super::ApiState;
 use super::json::{Answer, Path, ProblemJson, unread};
 use crate::access::Caller;
 use crate::access::admission::reading_secrets;
-use crate::membership::level;
+use crate::kinds::manifests_of;
+use crate::level;
 use crate::records;
-use crate::store::history::{history_of, manifests_of};
+use crate::store::history::history_of;
 
 pub(super) async fn list(
     State(shared): State<ApiState>,

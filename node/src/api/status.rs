@@ -14,7 +14,8 @@ use super::ApiState;
 use super::json::{Answer, ProblemJson, unavailable};
 use super::live_status::shown_state;
 use crate::catalog::Catalog;
-use crate::membership::level::{self, Unfinished};
+use crate::level;
+use crate::membership::upgrade::{self, Unfinished};
 use krake_owner::world::World as _;
 
 pub(super) async fn livez(State(shared): State<ApiState>) -> Response {
@@ -113,7 +114,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
 }
 
 pub(super) async fn finish_upgrade(State(shared): State<ApiState>) -> Answer {
-    match level::finish(&shared.parts.federation).await {
+    match upgrade::finish(&shared.parts.federation).await {
         Ok(before) => Ok(Json(json!({"level": level::NEWEST, "before": before}))),
         Err(Unfinished::Refused(why)) => {
             Err(ProblemJson::new(StatusCode::CONFLICT, "krake::level", why))

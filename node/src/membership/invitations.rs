@@ -7,12 +7,13 @@ use krake_model::member::{SignedInvitation, join_proof_bytes};
 use krake_model::{GroupId, Invitation, Member, NodeId, Revision, Timestamp};
 use tracing::info;
 
+use super::objects;
 use super::replacement::replace_replica;
-use super::{level, objects};
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
 use crate::datadir::Identity;
 use crate::federation::Federation;
+use crate::level;
 use crate::records::{self, TokenRecord, TokenState};
 use crate::rpc::{JoinReply, JoinRequest, Reply, accepted_until};
 use krake_model::ids::is_dns_label;

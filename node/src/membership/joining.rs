@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use super::standing::Standing;
 use super::{
-    catalog_is_gone, catalog_path, failure_of, info_of, level, located, objects, owner_of, peers,
+    catalog_is_gone, catalog_path, failure_of, info_of, located, objects, owner_of, peers,
     put_catalog_aside, remove_unfinished,
 };
 use crate::admin_token::new_token;
@@ -24,9 +24,9 @@ use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
 use crate::config::Config;
 use crate::datadir::{DataDir, Identity, Membership};
-use crate::records;
 use crate::rpc::client::{NoTransport, ask_within};
 use crate::rpc::{self, JoinReply, JoinRequest, Knock, Reply, Request};
+use crate::{level, records};
 
 /// A token that expired longer ago than this is refused here. The members decide about newer ones,
 /// since this machine's clock may be wrong.

@@ -8,21 +8,14 @@ use krake_workload::history::{History, Origin};
 use serde_json::Value;
 
 use super::{CatalogStore, read_error};
-use crate::admission::CHANGED_BY;
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
-use crate::membership::level;
+use crate::kinds::{CHANGED_BY, manifests_of};
+use crate::level;
 use crate::records;
 
 /// The annotation in which users of Kubernetes note why they changed an object.
 const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
-
-/// The manifests of an Application object.
-pub fn manifests_of(application: &Value) -> &[Value] {
-    application["spec"]["source"]["manifests"]
-        .as_array()
-        .map_or(&[], Vec::as_slice)
-}
 
 fn origin(application: &Value, created_at: String) -> Origin {
     let noted = |key: &str| {

@@ -1,4 +1,5 @@
 //! System tests with real kubelets, containers, Services and volumes.
 
+mod moves;
 mod pods;
 mod web;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 const SOON: Duration = Duration::from_secs(120);
 const GUARD: [&str; 3] = ["-n", "krake-guard", "deployment/krake-guard"];
 
-fn app(name: &str, kind: &str, container: &Value) -> Value {
+pub(crate) fn app(name: &str, kind: &str, container: &Value) -> Value {
     let labels = json!({"app": name});
     let pod = json!({"terminationGracePeriodSeconds": 2, "containers": [container]});
     let object = json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name},
@@ -43,7 +43,7 @@ fn set_with_ready_pods(site: &Site, count: u64) -> Value {
     })
 }
 
-fn in_pod(site: &Site, pod: &str, command: &[&str]) -> String {
+pub(crate) fn in_pod(site: &Site, pod: &str, command: &[&str]) -> String {
     succeeded(&site.cluster(&[&["exec", "-n", "krake-default", pod, "--"], command].concat()))
 }
 

@@ -11,11 +11,11 @@ use krake_tests::{Testnet, curl, program, refused, run_within, succeeded, wait_f
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(120);
-const WEB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/busybox-web.yaml");
-const BEST: &str = "stockholm";
-const NEXT: &str = "paris";
+pub(crate) const WEB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/busybox-web.yaml");
+pub(crate) const BEST: &str = "stockholm";
+pub(crate) const NEXT: &str = "paris";
 /// The worst site, whose node the user asks.
-const HOME: &str = "dresden";
+pub(crate) const HOME: &str = "dresden";
 
 fn testnet(net: &Testnet, arguments: &[&str]) -> Output {
     run_within(&mut net.command(arguments), SOON)
@@ -33,7 +33,7 @@ fn page(net: &Testnet, from: Option<&str>, url: &str) -> Option<String> {
 }
 
 /// The page at the `NodePort` of a site.
-fn page_at(net: &Testnet, from: Option<&str>, site: &str) -> Option<String> {
+pub(crate) fn page_at(net: &Testnet, from: Option<&str>, site: &str) -> Option<String> {
     let address = net.site(site).address.unwrap();
     page(net, from, &format!("http://{address}:30080"))
 }
@@ -139,7 +139,7 @@ fn a_partition_and_a_pause_reach_the_containers(net: &Testnet) {
 }
 
 /// An archive with the clusters' own image under another name.
-fn archive(net: &Testnet, name: &str) -> String {
+pub(crate) fn archive(net: &Testnet, name: &str) -> String {
     let file = net.directory().join("other.tar");
     let cluster = net.site(HOME).kubeconfig.parent().unwrap();
     let mut original = tar::Archive::new(std::fs::File::open(cluster.join("image.tar")).unwrap());

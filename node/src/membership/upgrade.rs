@@ -1,8 +1,4 @@
-//! The level of a federation: a number that only rises, and that every member's program has to know.
-//!
-//! Formats say what the members read now, and an operator can still go back to an older program. The
-//! level rules that out: it is in the data directory of each node, and a node that joins has to know
-//! it. So features that an older node would misread wait for the level.
+//! Raises the [level](crate::level) of the federation, and that of this node's data directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,31 +13,13 @@ use tracing::{info, warn};
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::datadir::DataDir;
 use crate::federation::Federation;
+use crate::level::{FIRST, KEY, NEWEST, of};
 use crate::rpc::client::ask;
 use crate::rpc::{Reply, Request};
 use crate::{formats, records};
 
-/// The level of federations that 0.4.0 or an earlier version has founded.
-pub const FIRST: u32 = 1;
-/// The level of new federations. It allows pins, overlaps of applications, the history of
-/// revisions, and the setting for exchanges.
-pub const NEWEST: u32 = 2;
-/// The meta group's key of the level. It is absent at the first one.
-pub const KEY: &str = "level";
-/// The code with which a node is refused that does not know the level.
-pub const TOO_OLD: &str = "krake::too-old";
-/// Why a feature is refused at the first level.
-pub const NEEDED: &str =
-    "needs level 2 of the federation: upgrade every node, then run `krakectl upgrade finish`";
 /// How often a node looks at the level, and at the confirmations of the others.
 const INTERVAL: Duration = Duration::from_millis(500);
-
-/// The level in this node's replica.
-pub fn of(catalog: &Catalog) -> u32 {
-    catalog
-        .read(GroupId::META, KEY)
-        .map_or(FIRST, |(level, _)| level)
-}
 
 /// Raises the level of the data directory to that of the federation, and announces it in `marked`.
 /// Runs until the program ends.

@@ -1,0 +1,103 @@
+//! A move costs no working version, and repeats no Job that must run once.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::path::Path;
+
+use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, until};
+use krake_tests::{Testnet, refused, succeeded};
+use serde_json::{Value, json};
+
+/// In the embedded clusters, a pod with this annotation never becomes ready.
+const FAIL: &str = "testnet.krake.dev/fail";
+
+/// The Deployment of an application in a site's cluster.
+fn deployment(net: &Testnet, site: &str) -> Value {
+    net.site(site)
+        .cluster_get(&["deployments", "web", "-n", "krake-default"])
+        .unwrap()
+}
+
+#[test]
+fn a_drain_starts_the_last_ready_revision_without_its_completed_job() {
+    let net = Testnet::up(&["--sites", "3"]);
+    let mut good = app("web", "10m", "carbon");
+    good["spec"]["migration"] = json!({"strategy": "recreate", "enabled": true});
+    let pod =
+        json!({"restartPolicy": "Never", "containers": [{"name": "migrate", "image": "migrate"}]});
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "spec": {"template": {"spec": pod}},
+        "metadata": {"name": "migrate", "annotations": {"krake.dev/run-once": "true"}}});
+    good["spec"]["source"]["manifests"]
+        .as_array_mut()
+        .unwrap()
+        .push(job);
+    succeeded(&ctl_with(&net, "apply --wait", &good));
+    refused(&ctl(&net, "rollout undo web"), &["no earlier revision"]);
+
+    let mut bad = good.clone();
+    bad["metadata"]["annotations"] = json!({"kubernetes.io/change-cause": "a typo"});
+    bad["spec"]["source"]["manifests"][0]["spec"]["template"]["metadata"]["annotations"] =
+        json!({FAIL: "ImagePullBackOff"});
+    succeeded(&ctl_with(&net, "apply", &bad));
+    refused(
+        &ctl(&net, "rollout status web --timeout 2s"),
+        &["not ready"],
+    );
+    succeeded(&ctl(&net, "site drain stockholm"));
+    says(&net, "web", "it runs revision 1");
+    runs_only_at(&net, "web", "paris");
+    assert!(!deployment(&net, "paris").to_string().contains(FAIL));
+    assert_eq!(
+        net.site("paris")
+            .cluster_get(&["jobs", "migrate", "-n", "krake-default"]),
+        None
+    );
+    refused(&ctl(&net, "rollout status app/web"), &["rollout undo web"]);
+
+    assert!(succeeded(&ctl(&net, "rollout history web")).contains("a typo"));
+    assert!(succeeded(&ctl(&net, "rollout history web --revision 2")).contains(FAIL));
+    refused(
+        &ctl(&net, "rollout undo web --to-revision 7"),
+        &["revisions: 1, 2"],
+    );
+    succeeded(&ctl(&net, "rollout undo web"));
+    assert!(succeeded(&ctl(&net, "rollout status web")).contains("successfully rolled out"));
+    good["spec"]["source"]["manifests"][0]["spec"]["replicas"] = 2.into();
+    succeeded(&ctl_with(&net, "apply --wait", &good));
+    refused(
+        &ctl(&net, "rollout undo web --to-revision 7"),
+        &["revisions: 2, 3, 4"],
+    );
+}
+
+#[test]
+fn the_level_rises_when_every_member_is_there_and_switches_features_on() {
+    let net =
+        Testnet::up_stored(&Path::new(env!("CARGO_MANIFEST_DIR")).join("stored/0.4.0.tar.xz"));
+    let levels = || {
+        net.sites()
+            .iter()
+            .map(|site| std::fs::read_to_string(site.data_dir.join("VERSION")).unwrap())
+    };
+    let finish = ["krakectl upgrade finish"];
+    assert!(succeeded(&ctl(&net, "status --wait")).contains(finish[0]));
+    succeeded(&node(&net).apply(&app("new", "10m", "carbon")));
+    until(&net, "new", "runs", |app| {
+        app["status"]["phase"] == "Running"
+    });
+    let defaults = json!({"apiVersion": "krake.dev/v1", "kind": "PlacementDefaults",
+        "metadata": {"name": "default"}, "spec": {"exchanges": false}});
+    refused(&ctl_with(&net, "apply", &defaults), &finish);
+    refused(&ctl(&net, "move new --to paris"), &finish);
+    refused(&ctl(&net, "rollout history new"), &finish);
+    net.run(&["chaos", "kill", "paris", "--node-only"]);
+    refused(&ctl(&net, "upgrade finish"), &["are silent: paris"]);
+    assert!(levels().all(|level| level == "1"));
+
+    net.run(&["chaos", "restart", "paris"]);
+    succeeded(&ctl(&net, "status --wait"));
+    assert!(succeeded(&ctl(&net, "upgrade finish")).contains("has level 2 now"));
+    assert!(levels().all(|level| level == "2"));
+    assert!(!succeeded(&ctl(&net, "status")).contains(finish[0]));
+    succeeded(&ctl_with(&net, "apply", &defaults));
+    succeeded(&ctl(&net, "move new --to paris --wait"));
+}

@@ -165,7 +165,11 @@ pub(crate) fn same_failure<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'
     let mut others = failures
         .iter()
         .filter(|one| one.target != active.target && one.revision == assigned(app));
-    let same = others.find(|one| one.cause == cause || failures.len() >= FAILURES_MAX)?;
+    // The reason of a copy becomes more exact with time, so its earlier one counts, too.
+    let earlier = failures.iter().find(|one| one.target == active.target);
+    let is_same =
+        |one: &Failure| one.cause == cause || earlier.is_some_and(|own| own.cause == one.cause);
+    let same = others.find(|one| is_same(one) || failures.len() >= FAILURES_MAX)?;
     assign
         .copy(CopyRole::Outgoing)
         .is_none()

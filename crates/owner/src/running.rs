@@ -28,13 +28,13 @@ pub(crate) fn plan_running(
     }
     let now = world.steady();
     let mut due = Steady::NEVER;
-    if never_became_ready(app, memory, &copy.target) {
+    if revisions::same_failure(app, memory).is_some() {
+        memory.backoff.refusals.remove(&copy.target);
+    } else if never_became_ready(app, memory, &copy.target) {
         let started = memory.copies.start_of(copy, app.generation, now).at;
         let deadline = (started + app.policy.ready_timeout).plus_millis(1);
         if now < deadline {
             due = deadline;
-        } else if revisions::same_failure(app, memory).is_some() {
-            memory.backoff.refusals.remove(&copy.target);
         } else if let Some(step) = give_up(app, &copy.target, memory, world) {
             return step;
         }
@@ -487,5 +487,31 @@ mod tests {
         play.pass(0);
         play.settle();
         assert_eq!(play.copies(), "site1:active");
+    }
+
+    #[test]
+    fn a_copy_that_never_becomes_ready_is_tried_at_one_other_site() {
+        let mut play = Play::new(&[20.0, 300.0, 500.0]);
+        for _ in 0..60 {
+            play.settle();
+            for copy in play.app.copies().cloned().collect::<Vec<_>>() {
+                let is_gone = copy.role == krake_model::application::CopyRole::Deleting;
+                let state = if is_gone {
+                    ReportedState::Gone
+                } else {
+                    ReportedState::Progressing
+                };
+                play.report(copy.target.node.as_bytes()[0], state).ready = 0;
+            }
+            play.settle();
+            play.pass(20_000);
+        }
+        assert_eq!(play.asked, ["site1", "site2"]);
+        let status = crate::testing::shown(&play, &play.app.status);
+        assert!(
+            status.conditions[0]
+                .message
+                .contains("the fault is probably in this version")
+        );
     }
 }

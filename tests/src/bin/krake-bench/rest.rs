@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
-use super::measure::{median, processor, spread};
+use super::measure::{median, processor, resident, spread};
 use super::{IDLE_TIME, deployment};
 
 /// The numbers of applications.
@@ -88,5 +88,10 @@ async fn at_rest(net: &Testnet, count: usize) {
         "| {count} applications at rest on five sites, a node: % of a core p50 / p95 / p99 / max (goal: at most {}) | {} |",
         if count > 1000 { 2 } else { 1 },
         spread(shares.collect())
+    );
+    let memory = pids.iter().map(|pid| resident(*pid));
+    println!(
+        "| the same, memory of a node in MiB, p50 / p95 / p99 / max (goal: below 150) | {} |",
+        spread(memory.collect())
     );
 }

@@ -14,6 +14,8 @@ use krake_workload::data::Claims;
 
 /// How long before its end the deletion of a volume is announced, at most.
 const NOTICE_MAX_MS: i64 = 7 * 86_400_000;
+/// How often the end of a volume that is in use is put off, within the time for which it is kept.
+const RENEWALS: i64 = 30;
 
 /// What happens to the volumes of a copy that is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +98,12 @@ impl Volumes<'_> {
         kept.chain(removed).collect()
     }
 
+    /// Keeps claims that an earlier copy has left without a note.
+    pub fn keep_left(&self, left: &[Claim]) -> Vec<VolumeChange> {
+        let keep = |claim| self.keep(claim, KeptReason::Moved);
+        left.iter().map(keep).collect()
+    }
+
     /// Whether an earlier version of this copy had the volume.
     fn was_removed(&self, volume: &KeptVolume) -> bool {
         (volume.keeping.reason, volume.keeping.uid) == (KeptReason::Removed, self.assignment.uid)
@@ -123,8 +131,10 @@ impl Volumes<'_> {
             .collect();
         let namesakes = self.kept.iter().filter(|volume| {
             let keeping = &volume.keeping;
+            let is_left = is_new && keeping.reason == KeptReason::Moved && keeping.app == *app;
             keeping.app.namespace == app.namespace
-                && wanted.creates(&keeping.claim, &keeping.source)
+                && (wanted.creates(&keeping.claim, &keeping.source)
+                    || is_left && wanted.named.contains(&keeping.claim))
         });
         let mut has_reused = false;
         for volume in namesakes.clone().filter(|volume| is_in_place(volume)) {
@@ -192,6 +202,8 @@ pub enum Chore {
     Publish(VolumeSpec),
     /// Write an event that names the end of the volume, and note that in the object.
     Announce(VolumeSpec),
+    /// Store this later end with the volume, because an application uses it.
+    Renew(KeptVolume),
     /// Delete the volume.
     Delete(KeptVolume),
     /// Delete the object, because its volume is gone or is used again.
@@ -231,7 +243,13 @@ pub fn chores(
             _ => return Some(Chore::Publish(spec)),
         };
         let until = until?;
-        let notice = (until.millis_since(since) as i64 / 2).min(NOTICE_MAX_MS);
+        let time = until.millis_since(since) as i64;
+        if now >= since.plus_millis(time / RENEWALS) && is_needed(volume) {
+            let mut volume = spec.volume;
+            (volume.keeping.since, volume.keeping.until) = (now, Some(now.plus_millis(time)));
+            return Some(Chore::Renew(volume));
+        }
+        let notice = (time / 2).min(NOTICE_MAX_MS);
         // After a late announcement, such as by a site that was down, the user still has time.
         let due = object.announced.map_or(until.plus_millis(-notice), |at| {
             until.max(at.plus_millis(notice / 2))
@@ -241,7 +259,7 @@ pub fn chores(
         } else {
             Chore::Announce(spec)
         };
-        (now >= due && !is_needed(volume)).then_some(chore)
+        (now >= due).then_some(chore)
     });
     withdrawn.chain(others).collect()
 }
@@ -335,6 +353,39 @@ mod tests {
     }
 
     #[test]
+    fn a_claim_that_is_only_named_does_not_get_older_data() {
+        let older = [kept(KeptReason::Moved)];
+        let wanted = Claims {
+            named: ["data".to_owned()].into(),
+            ..Claims::default()
+        };
+        let changes = with(&[], &older, |all| {
+            all.before_apply(&wanted, Reuse::Nothing, true, "")
+        });
+        assert_eq!(changes, Ok(vec![VolumeChange::SetAside(older[0].clone())]));
+    }
+
+    #[test]
+    fn the_time_of_a_volume_begins_when_its_use_ends() {
+        let volume = kept(KeptReason::Removed);
+        let spec = VolumeSpec {
+            target: target(),
+            volume: volume.clone(),
+        };
+        let published = [Published {
+            spec,
+            is_deleted: false,
+            announced: None,
+        }];
+        let now = Timestamp::from_millis(90 * DAY);
+        let [Chore::Renew(renewed)] = &chores(&target(), &[volume], &published, now, |_| true)[..]
+        else {
+            panic!("it is not renewed");
+        };
+        assert_eq!(renewed.keeping.until, Some(now.plus_millis(30 * DAY)));
+    }
+
+    #[test]
     fn older_data_is_set_aside_or_keeps_the_copy_from_starting() {
         let mut older = [kept(KeptReason::Moved)];
         assert_eq!(
@@ -406,7 +457,8 @@ mod tests {
             assert_eq!(on(last + 1, &objects), [Chore::Delete(kept[0].clone())]);
         }
         let late = Timestamp::from_millis(99 * DAY);
-        assert_eq!(chores(&target(), &kept, &objects, late, |_| true), []);
+        let needed = chores(&target(), &kept, &objects, late, |_| true);
+        assert!(matches!(needed[..], [Chore::Renew(_)]));
         assert_eq!(
             chores(&target(), &[], &objects, late, |_| false),
             [Chore::Withdraw(spec)]

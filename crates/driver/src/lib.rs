@@ -383,6 +383,15 @@ pub trait Backend: Send + Sync + 'static {
     /// When the backend does not answer.
     async fn claims(&self, uid: AppUid) -> Result<Vec<Claim>, BackendError>;
 
+    /// Reads the claims that a new copy would take over, because an earlier one has left them
+    /// without a note. Nodes before version 0.5 did that.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn left_claims(&self, _workload: &Workload) -> Result<Vec<Claim>, BackendError> {
+        Ok(Vec::new())
+    }
+
     /// Reads the volumes that this site keeps, as they are now.
     ///
     /// # Errors

@@ -173,6 +173,8 @@ struct Inner {
     troubled: mpsc::Sender<Changed>,
     /// Whether the driver may patch persistent volumes, and when it has tried that.
     may_rebind: Mutex<Option<(bool, Instant)>>,
+    /// The claims of the namespace in which an application with custom objects was last observed.
+    listed: tokio::sync::Mutex<Option<claims::Listed>>,
     changes: broadcast::Sender<AppUid>,
 }
 
@@ -956,6 +958,10 @@ impl Backend for KubernetesBackend {
             Some(ledger) => inner.own_claims(&ledger).await,
             None => Ok(Vec::new()),
         }
+    }
+
+    async fn left_claims(&self, workload: &Workload) -> Result<Vec<Claim>, BackendError> {
+        self.inner().left_claims(workload).await
     }
 
     async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {

@@ -23,8 +23,9 @@ const UNPROVEN: &str = "the application's newest revision has not been ready yet
 /// The kept volumes that have the names of the application's claims, and data.
 fn namesakes(app: &StoredApp) -> impl Iterator<Item = &VolumeSpec> + Clone {
     app.kept.iter().filter(|kept| {
-        let keeping = &kept.volume.keeping;
-        kept.volume.bound && app.outline.claims.creates(&keeping.claim, &keeping.source)
+        let (keeping, claims) = (&kept.volume.keeping, &app.outline.claims);
+        let is_named = keeping.reason == KeptReason::Moved && claims.named.contains(&keeping.claim);
+        kept.volume.bound && (is_named || claims.creates(&keeping.claim, &keeping.source))
     })
 }
 

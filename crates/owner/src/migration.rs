@@ -228,6 +228,13 @@ impl Move<'_> {
         let is_up = self.state(&copy.target) == State::Up;
         if is_up || report.is_some_and(|report| report.ready > 0) {
             self.next.legacy.data_at = None;
+            // A word about volumes that needed no move must not allow a later one.
+            let pin = self.app.policy.pin.as_deref();
+            if let Some(pin) =
+                pin.filter(|pin| pin.site == copy.target.site && pin.volumes.is_some())
+            {
+                self.next.legacy.pinned = Some(pin.requested_at.clone());
+            }
         }
         let now = self.world.steady();
         if revisions::is_untried(self.app) && self.app.is_newest() {

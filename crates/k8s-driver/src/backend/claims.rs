@@ -2,22 +2,27 @@
 //! those that operators have created for it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use krake_driver::{BackendError, Claim};
+use krake_driver::{BackendError, Claim, Workload};
 use krake_model::{AppKey, AppUid};
 use krake_workload::data::{CLAIM, HELM_POLICY, is_numbered, mounted_by, templates_of};
-use krake_workload::is_custom;
+use krake_workload::{is_custom, title};
 use kube::ResourceExt as _;
 use kube::api::{Api, DynamicObject, ListParams};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Inner;
+use super::objects::reference;
 use super::pods::labelled;
 use super::volumes::{KEPT_LABEL, REUSED_ANNOTATION};
 use crate::cluster::{call, call_unless};
 use crate::ledger::{Ledger, ObjectRef};
 
 pub(super) const STATEFUL_SET: &str = "StatefulSet";
+/// How long observations share the lists of a namespace whose bound claims stay the same.
+const LISTS_AGE: Duration = Duration::from_secs(2);
 
 /// Whether an object is a claim, or may create some.
 pub(super) fn may_have_claims(object: &ObjectRef) -> bool {
@@ -34,6 +39,28 @@ enum Relation {
     Mounted,
 }
 
+/// The claims of a namespace that are not kept, and the pods that mount claims.
+#[derive(Default)]
+struct Lists {
+    claims: Vec<DynamicObject>,
+    pods: Vec<DynamicObject>,
+}
+
+/// Lists that observations share, because one claim makes the node observe many applications.
+pub(super) struct Listed {
+    /// The namespace, and its bound claims as the watch showed them.
+    of: (String, BTreeMap<String, String>),
+    at: Instant,
+    lists: Arc<Lists>,
+}
+
+fn has_custom(ledger: &Ledger) -> bool {
+    ledger
+        .objects
+        .iter()
+        .any(|object| is_custom(&object.api_version))
+}
+
 impl Inner {
     /// The API of a kind of the core group.
     pub(super) async fn core(
@@ -47,7 +74,11 @@ impl Inner {
 
     /// The claims that an application has created, as they are now.
     pub(super) async fn own_claims(&self, ledger: &Ledger) -> Result<Vec<Claim>, BackendError> {
-        let related = self.related_claims(ledger).await?.into_iter();
+        if !ledger.objects.iter().any(may_have_claims) {
+            return Ok(Vec::new());
+        }
+        let lists = self.lists(&ledger.namespace, has_custom(ledger)).await?;
+        let related = self.related_claims(ledger, &lists).await?.into_iter();
         let own = related.filter_map(|(claim, relation)| {
             let Relation::Created(source, outlasts) = relation else {
                 return None;
@@ -74,21 +105,42 @@ impl Inner {
         &self,
         uid: AppUid,
     ) -> Result<BTreeSet<String>, BackendError> {
-        let ledger = self.known.lock().get(&uid).and_then(|known| {
-            let mut objects = known.ledger.objects.iter();
-            objects
-                .any(|object| is_custom(&object.api_version))
-                .then(|| known.ledger.clone())
-        });
-        let has_none = |ledger: &Ledger| {
-            let capacity = self.capacity.get();
-            capacity
-                .is_some_and(|all| all.knows_claims() && all.volumes(&ledger.namespace).is_empty())
-        };
-        let Some(ledger) = ledger.filter(|ledger| !has_none(ledger)) else {
+        let ledger = self
+            .known
+            .lock()
+            .get(&uid)
+            .and_then(|known| has_custom(&known.ledger).then(|| known.ledger.clone()));
+        let Some(ledger) = ledger else {
             return Ok(BTreeSet::new());
         };
-        let related = self.related_claims(&ledger).await?.into_iter();
+        let capacity = self.capacity.get().filter(|all| all.knows_claims());
+        let bound: Option<BTreeMap<String, String>> =
+            capacity.map(|all| all.volumes(&ledger.namespace).into_iter().collect());
+        if bound.as_ref().is_some_and(BTreeMap::is_empty) {
+            return Ok(BTreeSet::new());
+        }
+        let of = (ledger.namespace.clone(), bound.unwrap_or_default());
+        let mut listed = self.listed.lock().await;
+        let lists = match listed
+            .as_ref()
+            .filter(|last| last.of == of && last.at.elapsed() < LISTS_AGE)
+        {
+            Some(last) => Arc::clone(&last.lists),
+            None => {
+                let lists = Arc::new(self.lists(&ledger.namespace, true).await?);
+                Arc::clone(
+                    &listed
+                        .insert(Listed {
+                            of,
+                            at: Instant::now(),
+                            lists,
+                        })
+                        .lists,
+                )
+            }
+        };
+        drop(listed);
+        let related = self.related_claims(&ledger, &lists).await?.into_iter();
         let bound = related.filter(|(claim, _)| claim.data["status"]["phase"] == "Bound");
         Ok(bound.map(|(claim, _)| claim.name_any()).collect())
     }
@@ -114,27 +166,94 @@ impl Inner {
         Ok(true)
     }
 
-    async fn related_claims(
+    /// The claims that Kubernetes has created for StatefulSets that the workload has, and the
+    /// cluster does not. Those that a user has prepared lack the labels of the selector.
+    pub(super) async fn left_claims(
+        &self,
+        workload: &Workload,
+    ) -> Result<Vec<Claim>, BackendError> {
+        let (namespace, mut left) = (self.place_of(workload), Vec::new());
+        for set in workload
+            .components
+            .iter()
+            .filter(|one| templates_of(one).next().is_some())
+        {
+            let object = reference(set)?;
+            let (resource, _) = self
+                .cluster
+                .resource(&object.api_version, &object.kind)
+                .await?;
+            let api = self.api(&resource, Some(&namespace));
+            if call_unless(404, &object.to_string(), api.get(&object.name))
+                .await?
+                .is_some()
+            {
+                continue;
+            }
+            let selector = set["spec"]["selector"]["matchLabels"].as_object();
+            for claim in self.lists(&namespace, false).await?.claims {
+                let name = claim.name_any();
+                let has = |(key, value): (&String, &Value)| {
+                    claim.labels().get(key).is_some_and(|own| value == own)
+                };
+                if templates_of(set).any(|template| is_numbered(&name, &template))
+                    && selector.into_iter().flatten().all(has)
+                {
+                    let (location, source) = (format!("{namespace}/{name}"), title(set));
+                    left.push(Claim {
+                        name,
+                        location,
+                        source,
+                        outlasts: true,
+                    });
+                }
+            }
+        }
+        Ok(left)
+    }
+
+    async fn lists(&self, namespace: &str, with_pods: bool) -> Result<Lists, BackendError> {
+        let api = self.core(CLAIM, Some(namespace)).await?;
+        let params = ListParams::default().labels(&format!("!{KEPT_LABEL}"));
+        let claims = call("reading the claims", api.list(&params)).await?.items;
+        let mut lists = Lists {
+            claims,
+            ..Lists::default()
+        };
+        lists
+            .claims
+            .retain(|claim| claim.metadata.deletion_timestamp.is_none());
+        if with_pods && !lists.claims.is_empty() {
+            let api = self.core("Pod", Some(namespace)).await?;
+            lists.pods = call("listing pods", api.list(&ListParams::default().match_any()))
+                .await?
+                .items;
+            lists
+                .pods
+                .retain(|pod| mounted_by(&pod.data["spec"]).next().is_some());
+        }
+        Ok(lists)
+    }
+
+    async fn related_claims<'a>(
         &self,
         ledger: &Ledger,
-    ) -> Result<Vec<(DynamicObject, Relation)>, BackendError> {
-        if !ledger.objects.iter().any(may_have_claims) {
+        lists: &'a Lists,
+    ) -> Result<Vec<(&'a DynamicObject, Relation)>, BackendError> {
+        if lists.claims.is_empty() {
             return Ok(Vec::new());
         }
-        let api = self.core(CLAIM, Some(&ledger.namespace)).await?;
-        let params = ListParams::default().labels(&format!("!{KEPT_LABEL}"));
-        let mut claims = call("reading the claims", api.list(&params)).await?.items;
-        claims.retain(|claim| claim.metadata.deletion_timestamp.is_none());
-        if claims.is_empty() {
-            return Ok(Vec::new());
-        }
-        let (templates, mounts) = (self.templates(ledger).await?, self.mounts(ledger).await?);
-        let has_custom = ledger
-            .objects
-            .iter()
-            .any(|object| is_custom(&object.api_version));
+        let (templates, mounts) = (
+            self.templates(ledger).await?,
+            self.mounts(ledger, &lists.pods).await?,
+        );
+        let has_custom = has_custom(ledger);
         let mut related = Vec::new();
-        for claim in claims {
+        for claim in &lists.claims {
+            // The object that will use it may not exist yet.
+            let reused = claim.annotations().get(REUSED_ANNOTATION);
+            let reused = reused.and_then(|note| note.strip_prefix(&format!("{} ", ledger.uid)));
+            let reused = reused.map(|source| Relation::Created(source.to_owned(), true));
             let name = claim.name_any();
             let is_listed = ledger
                 .objects
@@ -154,16 +273,14 @@ impl Inner {
                     .any(|owner| owner.kind == "Pod")
             {
                 // The volume of a pod ends with it.
-                None
+                reused
             } else {
                 let root = self
                     .root_of(&claim.metadata)
                     .await?
                     .filter(|(uid, _)| *uid == ledger.uid);
-                let reused = claim.annotations().get(REUSED_ANNOTATION);
-                let reused = reused.and_then(|note| note.strip_prefix(&format!("{} ", ledger.uid)));
                 root.map(|(_, source)| Relation::Created(source, false))
-                    .or_else(|| Some(Relation::Created(reused?.to_owned(), true)))
+                    .or(reused)
                     .or_else(|| mounts.get(&name).cloned())
             };
             related.extend(relation.map(|relation| (claim, relation)));
@@ -195,21 +312,13 @@ impl Inner {
     }
 
     /// The claims that the pods of an application's custom objects mount.
-    async fn mounts(&self, ledger: &Ledger) -> Result<BTreeMap<String, Relation>, BackendError> {
+    async fn mounts(
+        &self,
+        ledger: &Ledger,
+        pods: &[DynamicObject],
+    ) -> Result<BTreeMap<String, Relation>, BackendError> {
         let mut mounts = BTreeMap::new();
-        if !ledger
-            .objects
-            .iter()
-            .any(|object| is_custom(&object.api_version))
-        {
-            return Ok(mounts);
-        }
-        let api = self.core("Pod", Some(&ledger.namespace)).await?;
-        for pod in call("listing pods", api.list(&ListParams::default().match_any())).await? {
-            let claims: Vec<&str> = mounted_by(&pod.data["spec"]).collect();
-            if claims.is_empty() {
-                continue;
-            }
+        for pod in pods {
             let Some((_, source)) = self
                 .root_of(&pod.metadata)
                 .await?
@@ -221,7 +330,7 @@ impl Inner {
                 .owner_references()
                 .iter()
                 .any(|owner| owner.kind == STATEFUL_SET);
-            for claim in claims {
+            for claim in mounted_by(&pod.data["spec"]) {
                 let is_created = is_of_set && claim.ends_with(&format!("-{}", pod.name_any()));
                 let relation = if is_created {
                     Relation::Created(source.clone(), true)

@@ -101,6 +101,7 @@ impl Inner {
             promised: parking_lot::Mutex::default(),
             owners: parking_lot::Mutex::default(),
             troubled,
+            listed: tokio::sync::Mutex::default(),
             may_rebind: parking_lot::Mutex::default(),
             changes,
         });

@@ -474,7 +474,7 @@ impl Inner {
             .as_ref()
             .and_then(|labels| labels.get(UID_LABEL))
             .is_some_and(|label| *label == uid.to_string());
-        if !ours {
+        if !ours || self.holds_kept_claim(object, &found).await? {
             return Ok(true);
         }
         let goes = found.metadata.deletion_timestamp.is_some();

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use super::Inner;
 use crate::cluster::{call, call_unless};
-use crate::ledger::{FEDERATION_LABEL, SITE_LABEL, UID_LABEL};
+use crate::ledger::{FEDERATION_LABEL, ObjectRef, SITE_LABEL, UID_LABEL};
 
 /// The label of kept claims. Its value is the reason.
 pub(super) const KEPT_LABEL: &str = "krake.dev/kept";
@@ -98,6 +98,24 @@ impl Inner {
             }
         }
         Ok(volumes)
+    }
+
+    /// Whether an object is the persistent volume of a kept claim. Kubernetes would not let it go.
+    pub(super) async fn holds_kept_claim(
+        &self,
+        object: &ObjectRef,
+        found: &DynamicObject,
+    ) -> Result<bool, BackendError> {
+        let text = |key: &str| found.data["spec"]["claimRef"][key].as_str();
+        let Some((namespace, name)) = text("namespace")
+            .zip(text("name"))
+            .filter(|_| object.kind == VOLUME)
+        else {
+            return Ok(false);
+        };
+        let api = self.core(CLAIM, Some(namespace)).await?;
+        let claim = call_unless(404, "reading a claim", api.get(name)).await?;
+        Ok(claim.is_some_and(|claim| claim.labels().contains_key(KEPT_LABEL)))
     }
 
     /// Whether the driver may give a persistent volume to another claim.

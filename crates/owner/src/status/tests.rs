@@ -293,6 +293,35 @@ fn a_spec_of_a_newer_version_starts_nowhere_and_stays_where_it_runs() {
 }
 
 #[test]
+fn a_word_about_volumes_that_needed_no_move_allows_no_later_one() {
+    let pin = json!({"site": "site1", "volumes": "kept", "requestedAt": "2026-01-01T00:00:00Z"});
+    let placement = json!({"weights": {"carbon": 1.0}, "pin": pin});
+    let extra = json!({"source": volume(), "failover": {"mode": "prompt"}, "placement": placement});
+    let mut play = Play::with(&[20.0, 300.0], extra);
+    let pin = play.app.policy.pin.take();
+    play.settle();
+    play.app.policy.pin = pin;
+    for _ in 0..2 {
+        play.report(1, ReportedState::Ready);
+        play.settle();
+    }
+    play.world.lost.insert(node(1));
+    for _ in 0..2 {
+        play.pass(60_000);
+        play.settle();
+        play.report(2, ReportedState::Ready);
+    }
+    play.world.lost.clear();
+    for _ in 0..3 {
+        play.report(1, ReportedState::Gone);
+        play.report(2, ReportedState::Ready);
+        play.pass(60_000);
+        play.settle();
+    }
+    assert_eq!(play.copies(), "site2:active");
+}
+
+#[test]
 fn an_application_that_left_its_data_behind_says_where_that_was() {
     let extra = json!({"source": volume(), "failover": {"mode": "prompt"}});
     let mut play = Play::with(&[20.0, 300.0], extra);

@@ -344,6 +344,7 @@ impl Simulation {
                         .change(VolumeChange::Delete(volume));
                     continue;
                 }
+                Chore::Renew(_) => unreachable!("no application only names a claim"),
                 Chore::Publish(spec) => (spec, Some(None)),
                 Chore::Announce(spec) => (spec, Some(Some(now))),
                 Chore::Withdraw(spec) => (spec, None),

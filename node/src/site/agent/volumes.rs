@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use krake_agent::orders::{LAST, Run};
-use krake_agent::volumes::{Chore, Disposal, Published, Volumes, chores};
-use krake_driver::{BackendError, Code, VolumeChange};
+use krake_agent::volumes::{Chore, Disposal, Published, Reuse, Volumes, chores};
+use krake_driver::{BackendError, Claim, Code, VolumeChange};
 use krake_model::AppKey;
 use krake_model::application::Assignment;
 use krake_model::decision::Target;
@@ -14,6 +14,7 @@ use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::Claims;
 use tracing::{debug, info};
 
+use super::reconcile::workload_of;
 use super::{Agent, SiteBackend};
 use crate::clock::now;
 use crate::rpc::client::ask_within;
@@ -28,29 +29,34 @@ const SOON: Duration = Duration::from_secs(1);
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 
 impl Agent {
-    /// Changes the volumes of a copy as `decide` says. For a copy without claims, the kept
-    /// volumes are read only if that `is_needed`.
+    /// Changes the volumes of a copy as `decide` says. `claims` are those of the copy. Unless it
+    /// `is_new`, the kept volumes are read again only if the known ones call for a change.
     async fn change_volumes(
         &self,
         backend: &SiteBackend,
-        assignment: &Assignment,
-        is_needed: bool,
-        decide: impl FnOnce(&Volumes<'_>) -> Result<Vec<VolumeChange>, BackendError>,
+        (assignment, claims): (&Assignment, &[Claim]),
+        is_new: bool,
+        decide: impl Fn(&Volumes<'_>) -> Result<Vec<VolumeChange>, BackendError>,
     ) -> Result<(), BackendError> {
-        let claims = &backend.driver.claims(assignment.uid).await?;
-        if claims.is_empty() && !is_needed {
+        let keep_for = backend.keep_volumes_for;
+        let decide = |kept: &[KeptVolume]| {
+            decide(&Volumes {
+                assignment,
+                claims,
+                kept,
+                now: now(),
+                keep_for,
+            })
+        };
+        let mut known = backend.kept.lock().await;
+        if !is_new
+            && known
+                .as_deref()
+                .is_some_and(|kept| decide(kept) == Ok(Vec::new()))
+        {
             return Ok(());
         }
-        let mut known = backend.kept.lock().await;
-        let kept = &backend.driver.kept_volumes().await?;
-        let keep_for = backend.keep_volumes_for;
-        for change in decide(&Volumes {
-            assignment,
-            claims,
-            kept,
-            now: now(),
-            keep_for,
-        })? {
+        for change in decide(known.insert(backend.driver.kept_volumes().await?))? {
             *known = None;
             self.inner.volumes.notify_one();
             backend.driver.change_volume(&change).await?;
@@ -72,12 +78,26 @@ impl Agent {
         run: &Run,
         is_new: bool,
     ) -> Result<(), BackendError> {
-        let wanted = Claims::of(&run.assignment.manifests);
-        let is_needed = wanted.has_data() || !wanted.custom.is_empty();
-        let site = &self.inner.federation.site;
-        let decide = |volumes: &Volumes<'_>| volumes.before_apply(&wanted, run.reuse, is_new, site);
-        self.change_volumes(backend, &run.assignment, is_needed, decide)
-            .await
+        let (federation, assignment) = (&self.inner.federation, &run.assignment);
+        let wanted = Claims::of(&assignment.manifests);
+        let claims = backend.driver.claims(assignment.uid).await?;
+        if claims.is_empty() && !wanted.has_data() && wanted.custom.is_empty() {
+            return Ok(());
+        }
+        let copy = (assignment, &claims[..]);
+        let reuse = match run.reuse {
+            // An owner of version 0.4 does not say where the newest data is.
+            Reuse::Inherited if !federation.not_reading(formats::VOLUMES).is_empty() => Reuse::Last,
+            reuse => reuse,
+        };
+        if is_new && reuse == Reuse::Nothing {
+            let left = backend.driver.left_claims(&workload_of(assignment)).await?;
+            self.change_volumes(backend, copy, false, |volumes| Ok(volumes.keep_left(&left)))
+                .await?;
+        }
+        let decide =
+            |volumes: &Volumes<'_>| volumes.before_apply(&wanted, reuse, is_new, &federation.site);
+        self.change_volumes(backend, copy, is_new, decide).await
     }
 
     /// Keeps the volumes of a copy that is being removed.
@@ -92,9 +112,8 @@ impl Agent {
             let observed = backend.driver.observe_one(noted.uid).await?;
             noted.epoch = observed.map(|observed| observed.epoch).unwrap_or_default();
         }
-        let has_own = |kept: &Vec<KeptVolume>| kept.iter().any(|one| one.keeping.uid == noted.uid);
-        let is_needed = backend.kept.lock().await.as_ref().is_none_or(has_own);
-        self.change_volumes(backend, &noted, is_needed, |volumes| {
+        let claims = backend.driver.claims(noted.uid).await?;
+        self.change_volumes(backend, (&noted, &claims), false, |volumes| {
             Ok(volumes.before_removal(disposal))
         })
         .await
@@ -116,11 +135,13 @@ impl Agent {
             .iter()
             .filter(|volume| volume.keeping.app == *app);
         let own: Vec<KeptVolume> = own.cloned().collect();
+        // The catalog may take long to answer.
+        drop(known);
         let catalog = &self.inner.federation.catalog;
         let chores = self.chores(&backend.name, &own, &volumes::of_app(catalog, app));
         for chore in chores
             .iter()
-            .filter(|chore| !matches!(chore, Chore::Delete(_)))
+            .filter(|chore| !matches!(chore, Chore::Delete(_) | Chore::Renew(_)))
         {
             self.do_chore(Some(backend), chore).await?;
         }
@@ -172,7 +193,20 @@ impl Agent {
                 self.inner.volumes.notify_one();
                 Ok(())
             }
-            (Chore::Delete(_), None) => Ok(()),
+            (Chore::Renew(volume), Some(backend)) => {
+                // Under the lock, no copy takes the volume in the meantime.
+                let mut known = backend.kept.lock().await;
+                if known
+                    .take()
+                    .is_some_and(|kept| kept.iter().any(|one| one.id == volume.id))
+                {
+                    let keep = VolumeChange::Keep(volume.location.clone(), volume.keeping.clone());
+                    backend.driver.change_volume(&keep).await?;
+                }
+                self.inner.volumes.notify_one();
+                Ok(())
+            }
+            (Chore::Delete(_) | Chore::Renew(_), None) => Ok(()),
         };
         written.map_err(|error| {
             BackendError::new(
@@ -188,7 +222,8 @@ impl Agent {
             return Ok(true);
         }
         let mut known = backend.kept.lock().await;
-        let kept = known.insert(backend.driver.kept_volumes().await?);
+        let kept = &known.insert(backend.driver.kept_volumes().await?).clone();
+        drop(known);
         let mut ends = kept.iter().filter_map(|volume| volume.keeping.until);
         let mut is_soon = ends.any(|end| {
             end.as_millis().abs_diff(now().as_millis()) < 2 * INTERVAL.as_millis() as u64
@@ -243,12 +278,12 @@ impl Agent {
                     }
                 }
             };
+            tokio::time::sleep(SOON / 10).await;
             tokio::select! {
                 () = changed => {}
                 () = self.inner.volumes.notified() => {}
                 () = tokio::time::sleep(pause) => {}
             }
-            tokio::time::sleep(SOON / 10).await;
         }
     }
 

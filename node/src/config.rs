@@ -803,7 +803,7 @@ mod tests {
 
     #[test]
     fn the_examples_of_the_manual_are_valid() {
-        const MANUAL: &str = include_str!("../../docs/metrics.md");
+        const MANUAL: &str = include_str!("../../docs/operate/metric-sources.md");
         let blocks = MANUAL.split("```toml\n").skip(1);
         let blocks = blocks.filter_map(|block| block.split("```").next());
         let blocks: Vec<&str> = blocks.filter(|block| block.contains("[[")).collect();

@@ -15,6 +15,17 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get]
+  # To see whether claims would get volumes and devices. Without these rights, an application that
+  # names a missing class waits here until its `readyTimeout`, and only then tries the next site.
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses]
+    verbs: [list]
+  - apiGroups: [resource.k8s.io]
+    resources: [deviceclasses]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [list]
   # To set a kept volume aside. Without this right, an application that returns to this site with
   # empty volumes waits until its user has deleted the kept ones.
   - apiGroups: [""]

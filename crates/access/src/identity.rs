@@ -1,5 +1,7 @@
 //! Users, the issuers that vouch for others, and what a client needs to log in.
 
+use std::collections::BTreeMap;
+
 use krake_model::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -103,13 +105,25 @@ pub struct Oidc {
     pub url: String,
     /// The public client that is registered for the federation. Tokens must have it as audience.
     pub client_id: String,
+    /// The client's secret, for providers that give one to programs on users' machines, such as
+    /// Google. Nodes tell it to every client, so never use that of a confidential client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_secret: Option<String>,
+    /// The address on the user's machine to which the browser returns, exactly as it is registered.
+    /// The default is `http://127.0.0.1:8000/callback`, with another port if that one is taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect_url: Option<String>,
+    /// Further parameters of the login page, such as `prompt: consent`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parameters: BTreeMap<String, String>,
     /// Scopes that `krakectl login` asks for besides `openid`, such as `email` or `offline_access`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scopes: Vec<String>,
     /// The claim with the user's name. The default is `sub`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub username_claim: Option<String>,
-    /// The claim with the user's groups. The default is `groups`.
+    /// The claim with the user's groups, or a path such as `realm_access.roles`. The default is
+    /// `groups`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub groups_claim: Option<String>,
     /// Certificates (PEM) that sign the provider's own, if the system's do not.
@@ -118,8 +132,8 @@ pub struct Oidc {
 }
 
 impl IssuerSpec {
-    /// The principal for a user and groups of the issuer with the name `issuer`. Reserved groups are
-    /// left out.
+    /// The principal for a user and groups of the issuer with the name `issuer`. Reserved groups
+    /// are left out.
     ///
     /// # Errors
     /// When the user's name is empty or reserved.

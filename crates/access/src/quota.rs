@@ -6,11 +6,14 @@ use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use krake_workload::pods::pods_of;
 use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
 use krake_workload::scalers::scalers_of;
+use krake_workload::{digest, is_custom, list, title};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The resource that counts applications.
 pub const APPLICATIONS: &str = "count/applications.krake.dev";
+/// How many objects that cannot be counted are named.
+const WARNINGS_MAX: usize = 5;
 
 /// Amounts by resource: millicores for `cpu`, and whole units for all others.
 pub type Amounts = BTreeMap<String, u64>;
@@ -20,7 +23,7 @@ pub type Amounts = BTreeMap<String, u64>;
 pub struct Demand {
     /// The requests of the most pods that it can have.
     pub amounts: Amounts,
-    /// `cpu` or `memory`, if a pod does not request it and so could take any amount.
+    /// `cpu` or `memory`, if a container does not request it and so could take any amount.
     pub unstated: BTreeSet<String>,
 }
 
@@ -75,30 +78,69 @@ pub fn combine(all: &mut Amounts, more: &Amounts, with: fn(u64, u64) -> u64) {
     }
 }
 
-/// What an Application takes. An autoscaled object counts with the most pods that it can get.
+/// What an Application takes. An autoscaled object counts with the most pods that it can get, a
+/// DaemonSet with those that it has at its site, and a completed Job not at all.
 pub fn demand(application: &Value) -> Demand {
     let manifests = application["spec"]["source"]["manifests"].as_array();
     let manifests = manifests.map_or(&[][..], Vec::as_slice);
     let mut demand = Demand::default();
+    let (status, completed) = (
+        &application["status"],
+        list(&application["status"], "completedJobs"),
+    );
     for manifest in manifests {
         let Ok(Some(pods)) = pods_of(manifest) else {
             continue;
         };
         let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.most);
-        let count = scaled.fold(pods.count, u64::max);
+        let daemons = status["daemonPods"][title(manifest)].as_u64();
+        let count = scaled.chain(daemons).fold(pods.count, u64::max);
+        let lacks = |resource: &&str| count > 0 && !states(&pods.template["spec"], resource);
+        let unstated = [CPU, MEMORY].into_iter().filter(lacks);
+        demand.unstated.extend(unstated.map(str::to_owned));
+        if !completed.is_empty() && completed.contains(&digest(manifest).into()) {
+            continue;
+        }
         let each = Requests::of(&pods.template["spec"], &Value::Null)
             .amounts
             .into_iter();
         let mut each: Amounts = each.map(|(name, one)| (name.to_string(), one)).collect();
-        let lacks = |resource: &&str| count > 0 && !each.contains_key(*resource);
-        let unstated = [CPU, MEMORY].into_iter().filter(lacks);
-        demand.unstated.extend(unstated.map(str::to_owned));
         each.values_mut()
             .for_each(|one| *one = one.saturating_mul(count));
         combine(&mut demand.amounts, &each, u64::saturating_add);
     }
     demand.amounts.insert(APPLICATIONS.to_owned(), 1);
     demand
+}
+
+/// Whether a pod as a whole, or each of its containers, has a request or a limit for a resource.
+fn states(spec: &Value, resource: &str) -> bool {
+    let has = |one: &Value| {
+        ["requests", "limits"]
+            .iter()
+            .any(|key| !one["resources"][key][resource].is_null())
+    };
+    let mut containers = list(spec, "initContainers")
+        .iter()
+        .chain(list(spec, "containers"));
+    has(spec) || containers.all(has)
+}
+
+/// Warnings about the objects of an Application whose pods a quota cannot count beforehand.
+pub fn uncounted(application: &Value) -> Vec<String> {
+    let manifests = list(&application["spec"]["source"], "manifests").iter();
+    let why = |manifest: &Value| match pods_of(manifest) {
+        Ok(Some(pods)) if pods.everywhere => Some(format!(
+            "{} has a pod on each machine of its site. The quota counts one until it runs, and then all of them",
+            title(manifest)
+        )),
+        Ok(None) if manifest["apiVersion"].as_str().is_some_and(is_custom) => Some(format!(
+            "the quota does not count pods that an operator creates for {}",
+            title(manifest)
+        )),
+        _ => None,
+    };
+    manifests.filter_map(why).take(WARNINGS_MAX).collect()
 }
 
 /// One entry of a quota's `spec.hard`.
@@ -133,7 +175,8 @@ fn of(amounts: &Amounts, resource: &str) -> u64 {
     amounts.get(resource).copied().unwrap_or(0)
 }
 
-/// Whether an application takes more of a limited resource than before. Only then can it be refused.
+/// Whether an application takes more of a limited resource than before. Only then can it be
+/// refused.
 pub fn grows(limits: &[Limit], old: &Demand, new: &Demand) -> bool {
     limits.iter().any(|Limit { resource, .. }| {
         of(&new.amounts, resource) > of(&old.amounts, resource)
@@ -147,7 +190,7 @@ pub fn refusal(limits: &[Limit], others: &Amounts, old: &Demand, new: &Demand) -
         let Limit { quota, key, resource, most } = limit;
         if new.unstated.contains(resource) && new != old {
             return Some(format!(
-                "failed quota: {quota}: it limits {key}, so every pod must request {resource}: set resources.requests.{resource}"
+                "failed quota: {quota}: it limits {key}, so every container must request {resource}: set resources.requests.{resource}"
             ));
         }
         let (wanted, used) = (of(&new.amounts, resource), of(others, resource));
@@ -192,6 +235,22 @@ mod tests {
         assert_eq!(json!(app(&[web(2, &pod), scaler]).amounts), counted);
         let whole = json!({"containers": [cpu("1")], "resources": {"requests": {"cpu": 3}}});
         assert_eq!(app(&[web(2, &whole)]).amounts["cpu"], 6000);
+    }
+
+    #[test]
+    fn jobs_daemons_and_containers_count_as_in_kubernetes() {
+        let of = |version: &str, kind: &str, containers: Value| {
+            json!({"apiVersion": version, "kind": kind,
+            "metadata": {"name": "x"}, "spec": {"template": {"spec": {"containers": containers}}}})
+        };
+        let job = of("batch/v1", "Job", json!([cpu("3")]));
+        let daemons = of("apps/v1", "DaemonSet", json!([cpu("100m"), {}]));
+        let mut app = json!({"spec": {"source": {"manifests": [job, daemons]}}});
+        assert_eq!(demand(&app).amounts["cpu"], 3100);
+        assert!(demand(&app).unstated.contains("cpu"));
+        assert!(uncounted(&app)[0].starts_with("DaemonSet/x has a pod on each machine"));
+        app["status"] = json!({"completedJobs": [digest(&job)], "daemonPods": {"DaemonSet/x": 5}});
+        assert_eq!(demand(&app).amounts["cpu"], 500);
     }
 
     #[test]

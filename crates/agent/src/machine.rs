@@ -32,7 +32,7 @@ pub enum State<'a> {
     Stranded,
     /// Nothing of it exists.
     Absent,
-    /// This process has not applied its assignment.
+    /// This process has not applied all of its assignment.
     Outdated(&'a Observed),
     /// Another client has changed it.
     Drifted(&'a Observed),
@@ -98,7 +98,9 @@ impl Machine {
         match observed {
             None if begun.zip(now).is_some_and(|(begun, now)| begun != now) => State::Stranded,
             None => State::Absent,
-            Some(observed) if self.applied != Some(assignment.epoch) => State::Outdated(observed),
+            Some(observed) if self.applied != Some(assignment.epoch) || observed.continues => {
+                State::Outdated(observed)
+            }
             Some(observed) if observed.drifted => State::Drifted(observed),
             Some(observed) => State::Applied(observed),
         }
@@ -147,7 +149,9 @@ impl Machine {
             State::Stranded | State::Absent => self.applied == Some(assignment.epoch),
         };
         let mut manifests = assignment.manifests.clone();
-        if self.applied.is_none() {
+        if self.applied.is_none()
+            || matches!(state, State::Outdated(observed) if observed.continues)
+        {
             // The driver keeps the number of an object that exists already.
             replicas::start_with(&mut manifests, &run.replicas);
         }

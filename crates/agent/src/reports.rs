@@ -48,6 +48,12 @@ impl Reports<'_> {
             has_data: observed.has_data,
             works: observed.works && state == ReportedState::Progressing,
             replicas: replicas::scaled(&self.assignment.manifests, &observed.replicas),
+            daemons: observed
+                .replicas
+                .iter()
+                .filter(|(title, _)| title.starts_with("DaemonSet/"))
+                .map(|(title, pods)| (title.clone(), *pods))
+                .collect(),
             claims: observed.claims.clone(),
             completed: observed.completed.clone(),
             ..self.state(state, observed.message.clone())

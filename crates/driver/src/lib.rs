@@ -137,8 +137,8 @@ pub struct Observed {
     pub ready: u32,
     /// Number of pods (or objects) that should be ready.
     pub wanted: u32,
-    /// Number of pods that each component should have, for components where it can be changed, such
-    /// as `Deployment/web`. An autoscaler may have changed it.
+    /// Number of pods that each component should have, for components where it can change, such as
+    /// `Deployment/web` with its autoscaler or `DaemonSet/log`.
     pub replicas: BTreeMap<String, u32>,
     /// Where the application is inside the backend: a Kubernetes namespace.
     pub namespace: String,
@@ -160,6 +160,9 @@ pub struct Observed {
     pub homeless: bool,
     /// Another client changed or removed some of its objects. The node applies it again.
     pub drifted: bool,
+    /// The last apply has stopped at a component that had to end first, and another one would get
+    /// further now. The node applies it again.
+    pub continues: bool,
 }
 
 impl Observed {
@@ -182,6 +185,7 @@ impl Observed {
             completed: BTreeSet::new(),
             homeless: false,
             drifted: false,
+            continues: false,
         }
     }
 }
@@ -291,7 +295,14 @@ pub trait Backend: Send + Sync + 'static {
         true
     }
 
-    /// Checks whether the site's policy admits a workload. Changes nothing.
+    /// The rights that the driver lacks for checks that it can do without, such as `list
+    /// storageclasses`.
+    async fn missing_rights(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Checks whether the site's policy and the backend admit a workload, and learns for
+    /// [`Backend::fits`] what the backend would change in it. What cannot be checked is admitted.
     ///
     /// # Errors
     /// Why the workload is not admitted.
@@ -307,7 +318,8 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Code::NoCapacity`] with a reason for people that has the numbers, such as "none of 5
-    /// machines has 8 CPU free; the largest gap is 6.5".
+    /// machines has 8 CPU free; the largest gap is 6.5". [`Code::Forbidden`] if a quota of the
+    /// backend is in the way.
     async fn fits(
         &self,
         workload: &Workload,
@@ -340,8 +352,9 @@ pub trait Backend: Send + Sync + 'static {
     /// Makes the backend run exactly this workload: applies every component, and removes objects
     /// that an earlier version had and this one does not.
     ///
-    /// Idempotent. Returns when the backend has accepted everything, which is before it is ready.
-    /// The call may be cancelled at any point and repeated.
+    /// Idempotent. Returns when the backend has accepted everything, which is before it is ready,
+    /// or when the rest has to wait (see [`Observed::continues`]). The call may be cancelled at any
+    /// point and repeated.
     ///
     /// # Errors
     /// The first component that could not be applied. Those already applied stay, and the next call

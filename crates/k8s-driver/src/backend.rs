@@ -1,13 +1,19 @@
 //! [`KubernetesBackend`]: a cluster behind the driver interface.
 
+mod apply;
 mod claims;
+mod classes;
 mod connection;
 mod demand;
+mod dry_run;
+mod hooks;
 mod names;
 mod namespaces;
 mod objects;
 mod observe;
 mod pods;
+mod probes;
+mod quotas;
 mod refusals;
 mod removal;
 mod volumes;
@@ -19,15 +25,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use futures::future::{BoxFuture, FutureExt};
-use futures::stream::{self, StreamExt, TryStreamExt};
 use krake_driver::{
     Answer, Backend, BackendError, Claim, Code, Deletion, Instance, Inventory, Observed, Phase,
     Survey, Trial, VolumeChange, Workload,
 };
 use krake_model::volume::KeptVolume;
 use krake_model::{AppKey, AppUid, Epoch, FederationId};
-use krake_workload::{digest, is_custom};
+use krake_workload::hooks::Chart;
+use krake_workload::is_custom;
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
 use parking_lot::{Mutex, RwLock};
@@ -40,10 +45,10 @@ use self::connection::Complaint;
 pub(crate) use self::connection::client_of;
 use self::demand::Promised;
 use self::namespaces::admit_namespace;
-use self::objects::{DEFINITION, Fingerprint, brought, reference, taken, waves};
+use self::objects::{Fingerprint, brought, reference};
 use self::refusals::Podless;
 use crate::cache::{Cache, Noticed};
-use crate::capacity::{Capacity, Changed};
+use crate::capacity::{Capacity, Changed, Used};
 use crate::cluster::{Cluster, call, call_unless};
 use crate::fit::{self, ClusterState, Growth, Snapshot, Volumes};
 use crate::kind_name::KindName;
@@ -125,6 +130,8 @@ struct Known {
     /// When the driver began to apply this version of the application.
     begun_at: Option<Instant>,
     podless: BTreeMap<ObjectRef, Podless>,
+    /// The last hook that the watch has shown at its end. The cluster may have removed it since.
+    ended_hook: Option<Arc<Value>>,
 }
 
 impl Known {
@@ -143,6 +150,7 @@ impl Known {
             was_ready: false,
             begun_at: None,
             podless: BTreeMap::new(),
+            ended_hook: None,
         }
     }
 }
@@ -169,6 +177,9 @@ struct Inner {
     capacity: std::sync::OnceLock<Arc<Capacity>>,
     /// What the workloads need to which room was promised when the last question came.
     promised: Mutex<BTreeMap<AppUid, Promised>>,
+    probed: Mutex<probes::Probed>,
+    /// The namespaces in which the driver has, or had, applications.
+    used: Used,
     owners: Mutex<pods::Owners>,
     troubled: mpsc::Sender<Changed>,
     /// Whether the driver may patch persistent volumes, and when it has tried that.
@@ -228,6 +239,30 @@ impl KubernetesBackend {
             admitted: namespaces.into(),
             ..self
         }
+    }
+
+    /// Checks the site's policy for the namespace and the kinds of a workload.
+    async fn admit_objects(&self, inner: &Inner, workload: &Workload) -> Result<(), BackendError> {
+        admit_namespace(&self.admitted, &workload.app.namespace)?;
+        // A copy that runs stays, and gets new versions.
+        let is_known = inner.known.lock().contains_key(&workload.uid);
+        if workload.exclusive.is_some() && !is_known {
+            leases::require_guard(&inner.cluster).await?;
+        }
+        for manifest in Chart::of(&workload.components).all() {
+            let object = reference(manifest)?;
+            let found = inner
+                .cluster
+                .resource(&object.api_version, &object.kind)
+                .await;
+            let namespaced = match (found, brought(workload, &object)) {
+                (Ok((_, namespaced)), _) => namespaced,
+                (Err(error), Some(namespaced)) if error.code == Code::Unsupported => namespaced,
+                (Err(error), _) => return Err(error),
+            };
+            inner.admit_kind(&object, namespaced)?;
+        }
+        Ok(())
     }
 
     fn inner(&self) -> Arc<Inner> {
@@ -306,6 +341,7 @@ impl Inner {
                     for object in &ledger.objects {
                         self.watch(object).await;
                     }
+                    self.used.lock().insert(ledger.namespace.clone());
                     self.known.lock().entry(ledger.uid).or_insert(Known::at_cluster(ledger));
                 }
                 self.tell_unknown_kinds();
@@ -388,235 +424,6 @@ impl Inner {
         call(what, api.patch(&name, &params, &Patch::Apply(&object))).await?;
         Ok(())
     }
-
-    /// Marks an application as being applied, unless another one has an object that it brings.
-    ///
-    /// This happens under one lock: of two applications that arrive at the same time, only one may
-    /// claim an object.
-    fn claim(
-        &self,
-        noted: &Ledger,
-        fresh: &[&ObjectRef],
-        manifests: &BTreeMap<ObjectRef, String>,
-    ) -> Result<(), BackendError> {
-        let mut known = self.known.lock();
-        let others = known
-            .values()
-            .map(|known| &known.ledger)
-            .filter(|ledger| ledger.uid != noted.uid && ledger.namespace == noted.namespace);
-        for ledger in others {
-            let has = |fresh: &ObjectRef| ledger.objects.iter().any(|object| object.is(fresh));
-            if let Some(object) = fresh.iter().find(|object| has(object)) {
-                return Err(taken(object, &ledger.app.to_string()));
-            }
-        }
-        let entry = known.entry(noted.uid).or_insert_with(|| Known {
-            noted: false,
-            begun_at: Some(Instant::now()),
-            ..Known::at_cluster(noted.clone())
-        });
-        entry.was_ready &= entry.ledger.epoch == noted.epoch;
-        if !entry.manifests.is_empty() && entry.manifests != *manifests {
-            entry.begun_at = Some(Instant::now());
-            entry.podless.clear();
-        }
-        entry.noted &= entry.ledger == *noted;
-        entry.ledger = noted.clone();
-        // Digests of another version say nothing about this one.
-        let is_same =
-            |object: &ObjectRef, digest: &mut String| manifests.get(object) == Some(digest);
-        entry.manifests.retain(is_same);
-        entry.applying = true;
-        entry.gone.clear();
-        entry.deleting_since = None;
-        Ok(())
-    }
-
-    /// Checks that the application may have its objects, and claims them.
-    ///
-    /// The objects of a later version are written to the ledger before they are applied. For a
-    /// first version, the caller writes the ledger at the same time as the objects: see
-    /// [`Begun::unnoted`].
-    async fn begin(&self, workload: &Workload) -> Result<Begun, BackendError> {
-        let objects: Vec<ObjectRef> = workload
-            .components
-            .iter()
-            .map(reference)
-            .collect::<Result<_, _>>()?;
-        let before = self.known.lock().get(&workload.uid).cloned();
-        // An application keeps its namespace even if the template has changed. Otherwise it would
-        // run twice.
-        let namespace = before.as_ref().map_or_else(
-            || self.namespace_for(&workload.app),
-            |known| known.ledger.namespace.clone(),
-        );
-        if let Some(before) = &before
-            && before.ledger.epoch > workload.epoch
-        {
-            return Err(outdated(before.ledger.epoch, workload.epoch));
-        }
-        let old: BTreeSet<ObjectRef> = before
-            .iter()
-            .flat_map(|known| known.ledger.objects.iter().cloned())
-            .collect();
-        self.ensure_namespace(&namespace, &workload.app).await?;
-        if before.is_none() && self.is_anothers(workload.uid, &namespace).await? {
-            return Err(BackendError::new(
-                Code::Forbidden,
-                format!(
-                    "another site has a copy of this application in namespace `{namespace}` of the same cluster; give each site its own `namespace_template` under `[[backends]]`, or, if that site is gone permanently, delete ConfigMap `{}` in that namespace",
-                    Ledger::name(workload.uid)
-                ),
-            ));
-        }
-        let fresh: Vec<&ObjectRef> = objects.iter().filter(|o| !old.contains(*o)).collect();
-        let dropped: Vec<ObjectRef> = old
-            .iter()
-            .filter(|old| !objects.iter().any(|object| object.is(old)))
-            .cloned()
-            .chain(left_lease(before.as_ref(), workload))
-            .collect();
-        // Objects whose manifest has changed run again.
-        let unchanged = |ended: fn(&Ledger) -> &[(ObjectRef, String)]| {
-            let ended = before.iter().flat_map(|known| ended(&known.ledger));
-            let same = |(object, noted): &&(ObjectRef, String)| {
-                let mut components = workload.components.iter();
-                components.any(|manifest| {
-                    *noted == digest(manifest) && ObjectRef::of(manifest).as_ref() == Some(object)
-                })
-            };
-            ended.filter(same).cloned().collect()
-        };
-        let noted = Ledger {
-            uid: workload.uid,
-            app: workload.app.clone(),
-            epoch: workload.epoch,
-            namespace: namespace.clone(),
-            objects: objects.iter().chain(&dropped).cloned().collect(),
-            finished: unchanged(|ledger| &ledger.finished),
-            failed: unchanged(|ledger| &ledger.failed),
-            exclusive: workload.exclusive.is_some(),
-        };
-        self.claim(&noted, &fresh, &manifests_of(workload))?;
-        // An object that was refused before is in the ledger, too, so only applied ones need no
-        // check.
-        let applied = before.as_ref().map(|known| &known.applied);
-        let is_ours =
-            |object: &&ObjectRef| applied.is_some_and(|applied| applied.contains_key(*object));
-        let checks: Vec<BoxFuture<'_, _>> = objects
-            .iter()
-            .filter(|object| !is_ours(object))
-            .map(|object| {
-                let is_new = !old.contains(object);
-                let check = self.check_owner(workload, object, &namespace, is_new);
-                check.boxed()
-            })
-            .collect();
-        let checks = stream::iter(checks).buffer_unordered(AT_ONCE);
-        let write = async {
-            match &before {
-                // The guard only sees what is in a ledger.
-                None if noted.exclusive => self.note(&noted, true).await,
-                None => Ok(()),
-                // If another client has changed the application, the ledger itself may be missing.
-                Some(known) if known.noted && !known.drifted && known.ledger == noted => Ok(()),
-                Some(known) => self.note(&noted, !known.noted).await,
-            }
-        };
-        // Both run at the same time. The ledger may list an object that turns out to belong to
-        // others: the driver only removes objects that carry the application's label.
-        let (checked, wrote) = tokio::join!(checks.try_collect::<()>(), write);
-        if let Err(error) = checked.and(wrote) {
-            // The listed objects stay claimed until the application is applied or deleted.
-            if let Some(entry) = self.known.lock().get_mut(&workload.uid) {
-                entry.applying = false;
-                entry.noted = false;
-            }
-            return Err(error);
-        }
-        Ok(Begun {
-            unnoted: (before.is_none() && !noted.exclusive).then(|| noted.clone()),
-            ledger: Ledger { objects, ..noted },
-            dropped,
-        })
-    }
-
-    async fn note(&self, ledger: &Ledger, new: bool) -> Result<(), BackendError> {
-        self.write_ledger(ledger, new).await?;
-        if let Some(entry) = self.known.lock().get_mut(&ledger.uid) {
-            entry.noted = entry.ledger == *ledger;
-        }
-        Ok(())
-    }
-
-    /// Applies all components in order. `applied` receives every object that was applied, also when
-    /// another one fails.
-    async fn apply_all(
-        &self,
-        workload: &Workload,
-        ledger: &Ledger,
-        applied: &Mutex<BTreeMap<ObjectRef, Fingerprint>>,
-    ) -> Result<(), BackendError> {
-        if ledger.exclusive {
-            let (uid, namespace) = (ledger.uid, &ledger.namespace);
-            leases::restart(&self.cluster, uid, namespace, &ledger.objects).await?;
-        }
-        for wave in waves(&workload.components) {
-            let calls: Vec<BoxFuture<'_, _>> = wave
-                .into_iter()
-                .map(|manifest| self.apply_one(workload, manifest, ledger).boxed())
-                .collect();
-            let mut results = stream::iter(calls).buffer_unordered(AT_ONCE);
-            let mut failed = None;
-            // Wait for all of them: calls under way may take effect even if one is refused.
-            while let Some(result) = results.next().await {
-                match result {
-                    Ok(Some((object, fingerprint))) => {
-                        if object.kind == DEFINITION {
-                            self.cluster.look_again();
-                        }
-                        applied.lock().insert(object, fingerprint);
-                    }
-                    Ok(None) => {}
-                    Err(error) => {
-                        failed.get_or_insert(error);
-                    }
-                }
-            }
-            if let Some(error) = failed {
-                return Err(error);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// An application that may be applied now.
-struct Begun {
-    /// The ledger after a successful apply.
-    ledger: Ledger,
-    /// Objects of the previous version that this one lacks.
-    dropped: Vec<ObjectRef>,
-    /// The ledger of a first version, to be written while its objects are applied.
-    ///
-    /// This is safe, because no earlier objects have to be remembered. If the apply is interrupted,
-    /// the node still has the assignment and passes it to [`Backend::adopt`].
-    unnoted: Option<Ledger>,
-}
-
-/// The Lease of an application that was exclusive until now.
-fn left_lease(before: Option<&Known>, workload: &Workload) -> Option<ObjectRef> {
-    let was_exclusive = before.is_some_and(|before| before.ledger.exclusive);
-    let is_left = was_exclusive && workload.exclusive.is_none();
-    is_left.then(|| leases::lease_of(workload.uid))
-}
-
-/// The objects of a workload, with the digests of their manifests.
-fn manifests_of(workload: &Workload) -> BTreeMap<ObjectRef, String> {
-    let components = workload.components.iter();
-    components
-        .filter_map(|manifest| Some((ObjectRef::of(manifest)?, digest(manifest))))
-        .collect()
 }
 
 fn outdated(newest: Epoch, asked: Epoch) -> BackendError {
@@ -644,8 +451,8 @@ impl Backend for KubernetesBackend {
         let inner = self.living().await?;
         let kinds = inner.cluster.kinds().await?;
         let growth = self.growth.as_deref();
-        let room = inner.capacity().ask(growth, fit::summary).await?;
         inner.load().await?;
+        let room = inner.capacity().ask(growth, fit::summary).await?;
         Ok(Inventory {
             total: room.total,
             free: room.free,
@@ -656,12 +463,19 @@ impl Backend for KubernetesBackend {
         })
     }
 
+    async fn missing_rights(&self) -> Vec<String> {
+        self.inner().missing_rights().await
+    }
+
     async fn answers(&self) -> bool {
         self.inner().goes_on().await.is_ok()
     }
 
     async fn disturbed(&self) {
-        self.inner().capacity().watch_broke().await;
+        match self.inner().capacity.get() {
+            Some(capacity) => capacity.watch_broke().await,
+            None => std::future::pending().await,
+        }
     }
 
     async fn counts(&self, workload: &Workload) -> bool {
@@ -675,26 +489,8 @@ impl Backend for KubernetesBackend {
 
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
         let inner = &self.inner();
-        admit_namespace(&self.admitted, &workload.app.namespace)?;
-        // A copy that runs stays, and gets new versions.
-        let is_known = inner.known.lock().contains_key(&workload.uid);
-        if workload.exclusive.is_some() && !is_known {
-            leases::require_guard(&inner.cluster).await?;
-        }
-        for manifest in &workload.components {
-            let object = reference(manifest)?;
-            let found = inner
-                .cluster
-                .resource(&object.api_version, &object.kind)
-                .await;
-            let namespaced = match (found, brought(workload, &object)) {
-                (Ok((_, namespaced)), _) => namespaced,
-                (Err(error), Some(namespaced)) if error.code == Code::Unsupported => namespaced,
-                (Err(error), _) => return Err(error),
-            };
-            inner.admit_kind(&object, namespaced)?;
-        }
-        Ok(())
+        self.admit_objects(inner, workload).await?;
+        inner.probe(workload).await
     }
 
     async fn fits(
@@ -707,6 +503,7 @@ impl Backend for KubernetesBackend {
         inner.check_names(workload, promised)?;
         let volumes = inner.volumes_of(workload).await;
         let demand = inner.demand(workload, &volumes)?;
+        inner.check_quotas(workload, promised)?;
         let others = inner.demands(promised.iter().filter(|other| other.uid != workload.uid));
         let answer = |cluster: &ClusterState<'_>| fit::fits(cluster, &demand, &others);
         let answer = inner.capacity().ask(self.growth.as_deref(), answer).await?;
@@ -742,74 +539,8 @@ impl Backend for KubernetesBackend {
     async fn apply(&self, workload: &Workload) -> Result<(), BackendError> {
         let inner = &self.inner();
         inner.load().await?;
-        self.admit(workload).await?;
-        let Begun {
-            ledger,
-            dropped,
-            unnoted,
-        } = inner.begin(workload).await.inspect_err(|error| {
-            if error.code.is_temporary() {
-                // The namespace may have been removed in the meantime.
-                let namespace = inner.namespace_for(&workload.app);
-                inner.namespaces.lock().remove(&namespace);
-            }
-        })?;
-        let applied = Mutex::default();
-        let result = async {
-            let note = async {
-                match &unnoted {
-                    Some(ledger) => inner.note(ledger, true).await,
-                    None => Ok(()),
-                }
-            };
-            let all = inner.apply_all(workload, &ledger, &applied);
-            let (all, noted) = tokio::join!(all, note);
-            all.and(noted)?;
-            let removals = dropped
-                .iter()
-                .map(|object| inner.remove_one(workload.uid, object, &ledger.namespace));
-            let removed = futures::future::try_join_all(removals).await?;
-            if removed.contains(&false) {
-                return Err(BackendError::new(
-                    Code::Busy,
-                    "objects of the earlier version are still being removed",
-                ));
-            }
-            if !dropped.is_empty() {
-                inner.write_ledger(&ledger, false).await?;
-            }
-            Ok(())
-        }
-        .await;
-        let mut known = inner.known.lock();
-        if let Some(entry) = known.get_mut(&workload.uid) {
-            entry.applying = false;
-            let applied = applied.into_inner();
-            let mut manifests = manifests_of(workload);
-            match &result {
-                Ok(()) => {
-                    entry.ledger = ledger;
-                    entry.manifests = manifests;
-                    entry.applied = applied;
-                    inner.look_back(entry);
-                }
-                Err(error) => {
-                    // An object that runs once may finish before the rest can be applied.
-                    manifests.retain(|object, _| applied.contains_key(object));
-                    entry.manifests.extend(manifests);
-                    entry.applied.extend(applied);
-                    for (object, last) in std::mem::take(&mut entry.gone) {
-                        entry.look_whether_run(&object, &last);
-                    }
-                    if error.code.is_temporary() {
-                        // A namespace or kind may have been removed in the meantime.
-                        let namespace = entry.ledger.namespace.clone();
-                        inner.namespaces.lock().remove(&namespace);
-                    }
-                }
-            }
-        }
-        drop(known);
+        self.admit_objects(inner, workload).await?;
+        let result = inner.apply(workload).await;
         if !Arc::ptr_eq(inner, &self.inner()) {
             return Err(BackendError::new(
                 Code::Busy,
@@ -884,6 +615,7 @@ impl Backend for KubernetesBackend {
             finished: Vec::new(),
             failed: Vec::new(),
             exclusive: workload.exclusive.is_some(),
+            release: hooks::release(None, workload),
         };
         let (resource, _) = inner.cluster.resource("v1", "Namespace").await?;
         let api = inner.api(&resource, None);
@@ -1004,6 +736,7 @@ impl Backend for KubernetesBackend {
     async fn tidy(&self) -> Result<(), BackendError> {
         let inner = &self.inner();
         inner.load().await?;
+        inner.probed.lock().forget_old();
         inner.remove_empty_namespaces().await
     }
 

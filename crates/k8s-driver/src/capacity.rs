@@ -3,7 +3,7 @@
 //! All of them are watched, so that frequent questions cost the cluster nothing, however many pods
 //! it has. `fit.rs` has the answers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use futures::{StreamExt, TryStreamExt};
@@ -20,6 +20,9 @@ use tracing::debug;
 use crate::cluster::{CALL_TIME, WATCH_PAUSE, WATCH_PAUSE_MAX, WATCH_SECONDS};
 use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
 use crate::ledger::ObjectRef;
+
+/// The namespaces of the site's applications.
+pub(crate) type Used = Arc<parking_lot::Mutex<BTreeSet<String>>>;
 
 /// Objects of one kind by name, or by `namespace/name`.
 trait Objects: Default {
@@ -107,6 +110,7 @@ struct State {
     /// The volumes of claims that are bound to one.
     volumes: Part<BTreeMap<String, String>>,
     troubled: Option<mpsc::Sender<Changed>>,
+    used: Used,
 }
 
 impl State {
@@ -129,8 +133,15 @@ impl State {
                 let _ = troubled.try_send(Changed::Pod(pod));
             }
         }
-        let shared = &mut self.shared;
+        let (shared, used) = (&mut self.shared, &self.used);
         self.pods.take(news, |pod| {
+            // A placeholder of the cluster's operator makes way for any other pod.
+            let yields = pod.data["spec"]["priority"]
+                .as_i64()
+                .is_some_and(|priority| priority < 0);
+            if yields && !used.lock().contains(&pod.namespace()?) {
+                return None;
+            }
             let mut pod = Placed::read(pod)?;
             shared.share(&mut pod);
             Some(pod)
@@ -170,11 +181,15 @@ pub(crate) struct Capacity {
 
 impl Capacity {
     /// Starts the watches. `troubled` gets the changes that concern applications.
-    pub(crate) fn follow(client: &kube::Client, troubled: mpsc::Sender<Changed>) -> Arc<Self> {
+    pub(crate) fn follow(
+        client: &kube::Client,
+        troubled: mpsc::Sender<Changed>,
+        used: Used,
+    ) -> Arc<Self> {
         let capacity = Arc::new(Self::default());
         capacity
             .state
-            .send_modify(|state| state.troubled = Some(troubled));
+            .send_modify(|state| (state.troubled, state.used) = (Some(troubled), used));
         let takes: [(ApiResource, Take); 3] = [
             (ApiResource::erase::<Node>(&()), State::take_node),
             (ApiResource::erase::<Pod>(&()), State::take_pod),

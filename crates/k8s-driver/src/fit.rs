@@ -7,8 +7,8 @@
 //! answer is exact. For several different ones a no may be too careful.
 //!
 //! These things are not looked at: dynamic resource claims, limits on the number of volumes of a
-//! machine, claims that have no volume yet, quotas, priorities (a pod that fits only because it
-//! displaces others counts as one that does not fit), and the additional pods of a rolling update.
+//! machine, claims that have no volume yet, priorities (a pod that fits only because it displaces
+//! others counts as one that does not fit), and the additional pods of a rolling update.
 //!
 //! Begin with `question.rs`, which says for one pod and one machine why they do not match.
 
@@ -28,6 +28,7 @@ mod workload;
 
 use std::collections::BTreeSet;
 
+pub use self::amounts::shown;
 pub use self::cluster::{ClusterState, Machine, Placed, Shared};
 pub use self::exchange::Snapshot;
 pub use self::growth::Growth;

@@ -1,6 +1,7 @@
 //! The ledger: a `ConfigMap` that lists what was applied for an application, in its namespace.
 
 use krake_model::{AppKey, AppUid, Epoch};
+use krake_workload::hooks::Event;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -64,6 +65,38 @@ impl ObjectRef {
     }
 }
 
+/// How far a version with Helm hooks is applied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Release {
+    /// Counts the versions.
+    pub(crate) number: u64,
+    /// The digest of the version.
+    pub(crate) version: String,
+    pub(crate) event: Event,
+    /// The number of steps that are done.
+    pub(crate) step: usize,
+    pub(crate) progress: Progress,
+    /// Whether the objects that are no hooks were applied.
+    pub(crate) is_applied: bool,
+    /// All hooks of the version.
+    pub(crate) hooks: Vec<ObjectRef>,
+}
+
+/// The state of the next step of a [`Release`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Progress {
+    /// It has not begun.
+    Next,
+    /// The hook of this event has to end.
+    Awaits(String, ObjectRef),
+    /// A hook has failed, as the text says. Only another version goes on.
+    Failed(String),
+    /// All steps are done.
+    Done,
+}
+
 /// What was applied for an application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Ledger {
@@ -80,6 +113,8 @@ pub(crate) struct Ledger {
     pub(crate) failed: Vec<(ObjectRef, String)>,
     /// Whether the application runs only with a lease.
     pub(crate) exclusive: bool,
+    /// Set from the first version with Helm hooks on.
+    pub(crate) release: Option<Release>,
 }
 
 impl Ledger {
@@ -117,6 +152,9 @@ impl Ledger {
                 map["data"][key] = json!(ended).to_string().into();
             }
         }
+        if let Some(release) = &self.release {
+            map["data"]["release"] = json!(release).to_string().into();
+        }
         if self.exclusive {
             map["metadata"]["labels"][EXCLUSIVE_LABEL] = "true".into();
         }
@@ -143,6 +181,7 @@ impl Ledger {
             finished: ended("finished")?,
             failed: ended("failed")?,
             exclusive: object["metadata"]["labels"][EXCLUSIVE_LABEL] == "true",
+            release: data("release").and_then(|text| serde_json::from_str(text).ok()),
         })
     }
 }
@@ -187,6 +226,7 @@ mod tests {
             finished: Vec::new(),
             failed: Vec::new(),
             exclusive: false,
+            release: None,
         };
         // Clusters keep ledgers when Krake is upgraded, so the format must stay readable.
         let map = json!({

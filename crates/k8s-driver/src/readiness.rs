@@ -280,6 +280,11 @@ fn up(object: &Value) -> u64 {
 
 /// The number of pods that an object should have. `None` for kinds that nothing scales.
 pub(crate) fn replicas(api: &str, kind: &str, object: &Value) -> Option<u32> {
+    if (api, kind) == ("apps/v1", "DaemonSet") {
+        return number(object, "/status/desiredNumberScheduled")?
+            .try_into()
+            .ok();
+    }
     let kinds = ["Deployment", "StatefulSet", "ReplicaSet"];
     let is_scaled = api == "apps/v1" && kinds.contains(&kind);
     is_scaled.then(|| u32::try_from(wanted_replicas(object)).unwrap_or(u32::MAX))

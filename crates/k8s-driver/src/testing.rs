@@ -44,6 +44,7 @@ pub(crate) fn noted(objects: &[[&str; 3]]) -> (String, Value) {
         finished: Vec::new(),
         failed: Vec::new(),
         exclusive: false,
+        release: None,
     };
     let name = Ledger::name(uid());
     let path = format!("/api/v1/namespaces/krake-default/configmaps/{name}");
@@ -211,6 +212,7 @@ impl Objects {
             "/apis/apps/v1" => kinds(&[
                 ("deployments", "Deployment"),
                 ("statefulsets", "StatefulSet"),
+                ("daemonsets", "DaemonSet"),
             ]),
             "/apis/example.org/v1" => kinds(&[("levers", "Lever")]),
             SYSTEM if !self.found.lock().contains_key(SYSTEM) => made("kube-system"),

@@ -119,9 +119,9 @@ pub struct PlacementSpec {
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub home: Vec<String>,
     /// Where the users of the application are: countries, such as `PT`, coordinates, such as
-    /// `48.1,11.6`, or sites, such as `site/paris`. The metric `latency` is then the round-trip time
-    /// from the farthest of these places, also in `require`. Between sites it is measured, from
-    /// other places estimated. Default: the median time to the other sites. At most 10 places.
+    /// `48.1,11.6`, or sites, such as `site/paris`. The metric `latency` is then the round-trip
+    /// time from the farthest of these places, also in `require`. Between sites it is measured,
+    /// from other places estimated. Default: the median time to the other sites. At most 10 places.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub near: Vec<String>,
@@ -266,7 +266,7 @@ pub struct FailoverSpec {
     /// Whether the application starts at another site when its own is lost. With `prompt` it does
     /// so at once, and may run twice for a while. With `never` it waits for its site. With
     /// `exclusive` it never runs twice: another copy starts when the old one has stopped, after
-    /// about 2 × `detectAfter` + `terminationGracePeriodSeconds` + 10 s, and also moves stop the
+    /// about 2 × `detectAfter` + `terminationGracePeriodSeconds` + 12 s, and also moves stop the
     /// old copy first.
     ///
     /// Default: `prompt`. For an application that has data, which would stay behind, it is `never`
@@ -299,9 +299,13 @@ pub struct ApplicationStatus {
     /// The claims that have the application's data at its site.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claims: BTreeSet<String>,
-    /// Digests of the run-once Jobs that have completed, and do not run at another site.
+    /// Digests of the Jobs that have completed. They take no share of a quota, and those that are
+    /// marked `run-once` do not run at another site.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completed_jobs: BTreeSet<String>,
+    /// The number of pods that each DaemonSet has at the application's site.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub daemon_pods: BTreeMap<String, u32>,
 }
 
 /// The last copy of an application that was ready.

@@ -233,6 +233,9 @@ pub struct CopyReport {
     /// Digests of the manifests of its Jobs that have completed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub completed: BTreeSet<String>,
+    /// The number of pods of each DaemonSet, such as `DaemonSet/log`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub daemons: BTreeMap<String, u32>,
 }
 
 impl CopyReport {
@@ -263,6 +266,7 @@ impl CopyReport {
             replicas: BTreeMap::new(),
             claims: BTreeSet::new(),
             completed: BTreeSet::new(),
+            daemons: BTreeMap::new(),
         }
     }
 }

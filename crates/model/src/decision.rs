@@ -148,6 +148,9 @@ pub struct Candidate {
     pub room_price: Option<f64>,
     /// Each metric's part of the score, in order of metric name.
     pub terms: Vec<Term>,
+    /// Values of the site that are far older than the intervals of their sources.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Why it was filtered: all reasons, not only the first.
     pub rejections: Vec<Rejection>,
     /// Age of the site's report at the decision, in milliseconds.

@@ -45,7 +45,7 @@ impl MetricDefinition {
     }
 }
 
-/// The metrics that every new federation defines, by name.
+/// The metrics that every federation defines, by name.
 pub fn default_definitions() -> BTreeMap<String, MetricDefinition> {
     use Direction::{HigherIsBetter, LowerIsBetter};
     [
@@ -70,6 +70,19 @@ pub fn default_definitions() -> BTreeMap<String, MetricDefinition> {
     })
     .collect()
 }
+
+/// The same as a new federation has them in its founding record: its prices may be negative.
+pub fn founding_definitions() -> BTreeMap<String, MetricDefinition> {
+    let mut definitions = default_definitions();
+    definitions
+        .entry("price".to_owned())
+        .and_modify(|price| price.min = -0.2);
+    definitions
+}
+
+/// The `maxAge` of carbon and price in a new federation. Grid operators publish hourly values, up
+/// to a few hours late.
+pub const FOUNDING_MAX_AGE: &str = "6h";
 
 /// What a missing value means for a new application.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -226,6 +239,10 @@ pub fn built_in(founded: &BTreeMap<String, MetricDefinition>) -> BTreeMap<String
         let spec = MetricSpec {
             description: description.to_owned(),
             unit: unit.to_owned(),
+            min: founded
+                .get("price")
+                .filter(|_| name == ENERGY_COST)
+                .map_or(0.0, |price| price.min),
             max,
             expression: Some(expression.to_owned()),
             ..MetricSpec::default()

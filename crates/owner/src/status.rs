@@ -62,6 +62,7 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
     };
     let copies = copies(inputs, world);
     let (phase, conditions) = conditions(inputs, &copies, world);
+    let seen = seen(inputs);
     ApplicationStatus {
         observed_generation: Some(app.generation),
         phase: Some(phase),
@@ -70,7 +71,11 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         decision: app.decision.as_ref().map(|decision| decision.id.clone()),
         last_ready: memory.copies.last_ready(app).cloned(),
         claims: claims(inputs),
-        completed_jobs: revisions::completed(app, memory),
+        completed_jobs: &revisions::completed(app, memory)
+            | seen.map_or(&app.status.completed_jobs, |report| &report.completed),
+        daemon_pods: seen
+            .map_or(&app.status.daemon_pods, |report| &report.daemons)
+            .clone(),
     }
 }
 
@@ -100,20 +105,17 @@ fn copies(inputs: Inputs<'_>, world: &dyn World) -> Vec<CopyStatus> {
 }
 
 /// The claims that have the application's data. They are known until its site reports others.
-fn claims(
-    Inputs {
-        app,
-        memory,
-        before,
-    }: Inputs<'_>,
-) -> BTreeSet<String> {
-    let report = app
-        .active()
-        .and_then(|copy| memory.copies.current(app, &copy.target));
-    // A report without a namespace is from a site that could not look at the copy.
-    let seen = report.filter(|report| report.namespace.is_some());
-    let seen = seen.filter(|report| !report.claims.is_empty() || crate::classify::is_up(report));
-    seen.map_or(&before.claims, |report| &report.claims).clone()
+fn claims(inputs: Inputs<'_>) -> BTreeSet<String> {
+    let seen =
+        seen(inputs).filter(|report| !report.claims.is_empty() || crate::classify::is_up(report));
+    seen.map_or(&inputs.before.claims, |report| &report.claims)
+        .clone()
+}
+
+/// The report of the active copy. One without a namespace is from a site that could not look at it.
+fn seen(Inputs { app, memory, .. }: Inputs<'_>) -> Option<&krake_model::assignment::CopyReport> {
+    let report = memory.copies.current(app, &app.active()?.target);
+    report.filter(|report| report.namespace.is_some())
 }
 
 /// Says that an earlier revision runs.

@@ -14,6 +14,7 @@ use krake_model::decision::{
     Trigger, Verdict,
 };
 use krake_model::ids::AppUid;
+use krake_model::report::TOO_OLD;
 use krake_model::report::{Price, REACH, Reading, RoomReport};
 use krake_model::resources::Resources;
 use krake_model::time::Timestamp;
@@ -374,6 +375,15 @@ pub(crate) fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
         home: preference::home(problem, site),
         room_price: is_only_full.then(price).flatten(),
         terms,
+        warnings: site
+            .readings
+            .iter()
+            .filter(|(_, reading)| reading.problem.starts_with(TOO_OLD))
+            .map(|(metric, reading)| {
+                format!("{metric} from {}: {}", reading.source, reading.problem)
+            })
+            .take(3)
+            .collect(),
         rejections,
         report_age_ms: u64::try_from(age).unwrap_or(u64::MAX),
         free: site.free,

@@ -265,8 +265,8 @@ impl Definitions {
     }
 }
 
-/// Checks a metric that an operator defines. `others` are the other metrics of the federation; it may
-/// include the one that is changed.
+/// Checks a metric that an operator defines. `others` are the other metrics of the federation; it
+/// may include the one that is changed.
 ///
 /// # Errors
 /// Everything that is wrong.

@@ -1,5 +1,5 @@
-//! `spec.placement.near`: where the users of an application are. For such an application, the metric
-//! `latency` of a site is the round-trip time from these places.
+//! `spec.placement.near`: where the users of an application are. For such an application, the
+//! metric `latency` of a site is the round-trip time from these places.
 //!
 //! Between sites the time is measured. From any other place it is estimated: over the distance to
 //! the nearest site, and from there as measured.
@@ -51,6 +51,11 @@ impl Position {
             lines.collect()
         });
         COUNTRIES.get(code).copied()
+    }
+
+    /// The usual round-trip time to another place, in milliseconds.
+    pub fn millis_to(self, other: Self) -> f64 {
+        estimated(self.distance(other)).millis
     }
 
     /// The distance in km on a sphere. Every node computes the same number, which the functions of

@@ -3,6 +3,7 @@
 
 pub mod data;
 pub mod history;
+pub mod hooks;
 pub mod jobs;
 pub mod needs;
 pub mod outline;

@@ -102,6 +102,8 @@ impl Inner {
             owners: parking_lot::Mutex::default(),
             troubled,
             listed: tokio::sync::Mutex::default(),
+            probed: parking_lot::Mutex::default(),
+            used: Arc::default(),
             may_rebind: parking_lot::Mutex::default(),
             changes,
         });

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use krake_driver::{BackendError, Code, Workload};
 use krake_workload::digest;
+use krake_workload::hooks::Chart;
 use serde_json::Value;
 use tracing::debug;
 
-use super::Inner;
+use super::{Inner, hooks};
 use crate::capacity::Capacity;
 use crate::cluster::call;
 use crate::fit::{Demand, Reach, Volumes, uses};
@@ -24,7 +25,13 @@ pub(super) type Promised = (Arc<Workload>, Option<Demand>);
 impl Inner {
     /// The cluster's capacity. The first call starts its watches.
     pub(super) fn capacity(&self) -> &Arc<Capacity> {
-        let follow = || Capacity::follow(&self.cluster.client, self.troubled.clone());
+        let follow = || {
+            Capacity::follow(
+                &self.cluster.client,
+                self.troubled.clone(),
+                Arc::clone(&self.used),
+            )
+        };
         self.capacity.get_or_init(follow)
     }
 
@@ -89,18 +96,17 @@ impl Inner {
         demands.collect()
     }
 
-    /// The pods that the workload will create. Objects that have run do not run again.
-    pub(super) fn demand(
-        &self,
-        workload: &Workload,
-        volumes: &Volumes,
-    ) -> Result<Demand, BackendError> {
-        let has_run = {
+    /// The objects that an apply of the workload would create or keep. Those that have run do not
+    /// run again.
+    pub(super) fn to_run<'a>(&self, workload: &'a Workload) -> Vec<&'a Value> {
+        let (has_run, release) = {
             let known = self.known.lock();
-            let ledger = known.get(&workload.uid).map(|known| &known.ledger);
-            let ended = ledger.map(|ledger| [&ledger.finished[..], &ledger.failed].concat());
-            ended.unwrap_or_default()
+            let known = known.get(&workload.uid);
+            let ended =
+                known.map(|known| [&known.ledger.finished[..], &known.ledger.failed].concat());
+            (ended.unwrap_or_default(), hooks::release(known, workload))
         };
+        let chart = Chart::of(&workload.components);
         let runs = |manifest: &&Value| {
             let object = ObjectRef::of(manifest);
             object.is_none_or(|object| {
@@ -109,9 +115,35 @@ impl Inner {
                     .any(|(ended, noted)| *ended == object && *noted == digest(manifest))
             })
         };
-        let components: Vec<Value> = workload.components.iter().filter(runs).cloned().collect();
+        let plain = chart.plain.iter().copied().filter(runs);
+        plain
+            .chain(hooks::pending(release.as_ref(), &chart))
+            .collect()
+    }
+
+    /// The same objects, with their pods as the cluster's admission would change them.
+    pub(super) fn admitted(&self, workload: &Workload) -> Vec<Value> {
+        let (namespace, manifests) = (self.place_of(workload), self.to_run(workload));
+        let probed = self.probed.lock();
+        manifests
+            .iter()
+            .map(|manifest| probed.admitted(&namespace, manifest))
+            .collect()
+    }
+
+    /// The pods that the workload will create.
+    pub(super) fn demand(
+        &self,
+        workload: &Workload,
+        volumes: &Volumes,
+    ) -> Result<Demand, BackendError> {
         let name = workload.app.to_string();
-        Demand::read(&name, &self.place_of(workload), &components, volumes)
-            .map_err(|error| BackendError::new(Code::Invalid, error))
+        Demand::read(
+            &name,
+            &self.place_of(workload),
+            &self.admitted(workload),
+            volumes,
+        )
+        .map_err(|error| BackendError::new(Code::Invalid, error))
     }
 }

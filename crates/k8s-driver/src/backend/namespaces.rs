@@ -151,12 +151,14 @@ impl Inner {
                 self.wait_for_account(name).await;
             }
         }
+        self.used.lock().insert(name.to_owned());
         self.namespaces.lock().insert(name.to_owned());
         Ok(())
     }
 
-    /// Waits until a new namespace has its service account. Without it, Kubernetes refuses the first
-    /// pods, and a ReplicaSet shows that reason even when later pods are refused for another one.
+    /// Waits until a new namespace has its service account. Without it, Kubernetes refuses the
+    /// first pods, and a ReplicaSet shows that reason even when later pods are refused for another
+    /// one.
     async fn wait_for_account(&self, namespace: &str) {
         let Ok((resource, _)) = self.cluster.resource("v1", "ServiceAccount").await else {
             return;

@@ -13,6 +13,7 @@ use krake_workload::{digest, is_custom};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Map, Value, json};
 
+use super::dry_run::try_create;
 use super::{Inner, MANAGER};
 use crate::cluster::{CALL_TIME, call, call_unless, status_code, write};
 use crate::leases::number_pods;
@@ -30,7 +31,7 @@ const OWNERS: [&str; 7] = [
     "StatefulSet",
 ];
 /// A part of the message with which an apply is refused if a list has several items with one name.
-const DUPLICATES: &str = "duplicate entries for key";
+pub(super) const DUPLICATES: &str = "duplicate entries for key";
 /// Kubernetes' finalizer of an object that waits for its dependents to be deleted.
 const FOREGROUND: &str = "foregroundDeletion";
 /// How long an object may wait for its dependents. After that, the driver deletes it without
@@ -245,25 +246,9 @@ impl Inner {
             // The object has completed, and was removed after that. Do not run it again.
             return Ok(None);
         }
-        let scaler = scalers_of(manifest, &workload.components).next();
-        let mut manifest = manifest.clone();
-        if let Some(scaler) = scaler {
-            // The watches of a node that has just started may not show the object yet.
-            let running = match self.cache.get(workload.uid, &object, namespace) {
-                Some(running) => Some(running),
-                None => call(&what, api.get_opt(&object.name))
-                    .await?
-                    .and_then(|running| serde_json::to_value(&running).ok().map(Arc::new)),
-            };
-            if let Some(running) = running {
-                keep_replicas(&mut manifest, &running, scaler.to_zero);
-            }
-        }
-        drop_server_fields(&mut manifest);
-        encode_texts(&object, &mut manifest);
-        number_pods(&mut manifest, workload.exclusive);
-        rename_accounts(&mut manifest, &workload.app.namespace, namespace);
-        mark(&mut manifest, workload, namespaced.then_some(namespace));
+        let manifest = self
+            .prepare(workload, manifest, &api, namespace, namespaced)
+            .await?;
         self.cache.watch(&self.cluster.client, &resource);
         let params = PatchParams::apply(MANAGER).force();
         let patch = Patch::Apply(&manifest);
@@ -300,20 +285,7 @@ impl Inner {
         {
             // Hardly any field of a Job or Pod can be changed. A completed one is replaced, if the
             // cluster would accept the new version.
-            let tried = PostParams {
-                dry_run: true,
-                ..PostParams::default()
-            };
-            let next = serde_json::from_value(manifest.clone())
-                .map_err(|error| BackendError::new(Code::Invalid, format!("{what}: {error}")))?;
-            // The cluster reports a taken name last, so a conflict means that all else is fine. An
-            // exceeded quota does not count: removing the old object frees its share.
-            let taken = call_unless(409, &what, api.create(&tried, &next)).await;
-            if let Err(error) = taken.map(drop)
-                && error.code != Code::NoCapacity
-            {
-                return Err(error);
-            }
+            try_create(&api, &what, &manifest).await?;
             self.remove_one(workload.uid, &object, namespace).await?;
             let message = format!("{what} has completed and is being replaced by its new version");
             return Err(BackendError::new(Code::Busy, message));
@@ -322,6 +294,38 @@ impl Inner {
         let applied = serde_json::to_value(&applied).unwrap_or_default();
         let fingerprint = fingerprint(&applied);
         Ok(Some((object, fingerprint)))
+    }
+
+    /// A manifest as it is sent to the cluster.
+    pub(super) async fn prepare(
+        &self,
+        workload: &Workload,
+        manifest: &Value,
+        api: &Api<DynamicObject>,
+        namespace: &str,
+        namespaced: bool,
+    ) -> Result<Value, BackendError> {
+        let object = reference(manifest)?;
+        let scaler = scalers_of(manifest, &workload.components).next();
+        let mut manifest = manifest.clone();
+        if let Some(scaler) = scaler {
+            // The watches of a node that has just started may not show the object yet.
+            let running = match self.cache.get(workload.uid, &object, namespace) {
+                Some(running) => Some(running),
+                None => call(&object.to_string(), api.get_opt(&object.name))
+                    .await?
+                    .and_then(|running| serde_json::to_value(&running).ok().map(Arc::new)),
+            };
+            if let Some(running) = running {
+                keep_replicas(&mut manifest, &running, scaler.to_zero);
+            }
+        }
+        drop_server_fields(&mut manifest);
+        encode_texts(&object, &mut manifest);
+        number_pods(&mut manifest, workload.exclusive);
+        rename_accounts(&mut manifest, &workload.app.namespace, namespace);
+        mark(&mut manifest, workload, namespaced.then_some(namespace));
+        Ok(manifest)
     }
 
     /// Creates or replaces an object as a whole. A list in it has two items with one name, such as
@@ -574,7 +578,7 @@ pub(super) fn brought(workload: &Workload, object: &ObjectRef) -> Option<bool> {
 ///
 /// If the manifest sets no strategy, the cluster fills in `rollingUpdate`. That field then has no
 /// owner, so an apply does not remove it, and the cluster refuses it next to any other strategy.
-fn other_strategy(object: &ObjectRef, manifest: &Value) -> Option<Value> {
+pub(super) fn other_strategy(object: &ObjectRef, manifest: &Value) -> Option<Value> {
     let field = match object.kind.as_str() {
         "Deployment" => "strategy",
         "StatefulSet" | "DaemonSet" => "updateStrategy",
@@ -704,7 +708,7 @@ fn keep_replicas(manifest: &mut Value, running: &Value, to_zero: bool) {
 
 /// Sorts components into the order in which they are applied: definitions, then what pods mount and
 /// run as, then the rest.
-pub(super) fn waves(components: &[Value]) -> Vec<Vec<&Value>> {
+pub(super) fn waves<'a>(components: &[&'a Value]) -> Vec<Vec<&'a Value>> {
     let rank = |manifest: &Value| match manifest.get("kind").and_then(Value::as_str) {
         Some(DEFINITION) => 0,
         Some(
@@ -720,7 +724,7 @@ pub(super) fn waves(components: &[Value]) -> Vec<Vec<&Value>> {
         _ => 2,
     };
     let mut waves: BTreeMap<u8, Vec<&Value>> = BTreeMap::new();
-    for manifest in components {
+    for &manifest in components {
         waves.entry(rank(manifest)).or_default().push(manifest);
     }
     waves.into_values().collect()

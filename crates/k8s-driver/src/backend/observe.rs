@@ -12,10 +12,10 @@ use tokio::sync::mpsc;
 
 use super::claims::{STATEFUL_SET, may_have_claims};
 use super::objects::{fingerprint, uid};
-use super::{Inner, Known, STATUS_TIME};
+use super::{Inner, Known, STATUS_TIME, hooks};
 use crate::cache::Noticed;
 use crate::capacity::Changed;
-use crate::ledger::{Ledger, ObjectRef};
+use crate::ledger::{Ledger, ObjectRef, Progress};
 use crate::readiness::{self, End, Health};
 use crate::services::{self, SERVICES_MAX};
 
@@ -28,6 +28,13 @@ const WITH_PODS: [&str; 6] = [
     "Pod",
     "Job",
 ];
+
+/// The state of a release that is not done.
+struct Hook {
+    health: Health,
+    /// Whether another apply would get further.
+    continues: bool,
+}
 
 /// Kind and name of an object, and the number of pods that it should have.
 fn replicas_of(object: &ObjectRef, found: &Value) -> Option<(String, u32)> {
@@ -108,6 +115,12 @@ impl Inner {
             !noticed.namespace.is_empty() && entry.ledger.namespace != noticed.namespace;
         if entry.deleting_since.is_some() || is_elsewhere {
             return;
+        }
+        let release = entry.ledger.release.as_ref();
+        if release.is_some_and(|release| release.has_created(&noticed.value))
+            && hooks::outcome(&noticed.object, &noticed.value).is_some()
+        {
+            entry.ended_hook = Some(Arc::clone(&noticed.value));
         }
         if entry.applying {
             // Whether this was the applied object is only known after the apply.
@@ -265,6 +278,45 @@ impl Inner {
         told.take(SERVICES_MAX).collect()
     }
 
+    /// The hook that keeps a release from being done.
+    fn hook_of(&self, known: &Known) -> Option<Hook> {
+        let (ledger, release) = (&known.ledger, known.ledger.release.as_ref()?);
+        let (health, continues) = match &release.progress {
+            Progress::Done => return None,
+            Progress::Next => (Health::waiting("its next hook is about to start"), true),
+            Progress::Failed(why) => (
+                Health {
+                    broken: true,
+                    ..Health::waiting(why)
+                },
+                false,
+            ),
+            Progress::Awaits(event, object) => {
+                let found = self.cache.get(ledger.uid, object, &ledger.namespace);
+                let own = found.filter(|found| release.has_created(found));
+                let continues = own
+                    .as_ref()
+                    .is_none_or(|own| hooks::outcome(object, own).is_some());
+                let mut health = own.map_or_else(
+                    || Health::waiting("it is about to start"),
+                    |own| self.health_of(known, object, Some(own)),
+                );
+                let (capacity, namespace) = (self.capacity.get(), &ledger.namespace);
+                let unplaced = capacity.and_then(|all| all.why_unplaced(object, namespace));
+                health.refused |= unplaced.is_some();
+                let trouble = unplaced.or_else(|| capacity?.trouble(object, namespace));
+                let parts = [
+                    Some(format!("{object} ({event} hook)")),
+                    health.message,
+                    trouble,
+                ];
+                health.message = Some(Vec::from_iter(parts.into_iter().flatten()).join(": "));
+                (health, continues)
+            }
+        };
+        Some(Hook { health, continues })
+    }
+
     pub(super) fn observe_known(&self, known: &Known) -> Observed {
         let ledger = &known.ledger;
         let (mut ready, mut wanted, mut all, mut broken) = (0_u32, 0_u32, true, false);
@@ -284,6 +336,13 @@ impl Inner {
             let pods = found.as_deref();
             let pods = pods.and_then(|it| replicas_of(object, it));
             replicas.extend(pods);
+            if ledger
+                .release
+                .as_ref()
+                .is_some_and(|release| release.hooks.contains(object))
+            {
+                continue;
+            }
             let health = self.health_of(known, object, found);
             // Count kinds with pods even before the object exists: the objects next to it do
             // nothing without it.
@@ -311,6 +370,18 @@ impl Inner {
         }
         if !have_pods {
             (ready, wanted) = plain;
+        }
+        let hook = self.hook_of(known);
+        let continues = hook.as_ref().is_some_and(|hook| hook.continues);
+        if let Some(hook) = hook {
+            let is_applied = ledger
+                .release
+                .as_ref()
+                .is_some_and(|release| release.is_applied);
+            works &= is_applied && hook.health.ready > 0;
+            (all, message) = (false, hook.health.message);
+            broken |= hook.health.broken;
+            homeless |= hook.health.refused;
         }
         let phase = if all {
             Phase::Ready
@@ -340,6 +411,7 @@ impl Inner {
                 .collect(),
             homeless,
             drifted: known.drifted,
+            continues,
         }
     }
 }
@@ -404,19 +476,25 @@ mod tests {
             object["spec"] = json!({"replicas": pods});
             object
         };
+        let mut daemons = made("log");
+        daemons["status"] = json!({"desiredNumberScheduled": 5});
         let within = "/apis/apps/v1/namespaces/krake-default";
         let objects = [
             (format!("{within}/deployments/web"), scaled("web", 8)),
             (format!("{within}/deployments/api"), scaled("api", 3)),
-            (format!("{within}/daemonsets/log"), made("log")),
+            (format!("{within}/daemonsets/log"), daemons),
             noted(&[
                 ["apps/v1", "Deployment", "web"],
                 ["apps/v1", "Deployment", "api"],
                 ["apps/v1", "DaemonSet", "log"],
             ]),
         ];
-        let seen = observed(objects, |seen| seen.replicas.len() == 2).await;
-        let expected = [("Deployment/api", 3), ("Deployment/web", 8)];
+        let seen = observed(objects, |seen| seen.replicas.len() == 3).await;
+        let expected = [
+            ("DaemonSet/log", 5),
+            ("Deployment/api", 3),
+            ("Deployment/web", 8),
+        ];
         let expected = expected.map(|(name, pods)| (name.to_owned(), pods));
         assert_eq!(seen.replicas, BTreeMap::from(expected));
     }

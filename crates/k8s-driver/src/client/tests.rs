@@ -109,11 +109,11 @@ async fn a_busy_cluster_is_asked_again_when_it_says_and_is_not_lost() {
 
 #[test]
 fn certificates_that_kubectl_takes_are_taken() {
-    let root = include_bytes!("certificates/self-signed.crt");
+    let root = include_bytes!("../../../tls/certificates/self-signed.crt");
     let root = CertificateDer::from_pem_slice(root).unwrap();
     let mut config = kube::Config::new(http::Uri::from_static("https://127.0.0.1:6443"));
     config.root_cert = Some(vec![root.to_vec()]);
-    let certificates = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/client/certificates");
+    let certificates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tls/certificates");
     let file = |name: &str| Some(certificates.join(name).display().to_string());
     let user = AuthInfo {
         client_certificate: file("version-1.crt"),
@@ -124,8 +124,7 @@ fn certificates_that_kubectl_takes_are_taken() {
     let settings = tls::settings(&config, identity.as_ref()).unwrap();
     assert!(settings.client_auth_cert_resolver.has_certs());
 
-    let provider = settings.crypto_provider();
-    let verifier = tls::verifier(std::slice::from_ref(&root), provider).unwrap();
+    let verifier = krake_tls::Verifier::new(std::slice::from_ref(&root)).unwrap();
     let verify = |name: &'static str, year: u64| {
         let name = ServerName::try_from(name).unwrap();
         let then = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 31_557_600));

@@ -17,11 +17,11 @@ pub(super) fn requests(spec: &Value, status: &Value) -> Result<Amounts, String> 
 }
 
 /// An amount for people, such as `6.5 CPU`.
-pub(super) fn shown(name: &str, amount: u64) -> String {
+pub fn shown(name: &str, amount: u64) -> String {
     match name {
         CPU => format!("{} CPU", amount as f64 / 1000.0),
         PODS => format!("{amount} pods"),
-        _ if name == MEMORY || name == "ephemeral-storage" || name.starts_with("hugepages-") => {
+        _ if name == MEMORY || name.ends_with("storage") || name.starts_with("hugepages-") => {
             let what = match name {
                 MEMORY => "memory",
                 other => other,

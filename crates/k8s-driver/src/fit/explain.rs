@@ -1,6 +1,6 @@
 //! Reasons for people.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Found;
 use super::amounts::{PODS, shown};
@@ -58,8 +58,14 @@ fn by_refusal(question: &Question<'_>, coming: &Coming<'_>, found: &Found) -> Ve
                 continue;
             }
             Refusal::Port(port) => format!("{who} {} port {port} in use", have(count)),
-            Refusal::Rejected => format!("{who} {} a pod that it must not be near", have(count)),
-            Refusal::Alone => format!("{who} {} no pod near that it must be near", have(count)),
+            Refusal::Rejected => format!(
+                "{who} {} a pod that it must not be near (pod anti-affinity)",
+                have(count)
+            ),
+            Refusal::Alone => format!(
+                "{who} {} no pod near that it must be near (pod affinity)",
+                have(count)
+            ),
             Refusal::Spread(key) => {
                 format!("{who} would get too many of its pods (topology spread by {key})")
             }
@@ -146,6 +152,19 @@ pub(super) fn explain(question: &Question<'_>, coming: &Coming<'_>, found: &Foun
             found.sure
         ),
     };
+    let apart = coming.footprint.rejects.iter();
+    let apart = apart.map(|near| format!("pod anti-affinity by {}", near.key));
+    let spreads = coming.pod().into_iter().flat_map(|pod| &pod.spreads);
+    let rules: BTreeSet<String> = apart
+        .chain(spreads.map(|one| format!("topology spread by {}", one.key)))
+        .collect();
+    if !rules.is_empty() {
+        let (all, rules) = (
+            machines(found.refusals.len()),
+            Vec::from_iter(rules).join(" and "),
+        );
+        text = format!("{text} on {all} with {rules}");
+    }
     if !reasons.is_empty() {
         text = format!("{text}; {reasons}");
     }

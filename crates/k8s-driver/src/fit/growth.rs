@@ -1,5 +1,7 @@
 //! Machines that a cluster adds by itself when pods wait for room.
 
+use std::collections::BTreeSet;
+
 use krake_model::resources::parse_quantity_millis;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
@@ -10,6 +12,16 @@ use super::selector::Labels;
 
 /// How many pods a new machine takes unless the configuration says otherwise: a kubelet's default.
 const PODS_PER_MACHINE: u64 = 110;
+/// The resource that is a machine's disk.
+const DISK: &str = "ephemeral-storage";
+/// The disk of a new machine in a cluster that has none yet: the smallest default of the clouds.
+const DISK_BYTES: u64 = 16 << 30;
+/// The labels that new machines take from the existing ones, in turn.
+const PLACE: [&str; 3] = [
+    "kubernetes.io/arch",
+    "topology.kubernetes.io/region",
+    "topology.kubernetes.io/zone",
+];
 /// No question is about more new machines than this.
 const NEW_MACHINES_MAX: u64 = 1000;
 
@@ -46,9 +58,7 @@ struct Step {
 fn others<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Amounts, D::Error> {
     let all = Map::<String, Value>::deserialize(deserializer)?;
     let is_known = |name: &String| {
-        matches!(name.as_str(), PODS | "ephemeral-storage")
-            || name.starts_with("hugepages-")
-            || name.contains('/')
+        matches!(name.as_str(), PODS | DISK) || name.starts_with("hugepages-") || name.contains('/')
     };
     if let Some(name) = all.keys().find(|name| !is_known(name)) {
         let message = format!("`{name}` is not a resource, such as cpu or nvidia.com/gpu");
@@ -93,20 +103,38 @@ impl Growth {
 
     /// The machines that the cluster can still add to those it has.
     pub(super) fn machines<'a>(&self, present: impl Iterator<Item = &'a Machine>) -> Vec<Machine> {
-        let offers = self.offers();
+        let mut offers = self.offers();
+        let present: Vec<&Machine> = present.collect();
+        let open = || present.iter().filter(|machine| machine.is_open());
+        let disks = open().filter_map(|machine| machine.offers.get(DISK).copied());
+        offers
+            .entry(DISK.into())
+            .or_insert(disks.min().unwrap_or(DISK_BYTES));
+        let places = open().map(|machine| {
+            let mut labels = machine.labels.clone();
+            labels.retain(|label, _| PLACE.contains(&label.as_str()));
+            labels
+        });
+        let places = Vec::from_iter(places.collect::<BTreeSet<Labels>>());
         let (mut cpu, mut memory) = (self.cpu, self.memory / 1000);
-        for machine in present {
+        for machine in &present {
             let has = |name| machine.offers.get(name).copied().unwrap_or_default();
             cpu = cpu.saturating_sub(has(CPU));
             memory = memory.saturating_sub(has(MEMORY));
         }
         let count = (cpu / offers[CPU]).min(memory / offers[MEMORY].max(1));
-        let new = |index| {
+        let new = |index: u64| {
             let name = format!("(new machine {index})");
             let mut labels = Labels::from([
                 ("kubernetes.io/os".to_owned(), "linux".to_owned()),
                 ("kubernetes.io/arch".to_owned(), "amd64".to_owned()),
             ]);
+            labels.extend(
+                places
+                    .get(index as usize % places.len().max(1))
+                    .cloned()
+                    .unwrap_or_default(),
+            );
             labels.extend(self.machine.labels.clone());
             labels.insert("kubernetes.io/hostname".to_owned(), name.clone());
             Machine::future(name, labels, offers.clone())
@@ -134,6 +162,27 @@ mod tests {
         );
         assert_eq!(growth.machines(new[..24].iter()).len(), 1);
         assert_eq!(growth.machines(new.iter().chain(&new)).len(), 0);
+    }
+
+    #[test]
+    fn new_machines_have_the_disks_and_zones_of_the_existing_ones() {
+        let growth =
+            json!({"cpu": "24", "memory": "1600Gi", "machine": {"cpu": "4", "memory": "8Gi"}});
+        let growth: Growth = serde_json::from_value(growth).unwrap();
+        let present = [("a", 90), ("b", 70)].map(|(zone, disk)| {
+            let labels = Labels::from([(PLACE[2].to_owned(), zone.to_owned())]);
+            Machine::future(
+                zone.to_owned(),
+                labels,
+                [(CPU.into(), 4000), (DISK.into(), disk)].into(),
+            )
+        });
+        let new = growth.machines(present.iter());
+        let shown: Vec<_> = new
+            .iter()
+            .map(|one| (one.labels[PLACE[2]].as_str(), one.offers[DISK]))
+            .collect();
+        assert_eq!(shown, [("b", 70), ("a", 70), ("b", 70), ("a", 70)]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use futures::{StreamExt as _, stream};
 use http::Request;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use krake_model::Timestamp;
+use krake_model::report::TOO_OLD;
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -30,6 +31,12 @@ const WRITING: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_millis(250);
 /// How often a file that is not complete is read.
 const READS_MAX: usize = 4;
+/// How far the clock of a server may be ahead, in milliseconds.
+pub(crate) const CLOCK_OFF_MS: i64 = 120_000;
+/// A value is too old after this many intervals of its source.
+const OLD_INTERVALS: u32 = 10;
+/// It is not too old before this time. Many sources are asked far more often than they measure.
+const OLD_MIN: Duration = Duration::from_secs(25 * 3600);
 
 /// A value in the unit of its metric.
 #[derive(Clone, Debug, PartialEq)]
@@ -74,10 +81,24 @@ impl Asker {
             SourceKind::Http => self.ask_document().await,
             _ => self.ask_server().await,
         };
-        asked.unwrap_or_else(|problem| {
+        let mut answers: Answers = asked.unwrap_or_else(|problem| {
             let names = self.source.metrics.keys().cloned();
             names.map(|name| (name, Err(problem.clone()))).collect()
-        })
+        });
+        let limit = OLD_MIN.max(self.source.interval * OLD_INTERVALS);
+        for measured in answers.values_mut().flatten() {
+            let age = Duration::from_millis(now().millis_since(measured.at));
+            if age > limit {
+                let days = age.as_secs() / 86_400;
+                let days = if days == 1 {
+                    "a day".to_owned()
+                } else {
+                    format!("{days} days")
+                };
+                measured.warning = Some(format!("{TOO_OLD}: it was measured {days} ago"));
+            }
+        }
+        answers
     }
 
     /// A client for the server, and credentials for it.
@@ -182,7 +203,7 @@ fn find_all(
 ) -> Answers {
     let metrics = source.metrics.iter();
     let found = metrics.map(|(name, wanted)| {
-        let sample = document.find(wanted);
+        let sample = document.find(wanted, latest.as_millis() as f64 / 1000.0);
         (
             name.clone(),
             sample.and_then(|sample| convert(sample, wanted, at, latest)),
@@ -191,8 +212,7 @@ fn find_all(
     found.collect()
 }
 
-/// Converts a value to the metric's unit. Forecasts, which have a time after `latest`, count as
-/// measured then.
+/// Converts a value to the metric's unit. Refuses a forecast, whose time is after `latest`.
 fn convert(
     sample: Sample,
     wanted: &MetricQuery,
@@ -209,6 +229,12 @@ fn convert(
     let own = sample
         .time
         .map(|time| Timestamp::from_millis((time * 1000.0) as i64));
+    if let Some(own) = own.filter(|own| *own > latest.plus_millis(CLOCK_OFF_MS)) {
+        return Err(format!(
+            "its time is in the future ({}): select the value that holds now, and check the time zone",
+            own.to_seconds_string()
+        ));
+    }
     Ok(Measured {
         value,
         at: own.unwrap_or(at).min(latest),

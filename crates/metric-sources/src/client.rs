@@ -3,32 +3,16 @@
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use http::header::{AUTHORIZATION, LOCATION};
 use http::request::Builder;
-use http::{HeaderName, HeaderValue, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Full};
-use hyper::body::Incoming;
-use hyper::rt::{Read, Write};
-use hyper_rustls::{ConfigBuilderExt as _, HttpsConnectorBuilder};
-use hyper_timeout::TimeoutConnector;
-use hyper_util::client::legacy::Client as HttpClient;
-use hyper_util::client::legacy::connect::proxy::Tunnel;
-use hyper_util::client::legacy::connect::{Connection, HttpConnector};
-use hyper_util::client::proxy::matcher::{Intercept, Matcher};
-use hyper_util::rt::TokioExecutor;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
 use parking_lot::Mutex;
-use rustls::crypto::aws_lc_rs;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::{ClientConfig, RootCertStore};
+use reqwest::{Request, Response, Url};
 use serde_json::Value;
-use tower::util::BoxCloneSyncService;
-use tower::{BoxError, Service, ServiceExt as _};
 
 use super::answer::shortened;
 use crate::config::{MetricSource, SourceKind};
@@ -38,20 +22,19 @@ pub const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 /// The largest file with a token, a password or certificates, in bytes.
 const SECRET_BYTES_MAX: u64 = 256 * 1024;
 
-/// A header with the node's credentials.
-pub type Credentials = Option<(HeaderName, HeaderValue)>;
+/// The headers that only the source's own server gets: the node's credentials, and `headers`.
+pub type Credentials = HeaderMap;
 
-/// The part of the time limit that a connection may take. Then the failure is known before the limit
-/// ends the request, and the requests after it need not try.
+/// How many redirections a request follows.
+const REDIRECTS_MAX: usize = 10;
+/// The part of the time limit that a connection may take. Then the failure is known before the
+/// limit ends the request, and the requests after it need not try.
 const CONNECT_PART: f64 = 0.8;
-
-type Connections =
-    BoxCloneSyncService<http::Request<Full<Bytes>>, http::Response<Incoming>, BoxError>;
 
 /// A client for one server. It keeps its connections between requests.
 #[derive(Debug, Clone)]
 pub struct Client {
-    http: Connections,
+    http: reqwest::Client,
     /// The certificates that may sign the server's, as in the source's file.
     roots: Option<Vec<u8>>,
     /// Why further requests of this round would fail, too.
@@ -76,8 +59,9 @@ async fn read_small(path: &Path) -> Result<Vec<u8>, String> {
 /// # Errors
 /// When a file cannot be read, or has no credentials.
 pub async fn credentials(source: &MetricSource) -> Result<Credentials, String> {
+    let mut headers = source.header_map()?;
     let Some(path) = source.token_file.as_ref().or(source.password_file.as_ref()) else {
-        return Ok(None);
+        return Ok(headers);
     };
     let secret = read_small(path).await?;
     let secret = String::from_utf8(secret).unwrap_or_default();
@@ -95,7 +79,8 @@ pub async fn credentials(source: &MetricSource) -> Result<Credentials, String> {
     match HeaderValue::try_from(value) {
         Ok(mut value) if !secret.is_empty() => {
             value.set_sensitive(true);
-            Ok(Some((name, value)))
+            headers.insert(name, value);
+            Ok(headers)
         }
         _ => Err(format!("{} has no token or password", path.display())),
     }
@@ -115,30 +100,30 @@ impl Client {
             let trouble = Arc::default();
             return Ok(Self { trouble, ..known });
         }
-        let url = source.url.as_deref().unwrap_or_default();
-        let tls = if url.starts_with("https") {
-            settings(roots.as_deref()).map_err(|problem| match &source.ca_file {
-                Some(path) => format!("{}: {problem}", path.display()),
-                None => problem,
-            })?
-        } else {
-            let none = builder()?.with_root_certificates(RootCertStore::empty());
-            none.with_no_client_auth()
-        };
-        let limit = source.time_limit().mul_f64(CONNECT_PART);
-        let mut connector = HttpConnector::new();
-        connector.enforce_http(false);
-        let http = match proxy(url)? {
-            None => connections(connector, tls, limit),
-            Some(proxy) => {
-                let tunnel = Tunnel::new(proxy.uri().clone(), connector);
-                let tunnel = match proxy.basic_auth() {
-                    Some(credentials) => tunnel.with_auth(credentials.clone()),
-                    None => tunnel,
-                };
-                connections(tunnel, tls, limit)
+        let url: Option<Url> = source.url.as_deref().and_then(|url| url.parse().ok());
+        let builder = || {
+            let builder = reqwest::Client::builder()
+                .user_agent(concat!("krake-node/", env!("CARGO_PKG_VERSION")))
+                .redirect(reqwest::redirect::Policy::none())
+                .connect_timeout(source.time_limit().mul_f64(CONNECT_PART));
+            // Other servers are reached through the proxy that the environment names.
+            match url.as_ref().is_some_and(is_this_machine) {
+                true => builder.no_proxy(),
+                false => builder,
             }
         };
+        let http = match source.ca_file.as_ref().zip(roots.as_deref()) {
+            Some((path, pem)) => {
+                let tls =
+                    krake_tls::trusting(pem).map_err(|why| format!("{} {why}", path.display()))?;
+                builder().tls_backend_preconfigured(tls).build()
+            }
+            // The system may have no certificates.
+            None => builder()
+                .build()
+                .or_else(|_| builder().tls_certs_only([]).build()),
+        };
+        let http = http.map_err(|error| cause(&error))?;
         Ok(Self {
             http,
             roots,
@@ -161,100 +146,63 @@ impl Client {
         if let Some(problem) = self.trouble.lock().clone() {
             return Err(problem);
         }
-        let request = match credentials {
-            Some((name, value)) => request.header(name, value),
-            None => request,
-        };
-        let request = request.body(Full::from(body));
+        let request = request.body(body).map_err(|error| error.to_string());
+        let request = request.and_then(|one| Request::try_from(one).map_err(|error| cause(&error)));
         let request = request.map_err(|error| format!("the request cannot be made: {error}"))?;
-        let server = request.uri().authority().map(ToString::to_string);
-        let answer = self.http.clone().oneshot(request).await;
-        let answer = answer.map_err(|error| {
-            let server = server.unwrap_or_default();
-            let problem = format!("{server} does not answer: {}", cause(&*error));
-            let error = error.downcast_ref::<hyper_util::client::legacy::Error>();
-            if error.is_some_and(hyper_util::client::legacy::Error::is_connect) {
-                *self.trouble.lock() = Some(problem.clone());
-            }
-            problem
-        })?;
+        let answer = self.follow(&request, credentials).await?;
         let status = answer.status();
-        let location = answer.headers().get(LOCATION).cloned();
-        let body = whole(answer.into_body(), is_enough).await?;
+        let body = whole(answer, is_enough).await?;
         if status.is_success() {
             return Ok(body);
         }
-        let problem = refusal(status, location.as_ref(), &body);
+        let problem = refusal(status, &body);
         // Many requests with a wrong password look like an attack.
         if status == StatusCode::UNAUTHORIZED {
             *self.trouble.lock() = Some(problem.clone());
         }
         Err(problem)
     }
+
+    /// Sends a request, and again wherever its answers point. As with `curl -L`, another server
+    /// does not get the credentials.
+    async fn follow(&self, first: &Request, credentials: &Credentials) -> Result<Response, String> {
+        let mut url = first.url().clone();
+        for _ in 0..=REDIRECTS_MAX {
+            let mut request = first.try_clone().ok_or("the request cannot be made")?;
+            let is_upgrade =
+                url.host() == first.url().host() && url.port().is_none() && url.scheme() == "https";
+            if url.origin() == first.url().origin() || is_upgrade {
+                request.headers_mut().extend(credentials.clone());
+            }
+            request.url_mut().clone_from(&url);
+            let answer = self.http.execute(request).await.map_err(|error| {
+                let problem = format!("{} does not answer: {}", url.authority(), cause(&error));
+                if error.is_connect() {
+                    *self.trouble.lock() = Some(problem.clone());
+                }
+                problem
+            })?;
+            let location = answer
+                .headers()
+                .get(LOCATION)
+                .filter(|_| answer.status().is_redirection());
+            match location.and_then(|location| url.join(location.to_str().ok()?).ok()) {
+                Some(next) => url = next,
+                None => return Ok(answer),
+            }
+        }
+        Err(format!(
+            "the server redirects more than {REDIRECTS_MAX} times"
+        ))
+    }
 }
 
-/// The proxy for this URL, by the usual environment variables: `HTTPS_PROXY`, `HTTP_PROXY` and
-/// `NO_PROXY`. There is none for the machine itself.
-fn proxy(url: &str) -> Result<Option<Intercept>, String> {
-    let url: Uri = url.parse().unwrap_or_default();
-    let host = url.host().unwrap_or_default();
-    let address = host.trim_start_matches('[').trim_end_matches(']').parse();
-    if host == "localhost" || address.is_ok_and(|address: IpAddr| address.is_loopback()) {
-        return Ok(None);
-    }
-    match Matcher::from_env().intercept(&url) {
-        Some(proxy) if proxy.uri().scheme_str() != Some("http") => Err(format!(
-            "the proxy {} in the environment cannot be used: write http://HOST:PORT",
-            proxy.uri()
-        )),
-        proxy => Ok(proxy),
-    }
-}
-
-/// Connections with or without TLS over those of `connector`.
-fn connections<C>(connector: C, tls: ClientConfig, limit: Duration) -> Connections
-where
-    C: Service<Uri> + Clone + Send + Sync + 'static,
-    C::Response: Connection + Read + Write + Send + Unpin + 'static,
-    C::Future: Send + 'static,
-    C::Error: Into<BoxError>,
-{
-    let connector = HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_or_http()
-        .enable_http1()
-        .wrap_connector(connector);
-    let mut connector = TimeoutConnector::new(connector);
-    connector.set_connect_timeout(Some(limit));
-    let client = HttpClient::builder(TokioExecutor::new()).build(connector);
-    BoxCloneSyncService::new(client.map_err(BoxError::from))
-}
-
-fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, String> {
-    ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())
-}
-
-/// TLS settings with the given certificates (PEM), or else those of the system.
-fn settings(roots: Option<&[u8]>) -> Result<ClientConfig, String> {
-    let Some(pem) = roots else {
-        let native = builder()?.with_native_roots();
-        let native = native
-            .map_err(|error| format!("the system has no certificates, so set ca_file: {error}"))?;
-        return Ok(native.with_no_client_auth());
-    };
-    let mut store = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem) {
-        let certificate = certificate.map_err(|error| error.to_string())?;
-        store.add(certificate).map_err(|error| error.to_string())?;
-    }
-    if store.is_empty() {
-        return Err("there is no certificate in it".into());
-    }
-    Ok(builder()?
-        .with_root_certificates(store)
-        .with_no_client_auth())
+fn is_this_machine(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost"
+        || host
+            .parse()
+            .is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 /// The last cause of an error. Those before it only say in which part of the client it happened.
@@ -264,21 +212,18 @@ fn cause(error: &dyn std::error::Error) -> String {
         cause = source;
     }
     let cause = cause.to_string();
-    let advice = if cause.contains("UnknownIssuer") {
-        ": set ca_file to the certificate of its CA"
+    let advice = if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
+        ": set ca_file to the certificate of its CA, or to its own if it is self-signed"
     } else {
         ""
     };
     format!("{cause}{advice}")
 }
 
-async fn whole(mut body: Incoming, is_enough: impl Fn(&[u8]) -> bool) -> Result<Bytes, String> {
+async fn whole(mut answer: Response, is_enough: impl Fn(&[u8]) -> bool) -> Result<Bytes, String> {
     let mut read = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| format!("the answer breaks off: {}", cause(&error)))?;
-        let Ok(data) = frame.into_data() else {
-            continue;
-        };
+    let broken = |error: reqwest::Error| format!("the answer breaks off: {}", cause(&error));
+    while let Some(data) = answer.chunk().await.map_err(broken)? {
         if read.len() + data.len() > ANSWER_BYTES_MAX {
             return Err(format!("the answer has more than {ANSWER_BYTES_MAX} bytes"));
         }
@@ -292,16 +237,12 @@ async fn whole(mut body: Incoming, is_enough: impl Fn(&[u8]) -> bool) -> Result<
 
 /// What an unsuccessful answer says. All systems that are asked here explain errors in one of these
 /// fields of a JSON object.
-fn refusal(status: StatusCode, location: Option<&HeaderValue>, body: &[u8]) -> String {
-    if let Some(location) = location.and_then(|location| location.to_str().ok()) {
-        return format!(
-            "the answer is {status}: use the URL {}",
-            shortened(location)
-        );
-    }
+fn refusal(status: StatusCode, body: &[u8]) -> String {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let fields = ["error", "message", "detail"].into_iter();
-    let reason = fields.filter_map(|field| json[field].as_str()).next();
+    let reason = fields
+        .filter_map(|field| json[field].as_str().or(json[field]["message"].as_str()))
+        .next();
     let text = String::from_utf8_lossy(body);
     let plain = Some(text.trim()).filter(|text| !text.is_empty() && !text.starts_with('<'));
     match (reason, plain.filter(|_| json.is_null())) {
@@ -329,7 +270,7 @@ mod tests {
     #[test]
     fn refusals_are_short_and_say_why() {
         let told = |status: u16, body: &str| {
-            refusal(StatusCode::from_u16(status).unwrap(), None, body.as_bytes())
+            refusal(StatusCode::from_u16(status).unwrap(), body.as_bytes())
         };
         let body = r#"{"status":"error","errorType":"bad_data","error":"parse\nerror"}"#;
         assert_eq!(
@@ -340,11 +281,5 @@ mod tests {
         assert!(told(401, body).ends_with("401 Unauthorized: unauthorized access"));
         assert_eq!(told(502, "<html>much"), "the answer is 502 Bad Gateway");
         assert!(told(404, "404 page not found").ends_with("Not Found: 404 page not found"));
-        let location = HeaderValue::from_static("https://example.org/x");
-        let moved = refusal(StatusCode::FOUND, Some(&location), b"");
-        assert!(
-            moved.ends_with("use the URL https://example.org/x"),
-            "{moved}"
-        );
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use http::Uri;
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use krake_model::ids::{LABEL_FORM, is_dns_label};
 use krake_model::report::PUSHED;
 use krake_model::time::{duration, some_duration};
@@ -51,6 +51,10 @@ pub const SOURCE_KEYS: &[(&str, &str)] = &[
     (
         "token_header",
         "Header for the token, for type http (default: Authorization, as a bearer token)",
+    ),
+    (
+        "headers",
+        "Table of further headers for the server, such as X-Scope-OrgID",
     ),
     ("user", "User name for the server"),
     (
@@ -127,6 +131,8 @@ pub struct MetricSource {
     pub token_file: Option<PathBuf>,
     #[serde(default)]
     pub token_header: Option<String>,
+    #[serde(default)]
+    pub headers: BTreeMap<String, String>,
     #[serde(default)]
     pub user: Option<String>,
     #[serde(default)]
@@ -222,6 +228,22 @@ impl MetricSource {
         self.timeout.unwrap_or(TIMEOUT).min(self.interval)
     }
 
+    /// The configured headers.
+    pub(crate) fn header_map(&self) -> Result<HeaderMap, String> {
+        let header = |(name, value): (&String, &String)| {
+            let header = HeaderName::try_from(name)
+                .ok()
+                .zip(HeaderValue::try_from(value).ok());
+            header.ok_or_else(|| {
+                format!(
+                    "headers: `{}` cannot be sent: write NAME = \"VALUE\" on one line",
+                    name.escape_debug()
+                )
+            })
+        };
+        self.headers.iter().map(header).collect()
+    }
+
     /// Checks all keys.
     ///
     /// # Errors
@@ -241,6 +263,7 @@ impl MetricSource {
         }
         self.check_keys()?;
         self.check_url()?;
+        self.header_map()?;
         if self.metrics.is_empty() {
             return Err("metrics is empty: name at least one".into());
         }
@@ -260,6 +283,7 @@ impl MetricSource {
             ("path", self.path.is_some(), &[File]),
             ("token_file", self.token_file.is_some(), servers),
             ("token_header", self.token_header.is_some(), &[Http]),
+            ("headers", !self.headers.is_empty(), servers),
             ("user", self.user.is_some(), servers),
             ("password_file", self.password_file.is_some(), servers),
             ("ca_file", self.ca_file.is_some(), servers),
@@ -302,7 +326,7 @@ impl MetricSource {
             return Err("set either user and password_file or token_file".into());
         }
         if let Some(header) = &self.token_header
-            && (self.token_file.is_none() || http::HeaderName::try_from(header).is_err())
+            && (self.token_file.is_none() || HeaderName::try_from(header).is_err())
         {
             return Err("token_header must be a header's name, and needs token_file".into());
         }

@@ -4,6 +4,7 @@ use jsonpath_rust::JsonPath as _;
 use serde_json::Value;
 
 use super::answer::{Sample, number, seconds, shortened, time};
+use super::ask::CLOCK_OFF_MS;
 use super::exposition;
 use crate::config::MetricQuery;
 
@@ -23,6 +24,7 @@ impl Document {
     /// When the document is in neither format, or is not complete.
     pub fn read(bytes: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8 text".to_owned())?;
+        let text = text.trim_start_matches('\u{feff}');
         match text.trim_start().chars().next() {
             None => Err("it is empty".into()),
             Some('<') => Err("it is a web page, not JSON or Prometheus' text format".into()),
@@ -37,11 +39,12 @@ impl Document {
         }
     }
 
-    /// Finds the value of a metric.
+    /// Finds the value of a metric. Of a list with times, it is the one that holds at `now`, in
+    /// Unix seconds.
     ///
     /// # Errors
     /// When there is no such value, or several ones.
-    pub fn find(&self, wanted: &MetricQuery) -> Result<Sample, String> {
+    pub fn find(&self, wanted: &MetricQuery, now: f64) -> Result<Sample, String> {
         match self {
             Self::Text(text) if wanted.query.starts_with('$') => Err(format!(
                 "`{}` is a JSON path, but the document is text: `{}`",
@@ -58,47 +61,119 @@ impl Document {
                 Ok(Sample::at(sample.value, other.or(sample.time)))
             }
             Self::Json(json) => {
-                let value = match select(json, &wanted.query)? {
-                    Value::Number(value) => value.as_f64().unwrap_or(f64::NAN),
-                    Value::String(text) => number(text)?,
-                    other => {
-                        return Err(format!("{} is not a number", shortened(&other.to_string())));
-                    }
+                let Some(times) = &wanted.time else {
+                    return match select(json, &wanted.query)?[..] {
+                        [one] => Ok(Sample::at(value_of(one)?, None)),
+                        ref all => Err(several(all.len(), &wanted.query)),
+                    };
                 };
-                let time = match wanted.time.as_ref().map(|path| select(json, path)) {
-                    None => None,
-                    Some(found) => Some(match found? {
-                        Value::Number(number) => seconds(number.as_f64().unwrap_or_default()),
-                        Value::String(text) => time(text)
-                            .or_else(|error| number(text).map(seconds).map_err(|_| error))?,
-                        other => {
-                            return Err(format!("{} is not a time", shortened(&other.to_string())));
-                        }
-                    }),
-                };
-                Ok(Sample::at(value, time))
+                let found = current(json, &wanted.query, times, now)?;
+                // A fixed place in a list of forecasts is not the present for long.
+                let is_future = found
+                    .time
+                    .is_some_and(|time| time > now + CLOCK_OFF_MS as f64 / 1000.0);
+                let lists = widened(&wanted.query)
+                    .zip(widened(times))
+                    .filter(|_| is_future);
+                let other =
+                    lists.and_then(|(values, times)| current(json, &values, &times, now).ok());
+                Ok(other.unwrap_or(found))
             }
         }
     }
 }
 
-/// The only value that a path finds. `a.b` is short for `$.a.b`.
-fn select<'a>(json: &'a Value, path: &str) -> Result<&'a Value, String> {
-    let whole = if path.starts_with('$') {
+fn value_of(found: &Value) -> Result<f64, String> {
+    match found {
+        Value::Number(value) => Ok(value.as_f64().unwrap_or(f64::NAN)),
+        Value::String(text) => number(text),
+        other => Err(format!("{} is not a number", shortened(&other.to_string()))),
+    }
+}
+
+fn time_of(found: &Value) -> Result<f64, String> {
+    match found {
+        Value::Number(number) => Ok(seconds(number.as_f64().unwrap_or_default())),
+        Value::String(text) => {
+            time(text).or_else(|error| number(text).map(seconds).map_err(|_| error))
+        }
+        other => Err(format!("{} is not a time", shortened(&other.to_string()))),
+    }
+}
+
+/// The value with the latest time that is not after `now`, or else that with the earliest one.
+fn current(json: &Value, values: &str, times: &str, now: f64) -> Result<Sample, String> {
+    let (found, at) = (select(json, values)?, select(json, times)?);
+    if found.len() != at.len() {
+        return Err(format!(
+            "{} values are at {values}, and {} times at {times}: select one time for each value",
+            found.len(),
+            at.len()
+        ));
+    }
+    let mut entries = Vec::new();
+    for (value, time) in found.iter().zip(at) {
+        // Lists have gaps where nothing was measured yet.
+        if !value.is_null() || found.len() == 1 {
+            entries.push((time_of(time)?, *value));
+        }
+    }
+    entries.sort_by(|one, other| one.0.total_cmp(&other.0));
+    let begun = entries.partition_point(|(time, _)| *time <= now);
+    let (time, value) = *entries
+        .get(begun.saturating_sub(1))
+        .ok_or_else(|| format!("all values at {values} are null"))?;
+    match entries.iter().filter(|(other, _)| *other == time).count() {
+        // It holds until the next one begins, however long that is.
+        1 => Ok(Sample::at(
+            value_of(value)?,
+            Some(if (1..entries.len()).contains(&begun) {
+                now
+            } else {
+                time
+            }),
+        )),
+        count => Err(several(count, values)),
+    }
+}
+
+/// A path with all entries of a list in place of its last index.
+fn widened(path: &str) -> Option<String> {
+    path.rmatch_indices('[').find_map(|(at, _)| {
+        let (index, rest) = path[at + 1..].split_once(']')?;
+        index
+            .parse::<i64>()
+            .is_ok()
+            .then(|| format!("{}[*]{rest}", &path[..at]))
+    })
+}
+
+fn several(count: usize, path: &str) -> String {
+    format!(
+        "{count} values are at {}: select one, as in [?@.zone == 'DE'], or set `time` to the path of their times",
+        whole(path)
+    )
+}
+
+/// `a.b` is short for `$.a.b`.
+fn whole(path: &str) -> String {
+    if path.starts_with('$') {
         path.to_owned()
     } else {
         format!("$.{path}")
-    };
+    }
+}
+
+/// What a path finds. A list stands for its entries.
+fn select<'a>(json: &'a Value, path: &str) -> Result<Vec<&'a Value>, String> {
+    let whole = whole(path);
     let found = json
         .query(&whole)
         .map_err(|_| format!("`{whole}` is not a JSON path"))?;
     match found[..] {
-        [one] => Ok(one),
+        [Value::Array(entries)] if !entries.is_empty() => Ok(entries.iter().collect()),
         [] => Err(format!("there is nothing at {whole}")),
-        _ => Err(format!(
-            "{} values are at {whole}: select one, as in [0], [-1] or [?@.zone == 'DE']",
-            found.len()
-        )),
+        _ => Ok(found),
     }
 }
 
@@ -107,6 +182,7 @@ mod tests {
     use super::super::answer::tests::survives;
     use super::*;
 
+    const NOW: f64 = 1_800_000_000.0;
     /// As a carbon intensity API answers.
     const LATEST: &str = r#"{"zone":"DE","carbonIntensity":302,"datetime":"2018-04-25T18:07:00.350Z","updatedAt":"2018-04-25T18:07:01.000Z","emissionFactorType":"lifecycle","isEstimated":false}"#;
     /// As day-ahead prices are published.
@@ -123,7 +199,7 @@ mod tests {
     }
 
     fn find(document: &str, path: &str, time: Option<&str>) -> Result<(f64, Option<f64>), String> {
-        let sample = Document::read(document.as_bytes())?.find(&query(path, time))?;
+        let sample = Document::read(document.as_bytes())?.find(&query(path, time), NOW)?;
         Ok((sample.value, sample.time))
     }
 
@@ -160,6 +236,27 @@ mod tests {
     }
 
     #[test]
+    fn a_list_gives_the_entry_that_holds_now() {
+        let entry = |value: &str, offset: f64| format!(r#"{{"v":{value},"t":{}}}"#, NOW + offset);
+        let mut entries = [
+            entry("1", -999.0),
+            entry("2", -9.0),
+            entry("null", 0.0),
+            entry("3", 999.0),
+        ];
+        for last in ["-1", "0"] {
+            let list = format!("\u{feff}[{}]", entries.join(","));
+            for index in ["*", last] {
+                let (values, times) = (format!("$[{index}].v"), format!("$[{index}].t"));
+                assert_eq!(find(&list, &values, Some(&times)), Ok((2.0, Some(NOW))));
+            }
+            entries.reverse();
+        }
+        let uneven = find(r#"{"v":[1,2],"t":[5]}"#, "v", Some("t")).unwrap_err();
+        assert!(uneven.contains("one time for each value"), "{uneven}");
+    }
+
+    #[test]
     fn what_cannot_be_used_says_why() {
         for (document, path, says) in [
             (LATEST, "carbon", "there is nothing at $.carbon"),
@@ -181,7 +278,7 @@ mod tests {
         survives(&[LATEST, PRICES], |bytes| {
             if let Ok(document) = Document::read(bytes) {
                 for path in ["carbonIntensity", "$.data[-1].marketprice", "$..*"] {
-                    drop(document.find(&query(path, Some(path))));
+                    drop(document.find(&query(path, Some(path)), NOW));
                 }
             }
         });

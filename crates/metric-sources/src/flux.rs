@@ -46,7 +46,7 @@ pub fn read(body: &[u8]) -> Result<Sample, String> {
         [(None, _)] => Err("the value is null".into()),
         [] => Err("the query returns no row: does range() reach far enough?".into()),
         rows => Err(format!(
-            "the query returns {} rows: end it with group() |> last() or group() |> mean()",
+            "the query returns {} rows: end it with group() |> sort(columns: [\"_time\"]) |> last() or group() |> mean()",
             rows.len()
         )),
     }

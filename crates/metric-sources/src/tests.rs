@@ -12,12 +12,14 @@ use futures::{StreamExt as _, stream};
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use krake_model::Timestamp;
+use serde_json::json;
 
 use super::ask::{Answers, Asker};
 use super::client::ANSWER_BYTES_MAX;
 use crate::now;
 
-/// Starts a server that answers each request with what `answer` makes of its path, headers and body.
+/// Starts a server that answers each request with what `answer` makes of its path, headers and
+/// body.
 async fn serve<F>(answer: impl Fn(String) -> F + Clone + Send + Sync + 'static) -> String
 where
     F: Future<Output = Response> + Send,
@@ -100,6 +102,123 @@ async fn a_document_is_asked_for_once_and_with_the_newest_token() {
 }
 
 #[tokio::test]
+async fn headers_follow_redirections_only_within_their_server() {
+    let count = |request: &str| {
+        let has = |header: &str| u8::from(request.contains(header));
+        format!(
+            "tenant {}\nagent {}\n",
+            has("\"x-scope-orgid\": \"lab\""),
+            has("krake-node/")
+        )
+        .into_response()
+    };
+    let other = serve(move |request| async move { count(&request) }).await;
+    let url = serve(move |request| {
+        let next = match request.split(' ').nth(1) {
+            Some("/near") => Some("/".to_owned()),
+            Some("/far") => Some(other.clone()),
+            _ => None,
+        };
+        async move {
+            next.map_or_else(
+                || count(&request),
+                |next| (StatusCode::FOUND, [("location", next)]).into_response(),
+            )
+        }
+    })
+    .await;
+    for (path, tenant) in [("near", 1.0), ("far", 0.0)] {
+        let text = format!(
+            "type = 'http'\nurl = '{url}/{path}'\nheaders.X-Scope-OrgID = 'lab'\nmetrics = {{a = 'tenant', b = 'agent'}}"
+        );
+        let answers = source(&text).ask().await;
+        assert_eq!(
+            (value(&answers, "a"), value(&answers, "b")),
+            (Ok(tenant), Ok(1.0))
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_old_value_has_a_warning_and_a_forecast_is_refused() {
+    let seconds = now().as_millis() / 1000;
+    let body = format!(
+        r#"{{"v":3,"old":{},"later":{}}}"#,
+        seconds - 40 * 86_400,
+        seconds + 3600
+    );
+    let url = serve(move |_| std::future::ready(body.clone().into_response())).await;
+    let text = format!(
+        "type = 'http'\nurl = '{url}'\nmetrics = {{a = {{query = 'v', time = 'old'}}, b = {{query = 'v', time = 'later'}}}}"
+    );
+    let answers = source(&text).ask().await;
+    assert!(
+        answers["a"]
+            .clone()
+            .unwrap()
+            .warning
+            .unwrap()
+            .ends_with("too old: it was measured 40 days ago")
+    );
+    assert!(value(&answers, "b").unwrap_err().contains("in the future"));
+}
+
+/// The answers have the shapes that the services document, with values that are made up.
+#[tokio::test]
+async fn the_sources_in_the_manual_read_the_answers_of_their_services() {
+    let hour = now().as_millis() / 3_600_000 * 3600;
+    let text = |time: i64| {
+        jiff::Timestamp::from_second(time)
+            .unwrap()
+            .strftime("%FT%RZ")
+            .to_string()
+    };
+    let period = |start: i64, price: f64| json!({"start_timestamp": start * 1000, "end_timestamp": (start + 3600) * 1000, "marketprice": price, "unit": "Eur/MWh"});
+    let intensity = json!({"forecast": 171, "actual": null, "index": "moderate"});
+    let manual = include_str!("../../../docs/operate/metric-sources.md");
+    for (name, answer, expected) in [
+        (
+            "electricity-maps",
+            json!({"zone": "DE", "carbonIntensity": 288, "datetime": text(hour)}),
+            288.0,
+        ),
+        (
+            "awattar",
+            json!({"object": "list", "data": [period(hour, -125.0), period(hour + 7200, 90.0)]}),
+            -0.125,
+        ),
+        (
+            "energy-charts",
+            json!({"unix_seconds": [hour - 900, hour, hour + 7200], "price": [310, 125, 310], "unit": "EUR / MWh"}),
+            0.125,
+        ),
+        (
+            "great-britain",
+            json!({"data": [{"from": text(hour), "to": text(hour + 1800), "intensity": intensity}]}),
+            171.0,
+        ),
+    ] {
+        let mut blocks = manual
+            .split("```")
+            .flat_map(|block| block.split("[[metric_sources]]"));
+        let block = blocks
+            .find(|block| block.contains(&format!("name = \"{name}\"")))
+            .unwrap();
+        let mut table: toml::Table = block.replace("[metric_sources.", "[").parse().unwrap();
+        table.retain(|key, _| !key.starts_with("token"));
+        table["url"] = serve(move |_| std::future::ready(answer.to_string().into_response()))
+            .await
+            .into();
+        let answers = Asker::new(table.try_into().unwrap()).ask().await;
+        assert_eq!(
+            value(&answers, answers.keys().next().unwrap()),
+            Ok(expected),
+            "{name}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn bad_servers_are_given_up_and_named() {
     let url = serve(|request| async move {
         if request.starts_with("GET /huge") {
@@ -111,7 +230,7 @@ async fn bad_servers_are_given_up_and_named() {
             std::future::pending::<()>().await;
         }
         if request.starts_with("GET /moved") {
-            return (StatusCode::FOUND, [("location", "https://example.org/")]).into_response();
+            return (StatusCode::FOUND, [("location", "/moved")]).into_response();
         }
         "<html>It works!</html>".into_response()
     })
@@ -119,7 +238,7 @@ async fn bad_servers_are_given_up_and_named() {
     for (path, says) in [
         ("huge", "more than 1048576 bytes"),
         ("slow", "no answer within 300ms"),
-        ("moved", "use the URL https://example.org/"),
+        ("moved", "redirects more than 10 times"),
         ("page", "a web page"),
     ] {
         let begun = Instant::now();

@@ -535,7 +535,7 @@ pub struct DeleteArgs {
     #[arg(long, hide = true, allow_negative_numbers = true)]
     pub grace_period: Option<i64>,
     /// Wait until the objects are gone from every site
-    #[arg(long)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = false, default_missing_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, hide_default_value = true, value_name = "false")]
     pub wait: bool,
     /// Time limit for --wait, such as 90s, 5m or 1h
     #[arg(long, default_value = "5m", value_parser = duration, alias = "wait-timeout", value_name = "TIME")]

@@ -34,7 +34,7 @@ pub fn reserved(what: &str) -> Report {
         return report.help("failed applications are retried automatically; `krakectl describe app NAME` shows why one cannot run");
     }
     if what.starts_with("core") {
-        return report.note("there are no roles: the admin token has all rights");
+        return report.help("`krakectl user` manages users and their roles");
     }
     report.note("Krake does not create clusters and machines")
 }

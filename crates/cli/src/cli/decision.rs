@@ -174,6 +174,11 @@ fn sources(record: &DecisionRecord) -> String {
 
 fn footer(record: &DecisionRecord) -> String {
     let mut text = sources(record);
+    for candidate in &record.candidates {
+        for warning in &candidate.warnings {
+            let _ = writeln!(text, "  warning: {}: {warning}", candidate.target);
+        }
+    }
     let _ = write!(text, "  needs {}", record.needs);
     if !record.required_kinds.is_empty() {
         let _ = write!(text, "; kinds {}", record.required_kinds.join(", "));

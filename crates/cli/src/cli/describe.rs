@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use serde_json::{Map, Value};
 
 use super::args::{Consistency, DescribeArgs};
+use super::exit::Exit;
 use super::kinds;
 use super::output::{cell, grid};
 use super::report::{Outcome, visible};
@@ -282,7 +283,15 @@ pub async fn run(session: &Session, arguments: &DescribeArgs) -> Outcome {
             let path = arguments.consistency.of(path);
             let object = session.client.get(&path).await?;
             let consistency = arguments.consistency;
-            let events = events(session, &selection.resource, &object, consistency).await?;
+            let events = match events(session, &selection.resource, &object, consistency).await {
+                Err(failure) if failure.exit == Exit::Denied => {
+                    session
+                        .ui
+                        .note("the events are left out: you may not list them");
+                    Vec::new()
+                }
+                events => events?,
+            };
             let gap = if std::mem::take(&mut first) { "" } else { "\n" };
             session
                 .ui

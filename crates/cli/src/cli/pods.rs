@@ -3,6 +3,7 @@
 pub mod exec;
 pub mod forward;
 pub mod logs;
+mod spdy;
 
 use clap::Args;
 use serde_json::Value;
@@ -11,6 +12,9 @@ use super::exit::Exit;
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
 use crate::client::{Resource, encode};
+
+/// Time between two pings on a quiet connection, so that proxies do not close it.
+const PING: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Which pods a command is for.
 #[derive(Debug, Args)]

@@ -387,6 +387,7 @@ impl From<ClientError> for Report {
         let message = error.to_string();
         match error {
             ClientError::Address { .. } => Self::new(Exit::Invalid, "address", message),
+            ClientError::Tls(_) => Self::new(Exit::Invalid, "certificate", message),
             ClientError::NoAddress => Self::new(Exit::Invalid, "address", message)
                 .help("name one: --server http://127.0.0.1:7443"),
             ClientError::Timeout { tried } => {

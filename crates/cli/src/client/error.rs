@@ -14,6 +14,9 @@ pub enum ClientError {
         /// What is wrong with it.
         problem: String,
     },
+    /// A certificate or key that cannot be used.
+    #[error("{0}")]
+    Tls(String),
     /// No address was given.
     #[error("no address of a node is known")]
     NoAddress,

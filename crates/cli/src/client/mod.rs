@@ -287,6 +287,8 @@ impl Server {
         let builder = reqwest::Client::builder()
             .user_agent(concat!("krakectl/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
+            // A command in a pod may leave its input unread for any time.
+            .tcp_user_timeout(None)
             .redirect(reqwest::redirect::Policy::none())
             // The client connects to nodes directly: a proxy from the environment must not see the
             // token.
@@ -312,7 +314,7 @@ impl Server {
             let builder = match url.scheme() {
                 // Without TLS, the system's certificates need not be read.
                 "http" => builder.tls_certs_only([]),
-                "https" => tls.apply(builder, &mut url).map_err(|why| wrong(&why))?,
+                "https" => tls.apply(builder, &mut url).map_err(ClientError::Tls)?,
                 _ => {
                     return Err(wrong(
                         "write https://HOST:PORT, http://HOST:PORT or unix:///PATH",

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{
-    CONNECTION, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
+    CONNECTION, HeaderName, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION,
+    UPGRADE,
 };
 use tokio::time::Instant;
 use tokio_tungstenite::WebSocketStream;
@@ -50,7 +51,7 @@ impl Client {
     /// # Errors
     /// When no node answers, or one refuses.
     pub async fn stream(&self, path: &str) -> Result<Stream, ClientError> {
-        self.open(path, None).await
+        self.open(path, &[]).await
     }
 
     /// Opens a WebSocket with one of these protocols. Returns the one that the server has chosen.
@@ -62,7 +63,30 @@ impl Client {
         path: &str,
         protocols: &str,
     ) -> Result<(Socket, String), ClientError> {
-        let Stream { server, answer } = self.open(path, Some(protocols)).await?;
+        let key = generate_key();
+        let headers = [
+            (UPGRADE, "websocket"),
+            (SEC_WEBSOCKET_VERSION, "13"),
+            (SEC_WEBSOCKET_KEY, &key),
+            (SEC_WEBSOCKET_PROTOCOL, protocols),
+        ];
+        let (upgraded, chosen) = self.upgrade(path, &headers).await?;
+        Ok((
+            WebSocketStream::from_raw_socket(upgraded, Role::Client, None).await,
+            chosen,
+        ))
+    }
+
+    /// Switches to the protocol that `headers` ask for. Also returns the chosen WebSocket protocol.
+    ///
+    /// # Errors
+    /// When no node answers, or one refuses.
+    pub async fn upgrade(
+        &self,
+        path: &str,
+        headers: &[(HeaderName, &str)],
+    ) -> Result<(reqwest::Upgraded, String), ClientError> {
+        let Stream { server, answer } = self.open(path, headers).await?;
         let chosen = header_text(answer.headers(), SEC_WEBSOCKET_PROTOCOL.as_str());
         let upgraded = answer
             .upgrade()
@@ -71,11 +95,14 @@ impl Client {
                 address: server.address,
                 reason: failure(&error).reason,
             })?;
-        let socket = WebSocketStream::from_raw_socket(upgraded, Role::Client, None).await;
-        Ok((socket, chosen.unwrap_or_default()))
+        Ok((upgraded, chosen.unwrap_or_default()))
     }
 
-    async fn open(&self, path: &str, protocols: Option<&str>) -> Result<Stream, ClientError> {
+    async fn open(
+        &self,
+        path: &str,
+        upgrade: &[(HeaderName, &str)],
+    ) -> Result<Stream, ClientError> {
         let (first, deadline) = (self.current(), Instant::now() + self.inner.timeout);
         let request = Request {
             accept: "*/*",
@@ -85,13 +112,11 @@ impl Client {
         for index in (first..).take(self.inner.servers.len()) {
             let server = self.server(index);
             let mut builder = server.request(&request, self.token().as_deref());
-            if let Some(protocols) = protocols {
-                builder = builder
-                    .header(CONNECTION, "Upgrade")
-                    .header(UPGRADE, "websocket")
-                    .header(SEC_WEBSOCKET_VERSION, "13")
-                    .header(SEC_WEBSOCKET_KEY, generate_key())
-                    .header(SEC_WEBSOCKET_PROTOCOL, protocols);
+            if !upgrade.is_empty() {
+                builder = builder.header(CONNECTION, "Upgrade");
+            }
+            for (name, value) in upgrade {
+                builder = builder.header(name, *value);
             }
             let sent = async { builder.send().await.map_err(|error| failure(&error)) };
             let address = server.address.clone();

@@ -3,7 +3,12 @@
 use std::net::SocketAddr;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{Certificate, ClientBuilder, Identity, Url};
+use reqwest::{ClientBuilder, Identity, Url};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject as _;
+
+const NOT_PEM: &str = "the client's certificate or key is not PEM";
+const VERSION_1: &str = "the client's certificate is of X.509 version 1, which nodes do not accept. Have it signed again with an extension: add `-extfile <(echo extendedKeyUsage=clientAuth)` to `openssl x509 -req`";
 
 /// The TLS settings of a client.
 #[derive(Clone, Default)]
@@ -44,16 +49,29 @@ impl Tls {
         mut builder: ClientBuilder,
         url: &mut Url,
     ) -> Result<ClientBuilder, String> {
-        if let Some(pem) = &self.authorities {
-            let all = Certificate::from_pem_bundle(pem)
-                .ok()
-                .filter(|all| !all.is_empty());
-            builder = builder.tls_certs_only(all.ok_or("the CA file has no certificate in PEM")?);
+        let chain = self
+            .identity
+            .as_deref()
+            .map(krake_tls::certificates)
+            .transpose();
+        let chain = chain.map_err(|_| NOT_PEM)?.unwrap_or_default();
+        if chain.first().is_some_and(krake_tls::is_version_1) {
+            return Err(VERSION_1.to_owned());
         }
-        if let Some(pem) = &self.identity {
-            let identity = Identity::from_pem(pem);
-            builder = builder
-                .identity(identity.map_err(|_| "the client's certificate or key is not PEM")?);
+        match (&self.authorities, &self.identity) {
+            (Some(pem), identity) if !self.is_blind => {
+                let mut tls =
+                    krake_tls::trusting(pem).map_err(|why| format!("the CA file {why}"))?;
+                if let Some(pem) = identity {
+                    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| NOT_PEM)?;
+                    krake_tls::identify(&mut tls, chain, key)?;
+                }
+                builder = builder.tls_backend_preconfigured(tls);
+            }
+            (_, Some(pem)) => {
+                builder = builder.identity(Identity::from_pem(pem).map_err(|_| NOT_PEM)?)
+            }
+            _ => {}
         }
         if let Some(name) = &self.server_name {
             builder = builder.dns_resolver(Always(url.host_str().unwrap_or_default().to_owned()));
@@ -61,5 +79,26 @@ impl Tls {
                 .map_err(|error| format!("tls_server_name: {error}"))?;
         }
         Ok(builder.tls_danger_accept_invalid_certs(self.is_blind))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_of_version_1_is_refused_with_what_to_create() {
+        let identity = Some(include_bytes!("../../../tls/certificates/version-1.crt").to_vec());
+        let (tls, mut url) = (
+            Tls {
+                identity,
+                ..Tls::default()
+            },
+            "https://node".parse().unwrap(),
+        );
+        assert_eq!(
+            tls.apply(ClientBuilder::new(), &mut url).unwrap_err(),
+            VERSION_1
+        );
     }
 }

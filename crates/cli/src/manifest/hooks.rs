@@ -1,28 +1,16 @@
 //! Objects of Helm charts that are no part of an installed release: tests, and jobs that clean up
 //! when the release is deleted. `helm template` writes them beside the others.
 
-use super::load::Part;
+use krake_workload::hooks::{self, HOOK};
 
-/// The annotation with the events for which Helm creates an object.
-const HOOK: &str = "helm.sh/hook";
-/// The events at which Helm installs a release, or a new version of it.
-const INSTALLS: [&str; 5] = [
-    "pre-install",
-    "post-install",
-    "pre-upgrade",
-    "post-upgrade",
-    "crd-install",
-];
+use super::load::Part;
 
 /// Whether Helm would not create the object when it installs the chart.
 fn is_for_later(part: &Part) -> bool {
     let metadata = part.node.get("metadata");
     let annotations = metadata.and_then(|metadata| metadata.get("annotations"));
     let events = annotations.and_then(|annotations| annotations.text(HOOK));
-    events.is_some_and(|events| {
-        let mut events = events.split(',').map(str::trim);
-        !events.any(|event| INSTALLS.contains(&event))
-    })
+    events.is_some_and(hooks::is_for_later)
 }
 
 /// Removes such objects, unless there are no others. Returns what the user should know.

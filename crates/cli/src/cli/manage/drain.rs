@@ -24,6 +24,8 @@ const NAMED_MAX: usize = 3;
 const EXPLAINED_MAX: usize = 20;
 /// Time limit for reading these reasons, which are read concurrently.
 const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
+/// How long owners take to decide about the applications of a site that is drained.
+const DECIDED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Applications with a copy at one of the sites.
 type Rest = BTreeMap<AppKey, Value>;
@@ -168,6 +170,30 @@ async fn reason(session: &Session, key: &AppKey, app: &Value) -> String {
     kept.map_or_else(|| summary(app), |decision| decision.reason)
 }
 
+/// Says, without waiting for the others, which applications their owners cannot move. Never ends.
+async fn tell_what_stays(session: &Session, sites: &[String], apps: Vec<AppKey>) -> Outcome {
+    tokio::time::sleep(DECIDED_WITHIN).await;
+    for key in apps {
+        let decision = session
+            .client
+            .why(&key)
+            .await
+            .ok()
+            .and_then(|why| why.decision);
+        let kept = decision.filter(|decision| {
+            let mut left = decision
+                .candidates
+                .iter()
+                .filter(|one| sites.contains(&one.target.site));
+            decision.outcome == Decided::Kept && left.any(|one| !one.rejections.is_empty())
+        });
+        if let Some(decision) = kept {
+            session.ui.note(&format!("{key}: {}", decision.reason));
+        }
+    }
+    std::future::pending().await
+}
+
 /// Waits until no application runs at any of the sites, and the other sites have a majority without
 /// them.
 ///
@@ -193,7 +219,13 @@ pub(super) async fn until_empty(
     for app in listing.items {
         take(&mut rest, sites, app, true);
     }
-    let work = follow(session, resource, sites, &mut watch, &mut rest);
+    let named = rest.keys().take(EXPLAINED_MAX).cloned().collect();
+    let work = async {
+        tokio::select! {
+            done = follow(session, resource, sites, &mut watch, &mut rest) => done,
+            never = tell_what_stays(session, sites, named) => never,
+        }
+    };
     if let Ok(done) = tokio::time::timeout_at(deadline, work).await {
         done?;
     }

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::{Choice, broken};
+use super::{Choice, PING, broken};
 use crate::cli::exit::Exit;
 use crate::cli::report::{Outcome, Report};
 use crate::cli::session::Session;
@@ -115,6 +115,11 @@ pub async fn run(session: &Session, arguments: &ExecArgs) -> Outcome<u8> {
                     _ => (message, is_open) = ((protocol == WITH_END).then(|| vec![END, STDIN]), false),
                 },
                 _ = resized.recv() => message = tty.then(size),
+                () = tokio::time::sleep(PING) => {
+                    if sending.send(Message::Ping(Vec::new().into())).await.is_err() {
+                        break;
+                    }
+                }
             }
         }
         // The status may still be on its way.

@@ -2,16 +2,21 @@
 //! working when the application moves.
 
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
 use futures::{SinkExt as _, StreamExt as _};
+use http::header::{HeaderName, UPGRADE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Mutex;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::{Choice, broken};
+use super::spdy::Link;
+use super::{Choice, Pod, broken};
 use crate::cli::exit::Exit;
 use crate::cli::report::{Outcome, Report};
 use crate::cli::session::Session;
@@ -19,6 +24,8 @@ use crate::cli::session::Session;
 const PROTOCOL: &str = "v4.channel.k8s.io";
 /// The channel with the bytes. The other one has errors.
 const DATA: u8 = 0;
+/// How long new connections go to a pod before the best one is chosen again.
+const CHOICE_AGE: Duration = Duration::from_secs(1);
 
 /// Arguments of `port-forward`.
 #[derive(Debug, Args)]
@@ -47,13 +54,94 @@ fn ports(text: &str) -> Result<(u16, u16), String> {
     }
 }
 
-async fn carry(session: &Session, choice: &Choice, port: u16, mut client: TcpStream) -> Outcome {
-    client.set_nodelay(true)?;
-    let path = format!(
-        "{}?ports={port}",
-        choice.running(session).await?.path("portforward")
-    );
-    let (mut sending, mut receiving) = session.client.socket(&path, PROTOCOL).await?.0.split();
+/// The pod to which new connections go.
+struct Route {
+    pod: Pod,
+    chosen_at: Instant,
+    /// The connection that they share. `None` if a proxy lets only WebSockets through.
+    link: Option<Arc<Link>>,
+}
+
+/// A port of an application.
+struct Port<'a> {
+    session: &'a Session,
+    choice: &'a Choice,
+    number: u16,
+    route: Mutex<Option<Route>>,
+}
+
+impl Port<'_> {
+    fn path(&self, pod: &Pod) -> String {
+        format!("{}?ports={}", pod.path("portforward"), self.number)
+    }
+
+    /// The way for a new connection. `broken` is a link that has just failed.
+    async fn route(&self, broken: Option<Arc<Link>>) -> Outcome<(String, Option<Arc<Link>>)> {
+        let mut known = self.route.lock().await;
+        known.take_if(|route| {
+            route
+                .link
+                .as_ref()
+                .zip(broken.as_ref())
+                .is_some_and(|(own, broken)| Arc::ptr_eq(own, broken))
+        });
+        let route = match known.take() {
+            Some(route) if route.chosen_at.elapsed() < CHOICE_AGE => route,
+            before => {
+                let pod = self.choice.running(self.session).await?;
+                let is_same =
+                    |route: &Route| route.pod.text("/metadata/uid") == pod.text("/metadata/uid");
+                let link = match before.filter(is_same).and_then(|route| route.link) {
+                    Some(link) => Some(link),
+                    None => {
+                        let headers = [
+                            (UPGRADE, "SPDY/3.1"),
+                            (
+                                HeaderName::from_static("x-stream-protocol-version"),
+                                "portforward.k8s.io",
+                            ),
+                        ];
+                        let upgraded = self
+                            .session
+                            .client
+                            .upgrade(&self.path(&pod), &headers)
+                            .await;
+                        upgraded
+                            .ok()
+                            .map(|(connection, _)| Arc::new(Link::new(connection)))
+                    }
+                };
+                Route {
+                    pod,
+                    chosen_at: Instant::now(),
+                    link,
+                }
+            }
+        };
+        let route = known.insert(route);
+        Ok((self.path(&route.pod), route.link.clone()))
+    }
+
+    async fn carry(&self, mut client: TcpStream) -> Outcome {
+        client.set_nodelay(true)?;
+        let mut failed = None;
+        for _ in 0..2 {
+            let link = match self.route(failed.take()).await? {
+                (_, Some(link)) => link,
+                (path, None) => return over_websocket(self.session, &path, client).await,
+            };
+            match link.carry(&mut client, self.number).await {
+                Some(ended) => return ended.map_err(broken),
+                None => failed = Some(link),
+            }
+        }
+        Err(broken("its site accepts no connection"))
+    }
+}
+
+/// Forwards one connection over a WebSocket of its own, which takes longer to open.
+async fn over_websocket(session: &Session, path: &str, mut client: TcpStream) -> Outcome {
+    let (mut sending, mut receiving) = session.client.socket(path, PROTOCOL).await?.0.split();
     let (mut from_client, mut to_client) = client.split();
     let send = async {
         let mut part = vec![DATA; 64 * 1024];
@@ -64,7 +152,7 @@ async fn carry(session: &Session, choice: &Choice, port: u16, mut client: TcpStr
                 .is_ok()
         {}
         // The protocol cannot end one direction, so the answer gets a moment to arrive.
-        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        tokio::time::sleep(Duration::from_secs(5)).await;
         Ok(())
     };
     let receive = async {
@@ -117,10 +205,16 @@ pub async fn run(session: &Session, arguments: &ForwardArgs) -> Outcome {
             "Forwarding from {} -> {remote}",
             listener.local_addr()?
         ))?;
+        let port = Port {
+            session,
+            choice,
+            number: remote,
+            route: Mutex::default(),
+        };
         let mut open = FuturesUnordered::new();
         loop {
             tokio::select! {
-                client = listener.accept() => open.push(carry(session, choice, remote, client?.0)),
+                client = listener.accept() => open.push(port.carry(client?.0)),
                 Some(ended) = open.next() => match ended {
                     Err(failure) if failure.exit == Exit::Denied => return Err(failure),
                     Err(failure) => failure.reports.iter().for_each(|report| session.ui.report(report)),

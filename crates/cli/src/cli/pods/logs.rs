@@ -7,6 +7,9 @@ use clap::Args;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
+use krake_workload::list;
+use krake_workload::requests::is_sidecar;
+use serde_json::Value;
 
 use super::{Choice, Pod};
 use crate::cli::args::duration;
@@ -54,9 +57,60 @@ struct Position {
     last: Option<Timestamp>,
     /// The error that was shown last.
     told: String,
+    /// Whether the container had ended for good when its log was last read.
+    is_final: bool,
 }
 
 impl LogsArgs {
+    /// The state of the container, if it is one that runs before the others.
+    fn init_state<'a>(&self, pod: &'a Pod) -> Option<&'a Value> {
+        let mut statuses = list(&pod.0["status"], "initContainerStatuses").iter();
+        statuses.find(|status| {
+            self.container
+                .as_ref()
+                .is_some_and(|name| status["name"] == **name)
+        })
+    }
+
+    /// Whether the container has a log.
+    fn has_begun(&self, pod: &Pod) -> bool {
+        self.init_state(pod)
+            .map_or(pod.text("/status/phase") != "Pending", |status| {
+                status["state"]["waiting"].is_null() || !status["lastState"]["terminated"].is_null()
+            })
+    }
+
+    /// Whether the container will write no more.
+    fn has_ended(&self, pod: &Pod) -> bool {
+        let is_sidecar = |status: &Value| {
+            list(&pod.0["spec"], "initContainers")
+                .iter()
+                .any(|one| one["name"] == status["name"] && is_sidecar(one))
+        };
+        matches!(pod.text("/status/phase"), "Succeeded" | "Failed")
+            || self.init_state(pod).is_some_and(|status| {
+                status["state"]["terminated"]["exitCode"] == 0 && !is_sidecar(status)
+            })
+    }
+
+    /// Whether no further pods are to be expected, now that all of `pods` have ended.
+    async fn is_over(&self, session: &Session, pods: &[Pod]) -> bool {
+        let (namespace, app) = self.choice.names(session);
+        let path = crate::client::Resource::applications().object(namespace, app);
+        let is_narrow =
+            self.choice.pod.is_some() || pods.iter().any(|pod| self.init_state(pod).is_some());
+        match session.client.get(&path).await {
+            Err(error) => error.is_not_found(),
+            Ok(_) if pods.is_empty() => false,
+            Ok(app) => {
+                let mut conditions = list(&app["status"], "conditions").iter();
+                let is_job = |pod: &Pod| pod.text("/metadata/ownerReferences/0/kind") == "Job";
+                let has_failed = app["status"]["phase"] == "Degraded" && pods.iter().all(is_job);
+                is_narrow || has_failed || conditions.any(|one| one["reason"] == "Completed")
+            }
+        }
+    }
+
     fn path(&self, pod: &Pod, last: Option<Timestamp>, is_new: bool) -> String {
         let container = pod.container(self.container.as_deref());
         let (follow, previous) = (self.follow, self.previous);
@@ -174,7 +228,9 @@ async fn follow(
                 !first.contains(&uid(pod)),
                 positions.contains_key(&uid(pod)),
             );
-            if is_known && pod.rank()[0] || pod.text("/status/phase") == "Pending" {
+            let is_final =
+                |position: &Option<Position>| position.as_ref().is_some_and(|one| one.is_final);
+            if positions.get(&uid(pod)).is_some_and(is_final) || !arguments.has_begun(pod) {
                 continue;
             }
             if is_new && !is_known {
@@ -195,6 +251,10 @@ async fn follow(
                 let ended = arguments
                     .print(session, &pod, &prefix, &mut position, is_new)
                     .await;
+                let is_cut = ended
+                    .as_ref()
+                    .is_err_and(|failure| failure.exit == Exit::Unreachable);
+                position.is_final = arguments.has_ended(&pod) && !is_cut;
                 (pod, position, ended)
             });
         }
@@ -227,19 +287,26 @@ async fn follow(
                 Ok(()) => {}
             }
             positions.insert(uid(&pod), Some(position));
-        };
-        pods = found?;
-        if pods.is_empty() && printing.is_empty() {
-            let (namespace, app) = arguments.choice.names(session);
-            let path = crate::client::Resource::applications().object(namespace, app);
-            if session
-                .client
-                .get(&path)
-                .await
-                .is_err_and(|error| error.is_not_found())
-            {
+            if are_final(&pods, &positions) && arguments.is_over(session, &pods).await {
                 return Ok(());
             }
+        };
+        pods = found?;
+        if printing.is_empty()
+            && are_final(&pods, &positions)
+            && arguments.is_over(session, &pods).await
+        {
+            return Ok(());
         }
     }
+}
+
+/// Whether the whole logs of all pods that are followed have been printed.
+fn are_final(pods: &[Pod], positions: &BTreeMap<String, Option<Position>>) -> bool {
+    pods.iter().take(FOLLOWED_MAX).all(|pod| {
+        let position = positions.get(pod.text("/metadata/uid"));
+        position
+            .and_then(Option::as_ref)
+            .is_some_and(|position| position.is_final)
+    })
 }

@@ -97,6 +97,19 @@ impl Access {
         access
     }
 
+    /// Asks all OpenID providers. Returns the issuers that cannot be used, each with the reason.
+    pub async fn broken_issuers(&self) -> Vec<(String, String)> {
+        let directory = Arc::clone(&self.directory.borrow());
+        let asked = directory.issuers.iter().map(async |(name, spec)| {
+            Some((name.clone(), oidc::trouble(spec.oidc.as_ref()?).await?))
+        });
+        futures::future::join_all(asked)
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
     /// Keeps the keys of OpenID providers in the catalog. Runs until the program ends.
     pub async fn keep_keys(self) {
         self.providers.keep(self.directory).await;

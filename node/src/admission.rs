@@ -13,7 +13,7 @@ use krake_model::ApplicationSpec;
 use krake_model::application::FailoverMode;
 use krake_model::kinds::descriptor;
 use krake_placement::definitions::Definitions;
-use krake_placement::spec::{Defaults, cluster_kinds, validate};
+use krake_placement::spec::{Defaults, FieldError, cluster_kinds, validate};
 use serde_json::{Value, json};
 
 use crate::kinds::{
@@ -70,6 +70,13 @@ impl std::fmt::Debug for KrakeAdmission {
     }
 }
 
+/// Whether a field is refused only because a member does not know it.
+fn is_too_early(cause: &Cause) -> bool {
+    ["before all sites know", "belongs to a whole cluster"]
+        .iter()
+        .any(|words| cause.message.contains(words))
+}
+
 impl KrakeAdmission {
     fn application(&self, object: &mut Value, old: Option<&Value>) -> Result<(), ApiError> {
         let text = |pointer: &str| {
@@ -97,12 +104,25 @@ impl KrakeAdmission {
         }
         // A spec that an earlier version accepted must not prevent other changes.
         if old.is_none_or(|old| old.get("spec") != object.get("spec")) {
-            causes.extend(self.check_spec(object, &namespace));
+            causes.extend(self.check_change(old, object, &namespace));
         }
         if !causes.is_empty() {
             return Err(ApiError::invalid("krake.dev", "Application", &name, causes));
         }
         keep_finalizer(object, old, FINALIZER, "when no site holds a copy any more")
+    }
+
+    /// The errors in a changed spec. What the application uses already stays usable while a member
+    /// does not know it.
+    fn check_change(&self, old: Option<&Value>, object: &Value, namespace: &str) -> Vec<Cause> {
+        let mut causes = self.check_spec(object, namespace);
+        if let Some(old) = old.filter(|_| causes.iter().any(is_too_early)) {
+            let known = self.check_spec(old, namespace);
+            causes.retain(|cause| {
+                !is_too_early(cause) || known.iter().all(|old| old.field != cause.field)
+            });
+        }
+        causes
     }
 
     /// The errors in an application's spec.
@@ -117,20 +137,20 @@ impl KrakeAdmission {
         let has_near = placement.is_some_and(|placement| !placement.near.is_empty());
         let mode = spec.failover.as_ref().and_then(|failover| failover.mode);
         let is_exclusive = mode == Some(FailoverMode::Exclusive);
-        let mut newer = [
+        let newer = [
             (has_home, formats::HOME, "spec.placement.home"),
             (is_exclusive, formats::EXCLUSIVE, "spec.failover.mode"),
             (has_near, formats::METRICS, "spec.placement.near"),
         ]
         .into_iter();
-        let unread = newer.find(|(is_used, format, _)| *is_used && !(self.all_read)(format));
-        if let Some((_, _, field)) = unread {
+        let unread = newer.filter(|(is_used, format, _)| *is_used && !(self.all_read)(format));
+        let unread = unread.map(|(_, _, field)| {
             let message = "cannot be used before all sites know this field: the node of at least one is older, or has not started yet (krakectl get nodes shows versions)";
-            return vec![Cause::new(field.to_owned(), message)];
-        }
+            FieldError { path: field.to_owned(), message: message.to_owned() }
+        });
         let definitions = (self.definitions)();
         let checked = validate(&spec, namespace, &definitions, &self.defaults);
-        let mut errors = checked.err().unwrap_or_default();
+        let mut errors: Vec<FieldError> = unread.chain(checked.err().unwrap_or_default()).collect();
         if !(self.all_read)(formats::METRICS) {
             errors.extend(metrics::newer(&spec));
         }
@@ -395,6 +415,16 @@ mod tests {
         let refused = admission(false).check_spec(&exclusive, "default");
         assert_eq!(refused[0].field, "spec.failover.mode");
         assert!(admission(true).check_spec(&exclusive, "default").is_empty());
+        assert!(
+            admission(false)
+                .check_change(Some(&exclusive), &exclusive, "default")
+                .is_empty()
+        );
+        assert!(
+            !admission(false)
+                .check_change(Some(&home), &exclusive, "default")
+                .is_empty()
+        );
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! The node's HTTP API, for people and programs.
 //!
 //! It serves the API in Kubernetes' conventions, `/v1/…`, the catalog's own protocol, health and
-//! metrics. Clients over TCP need credentials, and a role for each request: see `guard`. On the Unix
-//! socket, the file mode decides who may connect.
+//! metrics. Clients over TCP need credentials, and a role for each request: see `guard`. On the
+//! Unix socket, the file mode decides who may connect.
 
 pub(crate) mod admin_token;
 pub(crate) mod backup;

@@ -71,6 +71,22 @@ fn missing(federation: &Federation) -> Vec<Operation> {
     puts.collect()
 }
 
+/// Writes the objects in which a new federation differs from what its founding record says.
+pub fn at_founding(genesis: &Genesis) -> impl Iterator<Item = Operation> {
+    objects(genesis)
+        .into_iter()
+        .filter_map(|(key, mut object)| {
+            matches!(
+                object["metadata"]["name"].as_str(),
+                Some("carbon" | "price")
+            )
+            .then(|| {
+                object["spec"]["maxAge"] = krake_model::metric::FOUNDING_MAX_AGE.into();
+                put(key, records::write(&object), Expect::Absent)
+            })
+        })
+}
+
 fn metadata(name: &str) -> Value {
     json!({
         "name": name,
@@ -80,7 +96,8 @@ fn metadata(name: &str) -> Value {
     })
 }
 
-/// Writes the roles that are missing or have other rules, and removes those of sites that have left.
+/// Writes the roles that are missing or have other rules, and removes those of sites that have
+/// left.
 fn roles(federation: &Federation) -> Vec<Operation> {
     let catalog = &federation.catalog;
     let sites = catalog.members().into_iter();

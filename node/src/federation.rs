@@ -365,6 +365,23 @@ impl Federation {
         self.committed().apis.clone()
     }
 
+    /// The usual round-trip times to the other nodes, from the places of their sites.
+    pub fn usual_rtts(&self) -> BTreeMap<NodeId, Duration> {
+        let committed = self.committed();
+        let own = committed.sites.iter().find(|site| site.node == self.own);
+        let times = committed.sites.iter().filter_map(|site| {
+            let millis = own?.position?.millis_to(site.position?);
+            (site.node != self.own).then(|| (site.node, Duration::from_millis(millis as u64)))
+        });
+        times.collect()
+    }
+
+    /// Whether users and roles are in use: all members know them, or once did.
+    pub fn has_access(&self) -> bool {
+        let role = crate::records::object_key(crate::kinds::access::CLUSTER_ROLES, "", "view");
+        self.all_read(formats::ACCESS) || self.catalog.host.get(GroupId::META, &role).is_some()
+    }
+
     /// The nodes of sites that are leaving.
     pub fn leaving(&self) -> BTreeSet<NodeId> {
         let committed = self.committed();

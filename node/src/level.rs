@@ -1,8 +1,9 @@
-//! The level of a federation: a number that only rises, and that every member's program has to know.
+//! The level of a federation: a number that only rises, and that every member's program has to
+//! know.
 //!
-//! Formats say what the members read now, and an operator can still go back to an older program. The
-//! level rules that out: it is in the data directory of each node, and a node that joins has to know
-//! it. So features that an older node would misread wait for the level.
+//! Formats say what the members read now, and an operator can still go back to an older program.
+//! The level rules that out: it is in the data directory of each node, and a node that joins has to
+//! know it. So features that an older node would misread wait for the level.
 
 use krake_model::GroupId;
 

@@ -49,8 +49,8 @@ pub(crate) fn one_in(catalog: &Catalog, plural: &str, namespace: &str) -> Option
     keys.next().map(|key| records::object_names(&key).1)
 }
 
-/// All namespaces with applications, volumes, roles or quotas. This looks at one object of each kind, not at
-/// all of them.
+/// All namespaces with applications, volumes, roles or quotas. This looks at one object of each
+/// kind, not at all of them.
 fn used(catalog: &Catalog) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let shards = catalog.shard_groups().into_iter();

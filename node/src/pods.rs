@@ -1,7 +1,7 @@
 //! The pods of all sites, in one place.
 //!
-//! Pods are not in the catalog. When a user asks, this node collects those of the namespace from the
-//! sites with its applications, and mirrors them in memory, where lists and watches find them.
+//! Pods are not in the catalog. When a user asks, this node collects those of the namespace from
+//! the sites with its applications, and mirrors them in memory, where lists and watches find them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -190,8 +190,8 @@ impl Pods {
         Ok((listing.objects().collect(), listing.revision))
     }
 
-    /// Makes the mirror of a namespace, or of all, at least as new as `since`. Returns warnings about
-    /// sites that do not answer.
+    /// Makes the mirror of a namespace, or of all, at least as new as `since`. Returns warnings
+    /// about sites that do not answer.
     ///
     /// # Errors
     /// Those of the store.

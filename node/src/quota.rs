@@ -124,6 +124,18 @@ impl Quotas {
             .collect()
     }
 
+    /// Warnings about what the quotas of an application's namespace cannot count.
+    pub fn uncounted(&self, app: &Value) -> Vec<String> {
+        let limits = self.limits(app["metadata"]["namespace"].as_str().unwrap_or_default());
+        match limits
+            .iter()
+            .all(|limit| limit.resource == quota::APPLICATIONS)
+        {
+            true => Vec::new(),
+            false => quota::uncounted(app),
+        }
+    }
+
     fn demands(&self, namespace: &str) -> Arc<Demands> {
         let known = self
             .demands
@@ -191,8 +203,8 @@ impl Quotas {
         entry.map(|entry| entry.modified)
     }
 
-    /// Claims room for an application that replaces the revision `replaces`, or is new. `None` if it
-    /// needs none: its namespace has no quota, or it does not grow.
+    /// Claims room for an application that replaces the revision `replaces`, or is new. `None` if
+    /// it needs none: its namespace has no quota, or it does not grow.
     ///
     /// # Errors
     /// Why it may not be stored.

@@ -1,7 +1,7 @@
 //! The records that the node keeps in the catalog, and their keys.
 //!
-//! API objects (Application, Placement, Event and Volume in a shard; Site and Node in the meta group) are
-//! stored as canonical JSON under `PLURAL/NAMESPACE/NAME`. Other records are:
+//! API objects (Application, Placement, Event and Volume in a shard; Site and Node in the meta
+//! group) are stored as canonical JSON under `PLURAL/NAMESPACE/NAME`. Other records are:
 //!
 //! - `assign/…`: the sites that run an application. The epoch of this entry fences them.
 //! - `revisions/…`: the earlier manifests of an application.
@@ -495,6 +495,7 @@ mod tests {
             has_data: false,
             waits: false,
             claims: BTreeSet::new(),
+            daemons: BTreeMap::new(),
             completed: BTreeSet::new(),
             replicas: BTreeMap::new(),
         };
@@ -549,6 +550,7 @@ mod tests {
             pods: 3,
         };
         let candidate = Candidate {
+            warnings: Vec::new(),
             target: target(),
             verdict: Verdict::Filtered,
             score: None,

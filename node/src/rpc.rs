@@ -61,6 +61,9 @@ pub enum Request {
     /// To a site: which of its backends have all these claims for the application? The answer is
     /// [`Reply::Backends`]. Only for members that read [`crate::formats::VOLUMES`].
     FindClaims(AppKey, Vec<String>),
+    /// To a site: which rights do its backends lack? The answer is [`Reply::Rights`]. Only for
+    /// members that read [`crate::formats::VOLUMES`].
+    MissingRights,
 }
 
 /// A reply between members.
@@ -113,6 +116,8 @@ pub enum Reply {
     Cost(Option<f64>),
     /// Names of backends.
     Backends(Vec<String>),
+    /// Names of backends, each with a right that it lacks.
+    Rights(Vec<(String, String)>),
 }
 
 /// A request for capacity at a site.

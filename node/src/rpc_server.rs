@@ -72,6 +72,7 @@ impl Services {
             Request::FindClaims(app, names) => {
                 Reply::Backends(self.agent.backends_with(&app, &names).await)
             }
+            Request::MissingRights => Reply::Rights(self.agent.missing_rights().await),
             Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),
             Request::Release(release) => {
                 self.agent.release(&release);

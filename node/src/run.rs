@@ -424,6 +424,7 @@ async fn compose(
         boot,
         config.limits.report_interval,
         config.all_metrics(),
+        config.testnet.fault_injection,
     );
     let api = Api::start(
         config,

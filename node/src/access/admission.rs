@@ -13,6 +13,7 @@ use krake_model::decision::Target;
 use krake_model::kinds::{Storage, descriptor, stored_as};
 use krake_model::{AppKey, GroupId};
 use krake_workload::data::Claims;
+use krake_workload::list;
 use krake_workload::secrets;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -30,7 +31,8 @@ use crate::volumes;
 
 /// The largest size of such an object in bytes. Every node reads all of them after each change.
 const OBJECT_BYTES_MAX: usize = 64 * 1024;
-/// The most roles, bindings and quotas of a namespace, each. Its users must not fill the meta group.
+/// The most roles, bindings and quotas of a namespace, each. Its users must not fill the meta
+/// group.
 const OF_NAMESPACE_MAX: usize = 100;
 /// The most single rights of a role.
 const RIGHTS_MAX: usize = 2_000;
@@ -92,6 +94,51 @@ fn check_user(name: &str, object: &Value) -> Result<(), Cause> {
     }
 }
 
+/// Whether a change of a user, a role or a binding gives no right that was not there.
+fn takes_away(plural: &str, old: Option<&Value>, object: &Value) -> bool {
+    /// Whether each entry of each list in `new` is within one of `old`.
+    fn is_within(new: &Value, old: &Value) -> bool {
+        match (new, old) {
+            (Value::Null, Value::Array(_)) => true,
+            (Value::Array(new), old) => new.iter().all(|new| {
+                old.as_array()
+                    .is_some_and(|old| old.iter().any(|old| is_within(new, old)))
+            }),
+            (Value::Object(fields), Value::Object(_)) => {
+                // A rule without names is for all objects.
+                let is_for_all = |rule: &Value| list(rule, "resourceNames").is_empty();
+                (!is_for_all(new) || is_for_all(old))
+                    && fields.iter().all(|(key, new)| match key.as_str() {
+                        "resourceNames" if is_for_all(old) => true,
+                        "verbs" | "apiGroups" | "resources"
+                            if list(old, key).contains(&"*".into()) =>
+                        {
+                            true
+                        }
+                        "expiresAt" => new.as_str() <= old[key].as_str(),
+                        _ => is_within(new, &old[key]),
+                    })
+            }
+            (new, old) => new == old,
+        }
+    }
+    let old = old.unwrap_or(&Value::Null);
+    let has_fewer = |pointer: &str| {
+        let [new, old] = [object, old].map(|one| one.pointer(pointer).unwrap_or(&Value::Null));
+        is_within(new, old)
+    };
+    let is_disabled = |user: &Value| user["spec"]["disabled"] == true;
+    match plural {
+        USERS => {
+            (is_disabled(object) || (!old.is_null() && !is_disabled(old)))
+                && has_fewer("/spec/tokens")
+                && has_fewer("/spec/groups")
+        }
+        ISSUERS | QUOTAS => false,
+        _ => !old.is_null() && has_fewer("/rules") && has_fewer("/subjects"),
+    }
+}
+
 fn check_issuer(object: &Value) -> Result<(), Cause> {
     let spec: IssuerSpec = read(&object["spec"])?;
     let readable = |field: &str, pem: &str| {
@@ -107,6 +154,16 @@ fn check_issuer(object: &Value) -> Result<(), Cause> {
         }
         (Some(oidc), None) if oidc.client_id.is_empty() => {
             Err(Cause::required("spec.oidc.clientId"))
+        }
+        (Some(oidc), None)
+            if oidc
+                .redirect_url
+                .as_deref()
+                .is_some_and(|url| !oidc::is_near(url)) =>
+        {
+            let text =
+                "must be an address of the user's machine, such as http://localhost:8000/callback";
+            Err(Cause::new("spec.oidc.redirectUrl", text))
         }
         (Some(oidc), None) => {
             let pem = oidc.certificate_authority.as_deref();
@@ -241,7 +298,7 @@ impl AccessAdmission {
         if old.is_some_and(secrets::has_secrets) {
             caller.require(&reading_secrets(&names(object).0))?;
         }
-        if self.federation.all_read(formats::ACCESS) {
+        if self.federation.has_access() {
             sign(object, old, &caller.principal.name);
         }
         Ok(())
@@ -288,7 +345,9 @@ impl AccessAdmission {
         if !self.federation.all_read(formats::ACCESS) {
             self.catch_up().await?;
         }
-        if let old @ [_, ..] = &self.federation.not_reading(formats::ACCESS)[..] {
+        if !takes_away(&kind.plural, old, object)
+            && let old @ [_, ..] = &self.federation.not_reading(formats::ACCESS)[..]
+        {
             return Err(ApiError::forbidden(format!(
                 "users, rights and quotas hold only when every node knows them, and these nodes are too old or have not started yet: {}",
                 old.join(", ")
@@ -402,6 +461,7 @@ impl Admission for AccessAdmission {
             warnings.extend(
                 about_data
                     .into_iter()
+                    .chain(self.store.quotas.uncounted(object))
                     .map(|warning| Cause::new("spec", warning)),
             );
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, Validation};
@@ -30,7 +30,8 @@ const ANSWER_TIME: Duration = Duration::from_secs(5);
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
 /// The shortest time between two requests for a provider's keys. Any stranger can cause one.
 const PAUSE: Duration = Duration::from_secs(10);
-/// How often the leader of the meta group reads the keys again, so that withdrawn ones stop working.
+/// How often the leader of the meta group reads the keys again, so that withdrawn ones stop
+/// working.
 const INTERVAL: Duration = Duration::from_secs(600);
 /// How far the clocks of provider and node may differ, in seconds.
 const LEEWAY: u64 = 30;
@@ -95,12 +96,16 @@ impl Providers {
                 }
             };
             let claim = oidc.username_claim.as_deref().unwrap_or("sub");
-            let user = claims[claim].as_str();
+            let user = find(&claims, claim).as_str();
             let user = user.ok_or_else(|| format!("the token has no claim `{claim}`"))?;
-            if claim == "email" && claims.get("email_verified").is_some_and(|is| is != true) {
+            if claim == "email"
+                && claims
+                    .get("email_verified")
+                    .is_some_and(|is| is != true && is != "true")
+            {
                 return Err(format!("the issuer has not verified the address {user:?}"));
             }
-            let groups = &claims[oidc.groups_claim.as_deref().unwrap_or("groups")];
+            let groups = find(&claims, oidc.groups_claim.as_deref().unwrap_or("groups"));
             let groups = groups
                 .as_array()
                 .map_or(std::slice::from_ref(groups), Vec::as_slice);
@@ -190,6 +195,34 @@ impl Providers {
     }
 }
 
+/// A claim by its name, or by a path with dots. Names may have dots, too.
+fn find<'a>(claims: &'a Value, path: &str) -> &'a Value {
+    let below = path
+        .match_indices('.')
+        .map(|(at, _)| match claims.get(&path[..at]) {
+            Some(inner) => find(inner, &path[at + 1..]),
+            None => &Value::Null,
+        });
+    [&claims[path]]
+        .into_iter()
+        .chain(below)
+        .find(|found| !found.is_null())
+        .unwrap_or(&Value::Null)
+}
+
+/// Why this node cannot check the tokens of a provider, if it cannot.
+pub async fn trouble(oidc: &Oidc) -> Option<String> {
+    fetch(oidc).await.err().map(|error| format!("{error:#}"))
+}
+
+/// Whether this is an `http://` address of the machine that uses it.
+pub(super) fn is_near(url: &str) -> bool {
+    reqwest::Url::parse(url).is_ok_and(|url| {
+        url.scheme() == "http"
+            && matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"))
+    })
+}
+
 /// The claims of a token, or why they are not valid. `None` if none of the keys has signed it.
 fn check(keys: &Keys, oidc: &Oidc, header: &Header, token: &str) -> Option<Result<Value, String>> {
     let mut rules = Validation::new(header.alg);
@@ -225,24 +258,22 @@ fn check(keys: &Keys, oidc: &Oidc, header: &Header, token: &str) -> Option<Resul
 
 /// Whether keys from this address can be trusted: it has TLS, or is on this machine.
 pub(super) fn is_safe(url: &str) -> bool {
-    reqwest::Url::parse(url).is_ok_and(|url| {
-        let is_near = matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]"));
-        url.scheme() == "https" || url.scheme() == "http" && is_near
-    })
+    is_near(url) || reqwest::Url::parse(url).is_ok_and(|url| url.scheme() == "https")
 }
 
 async fn fetch(oidc: &Oidc) -> anyhow::Result<Keys> {
     let mut http = reqwest::Client::builder().timeout(ANSWER_TIME);
     http = http.redirect(reqwest::redirect::Policy::none());
     if let Some(pem) = &oidc.certificate_authority {
-        http = http.tls_certs_only(reqwest::Certificate::from_pem_bundle(pem.as_bytes())?);
+        let tls = krake_tls::trusting(pem.as_bytes());
+        http = http.tls_backend_preconfigured(tls.map_err(|why| anyhow!("its CA {why}"))?);
     }
     let http = http.build()?;
     let base = oidc.url.trim_end_matches('/');
     let about = document(&http, &format!("{base}/.well-known/openid-configuration")).await?;
     ensure!(
         about["issuer"] == *oidc.url,
-        "it calls itself {}",
+        "it calls itself {}, and spec.oidc.url must be exactly that",
         about["issuer"]
     );
     let place = about["jwks_uri"].as_str().filter(|place| is_safe(place));

@@ -17,7 +17,10 @@ use super::ApiState;
 use super::json::Answer;
 use crate::clock::now;
 use crate::federation::Federation;
+use crate::formats;
 use crate::records::{self, Assigned};
+use crate::rpc::client::ask_within;
+use crate::rpc::{Reply, Request};
 use crate::site::values::SourceState;
 use krake_owner::world::World as _;
 
@@ -79,12 +82,62 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     }
     findings.extend(of_assignments(federation));
     findings.extend(of_volumes(federation));
+    let (rights, issuers) = tokio::join!(of_rights(&shared), shared.parts.access.broken_issuers());
+    findings.extend(rights);
+    findings.extend(issuers.into_iter().map(|(issuer, why)| Finding {
+        problem: format!("{} cannot read the keys of the issuer {issuer}: {why}", federation.site),
+        help: "check the Issuer's url and certificateAuthority; logins work only with the keys that a node has read before".to_owned(),
+    }));
     if shared.has_old_certificate.load(Ordering::Relaxed) {
         findings.push(old_certificate(&federation.site));
     }
     Ok(Json(
         json!({"servedBy": &*federation.site, "findings": findings}),
     ))
+}
+
+/// The findings about rights that backends lack for their checks.
+async fn of_rights(shared: &ApiState) -> Vec<Finding> {
+    let federation = &shared.parts.federation;
+    let (old, unheard) = (
+        federation.not_reading(formats::VOLUMES),
+        federation.network.unheard(),
+    );
+    let mut members = federation.catalog.members();
+    members
+        .retain(|member| !old.contains(&member.site.name) && !unheard.contains_key(&member.node));
+    let asked = members.iter().map(async |member| {
+        let reply = if member.node == federation.own {
+            let own = tokio::time::timeout(CONNECT_TIME, shared.parts.agent.missing_rights());
+            own.await.ok().map(Reply::Rights)
+        } else {
+            ask_within(
+                &federation.network,
+                member.node,
+                &Request::MissingRights,
+                CONNECT_TIME,
+            )
+            .await
+            .ok()
+        };
+        let Some(Reply::Rights(missing)) = reply else {
+            return None;
+        };
+        let rights = missing
+            .iter()
+            .map(|(backend, right)| format!("{right} at backend `{backend}`"));
+        (!missing.is_empty()).then(|| Finding {
+            problem: format!(
+                "{} cannot check all that an application needs before it accepts it",
+                member.site.name
+            ),
+            help: format!(
+                "give its node the right to {}, as in examples/cluster-role.yaml",
+                Vec::from_iter(rights).join(", ")
+            ),
+        })
+    });
+    join_all(asked).await.into_iter().flatten().collect()
 }
 
 /// The findings about backends that cannot set kept volumes aside.

@@ -26,7 +26,6 @@ use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup};
 use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
 use crate::audit;
-use crate::formats;
 use crate::kinds::{GROUP, is_of_kubernetes};
 use crate::site::pods::right_to;
 
@@ -45,7 +44,7 @@ pub(super) struct Admitted {
     pub(super) wanted: Wanted,
     /// What it asks for, if it is for objects.
     pub(super) asked: Option<Asked>,
-    /// `None` while nodes of earlier versions are members: they would never remove old records.
+    /// `None` until all members have known audit records: older nodes never remove them.
     pub(super) audit: Option<Record>,
 }
 
@@ -98,6 +97,7 @@ fn right_for(asked: &Asked) -> Wanted {
     let wanted = |resource: &str| Wanted::new(&asked.verb, &asked.group, resource);
     let wanted = match (asked.resource.as_str(), asked.subresource.as_str()) {
         (resource, "") => wanted(resource),
+        ("pods", "status") if asked.verb == "get" => wanted("pods"),
         // A shell is created, also if its WebSocket begins with GET.
         ("pods", part) if let Some(right) = right_to(part) => right,
         (resource, part) => wanted(&format!("{resource}/{part}")),
@@ -107,7 +107,10 @@ fn right_for(asked: &Asked) -> Wanted {
 
 /// The right that a request for one of the node's own paths needs.
 fn right_for_path(request: &Request) -> Wanted {
-    let path = request.uri().path();
+    let path = match request.uri().path() {
+        "/version/" => "/version",
+        path => path,
+    };
     let part = |index: usize| {
         let part = path.split('/').nth(index).unwrap_or_default();
         percent_encoding::percent_decode_str(part).decode_utf8_lossy()
@@ -186,7 +189,7 @@ pub(super) async fn admit(
     let mut wanted = asked
         .as_ref()
         .map_or_else(|| right_for_path(&request), right_for);
-    let is_audited = parts.federation.all_read(formats::ACCESS);
+    let is_audited = parts.federation.has_access();
     let token = bearer(request.headers());
     let is_attempt = !token.is_empty() || !peer.certificates.is_empty();
     let caller = match way {

@@ -129,10 +129,18 @@ pub(super) async fn answer(
     shared: &Shared,
     admitted: &Admitted,
     asked: &Asked,
-    request: Request,
+    mut request: Request,
 ) -> Result<Response, ApiError> {
     let (api, namespace) = (&shared.pods, asked.namespace.as_deref());
-    if !asked.subresource.is_empty() {
+    if asked.subresource == "status" {
+        // The answer is the whole pod.
+        let pod = request
+            .uri()
+            .path()
+            .trim_end_matches('/')
+            .trim_end_matches("/status");
+        *request.uri_mut() = pod.parse().unwrap_or_default();
+    } else if !asked.subresource.is_empty() {
         return enter(shared, admitted, asked, request).await;
     }
     if request.method() != Method::GET {
@@ -237,7 +245,7 @@ pub(super) async fn events(
                 format!("applications/{namespace}/{name}"),
             );
             let app = catalog.read::<Value>(group, &key);
-            uid.is_some_and(|uid| app.is_none_or(|(app, _)| app["metadata"]["uid"] != uid))
+            app.is_none_or(|(app, _)| uid.is_some_and(|uid| app["metadata"]["uid"] != uid))
         }
     };
     if !is_pod || asked.verb != "list" {

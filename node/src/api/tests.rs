@@ -114,6 +114,7 @@ impl Node {
                 2,
                 Duration::from_secs(1),
                 BTreeMap::new(),
+                false,
             ),
             federation,
             defaults,

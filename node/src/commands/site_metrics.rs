@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::bail;
 use futures::future::join_all;
 use krake_model::MetricDefinition;
-use krake_model::metric::{MetricSpec, default_definitions};
+use krake_model::metric::{MetricSpec, founding_definitions};
 use krake_placement::constraint::unknown_metric;
 use serde_json::json;
 
@@ -70,7 +70,7 @@ pub async fn test(config: &Config) -> Tested {
         serde_json::from_value(known["specs"].take()).unwrap_or_default();
     let is_alone = definitions.is_none();
     let definitions: BTreeMap<String, MetricDefinition> =
-        definitions.unwrap_or_else(default_definitions);
+        definitions.unwrap_or_else(founding_definitions);
     let row = |metric: &str, source: &str, answer: Result<Measured, String>| {
         let name = metric.rsplit_once('/').map_or(metric, |(_, name)| name);
         let unit = definitions.get(name).map(|metric| metric.unit.clone());

@@ -79,7 +79,8 @@ pub(super) struct Measured {
 const RTTS_KEPT: usize = 150 * 149 / 2;
 
 impl Judged {
-    /// The round-trip times between nodes, by the lower id. Each is from the latest report of either.
+    /// The round-trip times between nodes, by the lower id. Each is from the latest report of
+    /// either.
     pub(super) fn rtts(&mut self, view: &View) -> Arc<BTreeMap<(NodeId, NodeId), u64>> {
         let is_new =
             |node: &NodeId, seen: &Seen| self.met.get(node) != Some(&seen.report.freshness());

@@ -128,7 +128,8 @@ fn check_new(
     Ok(())
 }
 
-/// Refuses a program that does not know the level. Returns the check that the level has not changed.
+/// Refuses a program that does not know the level. Returns the check that the level has not
+/// changed.
 fn check_level(catalog: &Catalog, knows: u32) -> Result<Operation, JoinError> {
     let found = catalog.read::<u32>(GroupId::META, level::KEY);
     if let Some((level, _)) = found.as_ref().filter(|(level, _)| *level > knows) {

@@ -96,7 +96,7 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
         name: config.federation.name.clone(),
         founder: identity.node(),
         shard_count: config.federation.shards,
-        metrics: krake_model::metric::default_definitions(),
+        metrics: krake_model::metric::founding_definitions(),
         weights: krake_model::metric::founding_weights(),
         nonce: rand::random(),
     };
@@ -116,7 +116,7 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
         .map_err(|error| failure_of(&host, error))?;
     let (site, node) = objects(&own);
     let encoded = genesis.encode()?;
-    let operations = vec![
+    let mut operations = vec![
         put(
             records::GENESIS,
             records::write(&json!(hex::encode(&encoded))),
@@ -145,6 +145,7 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
             Expect::Absent,
         ),
     ];
+    operations.extend(crate::built_in::at_founding(&genesis));
     host.propose(GroupId::META, Command::new(operations), PATIENCE)
         .await
         .map_err(|error| failure_of(&host, error))?;

@@ -329,7 +329,8 @@ impl Owner {
         }
     }
 
-    /// Removes sites that left the federation from all tombstones, and the objects of their volumes.
+    /// Removes sites that left the federation from all tombstones, and the objects of their
+    /// volumes.
     async fn release_departed(self, groups: Vec<GroupId>) {
         let catalog = &self.inner.federation.catalog;
         let departed = catalog.departures();

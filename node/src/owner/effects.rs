@@ -190,6 +190,7 @@ impl<'a> Effects<'a> {
                 | Reply::Replica(_)
                 | Reply::IfTheseLeave(_)
                 | Reply::Backends(_)
+                | Reply::Rights(_)
                 | Reply::Cost(_),
             ) => {}
             Ok(Reply::Later) => debug!(app = %app.app, site = %target, "the site is asked later"),
@@ -224,8 +225,8 @@ impl<'a> Effects<'a> {
         }
     }
 
-    /// Asks a site to reserve capacity, on these terms if there are any. `revision` is the digest of
-    /// an earlier revision that is to run there.
+    /// Asks a site to reserve capacity, on these terms if there are any. `revision` is the digest
+    /// of an earlier revision that is to run there.
     pub(super) async fn ask_for_room(
         &self,
         loaded: &Loaded,

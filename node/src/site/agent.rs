@@ -70,8 +70,8 @@ pub struct SiteBackend {
     has_settled: Notify,
     /// How long volumes are kept. `None`: without end.
     keep_volumes_for: Option<Duration>,
-    /// The volumes that it keeps, unless they have changed since they were read. Held while they are
-    /// changed or published.
+    /// The volumes that it keeps, unless they have changed since they were read. Held while they
+    /// are changed or published.
     kept: tokio::sync::Mutex<Option<Vec<KeptVolume>>>,
 }
 

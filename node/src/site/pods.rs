@@ -24,6 +24,7 @@ use krake_model::AppKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::DuplexStream;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, copy_buf, split};
 use tracing::info;
 
 use super::agent::SiteBackend;
@@ -35,6 +36,8 @@ pub const PRINCIPAL: &str = "krake-principal";
 pub const SHELLS: [&str; 3] = ["exec", "attach", "portforward"];
 /// The size of the buffers with which bytes are passed on.
 const BUFFER_BYTES: usize = 64 * 1024;
+/// How long a client may take to close a connection after its server has.
+const LINGER: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The pods of a site.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -77,8 +80,8 @@ pub fn negotiating(headers: &HeaderMap) -> HeaderMap {
         .collect()
 }
 
-/// Passes an answer on to a client. After a switch of protocols, it carries bytes in both directions
-/// until `end`.
+/// Passes an answer on to a client. After a switch of protocols, it carries bytes in both
+/// directions until `end`.
 pub fn relay(
     client: Option<OnUpgrade>,
     mut answer: Response,
@@ -90,10 +93,8 @@ pub fn relay(
     {
         let carry = async {
             let (client, server) = tokio::try_join!(client, server).ok()?;
-            let (client, server) = (&mut TokioIo::new(client), &mut TokioIo::new(server));
-            tokio::io::copy_bidirectional_with_sizes(client, server, BUFFER_BYTES, BUFFER_BYTES)
-                .await
-                .ok()
+            carry(TokioIo::new(client), TokioIo::new(server)).await;
+            Some(())
         };
         tokio::spawn(async move {
             tokio::select! {
@@ -103,6 +104,30 @@ pub fn relay(
         });
     }
     answer
+}
+
+/// Carries bytes in both directions. When the server stops reading, all that it has written still
+/// reaches the client, such as the exit code of a command.
+async fn carry(client: impl AsyncRead + AsyncWrite, server: impl AsyncRead + AsyncWrite) {
+    let ((from_client, mut to_client), (from_server, mut to_server)) =
+        (split(client), split(server));
+    let up = async {
+        let mut from_client = BufReader::with_capacity(BUFFER_BYTES, from_client);
+        let _ = copy_buf(&mut from_client, &mut to_server).await;
+        let _ = to_server.shutdown().await;
+        // Closing a connection with unread bytes resets it, and drops those that are on their way.
+        let _ = copy_buf(&mut from_client, &mut tokio::io::sink()).await;
+    };
+    let down = async {
+        let mut from_server = BufReader::with_capacity(BUFFER_BYTES, from_server);
+        let _ = copy_buf(&mut from_server, &mut to_client).await;
+        let _ = to_client.shutdown().await;
+    };
+    tokio::pin!(up, down);
+    tokio::select! {
+        () = &mut up => down.await,
+        () = &mut down => drop(tokio::time::timeout(LINGER, up).await),
+    }
 }
 
 struct Site {
@@ -231,5 +256,24 @@ impl Site {
         }
         let client = request.extensions_mut().remove::<OnUpgrade>();
         Ok(relay(client, answer.map(Body::new), std::future::pending()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_bytes_of_a_server_arrive_while_its_client_still_writes() {
+        use tokio::io::{AsyncReadExt as _, duplex};
+
+        let ((mut client, near), (far, mut server)) = (duplex(8), duplex(64));
+        server.write_all(b"the command ended with 7").await.unwrap();
+        drop(server);
+        tokio::spawn(carry(near, far));
+        client.write_all(&[0; 999]).await.unwrap();
+        let mut said = String::new();
+        client.read_to_string(&mut said).await.unwrap();
+        assert_eq!(said, "the command ended with 7");
     }
 }

@@ -30,9 +30,9 @@ const MESSAGE_CHARS_MAX: usize = 500;
 /// How often the reporter checks whether a report is due.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// How long the first report waits for the answers of the site's clusters and metric sources. Owners
-/// of version 0.1.0 take a cluster that has not been asked yet for a silent one, and move its
-/// applications. And a restart should not make the site lose its metrics for a moment.
+/// How long the first report waits for the answers of the site's clusters and metric sources.
+/// Owners of version 0.1.0 take a cluster that has not been asked yet for a silent one, and move
+/// its applications. And a restart should not make the site lose its metrics for a moment.
 const FIRST_ANSWER: Duration = Duration::from_secs(5);
 
 /// Builds and publishes reports.
@@ -42,6 +42,9 @@ pub struct Reporter {
     identity: Arc<Identity>,
     boot: u64,
     interval: Duration,
+    /// Whether the round-trip times in reports are those of the distances between the sites. The
+    /// sites of a testnet share one machine.
+    plays_distances: bool,
     values: Mutex<Values>,
     changed: Notify,
 }
@@ -90,6 +93,7 @@ impl Reporter {
         boot: u64,
         interval: Duration,
         metrics: BTreeMap<String, f64>,
+        plays_distances: bool,
     ) -> Arc<Self> {
         let mut values = Values::default();
         values.configure(metrics, &[], now());
@@ -99,6 +103,7 @@ impl Reporter {
             identity,
             boot,
             interval,
+            plays_distances,
             values: Mutex::new(values),
             changed: Notify::new(),
         })
@@ -122,11 +127,17 @@ impl Reporter {
     }
 
     /// Takes the answers of a source. Returns its state if other metrics fail than before.
-    pub fn measured(&self, source: &str, answers: Answers) -> Option<SourceState> {
+    /// `believed` has the metrics for which the source has shown that its unit is right.
+    pub fn measured(
+        &self,
+        source: &str,
+        answers: Answers,
+        believed: &mut BTreeSet<String>,
+    ) -> Option<SourceState> {
         let definitions = self.federation.definitions();
         let check = |(name, answer): (String, Result<Measured, String>)| {
-            let answer = answer.and_then(|measured| {
-                units::check(&name, measured.value, &definitions)?;
+            let answer = answer.and_then(|mut measured| {
+                measured.value = units::believe(&name, measured.value, &definitions, believed)?;
                 units::check_allowed(&name, measured.value, &definitions.specs)?;
                 Ok(measured)
             });
@@ -226,7 +237,10 @@ impl Reporter {
         if !self.federation.all_read(formats::MORE_METRICS) {
             leave_out_the_last(&mut metrics, &mut readings);
         }
-        let rtts = self.federation.network.rtts();
+        let rtts = match self.plays_distances {
+            true => self.federation.usual_rtts(),
+            false => self.federation.network.rtts(),
+        };
         let mut sorted: Vec<Duration> = rtts.values().copied().collect();
         sorted.sort();
         let median = sorted.get(sorted.len() / 2).copied().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Reads the values of metrics from the site's sources, each at its own interval.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,8 +10,9 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::report::Reporter;
+use super::values::SourceState;
 use crate::config::Config;
-use krake_metric_sources::ask::{self, Asker};
+use krake_metric_sources::ask::Asker;
 use krake_metric_sources::config::MetricSource;
 
 /// The smallest part of its interval after which a source is asked again. A part that changes
@@ -68,7 +69,7 @@ impl Sources {
 async fn follow(source: MetricSource, reporter: Arc<Reporter>) {
     let (title, interval) = (source.title(), source.interval);
     let mut asker = Asker::new(source);
-    let mut warnings = BTreeMap::new();
+    let (mut warnings, mut believed) = (BTreeMap::new(), BTreeSet::new());
     loop {
         let begun = Instant::now();
         let answers = asker.ask().await;
@@ -86,16 +87,16 @@ async fn follow(source: MetricSource, reporter: Arc<Reporter>) {
             );
         }
         warnings = warned;
-        tell(&title, &reporter, answers);
+        tell(&title, reporter.measured(&title, answers, &mut believed));
         let part = rand::random_range(PART_MIN..1.0);
         let next = begun + interval.mul_f64(part);
         tokio::time::sleep_until(next.max(Instant::now() + PAUSE)).await;
     }
 }
 
-/// Hands the answers to the reporter, and logs when other metrics fail than before.
-fn tell(title: &str, reporter: &Reporter, answers: ask::Answers) {
-    let Some(state) = reporter.measured(title, answers) else {
+/// Logs the state of a source, if other metrics fail than before.
+fn tell(title: &str, state: Option<SourceState>) {
+    let Some(state) = state else {
         return;
     };
     match state.trouble() {

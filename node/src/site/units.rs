@@ -1,6 +1,6 @@
 //! Finds values that must be in another unit than their metric's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::MetricDefinition;
 use krake_model::metric::MetricSpec;
@@ -55,6 +55,33 @@ pub fn check(
     ))
 }
 
+/// The value that counts of one from a source. A source that has been in the metric's range has the
+/// right unit, so its spikes are real. One at the good end counts only as the end of the range.
+///
+/// # Errors
+/// As [`check`], for a metric that is not among the `believed`.
+pub fn believe(
+    name: &str,
+    value: f64,
+    definitions: &BTreeMap<String, MetricDefinition>,
+    believed: &mut BTreeSet<String>,
+) -> Result<f64, String> {
+    let metric = name.rsplit_once('/').map_or(name, |(_, metric)| metric);
+    let Some(definition) = definitions.get(metric) else {
+        return Ok(value);
+    };
+    let within = value.clamp(definition.min, definition.max);
+    // Zero is the same in every unit.
+    if within == value && value != 0.0 {
+        believed.insert(name.to_owned());
+    }
+    match check(name, value, definitions) {
+        Err(_) if believed.contains(name) && definition.normalize(value) > 0.5 => Ok(within),
+        Err(problem) if !believed.contains(name) => Err(problem),
+        _ => Ok(value),
+    }
+}
+
 /// Checks that a value is one of those that its metric can have.
 ///
 /// # Errors
@@ -83,6 +110,14 @@ mod tests {
     use krake_model::metric::default_definitions;
 
     use super::*;
+
+    #[test]
+    fn a_source_that_has_been_in_range_is_believed() {
+        let (definitions, mut believed) = (default_definitions(), BTreeSet::new());
+        let mut price = |value| believe("price", value, &definitions, &mut believed).ok();
+        let counted = [74.0, 0.074, 1.85, -3.0].map(&mut price);
+        assert_eq!(counted, [None, Some(0.074), Some(1.85), Some(0.0)]);
+    }
 
     #[test]
     fn a_value_that_is_not_allowed_is_refused_with_the_others() {

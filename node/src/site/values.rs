@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
-use krake_model::report::{PUSHED, Reading};
+use krake_model::report::{PUSHED, Reading, TOO_OLD};
 
 use crate::config::metric_sources::GIVEN_MAX;
 use krake_metric_sources::ask::{Answers, Measured};
@@ -86,9 +86,9 @@ pub struct Values {
 }
 
 impl Values {
-    /// Applies another configuration. Values that operators have sent stay, unless the configuration
-    /// has another value for them than before. A metric that now comes from a source keeps its old
-    /// value until the source answers.
+    /// Applies another configuration. Values that operators have sent stay, unless the
+    /// configuration has another value for them than before. A metric that now comes from a source
+    /// keeps its old value until the source answers.
     pub fn configure(
         &mut self,
         configured: BTreeMap<String, f64>,
@@ -182,17 +182,23 @@ impl Values {
                 continue;
             };
             match answer {
-                Ok(Measured { value, at, .. }) => {
+                Ok(Measured { value, at, warning }) => {
                     // What the operator has sent later is newer than this.
                     if entry.origin == Origin::Pushed && entry.measured_at > Some(at) {
                         continue;
                     }
-                    news.is_urgent |= entry.value != Some(value) || !entry.problem.is_empty();
+                    let problem = warning
+                        .filter(|text| text.starts_with(TOO_OLD))
+                        .unwrap_or_default();
+                    news.is_urgent |= entry.value != Some(value) || entry.problem != problem;
+                    if !problem.is_empty() {
+                        problems.insert(name, problem.clone());
+                    }
                     *entry = Entry {
                         value: Some(value),
                         measured_at: Some(at),
                         origin: Origin::Source(source.to_owned()),
-                        problem: String::new(),
+                        problem,
                     };
                 }
                 Err(problem) => {

@@ -49,7 +49,8 @@ pub fn history_of(catalog: &Catalog, app: &AppKey, application: &Value) -> Histo
 }
 
 impl CatalogStore {
-    /// The write of the history, if `object` has other manifests than the revision that it replaces.
+    /// The write of the history, if `object` has other manifests than the revision that it
+    /// replaces.
     pub(super) async fn history(
         &self,
         app: &AppKey,

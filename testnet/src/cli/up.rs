@@ -51,9 +51,13 @@ impl Signals {
 /// Starts the testnet, shows it and, without --detach, stays until it is stopped.
 pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::new()?;
-    let day = arguments.day.map(|file| read_day(file.as_deref()));
+    let is_own_day = matches!(arguments.day, Some(Some(_)));
+    let day = arguments
+        .day
+        .map(|file| read_day(file.as_deref()))
+        .transpose()?;
     let mut options = UpOptions {
-        day: day.transpose()?.map(|day| (day, arguments.day_length)),
+        day: day.clone().map(|day| (day, arguments.day_length)),
         kube: arguments.kube,
         shards: arguments.shards,
         settings: arguments.settings.into_iter().collect(),
@@ -92,6 +96,14 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         show(&testnet, &state, arguments.demo, arguments.detach).await;
         let time = started.elapsed().saturating_sub(testnet.built_in());
         print(&format!("Up in {:.1} s.", time.as_secs_f32()));
+        let sites: Vec<_> = state.sites.iter().map(|site| &site.profile).collect();
+        for what in day
+            .iter()
+            .filter(|_| is_own_day)
+            .flat_map(|day| day.left_out(&sites))
+        {
+            print(&format!("The day leaves out {what}."));
+        }
         if state.day.is_some() {
             let length = humantime::format_duration(arguments.day_length);
             let log = short(&directory.day_log());

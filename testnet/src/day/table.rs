@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, anyhow, bail};
 use csv::{ReaderBuilder, StringRecord, Trim};
+use krake_model::metric::default_definitions;
+
+use crate::profile::Profile;
 
 /// Names of the column with the time of day.
 const TIME: [&str; 2] = ["hour", "time"];
@@ -17,7 +20,11 @@ type Series = BTreeMap<String, BTreeMap<u32, f64>>;
 
 /// The rows of a day, by the text in the column `site` in lower case.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Table(BTreeMap<String, Series>);
+pub struct Table {
+    series: BTreeMap<String, Series>,
+    /// The columns that have text and no number.
+    remarks: Vec<String>,
+}
 
 /// Which column has what.
 struct Header {
@@ -44,12 +51,28 @@ impl Table {
                 continue;
             };
             let mut table = Self::default();
-            for row in rows.filter(|row| row.iter().any(|cell| !cell.is_empty())) {
+            let rows: Vec<StringRecord> = rows
+                .filter(|row| row.iter().any(|cell| !cell.is_empty()))
+                .collect();
+            for (column, name) in header.names.iter().enumerate() {
+                let cells = rows.iter().filter_map(|row| row.get(column));
+                let mut cells = cells.filter(|cell| !cell.is_empty()).peekable();
+                // A metric with its unit in each cell is a mistake, and is named as one.
+                let is_text = |cell: &str| {
+                    !cell.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
+                };
+                let is_other = ![header.time, header.site].contains(&column)
+                    && !default_definitions().contains_key(name);
+                if is_other && !name.is_empty() && cells.peek().is_some() && cells.all(is_text) {
+                    table.remarks.push(name.clone());
+                }
+            }
+            for row in rows {
                 let line = row.position().map_or(0, csv::Position::line);
                 let added = table.add(&header, &row);
                 added.with_context(|| format!("line {line}"))?;
             }
-            if table.0.is_empty() {
+            if table.series.is_empty() {
                 bail!("it has no values: {FORM}");
             }
             return Ok(table);
@@ -70,6 +93,9 @@ impl Table {
             let metric = metric.with_context(|| {
                 format!("`{cell}` is in a column without a name; decimal commas need `;` between the columns")
             })?;
+            if self.remarks.contains(metric) {
+                continue;
+            }
             let number = match header.has_decimal_commas {
                 true => cell.replacen(',', ".", 1).parse::<f64>(),
                 false => cell.parse(),
@@ -78,7 +104,7 @@ impl Table {
             let number = number.with_context(|| {
                 format!("{metric} is `{cell}`: write a number without a unit, such as 0.14")
             })?;
-            let series = self.0.entry(site.to_lowercase()).or_default();
+            let series = self.series.entry(site.to_lowercase()).or_default();
             let values = series.entry(metric.clone()).or_default();
             if values.insert(minute, number).is_some() {
                 bail!("{site} has a second {metric} at {time}: a file has one day");
@@ -87,14 +113,36 @@ impl Table {
         Ok(())
     }
 
+    /// Says which rows and columns these sites do not play.
+    pub fn left_out(&self, sites: &[&Profile]) -> Vec<String> {
+        let is_known = |name: &&String| {
+            let mut names = sites
+                .iter()
+                .flat_map(|site| [&site.name, &site.grid_zone, &site.country]);
+            names.any(|known| known.to_lowercase() == **name)
+        };
+        let unknown = self.series.keys().filter(|name| !is_known(name));
+        let rows = unknown.map(|name| {
+            format!(
+                "the rows of `{}`, because no site has this name, grid zone or country",
+                name.to_uppercase()
+            )
+        });
+        let columns = self
+            .remarks
+            .iter()
+            .map(|name| format!("the column `{name}`, because it has no numbers"));
+        rows.chain(columns).collect()
+    }
+
     /// The values for a site, grid zone or country.
     pub(super) fn of(&self, name: &str) -> Option<&Series> {
-        self.0.get(&name.to_lowercase())
+        self.series.get(&name.to_lowercase())
     }
 
     /// The minutes of the day at which there are values, with repetitions.
     pub(super) fn minutes(&self) -> impl Iterator<Item = u32> {
-        let series = self.0.values().flat_map(BTreeMap::values);
+        let series = self.series.values().flat_map(BTreeMap::values);
         series.flat_map(BTreeMap::keys).copied()
     }
 }
@@ -137,6 +185,17 @@ mod tests {
         ] {
             assert_eq!(Table::read(saved.as_bytes()).unwrap(), clean, "{saved}");
         }
+    }
+
+    #[test]
+    fn remarks_and_unknown_zones_are_left_out_and_named() {
+        let table = Table::read(b"hour,site,price,note\n7,XY,0.14,windy\n8,XY,0.1,\n").unwrap();
+        assert_eq!(Vec::from_iter(table.of("xy").unwrap().keys()), ["price"]);
+        let left_out = table.left_out(&[]);
+        assert!(
+            left_out[0].contains("`XY`") && left_out[1].contains("`note`"),
+            "{left_out:?}"
+        );
     }
 
     #[test]

@@ -1,5 +1,8 @@
 //! Faults in a running federation: crashes, pauses, partitions and changed metrics.
 
+use std::collections::BTreeMap;
+
+use krake_model::metric::{MetricDefinition, founding_definitions};
 use std::time::Duration;
 
 use anyhow::bail;
@@ -244,7 +247,27 @@ impl Testnet {
     /// When the site or the metric is unknown, the value is impossible, or the node does not
     /// answer.
     pub async fn metric(&self, site: &str, name: &str, value: f64) -> anyhow::Result<()> {
-        check_metric(name, value)?;
+        let state = self.directory.update(|state| Ok(state.clone()))?;
+        let changed = state.site(site)?;
+        // A node that runs knows the metrics that operators have defined.
+        let mut running = [changed].into_iter().chain(&state.sites);
+        let asked = running.find(|one| one.node_alive() && one.wish != Wish::Paused);
+        let definitions = match asked {
+            Some(asked) => {
+                let mut known = self
+                    .client(&asked.profile.name)?
+                    .get("/v1/metrics")
+                    .await
+                    .unwrap_or_default();
+                serde_json::from_value(known["definitions"].take()).ok()
+            }
+            None => None,
+        };
+        check_metric(
+            name,
+            value,
+            &definitions.unwrap_or_else(founding_definitions),
+        )?;
         let state = self.directory.update(|state| {
             let metrics = &mut state.site_mut(site)?.profile.metrics;
             metrics.insert(name.to_owned(), value);
@@ -266,13 +289,16 @@ fn does_not_run(site: &SiteState) -> anyhow::Error {
     )
 }
 
-fn check_metric(name: &str, value: f64) -> anyhow::Result<()> {
-    let definitions = krake_model::metric::default_definitions();
+fn check_metric(
+    name: &str,
+    value: f64,
+    definitions: &BTreeMap<String, MetricDefinition>,
+) -> anyhow::Result<()> {
     let known: Vec<&str> = definitions.keys().map(String::as_str).collect();
     let Some(definition) = definitions.get(name) else {
         return Err(unknown("metric", name, &known));
     };
-    if !value.is_finite() || value < definition.min.min(0.0) {
+    if !value.is_finite() || (value < definition.min.min(0.0) && name != "price") {
         bail!(
             "{name} cannot be {value}: it is a number of {}, usually {} to {}",
             definition.unit,
@@ -288,13 +314,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_are_checked_before_anybody_is_asked() {
+    fn metrics_are_checked_before_they_are_set() {
+        let check_metric = |name, value| check_metric(name, value, &founding_definitions());
         check_metric("carbon", 1200.0).unwrap();
         check_metric("pue", 1.2).unwrap();
         let text = check_metric("carbn", 1.0).unwrap_err().to_string();
         assert!(text.contains("did you mean `carbon`?"), "{text}");
         let text = check_metric("carbon", f64::NAN).unwrap_err().to_string();
         assert!(text.contains("usually 0 to 1000"), "{text}");
-        assert!(check_metric("price", -0.1).is_err());
+        check_metric("price", -0.4).unwrap();
+        assert!(check_metric("carbon", -1.0).is_err());
     }
 }

@@ -366,6 +366,58 @@ async fn bad_tokens_are_told_apart_and_a_revoked_one_ends_its_watch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_paths_that_client_libraries_use_need_no_further_right() {
+    let node = Node::with_users().await;
+    assert_eq!(
+        node.ask_as('n', "GET", "/version/", &Value::Null)
+            .await
+            .status,
+        200
+    );
+    let status = "/api/v1/namespaces/own/pods/web/status";
+    assert_eq!(node.who_may("GET", status).await, "veaf");
+    assert_eq!(
+        node.ask_as('v', "GET", status, &Value::Null).await.status,
+        404
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_knows_no_users_keeps_no_right_from_being_taken_away() {
+    let node = Node::with_users().await;
+    let federation = &node.shared.parts.federation;
+    let old = object(
+        "Node",
+        "oslo",
+        &json!({"site": "oslo", "node": federation.own}),
+    );
+    let writes = [
+        ("nodes/oslo", old),
+        ("clusterroles/view", json!({"rules": []})),
+    ];
+    let writes = writes.map(|(key, object)| put(key, object.to_string().into(), Expect::Any));
+    let written =
+        federation
+            .catalog
+            .host
+            .propose(GroupId::META, Command::new(writes.into()), LIMIT);
+    written.await.unwrap();
+    until("it is too old", async || {
+        (!federation.all_read(formats::ACCESS)).then_some(())
+    })
+    .await;
+    assert!(federation.has_access());
+    let path = format!("{KRAKE}/users/v");
+    let mut user = node.get(&path).await.json();
+    user["spec"]["groups"] = json!(["admins"]);
+    assert_eq!(node.ask(Method::PUT, &path, &user).await.status, 403);
+    user["spec"] = json!({});
+    assert_eq!(node.ask(Method::PUT, &path, &user).await.status, 200);
+    node.until_answer(&node.token_of('v'), "/v1/whoami", 401)
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_id_token_needs_the_right_issuer_audience_key_and_time_but_no_running_provider() {
     use base64::Engine as _;
 
@@ -379,7 +431,7 @@ async fn an_id_token_needs_the_right_issuer_audience_key_and_time_but_no_running
         "keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "one", "x": public}]});
     let provider = Router::new().fallback(async move || axum::Json(answer));
     let provider = tokio::spawn(axum::serve(listener, provider).into_future());
-    let spec = json!({"oidc": {"url": url, "clientId": "krake"}});
+    let spec = json!({"oidc": {"url": url, "clientId": "krake", "groupsClaim": "realm.roles"}});
     node.create(
         &format!("{KRAKE}/issuers"),
         &object("Issuer", "campus", &spec),
@@ -396,13 +448,19 @@ async fn an_id_token_needs_the_right_issuer_audience_key_and_time_but_no_running
         let key = EncodingKey::from_ed_der(&key.serialize_der());
         jsonwebtoken::encode(&header, &claims, &key).unwrap()
     };
-    let good = token(&own, "groups", json!(["lab"]));
+    let good = token(&own, "realm", json!({"roles": ["lab"]}));
     let seen = node.until_answer(&good, "/v1/whoami", 200).await.json();
     assert_eq!(
         [&seen["name"], &seen["groups"][0]],
         ["campus:anna", "campus:lab"]
     );
+    let checks = async || node.get("/v1/checks").await.text;
+    assert!(!checks().await.contains("issuer campus"));
     provider.abort();
+    until("doctor names the issuer", async || {
+        checks().await.contains("issuer campus").then_some(())
+    })
+    .await;
     let unseen = token(&own, "sub", json!("ben"));
     assert_eq!(node.get_with(&unseen, "/v1/whoami").await.status, 200);
     for (bad, why) in [

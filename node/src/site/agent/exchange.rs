@@ -81,7 +81,7 @@ impl Agent {
             Ok(()) if waiting.is_empty() && (needs.fits(&left) || !may_wait) => {
                 return Ok(Vec::new());
             }
-            Err(error) if !may_wait => return Err(error),
+            Err(error) if !may_wait || error.code == Code::Forbidden => return Err(error),
             _ => {}
         }
         let trial = |workload: &Arc<Workload>, beside: &[Arc<Workload>]| Trial {

@@ -148,6 +148,21 @@ impl Agent {
         }
     }
 
+    /// The backends of this site, each with a right that it lacks for a check.
+    pub async fn missing_rights(&self) -> Vec<(String, String)> {
+        let mut missing = Vec::new();
+        for backend in self
+            .inner
+            .backends
+            .iter()
+            .filter(|one| one.inventory.lock().is_ok())
+        {
+            let rights = backend.driver.missing_rights().await.into_iter();
+            missing.extend(rights.map(|right| (backend.name.clone(), right)));
+        }
+        missing
+    }
+
     async fn try_reserve(
         &self,
         request: Reserve,

@@ -53,8 +53,8 @@ impl Agent {
             let (message, least) = match self.remove_from(backend, &noted, before, &removal).await {
                 Ok(Deletion::Gone) => {
                     backend.reservations.lock().release(&uid);
-                    // Only the backend that had the copy can confirm that it is gone. If the catalog
-                    // names none, the copy is gone when no backend has it.
+                    // Only the backend that had the copy can confirm that it is gone. If the
+                    // catalog names none, the copy is gone when no backend has it.
                     match removal.backend.as_ref() == Some(&backend.name) {
                         true => self.gone(noted).await,
                         false => removed.push(noted),

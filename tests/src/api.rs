@@ -26,7 +26,7 @@ fn resource(plural: &str) -> (&'static str, Scope) {
         "metrics" | "placementdefaults" | "nodes" | "sites" => {
             ("/apis/krake.dev/v1", Scope::Cluster)
         }
-        "configmaps" | "persistentvolumeclaims" | "pods" | "services" => {
+        "configmaps" | "persistentvolumeclaims" | "pods" | "resourcequotas" | "services" => {
             ("/api/v1", Scope::Namespaced)
         }
         "namespaces" => ("/api/v1", Scope::Cluster),
@@ -133,6 +133,12 @@ impl Site {
         wait_for(&format!("{path} is applied"), ANSWER_WITHIN, || {
             json(&send(&self.kubeconfig, Method::PATCH, &path, Some(object)))
         })
+    }
+
+    /// Deletes the object at a path of the site's cluster, without waiting.
+    pub fn delete_in_cluster(&self, path: &str) {
+        let path = format!("{path}?propagationPolicy=Background");
+        succeeded(&send(&self.kubeconfig, Method::DELETE, &path, None));
     }
 
     /// Deletes an object at the node as `kubectl delete --force` does, without waiting.

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use krake_testnet::containers::IMAGE;
 use krake_testnet::process::ProcessId;
 use krake_tests::lab::Running;
 use krake_tests::{Testnet, curl, program, refused, run_within, succeeded, wait_for};
@@ -78,6 +79,53 @@ fn logs_a_shell_and_a_port_work_through_another_site(net: &Testnet) {
     let mut client = Command::new(curl());
     client.args(["--fail", "--noproxy", "*", &forward.word("127.0.0.1:")]);
     assert!(succeeded(&run_within(&mut client, SOON)).contains(&format!("{BEST} web-")));
+    let mut many = Command::new(curl());
+    many.args([
+        "--fail",
+        "--noproxy",
+        "*",
+        "--parallel",
+        "--parallel-immediate",
+        "--parallel-max",
+        "24",
+    ]);
+    many.arg(format!("{}/?[1-300]", forward.word("127.0.0.1:")));
+    assert_eq!(
+        succeeded(&run_within(&mut many, SOON))
+            .matches(BEST)
+            .count(),
+        300
+    );
+}
+
+fn the_logs_of_a_job_are_followed_from_its_start_to_its_end(net: &Testnet) {
+    let container = |name: &str, script: &str| json!({"name": name, "image": IMAGE, "command": ["sh", "-c", script]});
+    let pod = json!({"restartPolicy": "Never", "containers": [container("main", "echo finished")],
+        "initContainers": [container("first", "echo preparing; until [ -e /tmp/go ]; do sleep 0.2; done")]});
+    let mut app = krake_tests::apps::app("batch", "10m", "carbon");
+    app["spec"]["source"]["manifests"] = json!([{"apiVersion": "batch/v1", "kind": "Job",
+        "metadata": {"name": "batch"}, "spec": {"template": {"spec": pod}}}]);
+    succeeded(&net.site(HOME).apply(&app));
+    wait_for("the Job has a pod", SOON, || {
+        user(net, "get pods").contains("batch-").then_some(())
+    });
+    let mut first = Running::start(&mut krakectl(net, "logs -f batch -c first"));
+    first.word("preparing");
+    succeeded(&net.site(BEST).cluster(&[
+        "exec",
+        "-n",
+        "krake-default",
+        "job/batch",
+        "-c",
+        "first",
+        "--",
+        "sh",
+        "-c",
+        "(sleep 1; touch /tmp/go) >/dev/null 2>&1 &",
+    ]));
+    assert!(wait_for("the log ends", SOON, || first.child.try_wait().unwrap()).success());
+    assert!(user(net, "logs -f batch").contains("finished"));
+    user(net, "delete app batch --wait");
 }
 
 fn a_cluster_address_only_answers_in_its_site(net: &Testnet) {
@@ -220,6 +268,7 @@ fn a_web_server_answers_at_the_best_site_after_a_move_and_after_a_failover() {
     runs_only_at(&net, BEST);
     assert_eq!(page_at(&net, None, NEXT), None);
     logs_a_shell_and_a_port_work_through_another_site(&net);
+    the_logs_of_a_job_are_followed_from_its_start_to_its_end(&net);
     a_cluster_address_only_answers_in_its_site(&net);
     a_partition_and_a_pause_reach_the_containers(&net);
     an_imported_image_writes_to_a_volume(&net, NEXT);

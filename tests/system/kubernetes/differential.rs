@@ -72,6 +72,24 @@ const DELIBERATE: &[Deliberate] = &[
         is: |_, _, own| own.code == 405,
     },
     Deliberate {
+        what: "an object of another kind is refused for that alone",
+        reason: "the real one also checks it against a schema that is not its own",
+        is: |_, real, own| {
+            let fields = |answer: &Answer| {
+                let causes = answer.body["details"]["causes"]
+                    .as_array()
+                    .into_iter()
+                    .flatten();
+                causes
+                    .map(|cause| cause["field"].clone())
+                    .collect::<Vec<_>>()
+            };
+            real.code == own.code
+                && fields(own) == ["kind"]
+                && fields(real).contains(&"kind".into())
+        },
+    },
+    Deliberate {
         what: "a path where nothing is answers with a Status",
         reason: "the real one answers with a text, which says less",
         is: |_, real, own| real.code == 404 && own.code == 404 && real.body.is_string(),

@@ -1,5 +1,6 @@
 //! System tests on real Kubernetes control planes, whose kubelets are simulated.
 
+mod admission;
 mod contract;
 mod differential;
 mod federation;

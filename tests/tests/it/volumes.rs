@@ -94,6 +94,12 @@ fn a_move_with_data_needs_the_word_of_its_user(net: &Testnet) {
     assert_eq!(uid_at(net, "stockholm", "pages"), pages);
     kept(net, "wiki.paris.pages");
     succeeded(&ctl(net, "move wiki --auto"));
+    let said = succeeded(&ctl(net, "site drain stockholm --timeout 1h"));
+    assert!(
+        said.contains("their data or their spec keeps them: default/wiki"),
+        "{said}"
+    );
+    succeeded(&ctl(net, "site uncordon stockholm"));
 }
 
 fn a_deletion_asks_and_can_keep_the_volumes_for_a_new_application(net: &Testnet) {

@@ -1,5 +1,5 @@
-//! Applications at rest: what nodes spend on them while nothing changes, and how long it takes until
-//! one client has submitted them.
+//! Applications at rest: what nodes spend on them while nothing changes, and how long it takes
+//! until one client has submitted them.
 
 use std::time::{Duration, Instant};
 

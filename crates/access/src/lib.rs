@@ -2,7 +2,6 @@
 //!
 //! - [`identity`] has the objects that say who a client is, and [`token`] the tokens of users.
 //! - [`rbac`] decides about requests, with the [`roles`] that every federation has.
-//! - [`secrets`] hides what only some users may read.
 //! - [`quota`] counts what applications take of their namespace.
 //! - [`audit`] has the record of a request.
 

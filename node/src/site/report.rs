@@ -164,6 +164,7 @@ impl Reporter {
         let host = &self.federation.catalog.host;
         let mut unheard = self.federation.network.unheard();
         let mut read_only = host.is_read_only();
+        let mut neighbours = 0;
         let mut look = tokio::time::interval(LOOK);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut last = tokio::time::Instant::now();
@@ -181,6 +182,10 @@ impl Reporter {
                     let now = self.federation.network.unheard();
                     changed |= !now.keys().eq(unheard.keys());
                     unheard = now;
+                    if self.plays_distances {
+                        let now = self.federation.usual_rtts().len();
+                        changed |= std::mem::replace(&mut neighbours, now) != now;
+                    }
                     changed |= read_only != host.is_read_only();
                     read_only = host.is_read_only();
                 }

@@ -20,6 +20,7 @@ use crate::epoch::Epoch;
 use crate::ids::AppUid;
 use crate::schema::structural_schema;
 use crate::time::Timestamp;
+use crate::traffic::Expose;
 
 /// In the message of a copy, this begins the name of a container that has failed or cannot start.
 pub const CONTAINER_TROUBLE: &str = "container `";
@@ -64,6 +65,11 @@ pub struct ApplicationSpec {
     /// What happens when the application's site is lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<FailoverSpec>,
+    /// The Services and Ingresses that clients outside the federation reach through its gateways.
+    /// The application then runs only at sites that have a gateway. At most 20 entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    pub expose: Vec<Expose>,
 }
 
 impl ApplicationSpec {
@@ -286,10 +292,14 @@ pub struct ApplicationStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<AppPhase>,
     /// The conditions `Ready`, `Placed`, `Synced` and, if the application is placed, `PolicyMet`.
-    /// `VolumesKept` is false if it had to restart elsewhere with empty volumes.
+    /// `VolumesKept` is false if it had to restart elsewhere with empty volumes. `Exposed`,
+    /// `ServicesOffered` and `NeighboursReachable` are about its traffic.
     pub conditions: Vec<Condition>,
     /// The copies, one for each site that runs or still holds one.
     pub copies: Vec<CopyStatus>,
+    /// The public names of the application. Those for plain TCP have a port.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<String>,
     /// The id of the decision that placed the application.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decision: Option<String>,
@@ -350,7 +360,7 @@ impl fmt::Display for AppPhase {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// `Ready`, `Placed`, `Synced`, `PolicyMet` or `VolumesKept`.
+    /// The name of the condition, such as `Ready`.
     #[serde(rename = "type")]
     pub kind: String,
     /// `True`, `False` or `Unknown`.

@@ -220,7 +220,7 @@ pub enum Filter {
     Label,
     /// A metric constraint does not hold.
     Metric,
-    /// The site's cluster does not serve a kind that the application needs.
+    /// The site's cluster does not serve a kind that the application needs, or lacks a gateway.
     Kind,
     /// The site does not have enough free capacity.
     Capacity,

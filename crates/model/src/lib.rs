@@ -26,6 +26,7 @@ pub mod resources;
 pub mod revision;
 pub mod schema;
 pub mod time;
+pub mod traffic;
 pub mod volume;
 
 pub use application::{AppKey, ApplicationSpec};

@@ -22,6 +22,7 @@ use krake_model::time::Timestamp;
 use self::preference::{continues, explain, explain_move, is_drawn, rank};
 use crate::constraint::Constraint;
 use crate::definitions::{Definitions, LOAD};
+use crate::expose::Gateway;
 use crate::price::{cost, weight};
 use crate::spec::ResolvedPolicy;
 pub use krake_workload::jobs::JOB;
@@ -52,6 +53,8 @@ pub struct SiteState {
     pub prices: Arc<Vec<Price>>,
     /// Kinds that the backend's cluster serves, as `group/version/Kind`.
     pub kinds: Arc<BTreeSet<String>>,
+    /// The backend's gateway.
+    pub gateway: Gateway,
     /// Why the cluster cannot be used now. `None` if it can.
     pub unhealthy: Option<String>,
     /// The site has no backend at all, so nothing of the application is left there.
@@ -90,6 +93,7 @@ impl SiteState {
             room: None,
             prices: Arc::default(),
             kinds: Arc::default(),
+            gateway: Gateway::None,
             unhealthy: None,
             runs_nothing: false,
             cordoned: false,
@@ -523,6 +527,13 @@ pub(crate) fn filter(
         reject(Filter::Kind, &|| {
             format!("its cluster does not serve {}", missing.join(", "))
         });
+    }
+    if site.gateway < problem.policy.gateway {
+        let lack = match site.gateway {
+            Gateway::None => "it has no gateway",
+            _ => "its gateway has no ingress controller",
+        };
+        reject(Filter::Kind, &|| format!("{lack}, which spec.expose needs"));
     }
     let (needs, subject) = if is_current {
         (&problem.growth, "its new version ")

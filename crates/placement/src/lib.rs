@@ -27,6 +27,7 @@ pub mod constraint;
 pub mod decide;
 pub mod definitions;
 pub mod exchange;
+pub mod expose;
 pub mod expression;
 pub mod home;
 pub mod near;

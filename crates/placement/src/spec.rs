@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::constraint::{self, Constraint};
 use crate::definitions::Definitions;
+use crate::expose::{self, Gateway};
 use crate::home::Home;
 use crate::near::Place;
 use krake_workload::needs::{self, Needs};
@@ -84,6 +85,8 @@ pub struct ResolvedPolicy {
     pub detect_after: Duration,
     /// Whether the application is then started at another site.
     pub failover_mode: FailoverMode,
+    /// The gateway that its backend must have.
+    pub gateway: Gateway,
 }
 
 /// One error in a spec.
@@ -292,7 +295,9 @@ pub fn resolve(
             3,
         ),
         failover_mode: failover_mode(spec, &needs),
+        gateway: expose::needed(spec),
     };
+    check.errors.extend(expose::entrances(spec).1);
     (policy, needs, shortened(check.errors))
 }
 

@@ -11,6 +11,7 @@ pub mod pods;
 pub mod requests;
 pub mod scalers;
 pub mod secrets;
+pub mod services;
 
 use serde_json::Value;
 

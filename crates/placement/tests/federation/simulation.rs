@@ -221,6 +221,7 @@ fn unseen(site: usize) -> SiteState {
         kinds: std::sync::Arc::default(),
         unhealthy: None,
         runs_nothing: false,
+        gateway: Default::default(),
         cordoned: false,
         read_only: false,
         leaving: false,
@@ -251,6 +252,7 @@ fn policy(weights: [f64; 3]) -> ResolvedPolicy {
         overlap: Duration::ZERO,
         detect_after: Duration::from_secs(15),
         failover_mode: FailoverMode::Prompt,
+        gateway: Default::default(),
     }
 }
 

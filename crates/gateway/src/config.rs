@@ -1,0 +1,274 @@
+//! `[gateway]` of the configuration.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use krake_model::ids::is_dns_label;
+use krake_model::traffic::Protocol;
+use krake_traffic::routes::Announcement;
+use serde::Deserialize;
+
+/// Every key with its help text.
+pub const KEYS: [(&str, &str); 18] = [
+    (
+        "gateway.backend",
+        "The backend whose traffic `krake-node gateway` carries (default: the first one)",
+    ),
+    (
+        "gateway.listen",
+        "IP:PORT for other gateways, as an array; [] if the site can only dial out (default: 0.0.0.0:7445)",
+    ),
+    (
+        "gateway.advertise",
+        "HOST:PORT at which other gateways reach this one, as an array (default: gateway.listen; for 0.0.0.0 the machine's own address)",
+    ),
+    (
+        "gateway.pods",
+        "IP:FIRST-LAST at which the backend's pods reach the Services of other sites; one port for each port of a Service",
+    ),
+    (
+        "gateway.pods_advertise",
+        "The IP address that pods are sent to, if it differs from that of gateway.pods",
+    ),
+    (
+        "gateway.trust_all_pods",
+        "true lets every pod of the backend reach the Services of every namespace; for networks that hide the addresses of pods",
+    ),
+    (
+        "gateway.pod_proxy",
+        "IP:PORT of an HTTP proxy (CONNECT) through which the gateway dials pods",
+    ),
+    (
+        "gateway.zone",
+        "The DNS zone of exposed applications, such as apps.example.org",
+    ),
+    ("gateway.http", "IP:PORT for public HTTP, as an array"),
+    ("gateway.tls", "IP:PORT for public TLS, as an array"),
+    (
+        "gateway.tcp",
+        "IP:FIRST-LAST for public TCP; all gateways need the same ports",
+    ),
+    (
+        "gateway.dns",
+        "IP:PORT for the zone's DNS server, UDP and TCP, as an array; on a machine with several addresses, name the public one",
+    ),
+    (
+        "gateway.public_addresses",
+        "The IP addresses that DNS names, as an array (default: those of http, tls, tcp and dns)",
+    ),
+    (
+        "gateway.ingress_http",
+        "IP:PORT of the ingress controller that exposed Ingresses use for HTTP",
+    ),
+    (
+        "gateway.ingress_tls",
+        "IP:PORT of the same controller for TLS",
+    ),
+    (
+        "gateway.node",
+        "The URL of the site's node, if that runs on another machine (default: api.socket)",
+    ),
+    ("gateway.token_file", "File with a token for gateway.node"),
+    (
+        "gateway.ca_file",
+        "The certificate that gateway.node is checked against: its ca.crt",
+    ),
+];
+
+/// An address with a range of ports, written as `IP:FIRST-LAST`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct PortRange {
+    /// The address.
+    pub address: IpAddr,
+    /// The ports.
+    pub ports: RangeInclusive<u16>,
+}
+
+impl TryFrom<String> for PortRange {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let read = || {
+            let (first, last) = text.rsplit_once('-')?;
+            let first: SocketAddr = first.parse().ok()?;
+            let ports = first.port()..=last.parse().ok()?;
+            (first.port() > 0 && !ports.is_empty()).then(|| Self {
+                address: first.ip(),
+                ports,
+            })
+        };
+        read().ok_or_else(|| format!("`{text}` is not IP:FIRST-LAST, such as 10.0.0.5:11000-18999"))
+    }
+}
+
+/// The configuration of a gateway. [`KEYS`] describes each field.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[allow(missing_docs, reason = "KEYS has the descriptions, for operators")]
+pub struct Config {
+    pub backend: Option<String>,
+    #[serde(default = "default_listen")]
+    pub listen: Vec<SocketAddr>,
+    pub advertise: Vec<String>,
+    pub pods: Option<PortRange>,
+    pub pods_advertise: Option<IpAddr>,
+    pub trust_all_pods: bool,
+    pub pod_proxy: Option<SocketAddr>,
+    pub zone: Option<String>,
+    pub http: Vec<SocketAddr>,
+    pub tls: Vec<SocketAddr>,
+    pub tcp: Option<PortRange>,
+    pub dns: Vec<SocketAddr>,
+    pub public_addresses: Vec<IpAddr>,
+    pub ingress_http: Option<SocketAddr>,
+    pub ingress_tls: Option<SocketAddr>,
+    pub node: Option<String>,
+    pub token_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
+}
+
+fn default_listen() -> Vec<SocketAddr> {
+    vec![(Ipv4Addr::UNSPECIFIED, 7445).into()]
+}
+
+impl Config {
+    /// Checks what the types do not.
+    ///
+    /// # Errors
+    /// The key, and what is wrong with it.
+    pub fn check(&self) -> Result<(), (&'static str, &'static str)> {
+        let is_address = |text: &String| {
+            text.rsplit_once(':')
+                .is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+        };
+        let overlap = self
+            .tcp
+            .as_ref()
+            .zip(self.pods.as_ref())
+            .is_some_and(|(tcp, pods)| {
+                let is_shared = tcp.address == pods.address
+                    || tcp.address.is_unspecified()
+                    || pods.address.is_unspecified();
+                is_shared
+                    && tcp.ports.start() <= pods.ports.end()
+                    && pods.ports.start() <= tcp.ports.end()
+            });
+        let is_zone = |zone: String| zone.len() <= 120 && zone.split('.').all(is_dns_label);
+        Err(if !self.zone().is_none_or(is_zone) {
+            (
+                "gateway.zone",
+                "must be a domain name such as apps.example.org",
+            )
+        } else if !self.dns.is_empty() && self.zone.is_none() {
+            (
+                "gateway.dns",
+                "needs `gateway.zone`, the zone that it serves",
+            )
+        } else if !self.advertise.iter().all(is_address) {
+            ("gateway.advertise", "must have addresses as HOST:PORT")
+        } else if overlap {
+            (
+                "gateway.tcp",
+                "has ports of `gateway.pods`: give each its own",
+            )
+        } else if self.node.is_some() != self.token_file.is_some() {
+            ("gateway.node", "and `gateway.token_file` need each other")
+        } else {
+            return Ok(());
+        })
+    }
+
+    fn zone(&self) -> Option<String> {
+        Some(
+            self.zone
+                .as_ref()?
+                .trim_end_matches('.')
+                .to_ascii_lowercase(),
+        )
+    }
+
+    /// The addresses at which clients reach these listeners.
+    fn public(&self, listen: &[SocketAddr]) -> Vec<SocketAddr> {
+        let mut all: Vec<SocketAddr> = listen.iter().copied().map(outward).collect();
+        if all.iter().any(|at| !at.ip().is_loopback()) {
+            all.retain(|at| !at.ip().is_loopback());
+        }
+        match all.first().filter(|_| !self.public_addresses.is_empty()) {
+            Some(first) => self
+                .public_addresses
+                .iter()
+                .map(|ip| (*ip, first.port()).into())
+                .collect(),
+            None => all,
+        }
+    }
+
+    /// What the gateway with this public key offers.
+    pub fn announcement(&self, key: String) -> Announcement {
+        let tcp = Vec::from_iter(
+            self.tcp
+                .as_ref()
+                .map(|range| SocketAddr::new(range.address, 0)),
+        );
+        let public = [
+            (Protocol::Http, &self.http),
+            (Protocol::Tls, &self.tls),
+            (Protocol::Tcp, &tcp),
+        ];
+        let public = public.into_iter().filter(|(_, listen)| !listen.is_empty());
+        let ingress = [
+            (Protocol::Http, self.ingress_http),
+            (Protocol::Tls, self.ingress_tls),
+        ];
+        let pods = self
+            .pods
+            .as_ref()
+            .map(|range| outward((range.address, 0).into()).ip());
+        Announcement {
+            key,
+            links: match self.advertise.is_empty() || self.listen.is_empty() {
+                true => self
+                    .listen
+                    .iter()
+                    .map(|at| outward(*at).to_string())
+                    .collect(),
+                false => self.advertise.clone(),
+            },
+            zone: self.zone(),
+            public: public
+                .map(|(protocol, listen)| (protocol, self.public(listen)))
+                .collect(),
+            tcp_ports: self.tcp.as_ref().map(|range| range.ports.clone()),
+            dns: self.public(&self.dns),
+            pods: pods.map(|own| self.pods_advertise.unwrap_or(own)),
+            ingress: BTreeMap::from_iter(
+                ingress
+                    .into_iter()
+                    .filter_map(|(protocol, at)| Some((protocol, at?))),
+            ),
+        }
+    }
+}
+
+/// The address at which others reach a listener. For one at every address of the machine, that is
+/// the address from which the machine reaches others, or loopback if it reaches none.
+pub fn outward(at: SocketAddr) -> SocketAddr {
+    // Nothing is sent. The system only looks up the route to an address that is reserved for
+    // documentation (RFC 5737, RFC 3849).
+    let (loopback, other): (IpAddr, IpAddr) = match at.ip() {
+        specific if !specific.is_unspecified() => return at,
+        IpAddr::V4(_) => (Ipv4Addr::LOCALHOST.into(), [192, 0, 2, 1].into()),
+        IpAddr::V6(_) => (
+            Ipv6Addr::LOCALHOST.into(),
+            [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into(),
+        ),
+    };
+    let own = UdpSocket::bind((at.ip(), 0)).and_then(|socket| {
+        socket.connect((other, 9))?;
+        socket.local_addr()
+    });
+    SocketAddr::new(own.map_or(loopback, |own| own.ip()), at.port())
+}

@@ -1,0 +1,364 @@
+//! The authoritative DNS server of the zone.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::rr::rdata::{NS, SOA, SRV};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
+use krake_model::traffic::Protocol;
+use krake_traffic::routes::{Announcement, Routes, Way};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UdpSocket;
+
+use crate::Gateway;
+use crate::meters::Failure;
+use crate::sockets::Client;
+
+/// The seconds for which resolvers keep an answer, also a negative one.
+const TTL: u32 = 15;
+/// The same for the name servers and their addresses.
+const TTL_OF_SERVERS: u32 = 300;
+/// The most gateways in one answer.
+const GATEWAYS_MAX: usize = 8;
+/// The largest answer over UDP, which no network has to split.
+const UDP_BYTES_MAX: u16 = 1232;
+/// The answers that one network (/24 or /56) gets in a second over UDP. Further ones say to use TCP,
+/// and are no larger than their questions, so a forged sender gains nothing.
+const ANSWERS_A_SECOND: u16 = 200;
+/// The number of counters among which networks are spread.
+const COUNTERS: usize = 4096;
+
+/// The zone as one gateway sees it.
+pub(crate) struct Zone<'a> {
+    pub(crate) routes: &'a Routes,
+    /// Whether another gateway has a link with this one.
+    pub(crate) is_linked: &'a dyn Fn(&str) -> bool,
+}
+
+fn name_of(text: &str) -> Name {
+    Name::from_ascii(format!("{text}.")).unwrap_or_default()
+}
+
+fn address_records<'a>(
+    name: &Name,
+    ttl: u32,
+    addresses: impl Iterator<Item = &'a SocketAddr>,
+) -> Vec<Record> {
+    let mut all: Vec<IpAddr> = Vec::new();
+    for address in addresses.map(SocketAddr::ip) {
+        if !all.contains(&address) {
+            all.push(address);
+        }
+    }
+    let data = all.into_iter().map(|address| match address {
+        IpAddr::V4(address) => RData::A(address.into()),
+        IpAddr::V6(address) => RData::AAAA(address.into()),
+    });
+    data.map(|data| Record::from_rdata(name.clone(), ttl, data))
+        .collect()
+}
+
+/// The addresses that the name of a gateway has.
+fn own_addresses(gateway: &Announcement) -> impl Iterator<Item = &SocketAddr> {
+    let named = gateway
+        .public
+        .iter()
+        .filter(|(protocol, _)| **protocol != Protocol::Tcp);
+    named
+        .flat_map(|(_, addresses)| addresses)
+        .chain(&gateway.dns)
+}
+
+impl Zone<'_> {
+    /// The gateways for a way in, each with its addresses and its rank: 0 if it has a copy.
+    fn gateways(&self, way: &Way) -> Vec<(u16, &str, &[SocketAddr])> {
+        let (routes, mut found) = (self.routes, Vec::new());
+        let Some(to) = routes.destinations.get(&way.to) else {
+            return found;
+        };
+        for (name, gateway) in routes
+            .gateways
+            .iter()
+            .filter(|(name, _)| !to.excluded.contains(*name))
+        {
+            let rank = u16::from(to.copies.first() != Some(name));
+            found.extend(
+                gateway
+                    .public
+                    .get(&way.protocol)
+                    .map(|at| (rank, &**name, &at[..])),
+            );
+        }
+        // A gateway that is cut off hears no other one, and must not send all clients to itself.
+        let is_alive = |name: &str| name == routes.own || (self.is_linked)(name);
+        let alive = routes.gateways.keys().filter(|name| is_alive(name)).count();
+        if alive * 2 >= routes.gateways.len() && found.iter().any(|(_, name, _)| is_alive(name)) {
+            found.retain(|(_, name, _)| is_alive(name));
+        }
+        found.sort_by_key(|(rank, name, _)| (*rank, *name != routes.own));
+        found.truncate(GATEWAYS_MAX);
+        found
+    }
+
+    fn services<'a>(
+        &self,
+        asked: &Name,
+        zone: &str,
+        host: &str,
+        ways: impl Iterator<Item = &'a Way>,
+    ) -> Vec<Record> {
+        let mut records = Vec::new();
+        for way in ways {
+            for (rank, gateway, addresses) in self.gateways(way) {
+                let data = match (way.port, addresses.first()) {
+                    (Some(port), _) => SRV::new(0, 1, port, name_of(host)),
+                    (None, Some(at)) => {
+                        SRV::new(rank, 1, at.port(), name_of(&format!("{gateway}.{zone}")))
+                    }
+                    (None, None) => continue,
+                };
+                let record = Record::from_rdata(asked.clone(), TTL, RData::SRV(data));
+                if !records.contains(&record) {
+                    records.push(record);
+                }
+            }
+        }
+        records
+    }
+
+    fn start_of_authority(&self, zone: &str) -> Record {
+        let (server, mailbox) = (
+            format!("{}.{zone}", self.routes.own),
+            format!("hostmaster.{zone}"),
+        );
+        let data = SOA::new(
+            name_of(&server),
+            name_of(&mailbox),
+            1,
+            3600,
+            600,
+            86_400,
+            TTL,
+        );
+        Record::from_rdata(name_of(zone), TTL, RData::SOA(data))
+    }
+
+    /// All records of a name in a zone. `None` if the name does not exist.
+    fn records(&self, asked: &Name, name: &str, zone: &str) -> Option<Vec<Record>> {
+        let routes = self.routes;
+        let Some(below) = name.strip_suffix(zone)?.strip_suffix('.') else {
+            let servers = routes
+                .gateways
+                .iter()
+                .filter(|(_, one)| !one.dns.is_empty());
+            let servers =
+                servers.map(|(name, _)| RData::NS(NS(name_of(&format!("{name}.{zone}")))));
+            let servers =
+                servers.map(|data| Record::from_rdata(asked.clone(), TTL_OF_SERVERS, data));
+            return Some(servers.chain([self.start_of_authority(zone)]).collect());
+        };
+        if let Some(gateway) = routes.gateways.get(below) {
+            return Some(address_records(
+                asked,
+                TTL_OF_SERVERS,
+                own_addresses(gateway),
+            ));
+        }
+        if let Some(ways) = routes.hosts.get(name) {
+            let mut found = ways.iter().map(|way| self.gateways(way));
+            let mut gateways = found.find(|found| !found.is_empty()).unwrap_or_default();
+            // An address says nothing about the port that the client will use.
+            let takes_all = |name: &str| {
+                ways.iter()
+                    .all(|way| routes.gateways[name].public.contains_key(&way.protocol))
+            };
+            if gateways.iter().any(|(_, name, _)| takes_all(name)) {
+                gateways.retain(|(_, name, _)| takes_all(name));
+            }
+            let addresses = gateways.iter().flat_map(|(_, _, addresses)| *addresses);
+            let services = self.services(asked, zone, name, ways.iter());
+            return Some([address_records(asked, TTL, addresses), services].concat());
+        }
+        if let Some((service, host)) = name.split_once("._tcp.") {
+            let protocol = match service {
+                "_http" => Protocol::Http,
+                "_https" | "_tls" => Protocol::Tls,
+                _ => Protocol::Tcp,
+            };
+            let ways = routes
+                .hosts
+                .get(host)?
+                .iter()
+                .filter(|way| way.protocol == protocol);
+            return Some(self.services(asked, zone, host, ways));
+        }
+        // A name exists if there are names below it (RFC 8020).
+        let is_above = |host: &String| {
+            host.strip_suffix(name)
+                .is_some_and(|rest| rest.ends_with('.'))
+        };
+        let has_services = name
+            .strip_prefix("_tcp.")
+            .is_some_and(|host| routes.hosts.contains_key(host));
+        (has_services || routes.hosts.keys().any(is_above)).then(Vec::new)
+    }
+
+    /// Fills in the answer to a query, and returns its code.
+    fn resolve(&self, query: &Message, answer: &mut Message) -> ResponseCode {
+        let [question] = &query.queries[..] else {
+            return ResponseCode::FormErr;
+        };
+        answer.add_query(question.clone());
+        if query.metadata.op_code != OpCode::Query {
+            return ResponseCode::NotImp;
+        } else if query.version() > 0 {
+            return ResponseCode::BADVERS;
+        } else if self.routes.own.is_empty() {
+            return ResponseCode::ServFail;
+        }
+        let (asked, kind) = (&question.name, question.query_type);
+        let zones = self
+            .routes
+            .zones
+            .iter()
+            .filter(|zone| name_of(zone).zone_of(asked));
+        let is_served = question.query_class == DNSClass::IN
+            && !matches!(kind, RecordType::AXFR | RecordType::IXFR);
+        let Some(zone) = zones.max_by_key(|zone| zone.len()).filter(|_| is_served) else {
+            return ResponseCode::Refused;
+        };
+        answer.metadata.authoritative = true;
+        let name = asked.to_ascii().to_ascii_lowercase();
+        let records = self.records(asked, name.trim_end_matches('.'), zone);
+        // One type is enough for a query of all (RFC 8482).
+        let first = records
+            .iter()
+            .flatten()
+            .next()
+            .filter(|_| kind == RecordType::ANY);
+        let kind = first.map_or(kind, Record::record_type);
+        answer.add_answers(
+            records
+                .iter()
+                .flatten()
+                .filter(|one| one.record_type() == kind)
+                .cloned(),
+        );
+        if answer.answers.is_empty() {
+            answer.add_authority(self.start_of_authority(zone));
+        }
+        records.map_or(ResponseCode::NXDomain, |_| ResponseCode::NoError)
+    }
+
+    /// The answer to a packet, if it gets one. `room` gives the size that it may have, from the
+    /// size that the client takes over UDP.
+    pub(crate) fn answer(&self, packet: &[u8], room: impl FnOnce(u16) -> usize) -> Option<Vec<u8>> {
+        let Ok(query) = Message::from_vec(packet) else {
+            // An answer to an answer could go back and forth without end.
+            let [high, low, flags, ..] =
+                *packet.first_chunk::<12>().filter(|head| head[2] < 0x80)?;
+            let code = OpCode::from_u8(flags >> 3);
+            return Message::error_msg(
+                u16::from_be_bytes([high, low]),
+                code,
+                ResponseCode::FormErr,
+            )
+            .to_vec()
+            .ok();
+        };
+        if query.metadata.message_type != MessageType::Query {
+            return None;
+        }
+        let mut answer = Message::response(query.metadata.id, query.metadata.op_code);
+        answer.metadata.recursion_desired = query.metadata.recursion_desired;
+        if query.edns.is_some() {
+            let mut edns = Edns::new();
+            edns.set_max_payload(UDP_BYTES_MAX);
+            answer.set_edns(edns);
+        }
+        answer.metadata.response_code = self.resolve(&query, &mut answer);
+        let bytes = answer.to_vec().ok()?;
+        match bytes.len() <= packet.len()
+            || bytes.len() <= room(query.max_payload().min(UDP_BYTES_MAX))
+        {
+            true => Some(bytes),
+            false => answer.truncate().to_vec().ok(),
+        }
+    }
+}
+
+fn answer(gateway: &Gateway, packet: &[u8], room: impl FnOnce(u16) -> usize) -> Option<Vec<u8>> {
+    let is_linked = &|name: &str| gateway.peers.is_linked(name);
+    let answer = Zone {
+        routes: &gateway.routes(),
+        is_linked,
+    }
+    .answer(packet, room);
+    if answer
+        .as_ref()
+        .is_none_or(|answer| answer[3] & 15 == ResponseCode::FormErr.low())
+    {
+        gateway.meters.fail(Failure::BadRequest);
+    }
+    answer
+}
+
+pub(crate) async fn serve_udp(gateway: Arc<Gateway>, socket: UdpSocket) {
+    let (mut packet, spread) = (vec![0; UDP_BYTES_MAX.into()], RandomState::new());
+    let (mut counters, mut since) = (vec![0_u16; COUNTERS], Instant::now());
+    loop {
+        let Ok((length, from)) = socket.recv_from(&mut packet).await else {
+            continue;
+        };
+        if since.elapsed() > Duration::from_secs(1) {
+            counters.fill(0);
+            since = Instant::now();
+        }
+        let network = match from.ip() {
+            IpAddr::V4(address) => u128::from(address.to_bits() >> 8),
+            IpAddr::V6(address) => address.to_bits() >> 72,
+        };
+        let count = &mut counters[spread.hash_one(network) as usize % COUNTERS];
+        let room = |taken: u16| {
+            if *count >= ANSWERS_A_SECOND {
+                gateway.meters.fail(Failure::Limit);
+                return 0;
+            }
+            *count += 1;
+            taken.into()
+        };
+        let answer = answer(&gateway, &packet[..length], room);
+        gateway
+            .meters
+            .datagram(length, answer.as_ref().map_or(0, Vec::len));
+        if let Some(answer) = answer {
+            let _ = socket.send_to(&answer, from).await;
+        }
+    }
+}
+
+/// Serves a connection for as long as a client may take to say what it wants.
+pub(crate) async fn serve_tcp(gateway: Arc<Gateway>, mut client: Client) {
+    let stream = &mut client.stream;
+    let serving = async {
+        loop {
+            let length = stream
+                .read_u16()
+                .await
+                .ok()
+                .filter(|length| *length <= UDP_BYTES_MAX)?;
+            let mut packet = vec![0; length.into()];
+            stream.read_exact(&mut packet).await.ok()?;
+            let answer = answer(&gateway, &packet, |_| u16::MAX.into())?;
+            let length = u16::try_from(answer.len()).ok()?.to_be_bytes();
+            stream
+                .write_all(&[&length[..], &answer].concat())
+                .await
+                .ok()?;
+        }
+    };
+    let _: Option<Option<()>> = client.newcomer.greet(serving).await;
+}

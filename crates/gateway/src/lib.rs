@@ -1,0 +1,274 @@
+//! The gateway of a backend: carries the traffic of applications between clients and sites.
+//!
+//! Clients come by `web` (HTTP), `streams` (TLS, TCP and the pods of the backend) and `dns`. Each
+//! way in finds a destination in the routes, and `reach` connects to a copy of it: to a pod here,
+//! or over `links` to the gateway of another backend. The gateway decides nothing else. Its node
+//! computes the routes, and the last ones stay valid without it.
+
+pub mod config;
+mod dns;
+mod keys;
+mod links;
+mod meters;
+mod pipe;
+mod ports;
+mod reach;
+mod slots;
+mod sockets;
+mod streams;
+#[cfg(test)]
+mod tests;
+mod web;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use krake_traffic::routes::{Announcement, Poll, Routes};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use self::config::Config;
+pub use self::keys::Keys;
+use self::links::Peers;
+use self::meters::{Door, Meters};
+use self::ports::Ports;
+use self::slots::Slots;
+
+/// The file with the last routes.
+const STATE_FILE: &str = "routes.json";
+/// How long a gateway that stops waits for open connections.
+const DRAIN_TIME: Duration = Duration::from_secs(3);
+/// How long a refused address is reported.
+const STRANGER_TIME: Duration = Duration::from_secs(600);
+
+/// What a gateway keeps across restarts.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Stored {
+    routes: Arc<Routes>,
+    /// The cluster sends pods to these ports, so they must stay the same.
+    ports: BTreeMap<String, u16>,
+    /// See [`boot`].
+    boot: String,
+}
+
+/// An id that changes when the machine starts.
+fn boot() -> String {
+    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+}
+
+/// A running gateway.
+pub struct Gateway {
+    config: Config,
+    announcement: Announcement,
+    directory: PathBuf,
+    keys: Keys,
+    routes: watch::Sender<Arc<Routes>>,
+    /// Whether the node answers, so that the routes are current.
+    is_current: watch::Sender<bool>,
+    peers: Peers,
+    ports: Mutex<Ports>,
+    pool: web::Pool,
+    slots: Arc<Slots>,
+    meters: Arc<Meters>,
+    stranger: Mutex<Option<(IpAddr, Instant)>>,
+    /// Closes the ports.
+    stop: CancellationToken,
+    /// Closes the control links, which open connections need to their end.
+    ended: CancellationToken,
+}
+
+impl std::fmt::Debug for Gateway {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Gateway").finish_non_exhaustive()
+    }
+}
+
+impl Gateway {
+    /// Opens the ports, and serves the routes that are stored in `directory`. The process may have
+    /// `open_files` files and sockets.
+    ///
+    /// # Errors
+    /// When the directory cannot be used, or a port is taken.
+    pub fn start(config: Config, directory: &Path, open_files: usize) -> anyhow::Result<Arc<Self>> {
+        let keys = Keys::load_or_create(directory)?;
+        let file = directory.join(STATE_FILE);
+        let mut stored: Stored = std::fs::read(&file).map_or_else(|_| Stored::default(), |bytes| {
+            let damaged = |error: &_| warn!(file = %file.display(), %error, "the stored routes are damaged; the gateway waits for its node");
+            serde_json::from_slice(&bytes).inspect_err(damaged).unwrap_or_default()
+        });
+        if !stored.boot.is_empty() && stored.boot != boot() {
+            // The pods may have restarted, too, and their addresses may be those of others now.
+            Arc::make_mut(&mut stored.routes).local = None;
+        }
+        let gateway = Arc::new(Self {
+            announcement: config.announcement(keys.public()),
+            config,
+            directory: directory.to_owned(),
+            keys,
+            routes: watch::Sender::default(),
+            is_current: watch::Sender::new(false),
+            peers: Peers::default(),
+            ports: Mutex::new(Ports::remembering(stored.ports)),
+            pool: web::Pool::default(),
+            slots: Slots::new(open_files),
+            meters: Arc::default(),
+            stranger: Mutex::default(),
+            stop: CancellationToken::new(),
+            ended: CancellationToken::new(),
+        });
+        gateway.install(stored.routes);
+        if let Err(error) = gateway.listen() {
+            gateway.stop.cancel();
+            gateway.ended.cancel();
+            return Err(error);
+        }
+        let own = Arc::clone(&gateway);
+        tokio::spawn(gateway.stop.clone().run_until_cancelled_owned(async move {
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                own.pool.sweep();
+                own.peers.sweep();
+                own.ports.lock().retry(&own);
+            }
+        }));
+        Ok(gateway)
+    }
+
+    fn listen(self: &Arc<Self>) -> anyhow::Result<()> {
+        let config = &self.config;
+        let failed = |key: &str, at| {
+            format!(
+                "`gateway.{key}`: cannot listen at {at}; choose another address, or stop the program that has it (ports below 1024 need CAP_NET_BIND_SERVICE)"
+            )
+        };
+        let open = |key, at, door| sockets::listen(at, door).with_context(|| failed(key, at));
+        let stop = || self.stop.clone();
+        for at in &config.listen {
+            self.accept(
+                open("listen", *at, Door::Link)?,
+                Door::Link,
+                stop(),
+                links::serve,
+            );
+        }
+        for at in &config.http {
+            self.accept(
+                open("http", *at, Door::Http)?,
+                Door::Http,
+                stop(),
+                web::serve,
+            );
+        }
+        for at in &config.tls {
+            self.accept(
+                open("tls", *at, Door::Tls)?,
+                Door::Tls,
+                stop(),
+                streams::serve_tls,
+            );
+        }
+        for at in &config.dns {
+            self.accept(
+                open("dns", *at, Door::Dns)?,
+                Door::Dns,
+                stop(),
+                dns::serve_tcp,
+            );
+            let socket = sockets::bind_udp(*at).with_context(|| failed("dns", *at))?;
+            tokio::spawn(
+                stop().run_until_cancelled_owned(dns::serve_udp(Arc::clone(self), socket)),
+            );
+        }
+        for (key, range) in [("tcp", &config.tcp), ("pods", &config.pods)] {
+            // Its ports are opened later, but a wrong address shows now.
+            if let Some(range) = range {
+                open(key, (range.address, 0).into(), Door::Tcp)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn routes(&self) -> Arc<Routes> {
+        Arc::clone(&self.routes.borrow())
+    }
+
+    fn install(self: &Arc<Self>, routes: Arc<Routes>) {
+        self.routes.send_replace(Arc::clone(&routes));
+        self.peers.follow(self, &routes);
+        self.ports.lock().follow(self, &routes);
+    }
+
+    /// Serves new routes, and stores them.
+    pub async fn take(self: &Arc<Self>, mut routes: Routes) {
+        if routes.local.is_none() {
+            routes.local.clone_from(&self.routes().local);
+        }
+        self.install(Arc::new(routes));
+        let stored = Stored {
+            routes: self.routes(),
+            ports: self.ports.lock().of_pods(),
+            boot: boot(),
+        };
+        let file = self.directory.join(STATE_FILE);
+        let write = move || keys::write_private(&file, &serde_json::to_vec(&stored)?);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            warn!(%error, "the routes cannot be stored: after a restart, the gateway has older ones until its node answers");
+        }
+    }
+
+    /// Notes whether the node answers. Returns whether that is news.
+    pub fn hears_node(&self, answers: bool) -> bool {
+        self.is_current.send_replace(answers) != answers
+    }
+
+    /// The gateway's state for its node.
+    pub fn poll(&self) -> Poll {
+        let stranger = self
+            .stranger
+            .lock()
+            .filter(|(_, at)| at.elapsed() < STRANGER_TIME);
+        let (ports, routes) = (self.ports.lock(), self.routes());
+        let is_pod = |address: &IpAddr| {
+            routes
+                .local
+                .iter()
+                .any(|local| local.pods.contains_key(address))
+        };
+        Poll {
+            announcement: self.announcement.clone(),
+            has: routes.version.clone(),
+            ports: ports.of_pods(),
+            linked: self
+                .peers
+                .linked()
+                .iter()
+                .map(|peer| peer.name.clone())
+                .collect(),
+            stranger: stranger
+                .map(|(address, _)| address)
+                .filter(|address| !is_pod(address)),
+            problem: ports.problem.clone(),
+            traffic: self.meters.traffic(),
+            errors: self.meters.errors(),
+        }
+    }
+
+    /// Closes the ports, and gives open connections a moment to end.
+    pub async fn stop(&self) {
+        self.stop.cancel();
+        let begun = Instant::now();
+        while !self.slots.is_idle() && begun.elapsed() < DRAIN_TIME {
+            self.pool.clear();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        self.ended.cancel();
+    }
+}

@@ -1,0 +1,467 @@
+//! Connections between gateways.
+//!
+//! Each stream of an application has a TLS connection of its own, so the kernel paces it and a slow
+//! one holds up no other. A few are made ahead of time. Each gateway also keeps one control link to
+//! every gateway that it can dial. It shows that the other one is alive, and asks for connections
+//! in the other direction: that is how a site serves that can only dial out.
+//!
+//! A message is a length of two bytes and JSON. After [`Message::Opened`], the connection carries
+//! the application's bytes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use krake_traffic::routes::Routes;
+use parking_lot::{Mutex, RwLock};
+use rustls::pki_types::ServerName;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsStream;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use crate::meters::{Door, Failure, Metered};
+use crate::reach::{Hop, Scope, Upstream};
+use crate::sockets::{self, Client};
+use crate::{Gateway, keys};
+
+/// The time between two signs of life, with up to [`PEERS_AT_FULL_RATE`] other gateways.
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// With more gateways than this, the signs of life become rarer in proportion.
+const PEERS_AT_FULL_RATE: usize = 10;
+/// A link ends when this many signs of life are missing.
+const PINGS_MISSED: u32 = 5;
+/// How long a handshake may take, and how long another gateway may take to reach its pod.
+const ANSWER_TIME: Duration = Duration::from_secs(5);
+/// The connections that are kept ready after one was needed.
+const SPARES: usize = 2;
+/// The most connections that are being made to one gateway.
+const ORDERS_MAX: usize = 64;
+/// The time after which another one is made, in case the first has failed.
+const ORDER_TIME: Duration = Duration::from_secs(1);
+/// How long a spare connection is kept. The other side waits twice as long.
+const SPARE_TIME: Duration = Duration::from_secs(20);
+/// How long the streams of a gateway outlast its links.
+const CUT_AFTER: Duration = Duration::from_secs(30);
+
+type Link = Box<TlsStream<Metered>>;
+
+/// Where a gateway passes a stream on to.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum Onward {
+    /// To its own pods.
+    No,
+    /// To this gateway, to which the asking one has no link.
+    To(String),
+    /// To any copy, because the routes of the asking gateway are old.
+    Anywhere,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Message {
+    /// A sign of life. As the first message, it makes a connection the control link.
+    Ping,
+    /// On the control link: dial one more connection.
+    More,
+    /// As the first message: this is such a connection.
+    Spare,
+    /// Connect this connection to a destination.
+    Open(String, Onward),
+    Opened,
+    /// The destination cannot be reached. The connection may be used for another one.
+    Unavailable,
+}
+
+async fn send(link: &mut (impl AsyncWrite + Unpin), message: &Message) -> io::Result<()> {
+    let text = serde_json::to_vec(message)?;
+    let length = u16::try_from(text.len()).map_err(io::Error::other)?;
+    link.write_all(&[&length.to_be_bytes()[..], &text].concat())
+        .await?;
+    link.flush().await
+}
+
+async fn receive(link: &mut (impl AsyncRead + Unpin), within: Duration) -> io::Result<Message> {
+    let read = async {
+        let mut text = vec![0; link.read_u16().await?.into()];
+        link.read_exact(&mut text).await?;
+        Ok(serde_json::from_slice(&text)?)
+    };
+    timeout(within, read).await?
+}
+
+/// The control links with a gateway.
+#[derive(Clone, Copy, Debug, Default)]
+struct Control {
+    /// The address at which this gateway's own link works.
+    dialed: Option<SocketAddr>,
+    /// The number of its links to this gateway.
+    accepted: usize,
+}
+
+impl Control {
+    const fn is_up(&self) -> bool {
+        self.dialed.is_some() || self.accepted > 0
+    }
+}
+
+/// Another gateway.
+pub(crate) struct Peer {
+    pub(crate) name: String,
+    key: String,
+    addresses: Mutex<Vec<String>>,
+    control: watch::Sender<Control>,
+    spares: Mutex<Vec<(Instant, Link)>>,
+    has_spare: Notify,
+    orders: Semaphore,
+    /// One permit for each connection that it has to be asked for.
+    wanted: Semaphore,
+    /// Cancelled when it is no longer in the routes.
+    removed: CancellationToken,
+    /// Ends its streams, and when it was last seen.
+    streams: Mutex<(CancellationToken, Instant)>,
+}
+
+/// The other gateways by name.
+#[derive(Default)]
+pub(crate) struct Peers(RwLock<BTreeMap<String, Arc<Peer>>>);
+
+impl Peers {
+    pub(crate) fn named(&self, name: &str) -> Option<Arc<Peer>> {
+        self.0.read().get(name).cloned()
+    }
+
+    pub(crate) fn is_linked(&self, name: &str) -> bool {
+        self.0
+            .read()
+            .get(name)
+            .is_some_and(|peer| peer.control.borrow().is_up())
+    }
+
+    pub(crate) fn linked(&self) -> Vec<Arc<Peer>> {
+        let peers = self.0.read();
+        peers
+            .values()
+            .filter(|peer| peer.control.borrow().is_up())
+            .cloned()
+            .collect()
+    }
+
+    fn ping_interval(&self) -> Duration {
+        let slower = self.0.read().len().div_ceil(PEERS_AT_FULL_RATE).max(1);
+        PING_INTERVAL * u32::try_from(slower).unwrap_or(u32::MAX)
+    }
+
+    /// Links to new gateways, and ends all connections of those that are gone or have a new key.
+    pub(crate) fn follow(&self, gateway: &Arc<Gateway>, routes: &Routes) {
+        let mut peers = self.0.write();
+        let is_gone = |name: &String, peer: &mut Arc<Peer>| {
+            routes
+                .gateways
+                .get(name)
+                .is_none_or(|now| now.key != peer.key)
+        };
+        peers
+            .extract_if(.., is_gone)
+            .for_each(|(_, peer)| peer.removed.cancel());
+        for (name, announced) in routes
+            .gateways
+            .iter()
+            .filter(|(name, _)| **name != routes.own)
+        {
+            let peer = peers.entry(name.clone()).or_insert_with(|| {
+                let removed = CancellationToken::new();
+                let peer = Arc::new(Peer {
+                    name: name.clone(),
+                    key: announced.key.clone(),
+                    addresses: Mutex::new(announced.links.clone()),
+                    control: watch::Sender::default(),
+                    spares: Mutex::default(),
+                    has_spare: Notify::new(),
+                    orders: Semaphore::new(ORDERS_MAX),
+                    wanted: Semaphore::new(0),
+                    streams: Mutex::new((removed.child_token(), Instant::now())),
+                    removed,
+                });
+                let linking = Arc::clone(&peer).keep_link(Arc::clone(gateway));
+                tokio::spawn(peer.removed.clone().run_until_cancelled_owned(linking));
+                peer
+            });
+            peer.addresses.lock().clone_from(&announced.links);
+        }
+    }
+
+    /// Closes old spare connections, and the streams of gateways that have been silent for long.
+    pub(crate) fn sweep(&self) {
+        for peer in self.0.read().values() {
+            peer.spares
+                .lock()
+                .retain(|(made, _)| made.elapsed() < SPARE_TIME);
+            let mut streams = peer.streams.lock();
+            if peer.control.borrow().is_up() {
+                streams.1 = Instant::now();
+            } else if streams.1.elapsed() > CUT_AFTER {
+                streams.0.cancel();
+                *streams = (peer.removed.child_token(), Instant::now());
+            }
+        }
+    }
+}
+
+impl Peer {
+    /// Returns when there is no control link.
+    pub(crate) async fn unlinked(&self) {
+        let _ = self
+            .control
+            .subscribe()
+            .wait_for(|control| !control.is_up())
+            .await;
+    }
+
+    async fn dial(&self, gateway: &Gateway, at: impl tokio::net::ToSocketAddrs) -> Option<Link> {
+        let handshake = async {
+            let stream = Metered::new(sockets::dial(at).await.ok()?, &gateway.meters, Door::Link);
+            // The name only tells apart the sessions that can be resumed.
+            let name = format!("g{}", &blake3::hash(self.key.as_bytes()).to_hex()[..32]);
+            let link = gateway
+                .keys
+                .connector
+                .connect(ServerName::try_from(name).ok()?, stream);
+            let link = TlsStream::from(link.await.ok()?);
+            (keys::of_peer(link.get_ref().1)? == self.key).then(|| Box::new(link))
+        };
+        timeout(ANSWER_TIME, Box::pin(handshake)).await.ok()?
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Control)) {
+        let was_up = self.control.borrow().is_up();
+        self.control.send_modify(change);
+        match (was_up, self.control.borrow().is_up()) {
+            (false, true) => info!(gateway = self.name, "linked"),
+            (true, false) => {
+                info!(gateway = self.name, "the link is lost");
+                self.spares.lock().clear();
+                self.wanted.forget_permits(usize::MAX);
+            }
+            _ => {}
+        }
+    }
+
+    async fn keep_link(self: Arc<Self>, gateway: Arc<Gateway>) {
+        while !gateway.ended.is_cancelled() {
+            let addresses = self.addresses.lock().clone();
+            for address in addresses {
+                let Some(mut link) = self.dial(&gateway, &address).await else {
+                    continue;
+                };
+                // The other side judges this gateway's key after the handshake.
+                if send(&mut link, &Message::Ping).await.is_ok()
+                    && receive(&mut link, ANSWER_TIME).await.is_ok()
+                {
+                    let at = link.get_ref().0.socket.peer_addr().ok();
+                    self.change(|control| control.dialed = at);
+                    self.control(&gateway, link, at).await;
+                    self.change(|control| control.dialed = None);
+                }
+            }
+            sleep(gateway.peers.ping_interval()).await;
+        }
+    }
+
+    /// Runs a control link until it breaks. `dialed` is the other side, if this one has made it.
+    async fn control(
+        self: &Arc<Self>,
+        gateway: &Arc<Gateway>,
+        link: Link,
+        dialed: Option<SocketAddr>,
+    ) {
+        let (mut reader, mut writer) = tokio::io::split(link);
+        let hear = async {
+            while let Ok(message) =
+                receive(&mut reader, gateway.peers.ping_interval() * PINGS_MISSED).await
+            {
+                if let (Message::More, Some(at)) = (message, dialed) {
+                    let (peer, gateway) = (Arc::clone(self), Arc::clone(gateway));
+                    tokio::spawn(async move {
+                        let mut link = peer.dial(&gateway, at).await?;
+                        send(&mut link, &Message::Spare).await.ok()?;
+                        peer.answer(&gateway, link, None).await
+                    });
+                }
+            }
+        };
+        let tell = async {
+            let mut message = Message::Ping;
+            while send(&mut writer, &message).await.is_ok() {
+                message = tokio::select! {
+                    () = sleep(gateway.peers.ping_interval()) => Message::Ping,
+                    Ok(permit) = self.wanted.acquire(), if dialed.is_none() => {
+                        permit.forget();
+                        Message::More
+                    }
+                };
+            }
+        };
+        tokio::select! {
+            () = hear => {}
+            () = tell => {}
+            () = self.removed.cancelled() => {}
+            () = gateway.ended.cancelled() => {}
+        }
+    }
+
+    fn park(&self, made: Instant, link: Link) {
+        self.spares.lock().push((made, link));
+        self.has_spare.notify_one();
+    }
+
+    /// Starts to make one more connection.
+    fn order(self: &Arc<Self>, gateway: &Arc<Gateway>) {
+        let Some(at) = self.control.borrow().dialed else {
+            return self.wanted.add_permits(1);
+        };
+        let (peer, gateway) = (Arc::clone(self), Arc::clone(gateway));
+        tokio::spawn(async move {
+            if let Some(link) = peer.dial(&gateway, at).await {
+                peer.park(Instant::now(), link);
+            }
+        });
+    }
+
+    /// Takes an unused connection, and has one made if there is none.
+    async fn spare(self: &Arc<Self>, gateway: &Arc<Gateway>) -> (Instant, Link) {
+        let mut turn = None;
+        loop {
+            if let Some(spare) = self.spares.lock().pop() {
+                return spare;
+            }
+            if turn.is_none() {
+                turn = self.orders.acquire().await.ok();
+            } else {
+                self.order(gateway);
+                let arrived = async {
+                    while self.spares.lock().is_empty() {
+                        self.has_spare.notified().await;
+                    }
+                };
+                let _ = timeout(ORDER_TIME, arrived).await;
+            }
+        }
+    }
+
+    /// Connects to a destination through this gateway.
+    pub(crate) async fn open(
+        self: Arc<Self>,
+        gateway: &Arc<Gateway>,
+        id: &str,
+        onward: &Onward,
+    ) -> Option<Upstream> {
+        let opening = async {
+            let (made, mut link) = self.spare(gateway).await;
+            send(&mut link, &Message::Open(id.to_owned(), onward.clone()))
+                .await
+                .ok()?;
+            let Message::Opened = receive(&mut link, ANSWER_TIME).await.ok()? else {
+                self.park(made, link);
+                return None;
+            };
+            if self.spares.lock().len() < SPARES && self.orders.available_permits() == ORDERS_MAX {
+                self.order(gateway);
+            }
+            Some(Upstream {
+                stream: link,
+                cut: self.streams.lock().0.clone(),
+            })
+        };
+        tokio::select! {
+            biased;
+            () = self.unlinked() => None,
+            opened = timeout(ANSWER_TIME, opening) => opened.ok()?,
+        }
+    }
+
+    /// Answers requests on a connection, and carries the first stream that it can open.
+    async fn answer(
+        &self,
+        gateway: &Arc<Gateway>,
+        mut link: Link,
+        mut first: Option<Message>,
+    ) -> Option<()> {
+        let cut = self.streams.lock().0.clone();
+        let answering = async {
+            loop {
+                let message = match first.take() {
+                    Some(message) => message,
+                    None => receive(&mut link, SPARE_TIME * 2).await.ok()?,
+                };
+                let Message::Open(id, onward) = message else {
+                    return None;
+                };
+                let slot = gateway
+                    .slots
+                    .take(&id, 2)
+                    .filter(|_| !gateway.stop.is_cancelled());
+                let hops = match onward {
+                    _ if slot.is_none() => Vec::new(),
+                    Onward::No => gateway.hops(&id, Scope::Local),
+                    Onward::To(name) => vec![Hop::Gateway(name.into(), Onward::No)],
+                    Onward::Anywhere if *gateway.is_current.borrow() => {
+                        let is_direct = |hop: &Hop| {
+                            !matches!(hop, Hop::Gateway(_, Onward::To(_) | Onward::Anywhere))
+                        };
+                        gateway
+                            .hops(&id, Scope::Private)
+                            .into_iter()
+                            .filter(is_direct)
+                            .collect()
+                    }
+                    Onward::Anywhere => Vec::new(),
+                };
+                for hop in hops {
+                    if let Some(upstream) = gateway.open(&id, &hop).await {
+                        send(&mut link, &Message::Opened).await.ok()?;
+                        return upstream.carry(&mut link, Vec::new()).await.then_some(());
+                    }
+                }
+                send(&mut link, &Message::Unavailable).await.ok()?;
+            }
+        };
+        cut.run_until_cancelled(answering).await?
+    }
+}
+
+/// Serves a connection at the port for other gateways.
+pub(crate) async fn serve(gateway: Arc<Gateway>, client: Client) {
+    let handshake = async {
+        let link = timeout(ANSWER_TIME, gateway.keys.acceptor.accept(client.stream))
+            .await
+            .ok()?
+            .ok()?;
+        let key = keys::of_peer(link.get_ref().1)?;
+        let peer = gateway
+            .peers
+            .0
+            .read()
+            .values()
+            .find(|peer| peer.key == key)
+            .cloned()?;
+        Some((peer, Box::new(TlsStream::from(link))))
+    };
+    let Some((peer, mut link)) = Box::pin(client.newcomer.greet(handshake)).await.flatten() else {
+        return gateway.meters.fail(Failure::Forbidden);
+    };
+    match receive(&mut link, SPARE_TIME * 2).await {
+        Ok(Message::Ping) => {
+            peer.change(|control| control.accepted += 1);
+            Box::pin(peer.control(&gateway, link, None)).await;
+            peer.change(|control| control.accepted -= 1);
+        }
+        Ok(Message::Spare) => peer.park(Instant::now(), link),
+        Ok(first) => drop(peer.answer(&gateway, link, Some(first)).await),
+        Err(_) => {}
+    }
+}

@@ -1,0 +1,101 @@
+//! Listens, accepts and dials, with the options that all sockets need.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use socket2::{Domain, SockRef, Socket, TcpKeepalive, Type};
+use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
+use tokio_util::sync::CancellationToken;
+
+use crate::Gateway;
+use crate::meters::{Door, Failure, Metered};
+use crate::slots::Newcomer;
+
+/// The time after which a connection is probed. It ends when three probes are not answered.
+const KEEPALIVE: Duration = Duration::from_secs(60);
+/// How long an HTTP client may leave an answer unread.
+const UNREAD_TIME: Duration = Duration::from_secs(60);
+/// The pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A new connection.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) stream: Metered,
+    pub(crate) address: IpAddr,
+    pub(crate) newcomer: Newcomer,
+}
+
+fn tune(socket: &Socket) -> io::Result<()> {
+    let probes = TcpKeepalive::new()
+        .with_time(KEEPALIVE)
+        .with_interval(KEEPALIVE / 4);
+    socket.set_tcp_keepalive(&probes.with_retries(3))?;
+    socket.set_tcp_nodelay(true)
+}
+
+fn open(at: SocketAddr, kind: Type) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(at), kind.nonblocking(), None)?;
+    if at.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    Ok(socket)
+}
+
+/// Opens a port. Its connections inherit the options.
+pub(crate) fn listen(at: SocketAddr, door: Door) -> io::Result<TcpListener> {
+    let socket = open(at, Type::STREAM)?;
+    tune(&socket)?;
+    socket.set_tcp_user_timeout((door == Door::Http).then_some(UNREAD_TIME))?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&at.into())?;
+    socket.listen(4096)?;
+    TcpListener::from_std(socket.into())
+}
+
+pub(crate) fn bind_udp(at: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = open(at, Type::DGRAM)?;
+    socket.bind(&at.into())?;
+    UdpSocket::from_std(socket.into())
+}
+
+pub(crate) async fn dial(at: impl ToSocketAddrs) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect(at).await?;
+    tune(&SockRef::from(&stream))?;
+    Ok(stream)
+}
+
+/// Makes a connection end with a reset, so that the other side cannot take it for complete.
+pub(crate) fn abort(socket: &TcpStream) {
+    let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
+}
+
+impl Gateway {
+    /// Serves each connection of a port in a task of its own, until `end`.
+    pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        door: Door,
+        end: CancellationToken,
+        serve: impl Fn(Arc<Self>, Client) -> F + Send + 'static,
+    ) {
+        let gateway = Arc::clone(self);
+        tokio::spawn(end.run_until_cancelled_owned(async move {
+            loop {
+                let Ok((socket, from)) = listener.accept().await else {
+                    gateway.meters.fail(Failure::Limit);
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                };
+                let client = Client {
+                    stream: Metered::new(socket, &gateway.meters, door),
+                    address: from.ip().to_canonical(),
+                    newcomer: gateway.slots.welcome(door),
+                };
+                tokio::spawn(serve(Arc::clone(&gateway), client));
+            }
+        }));
+    }
+}

@@ -1,0 +1,103 @@
+//! Answers of the DNS server.
+
+use hickory_proto::op::{Message, Query, ResponseCode};
+use hickory_proto::rr::{Name, RecordType};
+use krake_traffic::routes::Routes;
+use proptest::prelude::*;
+use serde_json::json;
+
+use crate::dns::Zone;
+
+/// `shop` runs at `c`, and its constraints exclude `d`.
+fn routes() -> Routes {
+    let gateway = |number: u8| json!({"public": {"http": [format!("192.0.2.{number}:80"), format!("[2001:db8::{number}]:80")]}, "dns": [format!("192.0.2.{number}:53")]});
+    let routes = json!({
+        "own": "a", "zones": ["apps.test"],
+        "gateways": {"a": gateway(1), "b": gateway(2), "c": gateway(3), "d": gateway(4)},
+        "destinations": {"shop": {"copies": ["c"], "excluded": ["d"]}},
+        "hosts": {"shop.default.apps.test": [{"protocol": "http", "to": "shop"}]},
+    });
+    serde_json::from_value(routes).unwrap()
+}
+
+fn packet(name: &str, kind: RecordType) -> Vec<u8> {
+    let mut query = Message::query();
+    query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    query.to_vec().unwrap()
+}
+
+fn answer(packet: &[u8], linked: &str, room: usize) -> Option<Vec<u8>> {
+    Zone {
+        routes: &routes(),
+        is_linked: &|name| linked.contains(name),
+    }
+    .answer(packet, |_| room)
+}
+
+#[test]
+fn names_lead_to_gateways_that_are_alive_and_allowed_with_the_own_site_first() {
+    use RecordType::{A, AAAA, AXFR, MX, NS, SRV};
+    use ResponseCode::{NXDomain, NoError, Refused};
+    let shop = "Shop.default.APPS.test.";
+    for (name, kind, linked, code, data) in [
+        (shop, A, "bcd", NoError, "192.0.2.3,192.0.2.1,192.0.2.2"),
+        (shop, AAAA, "cd", NoError, "2001:db8::3,2001:db8::1"),
+        // It is cut off itself.
+        (shop, A, "", NoError, "192.0.2.3,192.0.2.1,192.0.2.2"),
+        (
+            "_http._tcp.shop.default.apps.test.",
+            SRV,
+            "c",
+            NoError,
+            "0 1 80 c.apps.test.,1 1 80 a.apps.test.",
+        ),
+        ("b.apps.test.", A, "", NoError, "192.0.2.2"),
+        (
+            "apps.test.",
+            NS,
+            "",
+            NoError,
+            "a.apps.test.,b.apps.test.,c.apps.test.,d.apps.test.",
+        ),
+        (shop, MX, "", NoError, ""),
+        ("default.apps.test.", A, "", NoError, ""),
+        ("blog.default.apps.test.", A, "", NXDomain, ""),
+        ("myapps.test.", A, "", Refused, ""),
+        ("apps.test.", AXFR, "", Refused, ""),
+    ] {
+        let answer = Message::from_vec(&answer(&packet(name, kind), linked, 512).unwrap()).unwrap();
+        let found: Vec<String> = answer
+            .answers
+            .iter()
+            .map(|record| record.data.to_string())
+            .collect();
+        assert_eq!(
+            (answer.metadata.response_code, &*found.join(",")),
+            (code, data),
+            "{name} {kind}"
+        );
+        assert_eq!(answer.metadata.authoritative, code != Refused);
+        assert_eq!(
+            answer.authorities.len(),
+            usize::from(data.is_empty() && code != Refused)
+        );
+        assert!(!answer.metadata.recursion_available);
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn beyond_the_rate_no_packet_gets_a_larger_answer(damage in prop::collection::vec((2..40_usize, any::<u8>()), 0..4), length in 0..80_usize) {
+        let mut packet = packet("shop.default.apps.test.", RecordType::A);
+        for (at, byte) in damage {
+            packet[at] = byte;
+        }
+        packet.truncate(length);
+        if let Some(answer) = answer(&packet, "", 0) {
+            prop_assert!(answer.len() <= packet.len() && packet[2] < 0x80);
+            prop_assert_eq!(&answer[..2], &packet[..2]);
+        }
+    }
+}

@@ -1,0 +1,17 @@
+//! Which names lead to which applications, and what gateways have to know for that. Pure.
+//!
+//! Every node has a [`Directory`] of all applications and gateways, from its replica of the
+//! catalog. From it follow the [`Reach`] of each application, which its owner writes into the
+//! status, and the [`routes::Routes`] and mirrors of the node's own backends.
+
+pub mod claims;
+mod directory;
+mod namespace;
+mod reach;
+pub mod routes;
+mod site;
+#[cfg(test)]
+mod tests;
+
+pub use directory::{App, Directory, Gateway, Located, gateway_name};
+pub use reach::{Finding, Reach, Tie};

@@ -1,0 +1,147 @@
+//! The names of one namespace: which Services are offered, and which host names lead where.
+
+use std::collections::BTreeMap;
+
+use krake_model::traffic::Protocol;
+use krake_placement::expose::Entrance;
+use krake_workload::services::{OFFER, Policy, Service};
+
+use crate::claims::{of_host, service_port};
+use crate::directory::{App, Apps, Directory};
+
+/// A Service with its application.
+pub(crate) struct Offer<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) app: &'a App,
+    pub(crate) service: &'a Service,
+    /// Why other sites do not have it.
+    pub(crate) withheld: Option<Withheld>,
+}
+
+/// Why a Service is not offered at other sites.
+pub(crate) enum Withheld {
+    ByUser,
+    NoPods,
+    Protected(String),
+    Shared(String),
+}
+
+impl Withheld {
+    /// Whether the user may not expect it.
+    pub(crate) const fn surprises(&self) -> bool {
+        matches!(self, Self::Protected(_) | Self::Shared(_))
+    }
+
+    pub(crate) fn explain(&self) -> String {
+        let advice = format!("to offer it, annotate the Service with {OFFER}: \"true\"");
+        match self {
+            Self::ByUser => format!("it has the annotation {OFFER}: \"false\""),
+            Self::NoPods => "it has no selector or no TCP port".to_owned(),
+            Self::Protected(policy) => format!("NetworkPolicy {policy} protects it; {advice}"),
+            Self::Shared(other) => format!(
+                "application {other} has a Service of this name, too; {advice} in one of them"
+            ),
+        }
+    }
+}
+
+/// A host name of an entrance, with the public port for TCP, or the reason why it leads nowhere.
+pub(crate) struct Published<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) app: &'a App,
+    pub(crate) entrance: &'a Entrance,
+    pub(crate) host: String,
+    pub(crate) port: Result<Option<u16>, String>,
+}
+
+/// The Services of a namespace by their name.
+pub(crate) fn offers(apps: &Apps) -> BTreeMap<&str, Vec<Offer<'_>>> {
+    let policies: Vec<&Policy> = apps.values().flat_map(|app| &app.policies).collect();
+    let mut all = BTreeMap::<&str, Vec<Offer<'_>>>::new();
+    for (name, app) in apps {
+        for service in &app.services {
+            let withheld = match service.offer {
+                _ if service.pods.is_empty() || service.ports.is_empty() => Some(Withheld::NoPods),
+                Some(offer) => (!offer).then_some(Withheld::ByUser),
+                None => (policies.iter().find(|policy| policy.protects(service)))
+                    .map(|policy| Withheld::Protected(policy.name.clone())),
+            };
+            let offer = Offer {
+                name,
+                app,
+                service,
+                withheld,
+            };
+            all.entry(&service.name).or_default().push(offer);
+        }
+    }
+    for namesakes in all.values_mut().filter(|namesakes| namesakes.len() > 1) {
+        // The two with the strongest claims. A user's yes beats silence, and silence beats a no.
+        let strength = |offer: &Offer<'_>| offer.service.offer.map_or(1, |yes| u8::from(yes) * 2);
+        namesakes.sort_by_key(|offer| std::cmp::Reverse(strength(offer)));
+        let rivals = [1, 0].map(|index| (namesakes[index].name, strength(&namesakes[index])));
+        for (index, offer) in namesakes.iter_mut().enumerate() {
+            let (rival, claim) = rivals[index.min(1)];
+            if offer.withheld.is_none() && claim >= strength(offer) {
+                offer.withheld = Some(Withheld::Shared(rival.to_owned()));
+            }
+        }
+    }
+    all
+}
+
+/// The host names of a namespace. `ports` has the public ports.
+pub(crate) fn published<'a>(
+    directory: &Directory,
+    ports: &BTreeMap<&str, u16>,
+    namespace: &str,
+    apps: &'a Apps,
+) -> Vec<Published<'a>> {
+    let mut exposed: Vec<_> = apps
+        .iter()
+        .filter(|(_, app)| !app.entrances.is_empty())
+        .collect();
+    exposed.sort_by_key(|(name, app)| (&app.created, *name));
+    let (zones, mut taken, mut all) = (directory.zones(), BTreeMap::new(), Vec::new());
+    for (name, app) in exposed {
+        for entrance in &app.entrances {
+            let given = zones
+                .iter()
+                .map(|zone| format!("{}.{namespace}.{zone}", entrance.name));
+            let given = given.map(|host| (host, None));
+            let own = entrance.hosts.iter().map(|host| {
+                let is_claimed = directory.claims.contains_key(&of_host(host));
+                let waits = || (!is_claimed).then(|| format!("{host} is not reserved yet"));
+                (
+                    host.clone(),
+                    directory.refusal(namespace, host).or_else(waits),
+                )
+            });
+            for (host, refusal) in given.chain(own) {
+                let holder = service_port(namespace, &entrance.name, entrance.port.unwrap_or(0));
+                // The claim to a port does not tell two Services of one name apart.
+                let contested = match entrance.protocol {
+                    Protocol::Tcp => holder.clone(),
+                    _ => host.clone(),
+                };
+                let first = *taken.entry((contested, entrance.protocol)).or_insert(name);
+                let port = match (refusal, entrance.protocol) {
+                    (Some(refusal), _) => Err(refusal),
+                    _ if first != name => Err(format!("application {first} exposes {host} already")),
+                    (None, Protocol::Tcp) => ports.get(&*holder).map(|port| Some(*port)).ok_or_else(|| {
+                        format!("{host} has no port: all gateways with `gateway.tcp` need a free one in common")
+                    }),
+                    (None, _) => Ok(None),
+                };
+                all.push(Published {
+                    name,
+                    app,
+                    entrance,
+                    host,
+                    port,
+                });
+            }
+        }
+    }
+    all
+}

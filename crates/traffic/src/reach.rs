@@ -1,0 +1,295 @@
+//! How each application is reached, and whether it reaches its neighbours.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_model::AppKey;
+
+use crate::directory::{App, Directory};
+use crate::namespace::{Offer, Published, offers, published};
+
+/// What the status and the placement of an application have to know about its traffic.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reach {
+    /// Its public names.
+    pub addresses: Vec<String>,
+    /// Its conditions.
+    pub findings: Vec<Finding>,
+    /// The neighbours that it calls or is called by, from which a move must not cut it off.
+    pub tie: Option<Tie>,
+}
+
+/// A condition without its times.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// One of [`Finding::KINDS`].
+    pub kind: &'static str,
+    /// Whether all is well.
+    pub holds: bool,
+    /// The reason, for programs.
+    pub reason: &'static str,
+    /// The reason, for people.
+    pub message: String,
+}
+
+const EXPOSED: &str = "Exposed";
+const OFFERED: &str = "ServicesOffered";
+const NEIGHBOURS: &str = "NeighboursReachable";
+/// The most problems that one condition names.
+const PROBLEMS_MAX: usize = 5;
+
+impl Finding {
+    /// The types of the conditions about traffic.
+    pub const KINDS: [&str; 3] = [EXPOSED, OFFERED, NEIGHBOURS];
+
+    fn failed(kind: &'static str, reason: &'static str, mut problems: Vec<String>) -> Option<Self> {
+        problems.dedup();
+        problems.truncate(PROBLEMS_MAX);
+        let message = problems.join(". ");
+        (!problems.is_empty()).then_some(Self {
+            kind,
+            holds: false,
+            reason,
+            message,
+        })
+    }
+
+    fn good(kind: &'static str, reason: &'static str, message: String) -> Self {
+        Self {
+            kind,
+            holds: true,
+            reason,
+            message,
+        }
+    }
+}
+
+/// The connections with neighbours that work now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tie {
+    /// The backends at which all of them would work, by the names of their gateways.
+    pub backends: BTreeSet<String>,
+    /// The name of the neighbour that allows the fewest.
+    pub neighbour: String,
+}
+
+impl Reach {
+    fn tie_to(&mut self, neighbour: &str, backends: BTreeSet<String>) {
+        let neighbour = neighbour.to_owned();
+        self.tie = Some(match self.tie.take() {
+            Some(tie) if tie.backends.is_subset(&backends) => tie,
+            Some(tie) => Tie {
+                backends: &tie.backends & &backends,
+                neighbour,
+            },
+            None => Tie {
+                backends,
+                neighbour,
+            },
+        });
+    }
+}
+
+impl Directory {
+    /// The reach of each application of a namespace, by its name.
+    pub fn reaches(&self, namespace: &str) -> BTreeMap<String, Reach> {
+        let Some(apps) = self.namespaces.get(namespace) else {
+            return BTreeMap::new();
+        };
+        let offers = offers(apps);
+        let mut hosts = BTreeMap::<&str, Vec<Published<'_>>>::new();
+        for host in published(self, &self.public_ports(), namespace, apps) {
+            hosts.entry(host.name).or_default().push(host);
+        }
+        let mut all = BTreeMap::<String, Reach>::new();
+        for (name, app) in apps.iter() {
+            let mut reach = all.remove(name).unwrap_or_default();
+            if !app.entrances.is_empty() {
+                self.expose(
+                    app,
+                    hosts.get(&**name).map_or(&[], Vec::as_slice),
+                    &mut reach,
+                );
+            }
+            let withheld = self.withheld(name, app, &offers);
+            reach
+                .findings
+                .extend(Finding::failed(OFFERED, "Withheld", withheld));
+            let (mut reached, mut problems) = (Vec::new(), Vec::new());
+            let named = app.named.iter().filter_map(|host| offers.get(&**host));
+            for (at, namesakes) in
+                named.filter_map(|namesakes| Some((app.active.as_ref()?, namesakes)))
+            {
+                let offer = meant(namesakes, at);
+                if let Some(problem) = self.obstacle(app, offer, at, offer.app.active.as_deref()) {
+                    problems.push(problem);
+                    continue;
+                }
+                reached.push(&*offer.service.name);
+                let Some(there) = offer.app.active.as_ref() else {
+                    continue;
+                };
+                let allowed = |works: &dyn Fn(&str) -> bool| {
+                    let backends = self.gateways.keys().chain([at, there]);
+                    backends.filter(|backend| works(backend)).cloned().collect()
+                };
+                reach.tie_to(
+                    offer.name,
+                    allowed(&|from| self.obstacle(app, offer, from, Some(there)).is_none()),
+                );
+                let other = all.entry(offer.name.to_owned()).or_default();
+                other.tie_to(
+                    name,
+                    allowed(&|to| self.obstacle(app, offer, at, Some(to)).is_none()),
+                );
+            }
+            let good = || {
+                Finding::good(
+                    NEIGHBOURS,
+                    "Reachable",
+                    format!("it can reach {}", reached.join(", ")),
+                )
+            };
+            let failed = Finding::failed(NEIGHBOURS, "Unreachable", problems);
+            reach
+                .findings
+                .extend(failed.or_else(|| (!reached.is_empty()).then(good)));
+            all.insert(name.clone(), reach);
+        }
+        all
+    }
+
+    /// Why Services of an application are not offered, if its user may expect that they are.
+    fn withheld(
+        &self,
+        name: &str,
+        app: &App,
+        offers: &BTreeMap<&str, Vec<Offer<'_>>>,
+    ) -> Vec<String> {
+        let services = app.services.iter().filter(|_| !self.gateways.is_empty());
+        let own = services
+            .flat_map(|service| &offers[&*service.name])
+            .filter(|offer| offer.name == name);
+        let explained = own.filter_map(|offer| {
+            let why = offer
+                .withheld
+                .as_ref()
+                .filter(|why| why.surprises())?
+                .explain();
+            Some(format!(
+                "Service {} is not offered at other sites: {why}",
+                offer.service.name
+            ))
+        });
+        explained.collect()
+    }
+
+    fn expose(&self, app: &App, hosts: &[Published<'_>], reach: &mut Reach) {
+        let (mut problems, mut seen) = (Vec::new(), BTreeSet::new());
+        for entrance in &app.entrances {
+            let (name, protocol) = (&entrance.name, entrance.protocol);
+            let gateways = self
+                .gateways
+                .values()
+                .filter(|one| !one.is_silent && app.allows(one));
+            let mut public = gateways.flat_map(|one| one.announcement.public.keys());
+            // An Ingress needs only one of its two protocols.
+            if !public.any(|served| *served == protocol || entrance.port.is_none()) {
+                problems.push(format!("no gateway that its constraints allow takes public traffic for {name}: an operator has to set `gateway.{protocol}`"));
+            } else if hosts.iter().all(|host| host.entrance != entrance) {
+                problems.push(format!("{name} has no host name: give it `hosts`, or let an operator set `gateway.zone`"));
+            }
+        }
+        for Published { host, port, .. } in hosts {
+            let address = match port {
+                Ok(Some(port)) => format!("{host}:{port}"),
+                Ok(None) => host.clone(),
+                Err(why) => {
+                    problems.push(why.clone());
+                    continue;
+                }
+            };
+            if seen.insert(address.clone()) {
+                reach.addresses.push(address);
+            }
+        }
+        let good = || {
+            Finding::good(
+                EXPOSED,
+                "Published",
+                format!("gateways serve {}", reach.addresses.join(", ")),
+            )
+        };
+        let finding = Finding::failed(EXPOSED, "NotPublished", problems).unwrap_or_else(good);
+        reach.findings.push(finding);
+    }
+
+    /// Why `caller` at the backend `from` does not reach a Service at the backend `there`.
+    fn obstacle(
+        &self,
+        caller: &App,
+        offer: &Offer<'_>,
+        from: &str,
+        there: Option<&str>,
+    ) -> Option<String> {
+        let why = match (&offer.withheld, self.working(from)) {
+            _ if there.is_some_and(|there| there == from) => return None,
+            _ if caller.routed.contains(&offer.service.name) => {
+                "an Ingress leads only to Services at its own site".to_owned()
+            }
+            (Some(why), _) => why.explain(),
+            (None, None) => format!("{from} has no gateway"),
+            (None, Some(own)) if own.announcement.pods.is_none() => {
+                format!("the gateway of {from} takes no connections of pods (`gateway.pods`)")
+            }
+            (None, Some(_)) => format!(
+                "{} has no gateway",
+                there.filter(|at| self.working(at).is_none())?
+            ),
+        };
+        let (service, app) = (&offer.service.name, offer.name);
+        Some(format!(
+            "its manifests name Service {service} of application {app}, which cannot be reached from {from}: {why}"
+        ))
+    }
+
+    /// What would not work if an application were stored like this. `backends` are those at which
+    /// it may run.
+    pub fn warnings(&self, key: &AppKey, app: App, backends: &[String]) -> Vec<String> {
+        if app.named.is_empty() && (app.services.is_empty() || self.gateways.is_empty()) {
+            return Vec::new();
+        }
+        let mut next = self.clone();
+        next.set(key, Some(app));
+        let apps = &next.namespaces[&key.namespace];
+        let offers = offers(apps);
+        let named = apps[&key.name]
+            .named
+            .iter()
+            .filter_map(|host| offers.get(&**host));
+        let unreached = named.filter_map(|namesakes| {
+            let obstacles = backends.iter().filter_map(|at| {
+                let offer = meant(namesakes, at);
+                next.obstacle(&apps[&key.name], offer, at, offer.app.active.as_deref())
+            });
+            let obstacles: Vec<String> = obstacles.collect();
+            match obstacles.len() {
+                0 | 1 => obstacles.into_iter().next(),
+                count => Some(format!(
+                    "{} (it cannot be reached from {count} of the sites)",
+                    obstacles[0]
+                )),
+            }
+        });
+        let mut warnings: Vec<String> = unreached.collect();
+        warnings.extend(next.withheld(&key.name, &apps[&key.name], &offers));
+        warnings
+    }
+}
+
+/// The Service that a pod at a backend gets, of those that have one name.
+fn meant<'a, 'b>(namesakes: &'a [Offer<'b>], at: &str) -> &'a Offer<'b> {
+    let here = namesakes
+        .iter()
+        .find(|offer| offer.app.active.as_deref() == Some(at));
+    here.unwrap_or(&namesakes[0])
+}

@@ -1,0 +1,135 @@
+//! What a gateway and its node tell each other, as JSON. The gateway also stores its [`Routes`].
+//!
+//! The two programs may have different versions, so a missing field must always be safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+
+use krake_model::traffic::Protocol;
+use serde::{Deserialize, Serialize};
+
+/// The path at which a node lists gateways. Each gateway polls at `PATH/BACKEND`.
+pub const PATH: &str = "/v1/gateways";
+
+/// What a gateway offers. It changes rarely, and is in the catalog.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Announcement {
+    /// Its public key.
+    pub key: String,
+    /// `HOST:PORT` at which other gateways reach it. Empty if it only dials out.
+    pub links: Vec<String>,
+    /// The zone that it was configured with.
+    pub zone: Option<String>,
+    /// Its public addresses for each protocol. Those for TCP have no port.
+    pub public: BTreeMap<Protocol, Vec<SocketAddr>>,
+    /// Its public ports for TCP.
+    pub tcp_ports: Option<RangeInclusive<u16>>,
+    /// The public addresses of its DNS server.
+    pub dns: Vec<SocketAddr>,
+    /// The address at which the pods of its backend reach it.
+    pub pods: Option<IpAddr>,
+    /// The ingress controller of its backend, for HTTP and for TLS.
+    pub ingress: BTreeMap<Protocol, SocketAddr>,
+}
+
+/// A gateway's request for routes, with its state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Poll {
+    /// What it offers.
+    pub announcement: Announcement,
+    /// The version of its routes.
+    pub has: String,
+    /// The port that it has opened for each of [`Routes::mirrored`].
+    pub ports: BTreeMap<String, u16>,
+    /// The gateways to which it has a link.
+    pub linked: BTreeSet<String>,
+    /// The last address that it has refused lately because it is not a pod's of any namespace.
+    pub stranger: Option<IpAddr>,
+    /// Why it could not open a port.
+    pub problem: Option<String>,
+    /// Its traffic by the way in: `http`, `tls`, `tcp`, `pods`, `link` or `dns`.
+    pub traffic: BTreeMap<String, Counts>,
+    /// The number of refusals and failures by their reason.
+    pub errors: BTreeMap<String, u64>,
+}
+
+/// The traffic that came in one way since a gateway has started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Counts {
+    /// Connections, and DNS queries over UDP.
+    pub accepted: u64,
+    /// Connections that are open now.
+    pub open: u64,
+    /// Bytes from clients.
+    pub received: u64,
+    /// Bytes to clients.
+    pub sent: u64,
+}
+
+/// Everything that a gateway needs to carry traffic.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Routes {
+    /// Differs whenever the rest does.
+    pub version: String,
+    /// The name of this gateway.
+    pub own: String,
+    /// The zones that gateways serve.
+    pub zones: BTreeSet<String>,
+    /// All gateways by name, this one included.
+    pub gateways: BTreeMap<String, Announcement>,
+    /// Where traffic can go, by an id such as `default/shop/web:80`, or `default/shop/pods/web:80`
+    /// for neighbours. Ids that differ only in their last part share one limit of connections.
+    pub destinations: BTreeMap<String, Destination>,
+    /// The ways in for each public host name.
+    pub hosts: BTreeMap<String, Vec<Way>>,
+    /// The destination of each port of a Service that pods here may call, by a key such as
+    /// `default/web:80`.
+    pub mirrored: BTreeMap<String, String>,
+    /// What the backend has. `None` if the node does not know yet: the last state stays.
+    pub local: Option<Local>,
+}
+
+/// A port of a Service, or an ingress controller, wherever its application runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Destination {
+    /// The namespace of the application.
+    pub namespace: String,
+    /// Its name.
+    pub app: String,
+    /// The gateways of its copies, in the order in which they are tried.
+    pub copies: Vec<String>,
+    /// The gateways that must not carry its public traffic.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub excluded: BTreeSet<String>,
+}
+
+/// A way from a public host name to a destination.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Way {
+    /// How clients come.
+    pub protocol: Protocol,
+    /// The public port, for TCP.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// The id of the destination.
+    pub to: String,
+}
+
+/// The addresses in a gateway's own backend.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Local {
+    /// The only addresses that the gateway dials, by the id of their destination.
+    pub endpoints: BTreeMap<String, Vec<SocketAddr>>,
+    /// The namespace of each pod. It is empty for pods that Krake did not create.
+    pub pods: BTreeMap<IpAddr, String>,
+    /// The application of each pod whose copy is not the one that gets new connections. Such a pod
+    /// stays with its own copy when it calls a Service of its application.
+    pub moving: BTreeMap<IpAddr, String>,
+}

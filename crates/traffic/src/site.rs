@@ -1,0 +1,165 @@
+//! What one backend needs: the routes of its gateway, and the mirrors of Services.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use krake_model::traffic::{Mirror, MirrorPort, Mirrors, Wiring};
+
+use crate::claims::service_port;
+use crate::directory::{App, Apps, Directory};
+use crate::namespace::{Offer, offers, published};
+use crate::routes::{Destination, Local, Routes, Way};
+
+/// The offered Services of a namespace, each with whether the backend `own` needs its mirror. None
+/// if an application has the namespace to itself.
+fn offered<'a>(apps: &'a Apps, own: &str) -> Vec<(Offer<'a>, bool)> {
+    let is_here = |app: &App| app.backends.iter().any(|backend| backend == own);
+    let here = apps.values().filter(|app| is_here(app)).count();
+    if apps.len() < 2 {
+        return Vec::new();
+    }
+    let all = offers(apps).into_values().flatten();
+    let with_need = |offer: Offer<'a>| {
+        let has_neighbours = here > usize::from(is_here(offer.app));
+        (offer, has_neighbours)
+    };
+    all.filter(|offer| offer.withheld.is_none())
+        .map(with_need)
+        .collect()
+}
+
+impl Directory {
+    /// The Services that have to exist at the backend of the gateway `own`, which has opened
+    /// `ports` for them.
+    pub fn mirrors(&self, own: &str, ports: &BTreeMap<String, u16>) -> Mirrors {
+        let gateway = self.gateways.get(own);
+        let Some(address) = gateway.and_then(|gateway| gateway.announcement.pods) else {
+            return Mirrors::new();
+        };
+        let mut mirrors = Mirrors::new();
+        for (namespace, apps) in &self.namespaces {
+            let needed = offered(apps, own)
+                .into_iter()
+                .filter(|(_, is_needed)| *is_needed);
+            for (Offer { app, service, .. }, _) in needed {
+                let port = |(port, name): &(u16, String)| MirrorPort {
+                    name: name.clone(),
+                    port: *port,
+                    gateway: (ports.get(&service_port(namespace, &service.name, *port)))
+                        .map(|port| SocketAddr::new(address, *port)),
+                };
+                let first = app.serving.first().filter(|first| *first != own);
+                let mirror = Mirror {
+                    app: app.uid,
+                    is_outward: service.is_outward,
+                    ports: service.ports.iter().map(port).collect(),
+                    is_elsewhere: self
+                        .working(own)
+                        .and(first)
+                        .is_some_and(|at| self.working(at).is_some()),
+                };
+                mirrors.insert((namespace.clone(), service.name.clone()), mirror);
+            }
+        }
+        mirrors
+    }
+
+    /// The routes of the gateway `own`, without their version. `wiring` is that of its backend.
+    pub fn routes(&self, own: &str, wiring: Option<&Wiring>) -> Routes {
+        let gateways = self.gateways.iter();
+        let mut routes = Routes {
+            own: own.to_owned(),
+            zones: self.zones(),
+            gateways: gateways
+                .map(|(name, one)| (name.clone(), one.announcement.clone()))
+                .collect(),
+            ..Routes::default()
+        };
+        let announced = routes.gateways.get(own).cloned().unwrap_or_default();
+        let (ports, mut local) = (self.public_ports(), Local::default());
+        let endpoints = |app: &App, service: &str, port: u16| {
+            let found = wiring?.endpoints.get(&(app.uid, service.to_owned(), port));
+            found.cloned()
+        };
+        let serves = |app: &App| {
+            let all = wiring
+                .iter()
+                .flat_map(|wiring| wiring.endpoints.range((app.uid, String::new(), 0)..));
+            all.take_while(|((uid, ..), _)| *uid == app.uid)
+                .any(|(_, pods)| !pods.is_empty())
+        };
+        for (namespace, apps) in &self.namespaces {
+            let mut add =
+                |(name, app): (&str, &App), part: String, here: Option<Vec<SocketAddr>>| {
+                    let id = format!("{namespace}/{name}/{part}");
+                    let excluded = self
+                        .gateways
+                        .iter()
+                        .filter(|(_, gateway)| !app.allows(gateway));
+                    let destination = Destination {
+                        namespace: namespace.clone(),
+                        app: name.to_owned(),
+                        copies: app.serving.clone(),
+                        excluded: excluded.map(|(name, _)| name.clone()).collect(),
+                    };
+                    local.endpoints.extend(here.map(|here| (id.clone(), here)));
+                    routes.destinations.insert(id.clone(), destination);
+                    id
+                };
+            for host in published(self, &ports, namespace, apps) {
+                let (Ok(port), app, entrance) = (host.port, host.app, host.entrance) else {
+                    continue;
+                };
+                let (name, protocol) = (&entrance.name, entrance.protocol);
+                let (part, here) = match entrance.port {
+                    Some(port) => (format!("{name}:{port}"), endpoints(app, name, port)),
+                    None => {
+                        let is_here =
+                            serves(app) || app.proven.iter().any(|backend| backend == own);
+                        let controller = announced.ingress.get(&protocol).filter(|_| is_here);
+                        (
+                            format!("{name}:{protocol}"),
+                            controller.map(|address| vec![*address]),
+                        )
+                    }
+                };
+                let to = add((host.name, app), part, here);
+                routes
+                    .hosts
+                    .entry(host.host)
+                    .or_default()
+                    .push(Way { protocol, port, to });
+            }
+            for (
+                Offer {
+                    name, app, service, ..
+                },
+                is_needed,
+            ) in offered(apps, own)
+            {
+                for (port, _) in &service.ports {
+                    let part = format!("pods/{}:{port}", service.name);
+                    let id = add((name, app), part, endpoints(app, &service.name, *port));
+                    if is_needed && announced.pods.is_some() {
+                        routes
+                            .mirrored
+                            .insert(service_port(namespace, &service.name, *port), id);
+                    }
+                }
+            }
+        }
+        let sources = wiring.iter().filter(|_| !routes.mirrored.is_empty());
+        for (address, source) in sources.flat_map(|wiring| &wiring.sources) {
+            let namespace = source.namespace.clone().unwrap_or_default();
+            let apps = source.moving.and(self.namespaces.get(&namespace));
+            let mut apps = apps.into_iter().flat_map(|apps| apps.iter());
+            let moving = apps.find(|(_, app)| Some(app.uid) == source.moving);
+            local
+                .moving
+                .extend(moving.map(|(name, _)| (*address, name.clone())));
+            local.pods.insert(*address, namespace);
+        }
+        routes.local = wiring.map(|_| local);
+        routes
+    }
+}

@@ -1,0 +1,346 @@
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use krake_model::application::{CopyRole, CopyState};
+use krake_model::traffic::{Protocol, Wiring};
+use krake_model::{AppKey, AppUid};
+use krake_placement::definitions::Definitions;
+use serde_json::{Value, json};
+
+use crate::routes::Announcement;
+use crate::{App, Directory, Gateway, Located, Reach};
+
+/// `paris` and `oslo` have gateways.
+fn federation() -> Directory {
+    let gateway = |(site, country): (&str, &str)| {
+        let at = vec!["192.0.2.1:80".parse().unwrap()];
+        let announcement = Announcement {
+            zone: Some("apps.test".to_owned()),
+            public: BTreeMap::from([(Protocol::Http, at.clone()), (Protocol::Tcp, at)]),
+            tcp_ports: Some(19_000..=19_001),
+            pods: Some([10, 0, 0, 1].into()),
+            ..Announcement::default()
+        };
+        let labels = BTreeMap::from([("country".to_owned(), country.to_owned())]);
+        (
+            site.to_owned(),
+            Gateway {
+                announcement,
+                labels,
+                is_silent: false,
+            },
+        )
+    };
+    let gateways = [("paris", "FR"), ("oslo", "NO")].map(gateway);
+    Directory {
+        gateways: Arc::new(gateways.into()),
+        ..Directory::default()
+    }
+}
+
+/// An application with one Service, whose settings name the host `calls`.
+fn spec(service: &str, calls: &str) -> Value {
+    json!({"source": {"manifests": [
+        {"apiVersion": "v1", "kind": "Service", "metadata": {"name": service},
+            "spec": {"selector": {"app": service}, "ports": [{"port": 80}]}},
+        {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}, "data": {"host": calls}},
+    ]}})
+}
+
+fn uid(name: &str) -> AppUid {
+    format!("{:032x}", name.bytes().map(u32::from).sum::<u32>())
+        .parse()
+        .unwrap()
+}
+
+fn read(key: &AppKey, spec: &Value, copies: &[(&str, CopyRole, CopyState)]) -> App {
+    let spec = serde_json::from_value(spec.clone()).unwrap();
+    let located = |(at, role, state): &(&str, _, _)| Located {
+        gateway: (*at).to_owned(),
+        role: *role,
+        state: *state,
+    };
+    let copies: Vec<Located> = copies.iter().map(located).collect();
+    App::new((key, uid(&key.name), 1), "", &spec, &Definitions::default()).with_copies(&copies)
+}
+
+fn run(directory: &mut Directory, name: &str, spec: &Value, at: &str) {
+    let (namespace, name) = name.split_once('/').unwrap_or(("shop", name));
+    let key = AppKey::new(namespace, name);
+    directory.set(
+        &key,
+        Some(read(
+            &key,
+            spec,
+            &[(at, CopyRole::Active, CopyState::Ready)],
+        )),
+    );
+}
+
+fn reach(directory: &Directory, name: &str) -> Reach {
+    directory.reaches("shop").remove(name).unwrap()
+}
+
+fn problems(directory: &Directory, name: &str) -> String {
+    let findings = reach(directory, name).findings.into_iter();
+    findings
+        .filter(|one| !one.holds)
+        .map(|one| one.message)
+        .collect()
+}
+
+fn mirrored(directory: &Directory, at: &str) -> Vec<String> {
+    directory
+        .mirrors(at, &BTreeMap::new())
+        .into_keys()
+        .map(|(_, name)| name)
+        .collect()
+}
+
+#[test]
+fn new_connections_go_to_the_new_copy_when_it_is_ready_and_never_back_to_a_lost_one() {
+    use CopyRole::{Active, Deleting, Outgoing};
+    use CopyState::{Degraded, Progressing, Ready, Unknown};
+    for (old, new, order) in [
+        ((Outgoing, Ready), Progressing, "old new"),
+        ((Outgoing, Ready), Ready, "new old"),
+        ((Outgoing, Unknown), Progressing, "new old"),
+        ((Deleting, Ready), Progressing, "new"),
+        ((Deleting, Unknown), Progressing, "new old"),
+        ((Deleting, Unknown), Ready, "new"),
+        ((Deleting, Unknown), Degraded, "new"),
+    ] {
+        let copies = [("old", old.0, old.1), ("new", Active, new)];
+        let app = read(&AppKey::new("shop", "db"), &spec("db", ""), &copies);
+        assert_eq!(app.serving.join(" "), order, "{copies:?}");
+    }
+}
+
+#[test]
+fn a_site_mirrors_the_services_of_the_neighbours_of_its_applications() {
+    let mut directory = federation();
+    run(&mut directory, "front", &spec("front", "db"), "paris");
+    run(&mut directory, "db", &spec("db", ""), "oslo");
+    run(&mut directory, "other/cache", &spec("cache", ""), "oslo");
+    assert_eq!(mirrored(&directory, "paris"), ["db"]);
+    assert_eq!(mirrored(&directory, "oslo"), ["front"]);
+    assert_eq!(problems(&directory, "front"), "");
+    assert_eq!(
+        Vec::from_iter(reach(&directory, "db").tie.unwrap().backends),
+        ["oslo", "paris"]
+    );
+
+    let pod = vec!["10.1.0.7:8080".parse().unwrap()];
+    let mut wiring = Wiring::default();
+    wiring
+        .endpoints
+        .insert((uid("db"), "db".to_owned(), 80), pod.clone());
+    wiring
+        .endpoints
+        .insert((uid("cache"), "cache".to_owned(), 80), pod.clone());
+    let routes = directory.routes("oslo", Some(&wiring));
+    assert_eq!(
+        routes.local.unwrap().endpoints,
+        BTreeMap::from([("shop/db/pods/db:80".to_owned(), pod)])
+    );
+    assert_eq!(
+        Vec::from_iter(routes.mirrored.values()),
+        ["shop/front/pods/front:80"]
+    );
+}
+
+#[test]
+fn a_neighbour_that_cannot_be_reached_is_named_and_one_that_can_is_not_left() {
+    let mut directory = federation();
+    run(&mut directory, "db", &spec("db", ""), "rome");
+    for (at, problem) in [
+        ("paris", "from paris: rome has no gateway"),
+        ("bern", "bern has no gateway"),
+    ] {
+        run(&mut directory, "front", &spec("front", "db"), at);
+        assert!(problems(&directory, "front").contains(problem));
+        assert_eq!(reach(&directory, "front").tie, None);
+    }
+    let key = AppKey::new("shop", "admin");
+    let warnings = |at: &str| {
+        directory.warnings(
+            &key,
+            read(&key, &spec("admin", "db"), &[]),
+            &[at.to_owned()],
+        )
+    };
+    assert!(warnings("paris")[0].contains("Service db of application db"));
+    assert!(warnings("rome").is_empty());
+    run(&mut directory, "front", &spec("front", "db"), "rome");
+    assert_eq!(problems(&directory, "front"), "");
+    assert!(
+        ["front", "db"]
+            .iter()
+            .all(|name| Vec::from_iter(reach(&directory, name).tie.unwrap().backends) == ["rome"])
+    );
+}
+
+#[test]
+fn a_protected_or_ambiguous_service_is_offered_only_at_its_users_word() {
+    let offering = |mut spec: Value| {
+        spec["source"]["manifests"][0]["metadata"]["annotations"] =
+            json!({"krake.dev/offer": "true"});
+        spec
+    };
+    let mut directory = federation();
+    run(&mut directory, "front", &spec("front", "db"), "paris");
+    let mut protected = spec("db", "");
+    protected["source"]["manifests"][1] = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "closed"}, "spec": {"podSelector": {"matchLabels": {"app": "db"}}}});
+    run(&mut directory, "db", &protected, "oslo");
+    assert!(mirrored(&directory, "paris").is_empty());
+    assert!(
+        ["db", "front"]
+            .iter()
+            .all(|name| problems(&directory, name).contains("NetworkPolicy closed"))
+    );
+    run(&mut directory, "db", &offering(protected), "oslo");
+    assert_eq!(mirrored(&directory, "paris"), ["db"]);
+
+    for (first, second, winner) in [
+        (false, false, None),
+        (false, true, Some("two")),
+        (true, true, None),
+    ] {
+        for (name, offers) in [("db", first), ("two", second)] {
+            run(
+                &mut directory,
+                name,
+                &if offers {
+                    offering(spec("db", ""))
+                } else {
+                    spec("db", "")
+                },
+                "oslo",
+            );
+        }
+        let mirrors = directory.mirrors("paris", &BTreeMap::new());
+        assert_eq!(
+            mirrors.values().next().map(|mirror| mirror.app),
+            winner.map(uid)
+        );
+        assert!(problems(&directory, "db").contains("application two has a Service of this name"));
+    }
+}
+
+fn exposed(service: &str, mut entry: Value) -> Value {
+    let mut spec = spec(service, "");
+    entry["service"] = service.into();
+    spec["expose"] = json!([entry]);
+    spec
+}
+
+fn grant(directory: &mut Directory) {
+    let missing = directory.differences(7).missing;
+    Arc::make_mut(&mut directory.claims).extend(missing);
+}
+
+#[test]
+fn a_host_name_belongs_to_one_namespace_until_that_lets_go() {
+    let (mut directory, own) = (federation(), json!({"hosts": ["www.example.org"]}));
+    let mut french = exposed("web", own.clone());
+    french["placement"] = json!({"require": ["country = FR"]});
+    run(&mut directory, "web", &french, "paris");
+    grant(&mut directory);
+    run(&mut directory, "evil/web", &exposed("web", own), "oslo");
+    grant(&mut directory);
+    assert_eq!(
+        reach(&directory, "web").addresses,
+        ["web.shop.apps.test", "www.example.org"]
+    );
+    let routes = directory.routes("oslo", None);
+    let [way] = &routes.hosts["www.example.org"][..] else {
+        panic!()
+    };
+    assert_eq!(way.to, "shop/web/web:80");
+    assert_eq!(
+        Vec::from_iter(&routes.destinations[&way.to].excluded),
+        ["oslo"]
+    );
+    for host in [
+        "www.example.org",
+        "db.shop.apps.test",
+        "paris.apps.test",
+        "apps.test",
+    ] {
+        assert!(directory.refusal("evil", host).is_some(), "{host}");
+    }
+    assert_eq!(directory.refusal("evil", "www.evil.apps.test"), None);
+    directory.set(&AppKey::new("shop", "web"), None);
+    assert_eq!(
+        Vec::from_iter(directory.differences(0).unused),
+        ["host/www.example.org"]
+    );
+}
+
+#[test]
+fn each_tcp_service_keeps_a_port_of_its_own_while_there_are_some() {
+    let mut directory = federation();
+    for name in ["c", "b", "a"] {
+        run(
+            &mut directory,
+            name,
+            &exposed(name, json!({"protocol": "tcp"})),
+            "paris",
+        );
+        grant(&mut directory);
+    }
+    assert_eq!(reach(&directory, "c").addresses, ["c.shop.apps.test:19000"]);
+    assert_eq!(reach(&directory, "b").addresses, ["b.shop.apps.test:19001"]);
+    assert!(problems(&directory, "a").contains("has no port"));
+    run(
+        &mut directory,
+        "d",
+        &exposed("d", json!({"protocol": "tls"})),
+        "paris",
+    );
+    assert!(problems(&directory, "d").contains("gateway.tls"));
+}
+
+#[test]
+fn an_ingress_gets_traffic_while_pods_are_ready_and_only_for_services_at_its_site() {
+    let mut directory = federation();
+    let paris = Arc::make_mut(&mut directory.gateways)
+        .get_mut("paris")
+        .unwrap();
+    let controller = "10.96.0.9:80".parse().unwrap();
+    paris
+        .announcement
+        .ingress
+        .insert(Protocol::Http, controller);
+    let mut door = spec("web", "");
+    let paths = ["web", "db"].map(|name| json!({"backend": {"service": {"name": name}}}));
+    door["source"]["manifests"][1] = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "door"},
+        "spec": {"rules": [{"host": "www.example.org", "http": {"paths": paths}}]}});
+    door["expose"] = json!([{"ingress": "door"}]);
+    let key = AppKey::new("shop", "door");
+    directory.set(
+        &key,
+        Some(read(
+            &key,
+            &door,
+            &[("paris", CopyRole::Active, CopyState::Progressing)],
+        )),
+    );
+    assert!(directory.new_refusal("evil", "www.example.org").is_some());
+    let mut wiring = Wiring::default();
+    for (pods, expected) in [
+        (Vec::new(), None),
+        (vec![controller], Some(&vec![controller])),
+    ] {
+        wiring
+            .endpoints
+            .insert((uid("door"), "web".to_owned(), 80), pods);
+        let local = directory.routes("paris", Some(&wiring)).local.unwrap();
+        assert_eq!(local.endpoints.get("shop/door/door:http"), expected);
+    }
+    run(&mut directory, "db", &spec("db", ""), "oslo");
+    assert!(
+        problems(&directory, "door").contains("an Ingress leads only to Services at its own site")
+    );
+}

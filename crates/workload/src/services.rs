@@ -1,0 +1,323 @@
+//! The Services of an application, the policies that protect them, and the hosts that it names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::Engine as _;
+use serde_json::Value;
+
+use crate::{list, pods};
+
+/// The annotation with which a user decides whether a Service is offered at other sites.
+pub const OFFER: &str = "krake.dev/offer";
+/// The most host names that are remembered of one application.
+const NAMED_MAX: usize = 64;
+
+type Labels = BTreeMap<String, String>;
+
+/// A Service among the manifests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Service {
+    /// Its name.
+    pub name: String,
+    /// Its TCP ports, each with its name.
+    pub ports: Vec<(u16, String)>,
+    /// The labels of each kind of pod that it selects. Empty if it has no selector.
+    pub pods: Vec<Labels>,
+    /// The value of [`OFFER`].
+    pub offer: Option<bool>,
+    /// Whether a load balancer or an ingress controller may send clients to it.
+    pub is_outward: bool,
+}
+
+/// A NetworkPolicy that limits incoming connections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Policy {
+    /// Its name.
+    pub name: String,
+    selector: Value,
+}
+
+impl Policy {
+    /// Whether it applies to a pod behind `service`.
+    pub fn protects(&self, service: &Service) -> bool {
+        service.pods.iter().any(|labels| {
+            let holds = |term: &Value| {
+                let value = term["key"].as_str().and_then(|key| labels.get(key));
+                let mut values = list(term, "values").iter();
+                let is_among = value.is_some_and(|value| values.any(|one| one == value));
+                match term["operator"].as_str() {
+                    Some("In") => is_among,
+                    Some("NotIn") => !is_among,
+                    Some("DoesNotExist") => value.is_none(),
+                    _ => value.is_some(),
+                }
+            };
+            selects(&labels_in(&self.selector["matchLabels"]), labels)
+                && list(&self.selector, "matchExpressions").iter().all(holds)
+        })
+    }
+}
+
+/// The strings of a map of labels.
+pub fn labels_in(map: &Value) -> Labels {
+    let all = map.as_object().into_iter().flatten();
+    all.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+        .collect()
+}
+
+/// Whether `labels` has all of `selector`.
+pub fn selects(selector: &Labels, labels: &Labels) -> bool {
+    selector
+        .iter()
+        .all(|(key, value)| labels.get(key) == Some(value))
+}
+
+/// The TCP ports of a Service's manifest, each with its entry.
+pub fn tcp_ports(service: &Value) -> impl Iterator<Item = (u16, &Value)> {
+    let ports = list(&service["spec"], "ports").iter();
+    let tcp = ports.filter(|port| port["protocol"].as_str().is_none_or(|name| name == "TCP"));
+    tcp.filter_map(|port| Some((u16::try_from(port["port"].as_u64()?).ok()?, port)))
+}
+
+fn of_kind<'a>(
+    manifests: &'a [Value],
+    api: &'a str,
+    kind: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a Value)> {
+    let found = manifests
+        .iter()
+        .filter(move |one| one["apiVersion"] == api && one["kind"] == kind);
+    found.filter_map(|one| Some((one["metadata"]["name"].as_str()?, one)))
+}
+
+/// The Services among the manifests.
+pub fn services(manifests: &[Value]) -> Vec<Service> {
+    let templates = manifests.iter().filter_map(|manifest| {
+        let (place, _) = pods::spec_in(manifest)?;
+        let template = manifest.pointer(place.strip_suffix("/spec")?)?;
+        Some(labels_in(&template["metadata"]["labels"]))
+    });
+    let read = |(name, manifest): (&str, &Value)| {
+        let selector = labels_in(&manifest["spec"]["selector"]);
+        let selected = templates
+            .clone()
+            .filter(|labels| selects(&selector, labels));
+        let mut pods: Vec<Labels> = selected.collect();
+        if selector.is_empty() || manifest["spec"]["type"] == "ExternalName" {
+            pods.clear();
+        } else if pods.is_empty() {
+            // An operator creates them.
+            pods.push(selector);
+        }
+        let named = |(number, port): (u16, &Value)| {
+            (number, port["name"].as_str().unwrap_or_default().to_owned())
+        };
+        let offer = manifest["metadata"]["annotations"][OFFER].as_str();
+        let routes_to_it = |other: &Value| {
+            let kind = other["kind"].as_str().unwrap_or_default();
+            let is_route = ["Ingress", "Route", "Proxy", "VirtualService"]
+                .iter()
+                .any(|part| kind.contains(part));
+            is_route && other["spec"].to_string().contains(&format!("\"{name}\""))
+        };
+        Service {
+            is_outward: matches!(
+                manifest["spec"]["type"].as_str(),
+                Some("LoadBalancer" | "NodePort")
+            ) || !list(&manifest["spec"], "externalIPs").is_empty()
+                || manifests.iter().any(routes_to_it),
+            name: name.to_owned(),
+            ports: tcp_ports(manifest).map(named).collect(),
+            pods,
+            offer: offer.and_then(|offer| offer.parse().ok()),
+        }
+    };
+    of_kind(manifests, "v1", "Service").map(read).collect()
+}
+
+/// The policies among the manifests that limit incoming connections.
+pub fn policies(manifests: &[Value]) -> Vec<Policy> {
+    let all = of_kind(manifests, "networking.k8s.io/v1", "NetworkPolicy");
+    let limiting = all.filter(|(_, policy)| {
+        let types = list(&policy["spec"], "policyTypes");
+        types.is_empty() || types.contains(&"Ingress".into())
+    });
+    let read = |(name, policy): (&str, &Value)| Policy {
+        name: name.to_owned(),
+        selector: policy["spec"]["podSelector"].clone(),
+    };
+    limiting.map(read).collect()
+}
+
+/// The hosts of the rules of an Ingress. `None` if the manifests have none of this name.
+pub fn ingress_hosts(manifests: &[Value], name: &str) -> Option<Vec<String>> {
+    let mut all = of_kind(manifests, "networking.k8s.io/v1", "Ingress");
+    let rules = list(&all.find(|(own, _)| *own == name)?.1["spec"], "rules").iter();
+    Some(
+        rules
+            .filter_map(|rule| Some(rule["host"].as_str()?.to_owned()))
+            .collect(),
+    )
+}
+
+/// The hosts of all Ingresses, and the Services that they lead to.
+pub fn ingress_ends(manifests: &[Value]) -> [BTreeSet<String>; 2] {
+    let [mut hosts, mut services] = [BTreeSet::new(), BTreeSet::new()];
+    for (_, ingress) in of_kind(manifests, "networking.k8s.io/v1", "Ingress") {
+        let rules = list(&ingress["spec"], "rules");
+        hosts.extend(
+            rules
+                .iter()
+                .filter_map(|rule| Some(rule["host"].as_str()?.to_owned())),
+        );
+        let paths = rules.iter().flat_map(|rule| list(&rule["http"], "paths"));
+        let backends = paths
+            .map(|path| &path["backend"])
+            .chain([&ingress["spec"]["defaultBackend"]]);
+        services.extend(
+            backends.filter_map(|backend| Some(backend["service"]["name"].as_str()?.to_owned())),
+        );
+    }
+    [hosts, services]
+}
+
+/// The names that look like hosts of `namespace` in variables, arguments, ConfigMaps and Secrets.
+pub fn named_hosts(manifests: &[Value], namespace: &str) -> BTreeSet<String> {
+    let mut named = BTreeSet::new();
+    for manifest in manifests {
+        let is_secret = manifest["kind"] == "Secret";
+        if is_secret || manifest["kind"] == "ConfigMap" {
+            for field in ["data", "stringData"] {
+                for (key, value) in manifest[field].as_object().into_iter().flatten() {
+                    let mut text = value.as_str().unwrap_or_default().as_bytes().to_vec();
+                    if is_secret && field == "data" {
+                        let decoded = base64::engine::general_purpose::STANDARD.decode(&text);
+                        text = decoded.unwrap_or_default();
+                    }
+                    find_hosts(key, &String::from_utf8_lossy(&text), namespace, &mut named);
+                }
+            }
+        }
+        let pod = pods::spec_in(manifest).map_or(&Value::Null, |(_, pod)| pod);
+        for container in list(pod, "containers")
+            .iter()
+            .chain(list(pod, "initContainers"))
+        {
+            for variable in list(container, "env") {
+                let [name, value] = ["name", "value"].map(|key| variable[key].as_str());
+                let (name, value) = (name.unwrap_or_default(), value.unwrap_or_default());
+                find_hosts(name, value, namespace, &mut named);
+            }
+            let words = list(container, "command")
+                .iter()
+                .chain(list(container, "args"));
+            let words: Vec<&str> = words.filter_map(Value::as_str).collect();
+            find_hosts("", &words.join(" "), namespace, &mut named);
+        }
+    }
+    named
+}
+
+/// Adds the hosts in `text`, which is the value of `key`. A word alone says too little: it needs a
+/// port, a URL around it, the namespace after it, or a word such as `host` before it.
+fn find_hosts(key: &str, text: &str, namespace: &str, named: &mut BTreeSet<String>) {
+    const ANNOUNCING: [&str; 7] = [
+        "host", "server", "addr", "endpoint", "url", "service", "upstream",
+    ];
+    const CLIENTS: [&str; 5] = ["-h", "curl", "nc", "nslookup", "wget"];
+    let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
+    let (mut before, mut at) = (key, 0);
+    for piece in text.split_inclusive(|c| !is_part(c)) {
+        let word = piece.trim_end_matches(|c| !is_part(c));
+        let (ahead, behind) = (&text[..at], &text[at + word.len()..]);
+        at += piece.len();
+        if word.is_empty() || named.len() >= NAMED_MAX {
+            continue;
+        }
+        let (name, domain) = word.split_once('.').unwrap_or((word, ""));
+        let is_announced = || {
+            let before = before.to_ascii_lowercase();
+            ANNOUNCING.iter().any(|sign| before.contains(sign)) || CLIENTS.contains(&&*before)
+        };
+        let port = behind.strip_prefix(':');
+        let is_host = match domain.split('.').next().unwrap_or_default() {
+            "" => {
+                port.is_some_and(|port| port.starts_with(|c: char| c.is_ascii_digit()))
+                    || ahead.ends_with("//")
+                    || ahead.ends_with('@')
+                    || is_announced()
+            }
+            next => next == namespace,
+        };
+        if is_host && krake_model::ids::is_dns_label(name) {
+            named.insert(name.to_owned());
+        }
+        // An option does not part a program from its host.
+        if !word.starts_with('-') || word == "-h" || word.starts_with("--") {
+            before = word;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn hosts_are_found_as_people_write_them() {
+        for (key, text, expected) in [
+            ("DB_HOST", "db", "db"),
+            ("X", "db:5432", "db"),
+            ("X", "postgres://anna:secret@db/shop", "anna db"),
+            ("X", "db.shop.svc.cluster.local", "db"),
+            ("X", "db.other.svc db.example.org:80", ""),
+            ("", "psql -h db -U anna", "db"),
+            ("", "wget -qO- store/stock", "store"),
+            ("app.ini", "größe = 1\nhost = db\nname = web", "db"),
+            ("TIER", "db", ""),
+        ] {
+            let mut named = BTreeSet::new();
+            find_hosts(key, text, "shop", &mut named);
+            assert_eq!(Vec::from_iter(named).join(" "), expected, "{text}");
+        }
+        let secret = json!({"kind": "Secret", "data": {"a": "cmVkaXM6Ly9jYWNoZQ=="}});
+        assert!(named_hosts(&[secret], "shop").contains("cache"));
+    }
+
+    #[test]
+    fn a_policy_protects_the_services_of_the_pods_that_it_selects() {
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"},
+            "spec": {"selector": {"app": "db"}, "ports": [{"port": 53, "protocol": "UDP"}, {"port": 5432}]}});
+        let pods = json!({"apiVersion": "apps/v1", "kind": "Deployment", "spec": {"template": {
+            "metadata": {"labels": {"app": "db", "tier": "data"}}, "spec": {"containers": []}}}});
+        let [db] = &services(&[service, pods])[..] else {
+            panic!()
+        };
+        assert_eq!(db.ports, [(5432, String::new())]);
+        let term = |operator| json!({"matchExpressions": [{"key": "tier", "operator": operator, "values": ["data"]}]});
+        for (spec, protects) in [
+            (json!({"podSelector": {}}), true),
+            (json!({"podSelector": {}, "policyTypes": ["Egress"]}), false),
+            (
+                json!({"podSelector": {"matchLabels": {"tier": "data"}}}),
+                true,
+            ),
+            (
+                json!({"podSelector": {"matchLabels": {"app": "web"}}}),
+                false,
+            ),
+            (json!({"podSelector": term("In")}), true),
+            (json!({"podSelector": term("NotIn")}), false),
+        ] {
+            let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+                "metadata": {"name": "p"}, "spec": spec});
+            assert_eq!(
+                policies(&[policy]).iter().any(|one| one.protects(db)),
+                protects,
+                "{spec}"
+            );
+        }
+    }
+}

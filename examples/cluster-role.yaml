@@ -56,6 +56,10 @@ rules:
   - apiGroups: [apps, autoscaling, batch, networking.k8s.io, policy]
     resources: ["*"]
     verbs: [get, list, watch, create, patch, delete]
+  # For a site with a gateway: these lead the Services of applications at other sites to it.
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [get, list, create, patch, delete]
   # The leases of applications with `failover.mode: exclusive`, which the guard watches.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]

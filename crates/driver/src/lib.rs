@@ -15,6 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
+use krake_model::traffic::{Mirrors, Wiring};
 use krake_model::volume::{Keeping, KeptVolume};
 use krake_model::{AppKey, AppUid, Epoch, Resources};
 use serde_json::Value;
@@ -160,8 +161,8 @@ pub struct Observed {
     pub homeless: bool,
     /// Another client changed or removed some of its objects. The node applies it again.
     pub drifted: bool,
-    /// The last apply has stopped at a component that had to end first, and another one would get
-    /// further now. The node applies it again.
+    /// Another apply would get further now, for example because the last one has stopped at a
+    /// component that had to end first. The node applies it again.
     pub continues: bool,
 }
 
@@ -473,6 +474,31 @@ pub trait Backend: Send + Sync + 'static {
         let _ = (instance, request);
         let text = format!("a backend of the kind {} has no {part}", self.kind());
         Err(BackendError::new(Code::Unsupported, text))
+    }
+
+    /// The addresses that the backend's gateway may dial, and those from which it is called. They
+    /// must come from the backend itself, never from a manifest.
+    ///
+    /// # Errors
+    /// While they are not known completely.
+    async fn wiring(&self) -> Result<Wiring, BackendError> {
+        Ok(Wiring::default())
+    }
+
+    /// Returns when [`Backend::wiring`] or the effect of [`Backend::mirror`] may have changed since
+    /// the last call.
+    async fn rewired(&self) {
+        std::future::pending::<()>().await;
+    }
+
+    /// Makes exactly these Services exist beside the applications of their namespaces, and lead to
+    /// the gateway unless their own application serves here. Returns whether a part has to wait, so
+    /// that the node calls again soon.
+    ///
+    /// # Errors
+    /// The first one that could not be changed. All others were tried.
+    async fn mirror(&self, _mirrors: Mirrors) -> Result<bool, BackendError> {
+        Ok(false)
     }
 
     /// Removes leftovers that belong to no application, such as empty namespaces that Krake

@@ -7,6 +7,7 @@ mod connection;
 mod demand;
 mod dry_run;
 mod hooks;
+mod mirrors;
 mod names;
 mod namespaces;
 mod objects;
@@ -17,6 +18,7 @@ mod quotas;
 mod refusals;
 mod removal;
 mod volumes;
+mod wiring;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -29,6 +31,7 @@ use krake_driver::{
     Answer, Backend, BackendError, Claim, Code, Deletion, Instance, Inventory, Observed, Phase,
     Survey, Trial, VolumeChange, Workload,
 };
+use krake_model::traffic::{Mirrors, Wiring};
 use krake_model::volume::KeptVolume;
 use krake_model::{AppKey, AppUid, Epoch, FederationId};
 use krake_workload::hooks::Chart;
@@ -38,7 +41,7 @@ use kube::core::ApiResource;
 use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::{OnceCell, broadcast, mpsc};
+use tokio::sync::{Notify, OnceCell, broadcast, mpsc};
 use tracing::{debug, info, warn};
 
 use self::connection::Complaint;
@@ -124,6 +127,10 @@ struct Known {
     /// Whether the ledger at the cluster equals `ledger`.
     noted: bool,
     drifted: bool,
+    /// How often its Services have been diverted or restored since the last apply that succeeded.
+    rewirings: u32,
+    /// When its deletion has turned Services into mirrors that still led to its pods.
+    handed_over_at: Option<Instant>,
     /// Objects that were removed during an apply, with their last content.
     gone: Vec<(ObjectRef, Arc<Value>)>,
     was_ready: bool,
@@ -146,6 +153,8 @@ impl Known {
             deleting_since: None,
             noted: true,
             drifted: false,
+            rewirings: 0,
+            handed_over_at: None,
             gone: Vec::new(),
             was_ready: false,
             begun_at: None,
@@ -187,6 +196,10 @@ struct Inner {
     /// The claims of the namespace in which an application with custom objects was last observed.
     listed: tokio::sync::Mutex<Option<claims::Listed>>,
     changes: broadcast::Sender<AppUid>,
+    mirroring: tokio::sync::Mutex<mirrors::Mirroring>,
+    diversions: Mutex<mirrors::Diversions>,
+    /// See [`Backend::rewired`].
+    rewired: Arc<Notify>,
 }
 
 /// A Kubernetes cluster that runs applications. Cheap to clone.
@@ -276,6 +289,9 @@ async fn notice(inner: std::sync::Weak<Inner>, mut receiver: mpsc::Receiver<Noti
             return;
         };
         inner.on_noticed(&noticed);
+        if mirrors::is_service(&noticed.object) {
+            inner.rewired.notify_one();
+        }
         // An error only means that there is no receiver.
         let _ = inner.changes.send(noticed.uid);
     }
@@ -652,7 +668,12 @@ impl Backend for KubernetesBackend {
             let begun = *entry.deleting_since.get_or_insert_with(Instant::now);
             (entry.ledger.clone(), begun)
         };
-        let removed = inner.remove_all(&ledger, begun).await;
+        inner.rewired.notify_one();
+        let removed = match inner.hand_over(&ledger).await {
+            Ok(true) => inner.remove_all(&ledger, begun).await,
+            waits => waits
+                .map(|_| vec!["its pods, while its neighbours turn to the new copy".to_owned()]),
+        };
         let is_away = |error: &BackendError| error.code == Code::Unreachable;
         if removed.as_ref().is_err_and(is_away)
             && let Some(entry) = inner.known.lock().get_mut(&uid)
@@ -677,6 +698,7 @@ impl Backend for KubernetesBackend {
             return Ok(Deletion::InProgress(vec![own.to_string()]));
         }
         inner.known.lock().remove(&uid);
+        inner.rewired.notify_one();
         inner
             .going
             .lock()
@@ -755,6 +777,19 @@ impl Backend for KubernetesBackend {
         request: http::Request<()>,
     ) -> Result<Answer, BackendError> {
         self.inner().reach(instance, part, request).await
+    }
+
+    async fn wiring(&self) -> Result<Wiring, BackendError> {
+        self.inner().wiring().await
+    }
+
+    async fn rewired(&self) {
+        let rewired = Arc::clone(&self.inner().rewired);
+        rewired.notified().await;
+    }
+
+    async fn mirror(&self, mirrors: Mirrors) -> Result<bool, BackendError> {
+        self.inner().mirror(mirrors).await
     }
 
     fn changes(&self) -> broadcast::Receiver<AppUid> {

@@ -90,6 +90,12 @@ impl Cache {
         self.state.read().synced.contains(&key)
     }
 
+    /// Whether a kind is watched, and its objects have not all been read yet.
+    pub(crate) fn is_listing(&self, api_version: &str, kind: &str) -> bool {
+        let (key, state) = ((api_version.to_owned(), kind.to_owned()), self.state.read());
+        state.watched.contains(&key) && !state.synced.contains(&key)
+    }
+
     /// Starts to watch a kind, unless it is watched already.
     pub(crate) fn watch(self: &Arc<Self>, client: &kube::Client, resource: &ApiResource) {
         let key = (resource.api_version.clone(), resource.kind.clone());

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tracing::debug;
 
 use crate::cluster::{CALL_TIME, WATCH_PAUSE, WATCH_PAUSE_MAX, WATCH_SECONDS};
+use crate::endpoints::Addressed;
 use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
 use crate::ledger::ObjectRef;
 
@@ -66,11 +67,11 @@ struct Part<T> {
 
 /// What a watch tells, or why it broke.
 type News = Result<Event<DynamicObject>, String>;
-type Take = fn(&mut State, News);
+type Take = fn(&mut State, &News);
 
 impl<T: Objects> Part<T> {
     /// Takes news in. `read` returns `None` for an object that does not matter.
-    fn take(&mut self, news: News, mut read: impl FnMut(&DynamicObject) -> Option<T::One>) {
+    fn take(&mut self, news: &News, mut read: impl FnMut(&DynamicObject) -> Option<T::One>) {
         let key = |object: &DynamicObject| {
             let metadata = &object.metadata;
             let name = metadata.name.clone().unwrap_or_default();
@@ -81,14 +82,14 @@ impl<T: Objects> Part<T> {
         };
         match news {
             Ok(Event::Init) => self.listed = T::default(),
-            Ok(Event::InitApply(object)) => self.listed.set(key(&object), read(&object)),
+            Ok(Event::InitApply(object)) => self.listed.set(key(object), read(object)),
             Ok(Event::InitDone) => {
                 self.known = std::mem::take(&mut self.listed);
                 self.synced = true;
             }
-            Ok(Event::Apply(object)) => self.known.set(key(&object), read(&object)),
-            Ok(Event::Delete(object)) => self.known.set(key(&object), None),
-            Err(failure) => self.failure = Some(failure),
+            Ok(Event::Apply(object)) => self.known.set(key(object), read(object)),
+            Ok(Event::Delete(object)) => self.known.set(key(object), None),
+            Err(failure) => self.failure = Some(failure.clone()),
         }
     }
 }
@@ -106,6 +107,9 @@ pub(crate) enum Changed {
 struct State {
     machines: Part<BTreeMap<String, Machine>>,
     pods: Part<Pods>,
+    addressed: Part<BTreeMap<String, Addressed>>,
+    /// Tells that `addressed` may have changed.
+    rewired: Arc<Notify>,
     shared: Shared,
     /// The volumes of claims that are bound to one.
     volumes: Part<BTreeMap<String, String>>,
@@ -114,12 +118,12 @@ struct State {
 }
 
 impl State {
-    fn take_node(&mut self, news: News) {
+    fn take_node(&mut self, news: &News) {
         self.machines.take(news, |node| Some(Machine::read(node)));
     }
 
-    fn take_pod(&mut self, news: News) {
-        if let (Ok(Event::Apply(pod)), Some(troubled)) = (&news, &self.troubled) {
+    fn take_pod(&mut self, news: &News) {
+        if let (Ok(Event::Apply(pod)), Some(troubled)) = (news, &self.troubled) {
             let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
             let before = self
                 .pods
@@ -134,6 +138,16 @@ impl State {
             }
         }
         let (shared, used) = (&mut self.shared, &self.used);
+        let read =
+            |pod: &DynamicObject| Addressed::read(pod, used.lock().contains(&pod.namespace()?));
+        let is_same = matches!(news, Ok(Event::Apply(pod)) if {
+            let key = format!("{}/{}", pod.namespace().unwrap_or_default(), pod.name_any());
+            self.addressed.known.get(&key) == read(pod).as_ref()
+        });
+        if !is_same {
+            self.addressed.take(news, read);
+            self.rewired.notify_one();
+        }
         self.pods.take(news, |pod| {
             // A placeholder of the cluster's operator makes way for any other pod.
             let yields = pod.data["spec"]["priority"]
@@ -148,9 +162,9 @@ impl State {
         });
     }
 
-    fn take_claim(&mut self, news: News) {
+    fn take_claim(&mut self, news: &News) {
         if let (Ok(Event::Apply(claim) | Event::Delete(claim)), Some(troubled)) =
-            (&news, &self.troubled)
+            (news, &self.troubled)
         {
             let _ = troubled.try_send(Changed::Claim(claim.namespace().unwrap_or_default()));
         }
@@ -185,11 +199,12 @@ impl Capacity {
         client: &kube::Client,
         troubled: mpsc::Sender<Changed>,
         used: Used,
+        rewired: Arc<Notify>,
     ) -> Arc<Self> {
         let capacity = Arc::new(Self::default());
-        capacity
-            .state
-            .send_modify(|state| (state.troubled, state.used) = (Some(troubled), used));
+        capacity.state.send_modify(|state| {
+            (state.troubled, state.used, state.rewired) = (Some(troubled), used, rewired)
+        });
         let takes: [(ApiResource, Take); 3] = [
             (ApiResource::erase::<Node>(&()), State::take_node),
             (ApiResource::erase::<Pod>(&()), State::take_pod),
@@ -243,6 +258,18 @@ impl Capacity {
         open.find_map(|machine| machine.address().map(ToOwned::to_owned))
     }
 
+    /// Looks at the pods that have addresses, and at all pods. `None` until they have been read.
+    pub(crate) fn with_addresses<T>(
+        &self,
+        look: impl FnOnce(&BTreeMap<String, Addressed>, &Pods) -> T,
+    ) -> Option<T> {
+        let state = self.state.borrow();
+        state
+            .addressed
+            .synced
+            .then(|| look(&state.addressed.known, &state.pods.known))
+    }
+
     /// Whether the claims have been read.
     pub(crate) fn knows_claims(&self) -> bool {
         self.state.borrow().volumes.synced
@@ -291,13 +318,13 @@ async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
         match event {
             Ok(Some(event)) => {
                 pause = WATCH_PAUSE;
-                capacity.state.send_modify(|state| take(state, Ok(event)));
+                capacity.state.send_modify(|state| take(state, &Ok(event)));
             }
             Ok(None) => return,
             Err(error) => {
                 debug!(%error, "a watch for capacity broke and is restarted");
                 let error = error.to_string();
-                capacity.state.send_modify(|state| take(state, Err(error)));
+                capacity.state.send_modify(|state| take(state, &Err(error)));
                 capacity.broken.notify_one();
                 drop(capacity);
                 tokio::time::sleep(pause).await;
@@ -338,13 +365,13 @@ mod tests {
         let takes: [(&[Value], Take); 2] = [(&nodes, State::take_node), (&pods, State::take_pod)];
         for (objects, take) in takes {
             assert!(!state.synced());
-            take(&mut state, Ok(Event::Init));
+            take(&mut state, &Ok(Event::Init));
             for (number, object) in objects.iter().enumerate() {
                 let mut object: DynamicObject = serde_json::from_value(object.clone()).unwrap();
                 object.metadata.name = Some(number.to_string());
-                take(&mut state, Ok(Event::InitApply(object)));
+                take(&mut state, &Ok(Event::InitApply(object)));
             }
-            take(&mut state, Ok(Event::InitDone));
+            take(&mut state, &Ok(Event::InitDone));
         }
         assert!(state.synced());
         let cluster = ClusterState {
@@ -366,7 +393,7 @@ mod tests {
             let node = json!({"metadata": {"name": name}, "spec": {"unschedulable": cordoned}, "status": {
                 "conditions": [{"type": "Ready", "status": "True"}], "addresses": addresses}});
             let node: DynamicObject = serde_json::from_value(node).unwrap();
-            let apply = |state: &mut State| state.take_node(Ok(Event::Apply(node)));
+            let apply = |state: &mut State| state.take_node(&Ok(Event::Apply(node)));
             capacity.state.send_modify(apply);
             capacity.address()
         };
@@ -383,7 +410,7 @@ mod tests {
     fn only_claims_with_a_volume_have_data() {
         let capacity = Capacity::default();
         let take = |event: Event<DynamicObject>| {
-            let take = |state: &mut State| state.take_claim(Ok(event));
+            let take = |state: &mut State| state.take_claim(&Ok(event));
             capacity.state.send_modify(take);
         };
         assert!(!capacity.knows_claims());
@@ -413,7 +440,7 @@ mod tests {
                 "message": "0/3 nodes are available: 3 Insufficient cpu."}]}});
         let capacity = Capacity::default();
         let pod: DynamicObject = serde_json::from_value(pod).unwrap();
-        let apply = |state: &mut State| state.take_pod(Ok(Event::Apply(pod)));
+        let apply = |state: &mut State| state.take_pod(&Ok(Event::Apply(pod)));
         capacity.state.send_modify(apply);
         let why = |kind: &str, name: &str, namespace| {
             let object = ObjectRef {

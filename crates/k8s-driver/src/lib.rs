@@ -19,6 +19,7 @@ mod capacity;
 mod client;
 mod cluster;
 mod discovery;
+mod endpoints;
 pub mod fit;
 mod guard;
 mod kind_name;

@@ -23,6 +23,11 @@ impl Inner {
     /// Applies a version, up to a hook that has not ended.
     pub(super) async fn apply(&self, workload: &Workload) -> Result<(), BackendError> {
         let chart = Chart::of(&workload.components);
+        let rewirings = self
+            .known
+            .lock()
+            .get(&workload.uid)
+            .map(|known| known.rewirings);
         let begun = self.begin(workload, &chart).await.inspect_err(|error| {
             if error.code.is_temporary() {
                 // The namespace may have been removed in the meantime.
@@ -68,6 +73,8 @@ impl Inner {
         .await;
         if let Some(entry) = self.known.lock().get_mut(&workload.uid) {
             entry.applying = false;
+            let done = rewirings.filter(|_| result.is_ok()).unwrap_or(0);
+            entry.rewirings = entry.rewirings.saturating_sub(done);
             let (applied, mut manifests) = (applied.into_inner(), digests(&chart.plain));
             match &result {
                 Ok(true) => {
@@ -156,7 +163,8 @@ impl Inner {
         entry.manifests.retain(is_same);
         entry.applying = true;
         entry.gone.clear();
-        entry.deleting_since = None;
+        (entry.deleting_since, entry.handed_over_at) = (None, None);
+        self.rewired.notify_one();
         Ok(())
     }
 

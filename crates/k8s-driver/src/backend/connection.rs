@@ -106,6 +106,9 @@ impl Inner {
             used: Arc::default(),
             may_rebind: parking_lot::Mutex::default(),
             changes,
+            mirroring: tokio::sync::Mutex::default(),
+            diversions: parking_lot::Mutex::default(),
+            rewired: Arc::default(),
         });
         tokio::spawn(notice_trouble(Arc::downgrade(&inner), pods));
         tokio::spawn(notice(Arc::downgrade(&inner), receiver));

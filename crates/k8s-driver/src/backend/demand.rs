@@ -30,6 +30,7 @@ impl Inner {
                 &self.cluster.client,
                 self.troubled.clone(),
                 Arc::clone(&self.used),
+                Arc::clone(&self.rewired),
             )
         };
         self.capacity.get_or_init(follow)

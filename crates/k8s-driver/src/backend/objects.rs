@@ -14,6 +14,7 @@ use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams
 use serde_json::{Map, Value, json};
 
 use super::dry_run::try_create;
+use super::mirrors::is_service;
 use super::{Inner, MANAGER};
 use crate::cluster::{CALL_TIME, call, call_unless, status_code, write};
 use crate::leases::number_pods;
@@ -155,7 +156,14 @@ impl Inner {
         // Ask etcd, not the API server's cache: an object that is missing there may exist, and the
         // driver would take it over.
         let what = object.to_string();
-        let found = call_unless(404, &what, api.get(&object.name)).await?;
+        let mut components = workload.components.iter().filter(|_| is_service(object));
+        let found = match components.find(|one| ObjectRef::of(one).as_ref() == Some(object)) {
+            Some(service) => {
+                self.take_over(&api, (namespace.to_owned(), object.name.clone()), service)
+                    .await?
+            }
+            None => call_unless(404, &what, api.get(&object.name)).await?,
+        };
         let Some(found) = found else {
             return Ok(());
         };
@@ -325,6 +333,7 @@ impl Inner {
         number_pods(&mut manifest, workload.exclusive);
         rename_accounts(&mut manifest, &workload.app.namespace, namespace);
         mark(&mut manifest, workload, namespaced.then_some(namespace));
+        self.divert(&object, namespace, &mut manifest);
         Ok(manifest)
     }
 

@@ -411,7 +411,7 @@ impl Inner {
                 .collect(),
             homeless,
             drifted: known.drifted,
-            continues,
+            continues: continues || known.rewirings > 0,
         }
     }
 }

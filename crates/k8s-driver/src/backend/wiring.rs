@@ -1,0 +1,76 @@
+//! What the backend's gateway may dial, and which pods may call it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_driver::{BackendError, Code};
+use krake_model::AppUid;
+use krake_model::traffic::{Source, Wiring};
+
+use super::Inner;
+use super::mirrors::{is_service, selector_of};
+use crate::endpoints::Index;
+use crate::ledger::ObjectRef;
+
+impl Inner {
+    pub(super) async fn wiring(&self) -> Result<Wiring, BackendError> {
+        self.load().await?;
+        let unread =
+            || BackendError::new(Code::Busy, "the pods and Services have not been read yet");
+        let moving: BTreeSet<AppUid> = self.diversions.lock().elsewhere.clone();
+        let (mut services, mut namespaces) = (Vec::new(), BTreeMap::new());
+        let mut owners = Vec::<(AppUid, String, ObjectRef)>::new();
+        for known in self.known.lock().values() {
+            let (ledger, uid) = (&known.ledger, known.ledger.uid);
+            if !namespaces.contains_key(&ledger.namespace) {
+                namespaces.insert(ledger.namespace.clone(), ledger.app.namespace.clone());
+            }
+            let objects = ledger.objects.iter();
+            if moving.contains(&uid) {
+                owners.extend(
+                    objects
+                        .clone()
+                        .map(|object| (uid, ledger.namespace.clone(), object.clone())),
+                );
+            }
+            for object in
+                objects.filter(|object| is_service(object) && known.deleting_since.is_none())
+            {
+                match self.cache.get(uid, object, &ledger.namespace) {
+                    Some(found) => {
+                        services.push((uid, ledger.namespace.clone(), object.name.clone(), found))
+                    }
+                    None if self.cache.is_listing("v1", "Service") => return Err(unread()),
+                    None => {}
+                }
+            }
+        }
+        let wiring = self.capacity().with_addresses(|addressed, pods| {
+            let (index, mut wiring) = (Index::new(addressed), Wiring::default());
+            for (uid, namespace, name, service) in &services {
+                for (port, addresses) in index.behind(namespace, service, &selector_of(service)) {
+                    wiring
+                        .endpoints
+                        .insert((*uid, name.clone(), port), addresses);
+                }
+            }
+            for (key, pod) in addressed {
+                let (namespace, name) = key.split_once('/').unwrap_or_default();
+                let placed = pods.get(namespace, name).filter(|_| !owners.is_empty());
+                let owner = owners.iter().find(|(_, place, object)| {
+                    placed.is_some_and(|pod| pod.is_of(place, &object.kind, &object.name))
+                });
+                let source = Source {
+                    namespace: namespaces.get(namespace).cloned(),
+                    moving: owner.map(|(uid, ..)| *uid),
+                };
+                wiring.sources.extend(
+                    pod.addresses
+                        .iter()
+                        .map(|address| (*address, source.clone())),
+                );
+            }
+            wiring
+        });
+        wiring.ok_or_else(unread)
+    }
+}

@@ -10,6 +10,7 @@ mod catalog_protocol;
 mod checks;
 mod consensus;
 mod faults;
+mod gateways;
 mod guard;
 mod headers;
 mod json;
@@ -185,6 +186,11 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/tokens/{id}", delete(tokens::revoke_token)),
         (LEAVING, delete(cancel_leaving)),
         ("/v1/checks", get(checks::show)),
+        (krake_traffic::routes::PATH, get(gateways::list)),
+        (
+            gateways::OF_BACKEND,
+            post(gateways::poll).delete(gateways::remove),
+        ),
         ("/v1/consensus", get(consensus::show_groups)),
         ("/v1/consensus/peers", get(consensus::show_peers)),
         (

@@ -4,6 +4,7 @@
 
 pub mod admin_token;
 pub mod backup;
+pub mod gateway;
 pub mod guard;
 pub mod leave;
 pub mod rejoin;

@@ -10,10 +10,11 @@ pub mod metric_sources;
 pub mod sources;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use krake_gateway::config::outward;
 use krake_k8s_driver::{Growth, PodSecurity};
 use krake_model::member::Location;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
@@ -23,7 +24,7 @@ use serde::{Deserialize, Deserializer};
 use thiserror::Error;
 use toml::{Table, Value};
 
-use self::sources::{KEYS, key_of_variable, read_file, set, value_at};
+use self::sources::{key_of_variable, keys, read_file, set, value_at};
 use krake_metric_sources::config::MetricSource;
 
 /// The exit code for an invalid configuration. krakectl uses the same one for invalid manifests.
@@ -110,6 +111,8 @@ pub struct Config {
     pub peers: PeersConfig,
     /// Where the site runs applications.
     pub backends: Vec<BackendConfig>,
+    /// For `krake-node gateway`. The node itself does not read it.
+    pub gateway: Option<krake_gateway::config::Config>,
     /// Metric values, in the units of the federation's definitions.
     pub metrics: BTreeMap<String, f64>,
     /// Systems from which the site reads the values of other metrics.
@@ -467,7 +470,7 @@ impl Config {
         })
     }
 
-    /// The keys that `other` sets to other values, without those of metrics.
+    /// The keys that `other` sets to other values, without those of metrics and of the gateway.
     pub fn changed_keys(&self, other: &Self) -> Vec<&'static str> {
         let without_metrics = |config: &Self| {
             let mut given = config.given.clone();
@@ -478,7 +481,9 @@ impl Config {
             given
         };
         let (before, after) = (without_metrics(self), without_metrics(other));
-        let keys = KEYS.iter().map(|(key, _)| *key);
+        let keys = keys()
+            .map(|(key, _)| *key)
+            .filter(|key| !key.starts_with("gateway."));
         keys.filter(|key| !matches!(*key, "metrics" | "metric_sources"))
             .filter(|key| value_at(&before, key) != value_at(&after, key))
             .collect()
@@ -567,33 +572,11 @@ fn told(advertise: &[String], listen: &[String]) -> Vec<String> {
     if !advertise.is_empty() {
         return advertise.to_vec();
     }
-    let told = listen.iter().map(|address| {
+    let told = |address: &String| {
         let parsed = address.parse().ok();
-        parsed
-            .filter(|at: &SocketAddr| at.ip().is_unspecified())
-            .map_or_else(|| address.clone(), |at| outward(at).to_string())
-    });
-    told.collect()
-}
-
-/// `any` with the address from which this machine reaches others, or with loopback if it reaches
-/// none.
-fn outward(any: SocketAddr) -> SocketAddr {
-    // Nothing is sent. The system only looks up the route to an address that is reserved for
-    // documentation (RFC 5737, RFC 3849).
-    let (loopback, other): (IpAddr, IpAddr) = match any.ip() {
-        IpAddr::V4(_) => (Ipv4Addr::LOCALHOST.into(), [192, 0, 2, 1].into()),
-        IpAddr::V6(_) => {
-            let other = [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1];
-            (Ipv6Addr::LOCALHOST.into(), other.into())
-        }
+        parsed.map_or_else(|| address.clone(), |at| outward(at).to_string())
     };
-    let own = UdpSocket::bind((any.ip(), 0)).and_then(|socket| {
-        socket.connect((other, 9))?;
-        socket.local_addr()
-    });
-    let ip = own.map_or(loopback, |own| own.ip());
-    SocketAddr::new(ip, any.port())
+    listen.iter().map(told).collect()
 }
 
 #[cfg(test)]

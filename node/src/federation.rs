@@ -1,6 +1,7 @@
 //! The federation as this node sees it, for decisions and for display.
 
 pub mod metrics;
+pub mod traffic;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::catalog::Catalog;
 use crate::clock::{now, steady_now};
 use crate::formats;
 use crate::kinds::{is_cordoned, is_draining, spec_of};
-use crate::records::NO_REPLICA;
+use crate::records::{self, GatewayRecord, NO_REPLICA};
 use krake_owner::world::{Liveness, World};
 
 /// What a node reports about a cluster that it has not asked yet.
@@ -50,6 +51,8 @@ pub struct Federation {
     pub judged: Arc<Mutex<Judged>>,
     /// Members that this node's groups know to be giving their votes away.
     pub giving_votes: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// How applications are reached.
+    pub traffic: Arc<traffic::Traffic>,
 }
 
 impl std::fmt::Debug for Federation {
@@ -278,6 +281,33 @@ pub struct CommittedSite {
     home_for: Option<Arc<BTreeSet<String>>>,
     /// Where the site is, or else its country.
     position: Option<Position>,
+    /// The gateways of its backends.
+    gateways: BTreeMap<String, GatewayRecord>,
+}
+
+impl CommittedSite {
+    fn labels_of(&self, backend: &str) -> BTreeMap<String, String> {
+        let mut labels = self.labels.clone();
+        labels.extend(
+            self.backend_labels
+                .get(backend)
+                .cloned()
+                .unwrap_or_default(),
+        );
+        labels
+    }
+
+    fn with_gateways(self, catalog: &Catalog) -> Self {
+        let gateways = self.kinds.keys().filter_map(|backend| {
+            let (record, _) =
+                catalog.read(GroupId::META, &records::gateway_key(&self.node, backend))?;
+            Some((backend.clone(), record))
+        });
+        Self {
+            gateways: gateways.collect(),
+            ..self
+        }
+    }
 }
 
 impl Federation {
@@ -291,6 +321,7 @@ impl Federation {
                 .read_all::<Value>(GroupId::META, "sites/")
                 .into_iter()
                 .filter_map(|(_, object, _)| committed_site(&object))
+                .map(|site| site.with_gateways(&self.catalog))
                 .collect();
             let members = self.catalog.members();
             let nodes = node_objects(&self.catalog);
@@ -574,6 +605,7 @@ fn committed_site(object: &Value) -> Option<CommittedSite> {
         lost_after,
         home_for: home_for.map(|namespaces| Arc::new(texts(Some(namespaces)))),
         position: position_of(object),
+        gateways: BTreeMap::new(),
         name,
         node: text("/spec/node")?.parse().ok()?,
         labels,
@@ -610,16 +642,8 @@ fn site_states(
     measured: &mut dyn FnMut(&Seen, &str) -> Arc<Measured>,
 ) -> Vec<SiteState> {
     let state = |backend: &str| SiteState {
-        labels: {
-            let mut labels = site.labels.clone();
-            labels.extend(
-                site.backend_labels
-                    .get(backend)
-                    .cloned()
-                    .unwrap_or_default(),
-            );
-            labels
-        },
+        labels: site.labels_of(backend),
+        gateway: traffic::ability(site.gateways.get(backend)),
         cordoned: site.cordoned,
         leaving: site.leaving,
         draining: site.draining,

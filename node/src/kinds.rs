@@ -120,6 +120,7 @@ pub fn spec_of(application: &Value) -> (ApplicationSpec, Option<FieldError>) {
             placement: part(spec, "placement"),
             migration: part(spec, "migration"),
             failover: part(spec, "failover"),
+            expose: part(spec, "expose").unwrap_or_default(),
         }
     });
     let first = wrong.into_iter().next().map(|cause| FieldError {
@@ -242,7 +243,9 @@ fn application_status() -> Value {
     copy["properties"] = json!({"services": {"type": "object", "additionalProperties": addresses,
         "description": "Addresses (host:port) at which each Service can be reached from outside the site."}});
     let mut status = free("The current state of the application. Only the federation writes it.");
-    status["properties"] = json!({"copies": {"type": "array", "items": copy,
+    status["properties"] = json!({"addresses": {"type": "array", "items": {"type": "string"},
+        "description": "The public names of the application. Those for plain TCP have a port."},
+        "copies": {"type": "array", "items": copy,
         "description": "The copies of the application, one for each site that runs or still holds one."}});
     status
 }
@@ -318,6 +321,11 @@ fn application() -> Kind {
                 |application| running(application, "site"),
             ),
             age(),
+            Column::new(
+                "Address",
+                ".status.addresses[0]",
+                "The first public name of the application.",
+            ),
             Column::computed(
                 "State",
                 "The state of the copy, as its site reports it.",

@@ -11,7 +11,7 @@ use crate::catalog::Catalog;
 
 /// The level of federations that 0.4.0 or an earlier version has founded.
 pub const FIRST: u32 = 1;
-/// The level of new federations. It allows pins, overlaps of applications, the history of
+/// The level of new federations. It allows gateways, pins, overlaps of applications, the history of
 /// revisions, and the setting for exchanges.
 pub const NEWEST: u32 = 2;
 /// The meta group's key of the level. It is absent at the first one.

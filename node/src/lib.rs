@@ -34,5 +34,6 @@ mod systemd;
 pub mod tasks;
 #[cfg(test)]
 mod testing;
+mod traffic;
 pub mod volumes;
 mod work_queue;

@@ -13,8 +13,8 @@ use krake_node::commands::backup::STREAM;
 use krake_node::commands::guard::guard;
 use krake_node::commands::leave::{Ask, Left, leave};
 use krake_node::commands::restore::{Restored, restore};
-use krake_node::commands::{admin_token, backup, rejoin, site_metrics};
-use krake_node::config::sources::{KEYS, SYSTEM_FILE, file_of};
+use krake_node::commands::{admin_token, backup, gateway, rejoin, site_metrics};
+use krake_node::config::sources::{SYSTEM_FILE, file_of, keys};
 use krake_node::config::{Config, ConfigError, LogFormat};
 use krake_node::membership::joining;
 use tracing_subscriber::field::MakeExt as _;
@@ -165,6 +165,19 @@ enum Command {
         /// Serve /readyz at this address, for a readiness probe, such as 0.0.0.0:8080
         #[arg(long, value_name = "IP:PORT")]
         listen: Option<std::net::SocketAddr>,
+    },
+    /// Carry the traffic of applications at one backend, until SIGTERM or SIGINT
+    ///
+    /// Run it on a machine that reaches the backend's pods. It reads `[gateway]` of the
+    /// configuration, and gets its routes from the site's node. While the node does not answer, it
+    /// uses the last ones.
+    Gateway {
+        /// Remove the stopped gateway from the federation. Exposed applications then leave its backend
+        #[arg(long)]
+        remove: bool,
+        /// Any configuration key, as --KEY VALUE
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<String>,
     },
     /// Show the configuration keys
     Config {
@@ -386,8 +399,8 @@ fn say_restored(restored: &Restored) {
 
 /// Prints all configuration keys. Those of a metric source are indented.
 fn say_keys() {
-    let width = KEYS.iter().map(|(key, _)| key.len()).max().unwrap_or(0);
-    for (key, text) in KEYS {
+    let width = keys().map(|(key, _)| key.len()).max().unwrap_or(0);
+    for (key, text) in keys() {
         say(format_args!("{key:width$}  {text}"));
         let keys = SOURCE_KEYS.iter().filter(|_| *key == "metric_sources");
         for (key, text) in keys {
@@ -440,6 +453,17 @@ async fn restore_from(file: Option<PathBuf>, given: &[String]) -> anyhow::Result
     let backups: Vec<PathBuf> = backups.iter().map(PathBuf::from).collect();
     say_restored(&restore(&load(file, flags)?, &backups).await?);
     Ok(())
+}
+
+async fn run_gateway(file: Option<PathBuf>, flags: &[String], remove: bool) -> anyhow::Result<()> {
+    let config = load(file, flags)?;
+    if remove {
+        gateway::remove(&config).await?;
+        say(format_args!("the federation no longer has this gateway"));
+        return Ok(());
+    }
+    start_log(&config);
+    gateway::run(&config).await
 }
 
 fn execute(arguments: Arguments) -> anyhow::Result<()> {
@@ -531,6 +555,9 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
         } => {
             start_log(&Config::default());
             runtime.block_on(guard(kubeconfig.as_deref(), context, listen))?;
+        }
+        Command::Gateway { remove, flags } => {
+            runtime.block_on(run_gateway(arguments.config, &flags, remove))?
         }
         Command::Config {
             command: ConfigCommand::Keys,

@@ -10,20 +10,24 @@ const CONNECTIONS: rlim_t = 8192;
 /// nodes, the catalog and backends.
 const OPEN_FILES_EACH: rlim_t = 4;
 
-/// Raises this process' limit of open files as far as the system allows. Most systems begin with
-/// 1,024, for old programs that fail with more.
+/// Raises this process' limit of open files as far as the system allows, and returns it. Most
+/// systems begin with 1,024, for old programs that fail with more.
+pub fn raise() -> usize {
+    let (now, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
+    let raised = setrlimit(Resource::RLIMIT_NOFILE, most, most);
+    let raised =
+        raised.inspect_err(|error| warn!(%error, "the limit of open files cannot be raised"));
+    raised.map_or(now, |()| most) as usize
+}
+
+/// Raises the limit for a node, and warns if it is still low.
 pub fn raise_limit() {
-    let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(_, most)| {
-        setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
-        Ok(most)
-    });
-    match raised {
-        Ok(most) if most < CONNECTIONS * OPEN_FILES_EACH => warn!(
+    let most = raise();
+    if (most as rlim_t) < CONNECTIONS * OPEN_FILES_EACH {
+        warn!(
             most,
             "this process may have few files and connections open, so the API takes fewer than it could: raise the limit (ulimit -Hn, LimitNOFILE=)"
-        ),
-        Ok(_) => {}
-        Err(error) => warn!(%error, "the limit of open files cannot be raised"),
+        );
     }
 }
 

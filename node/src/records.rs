@@ -14,6 +14,8 @@
 //! - `audit/TIME-…`, and `refused/TIME-…` in the meta group: the audit trail.
 //! - `usage/NAMESPACE` and `fence/NAMESPACE`: claims on the quotas of a namespace.
 //! - `issuer-keys/ISSUER`, in the meta group: the signing keys of an OpenID provider.
+//! - `gateways/NODE/BACKEND`, in the meta group: the gateway of a backend.
+//! - `claims/…`, in the meta group: the holders of public host names and ports.
 
 pub use krake_model::assignment::{
     Assigned, AssignedCopy, CopyReport, Lease, ReportedState, Tombstone,
@@ -88,6 +90,15 @@ pub const USAGE: &str = "usage/";
 pub const FENCE: &str = "fence/";
 /// Prefix of the keys of OpenID providers.
 pub const ISSUER_KEYS: &str = "issuer-keys/";
+/// Prefix of gateways.
+pub const GATEWAYS: &str = "gateways/";
+/// Prefix of the claims to public host names and ports. The value of each is its holder.
+pub const CLAIMS: &str = "claims/";
+
+/// Key of a backend's gateway.
+pub fn gateway_key(node: &NodeId, backend: &str) -> String {
+    format!("{GATEWAYS}{node}/{backend}")
+}
 
 /// Key of a member.
 pub fn member_key(node: &NodeId) -> String {
@@ -237,6 +248,16 @@ pub struct Departure {
     pub left_at: Timestamp,
     /// Whether it may still have copies of applications.
     pub forced: bool,
+}
+
+/// A gateway in the meta group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GatewayRecord {
+    /// What it offers.
+    pub announcement: krake_traffic::routes::Announcement,
+    /// Whether its node has not heard from it for a long time.
+    pub silent: bool,
 }
 
 /// An invitation in the meta group.

@@ -64,6 +64,9 @@ pub enum Request {
     /// To a site: which rights do its backends lack? The answer is [`Reply::Rights`]. Only for
     /// members that read [`crate::formats::VOLUMES`].
     MissingRights,
+    /// To a site: what is wrong with its gateways? The answer is [`Reply::Findings`]. Only for
+    /// members that have a gateway.
+    CheckGateways,
 }
 
 /// A reply between members.
@@ -118,6 +121,8 @@ pub enum Reply {
     Backends(Vec<String>),
     /// Names of backends, each with a right that it lacks.
     Rights(Vec<(String, String)>),
+    /// Problems, each with what to do.
+    Findings(Vec<(String, String)>),
 }
 
 /// A request for capacity at a site.

@@ -73,6 +73,7 @@ impl Services {
                 Reply::Backends(self.agent.backends_with(&app, &names).await)
             }
             Request::MissingRights => Reply::Rights(self.agent.missing_rights().await),
+            Request::CheckGateways => Reply::Findings(self.agent.gateway_findings()),
             Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),
             Request::Release(release) => {
                 self.agent.release(&release);

@@ -49,6 +49,7 @@ use crate::site::sources::Sources;
 use crate::store::CatalogStore;
 use crate::systemd;
 use crate::tasks::Tasks;
+use crate::traffic;
 
 /// How long a stopping node waits until other nodes lead its groups.
 const HAND_OVER_TIME: Duration = Duration::from_secs(3);
@@ -221,6 +222,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
         sites: Arc::default(),
         judged: Arc::default(),
         giving_votes: Arc::default(),
+        traffic: Arc::default(),
     };
     let mut node = compose(
         &config, &data, stored, &identity, boot, federation, backends, &handler, io,
@@ -478,6 +480,7 @@ async fn compose(
     tasks.spawn("pods", pods.forget());
     agent.start(&tasks);
     owner.start(&tasks, owner_reports);
+    traffic::start(&tasks, &federation, &owner);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
     tasks.spawn("reporter", reporter.run());

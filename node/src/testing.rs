@@ -110,6 +110,7 @@ pub(crate) async fn open(directory: &Path, boot: u64) -> Federation {
         sites: Arc::default(),
         judged: Arc::default(),
         giving_votes: Arc::default(),
+        traffic: Arc::default(),
     }
 }
 

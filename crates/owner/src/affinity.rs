@@ -158,7 +158,7 @@ fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
     }
 }
 
-/// Adds to a problem everything that speaks against its sites because of a pin, data or revisions.
+/// Adds to a problem everything that speaks against its sites because of a pin, data, revisions or neighbours.
 pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     let current = problem.current.clone();
     let is_other = |site: &SiteState| current.as_ref() != Some(&site.target);
@@ -183,6 +183,21 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
                 .find(|one| one.target == site.target && is_other(site))?;
             (failure.revision == revisions::assigned(app))
                 .then(|| format!("this revision never became ready there ({})", failure.cause))
+        });
+    }
+    if let Some(tie) = app.reach.as_ref().and_then(|reach| reach.tie.as_ref()) {
+        prefer(problem, |site| {
+            let is_cut_off = is_other(site)
+                && !tie.backends.contains(&krake_traffic::gateway_name(
+                    &site.target.site,
+                    &site.target.backend,
+                ));
+            is_cut_off.then(|| {
+                format!(
+                    "no gateway would connect it there with application {}",
+                    tie.neighbour
+                )
+            })
         });
     }
     if namesakes(app).next().is_some() {

@@ -7,6 +7,7 @@ use krake_model::assignment::{Assigned, AssignedCopy, Legacy};
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
 use krake_placement::spec::{ResolvedPolicy, failover_mode};
+use krake_traffic::Reach;
 use krake_workload::needs::{Needs, needs_of};
 use krake_workload::outline::Outline;
 use serde_json::Value;
@@ -66,6 +67,8 @@ pub struct StoredApp {
     pub earlier: Option<Box<Revision>>,
     /// The kept volumes of applications that have, or had, its name.
     pub kept: Vec<VolumeSpec>,
+    /// How it is reached. `None` if the node has not worked that out yet.
+    pub reach: Option<Reach>,
 }
 
 impl StoredApp {
@@ -95,6 +98,7 @@ impl StoredApp {
             status: ApplicationStatus::default(),
             earlier: None,
             kept: Vec::new(),
+            reach: None,
         }
     }
 

@@ -13,6 +13,7 @@ use krake_model::assignment::AssignedCopy;
 use krake_model::decision::Target;
 use krake_model::{DecisionRecord, Epoch, Timestamp};
 use krake_placement::constraint::Constraint;
+use krake_traffic::Finding;
 use krake_workload::jobs::runs_once;
 
 pub use self::events::{EventDraft, assign_event, status_events};
@@ -68,6 +69,9 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         phase: Some(phase),
         conditions,
         copies,
+        addresses: (app.reach.as_ref())
+            .map_or(&app.status.addresses, |reach| &reach.addresses)
+            .clone(),
         decision: app.decision.as_ref().map(|decision| decision.id.clone()),
         last_ready: memory.copies.last_ready(app).cloned(),
         claims: claims(inputs),
@@ -224,11 +228,37 @@ fn conditions(
         },
     ];
     conditions.extend(volumes(inputs, placed, condition));
+    conditions.extend(traffic(inputs, condition));
     // An application that has ended runs nowhere, so no constraint applies.
     if !has_ended {
         conditions.extend(policy(inputs, placed, condition));
     }
     (phase, conditions)
+}
+
+/// The conditions about traffic. A node that has just started keeps the last ones.
+fn traffic(
+    inputs: Inputs<'_>,
+    condition: impl Fn(&str, bool, String, String) -> Condition,
+) -> Vec<Condition> {
+    let Some(reach) = &inputs.app.reach else {
+        let said = inputs.before.conditions.iter();
+        return said
+            .filter(|said| Finding::KINDS.contains(&&*said.kind))
+            .cloned()
+            .collect();
+    };
+    let findings = reach.findings.iter();
+    findings
+        .map(|one| {
+            condition(
+                one.kind,
+                one.holds,
+                one.reason.to_owned(),
+                one.message.clone(),
+            )
+        })
+        .collect()
 }
 
 /// The condition whether the constraints hold where the application runs. It has no measured

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Caller, Directory, certificates, oidc};
-use crate::admission::{KrakeAdmission, moves};
+use crate::admission::{KrakeAdmission, moves, traffic};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
 use crate::formats;
@@ -434,6 +434,7 @@ impl Admission for AccessAdmission {
                 }
                 let app = AppKey::new(namespace, &name);
                 moves::check(&self.federation, &app, old, object).map_err(invalid)?;
+                traffic::claim(&self.federation, &app, old, object, dry_run).await?;
                 let refusal = dry_run.then(|| self.store.quotas.refusal(&app, object));
                 refusal
                     .flatten()
@@ -452,15 +453,14 @@ impl Admission for AccessAdmission {
         let mut warnings = self.inner.warnings(kind, old, object).await;
         if kind.plural == "applications" && old.is_none_or(|old| old["spec"] != object["spec"]) {
             let (namespace, name) = names(object);
-            let sites = (self.find_claims)(
-                AppKey::new(namespace, name),
-                Claims::of(manifests_of(object)),
-            )
-            .await;
+            let app = AppKey::new(namespace, name);
+            let about_traffic = traffic::warnings(&self.federation, &app, object);
+            let sites = (self.find_claims)(app, Claims::of(manifests_of(object))).await;
             let about_data = moves::warnings(old, object, &sites);
             warnings.extend(
                 about_data
                     .into_iter()
+                    .chain(about_traffic)
                     .chain(self.store.quotas.uncounted(object))
                     .map(|warning| Cause::new("spec", warning)),
             );

@@ -14,7 +14,8 @@ use crate::level;
 use crate::{formats, records, volumes};
 
 /// The fields that older nodes would misread, by the plural of their kind.
-const OF_LEVEL: [(&str, &str); 3] = [
+const OF_LEVEL: [(&str, &str); 4] = [
+    ("applications", "/spec/expose"),
     ("applications", "/spec/placement/pin"),
     ("applications", "/spec/migration/overlap"),
     (PLACEMENT_DEFAULTS, "/spec/exchanges"),

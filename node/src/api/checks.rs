@@ -82,7 +82,16 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     }
     findings.extend(of_assignments(federation));
     findings.extend(of_volumes(federation));
-    let (rights, issuers) = tokio::join!(of_rights(&shared), shared.parts.access.broken_issuers());
+    let (rights, issuers, gateways) = tokio::join!(
+        of_rights(&shared),
+        shared.parts.access.broken_issuers(),
+        super::gateways::findings(&shared.parts)
+    );
+    findings.extend(
+        gateways
+            .into_iter()
+            .map(|(problem, help)| Finding { problem, help }),
+    );
     findings.extend(rights);
     findings.extend(issuers.into_iter().map(|(issuer, why)| Finding {
         problem: format!("{} cannot read the keys of the issuer {issuer}: {why}", federation.site),

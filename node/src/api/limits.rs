@@ -101,7 +101,10 @@ impl Limits {
 
 /// Whether the request shows or changes the state of the node and its groups.
 fn is_operating(path: &str) -> bool {
-    matches!(path, "/metrics" | "/v1/status" | "/v1/checks") || path.starts_with("/v1/consensus")
+    matches!(path, "/metrics" | "/v1/status" | "/v1/checks")
+        || ["/v1/consensus", "/v1/gateways"]
+            .iter()
+            .any(|begin| path.starts_with(begin))
 }
 
 /// Whether the request asks for the API's kinds, which every node knows.

@@ -14,6 +14,7 @@ use krake_kube_api::service::with_staleness;
 use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
 use krake_placement::decide::{Problem, SiteState, decide};
+use krake_placement::expose::entrances;
 use krake_placement::near::set_latency;
 use krake_placement::spec::{ResolvedPolicy, cluster_kinds, validate};
 use krake_workload::needs::Needs;
@@ -153,18 +154,14 @@ fn refuse(problem: &mut Problem, target: &Target, refusal: Option<String>) {
 }
 
 /// Decides, and asks the chosen site whether the application fits there. If it does not, the next
-/// best site is asked. Also returns the warnings about the application's data.
+/// best site is asked. Also returns the warnings about its data and traffic.
 async fn answer(parts: &ApiParts, mut question: Question) -> (DecisionRecord, Vec<String>) {
-    let app = &question.app.app;
+    let app = &question.app.app.clone();
     let found = parts
         .agent
         .find_claims(app, &question.app.outline.claims)
         .await;
-    let warnings = moves::warnings(question.old.as_ref(), &question.object, &found);
-    let warnings: Vec<String> = warnings
-        .iter()
-        .map(|warning| format!("{}: {warning}", app.name))
-        .collect();
+    let mut warnings = moves::warnings(question.old.as_ref(), &question.object, &found);
     let mut memory = Memory::default();
     memory.found_claims(question.app.generation, found, crate::clock::steady_now());
     krake_owner::restrict(&question.app, &memory, &mut question.problem);
@@ -172,7 +169,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> (DecisionRecord, Ve
         ask_all(parts, &mut question).await;
     }
     let mut asked = 0;
-    loop {
+    let decision = loop {
         let mut decision = decide(&question.problem).record;
         decision.trigger = Trigger::Plan;
         krake_owner::explain(&question.app, &mut decision);
@@ -180,15 +177,27 @@ async fn answer(parts: &ApiParts, mut question: Question) -> (DecisionRecord, Ve
         let chosen = decision.chosen.clone();
         let chosen = chosen.filter(|chosen| Some(chosen) != question.problem.current.as_ref());
         let Some(chosen) = chosen.filter(|_| asked < ASKED_MAX) else {
-            return (decision, warnings);
+            break decision;
         };
         asked += 1;
         let refusal = refusal(parts, &question, &chosen, decision.needs).await;
         if refusal.is_none() {
-            return (decision, warnings);
+            break decision;
         }
         refuse(&mut question.problem, &chosen, refusal);
-    }
+    };
+    let (federation, spec) = (&parts.federation, spec_of(&question.object).0);
+    warnings.extend(federation.traffic_warnings(app, &spec, decision.chosen.as_slice()));
+    let directory = federation.traffic.directory().unwrap_or_default();
+    let hosts = entrances(&spec)
+        .0
+        .into_iter()
+        .flat_map(|entrance| entrance.hosts);
+    warnings.extend(hosts.filter_map(|host| directory.new_refusal(&app.namespace, &host)));
+    let named = warnings
+        .iter()
+        .map(|warning| format!("{}: {warning}", app.name));
+    (decision, named.collect())
 }
 
 /// Reads the spec of an application, and resolves it.
@@ -261,6 +270,7 @@ fn question(
     let identity = uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4()));
     let mut planned = StoredApp::new(app.clone(), identity, &spec, resolved);
     (planned.assign, planned.kept) = (assign, crate::volumes::usable(catalog, &app));
+    planned.reach = parts.federation.traffic.reach(&app);
     let status = stored
         .as_ref()
         .and_then(|stored| Deserialize::deserialize(&stored["status"]).ok());

@@ -74,7 +74,10 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Response {
     let owned = shared.parts.owner.owned();
     let (limits, requests) = (&shared.limits, &shared.requests);
     let values = shared.parts.reporter.values();
+    let mut registry = Registry::with_prefix("krake");
+    super::gateways::register(&mut registry, &shared.parts.agent);
     match write(
+        registry,
         federation,
         &values,
         owned,
@@ -89,6 +92,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Response {
 
 /// `owned` is the number of applications that this node decides about.
 fn write(
+    mut registry: Registry,
     federation: &Federation,
     values: &Values,
     owned: usize,
@@ -96,7 +100,6 @@ fn write(
     requests: &RequestMetrics,
     details: Option<&Details>,
 ) -> Result<String, std::fmt::Error> {
-    let mut registry = Registry::with_prefix("krake");
     let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
     registry.register("build", "The program that runs here", build);
     requests.register(&mut registry);
@@ -617,7 +620,16 @@ mod tests {
             ("price".to_owned(), Err("no answer".to_owned())),
         ];
         values.take("file", answers.into());
-        let text = write(&federation, &values, 0, &limits, &requests, Some(&details)).unwrap();
+        let text = write(
+            Registry::with_prefix("krake"),
+            &federation,
+            &values,
+            0,
+            &limits,
+            &requests,
+            Some(&details),
+        )
+        .unwrap();
         let mut known = BTreeSet::new();
         for line in text.lines() {
             if let Some(family) = line.strip_prefix("# TYPE ") {

@@ -128,7 +128,19 @@ impl Config {
                 });
             }
         }
-        self.check_home_for()
+        self.check_home_for()?;
+        self.check_gateway()
+    }
+
+    fn check_gateway(&self) -> Result<(), ConfigError> {
+        let checked = self
+            .gateway
+            .as_ref()
+            .map_or(Ok(()), |gateway| gateway.check());
+        checked.map_err(|(key, problem)| ConfigError::Invalid {
+            key,
+            problem: problem.to_owned(),
+        })
     }
 
     pub(super) fn check(&self) -> Result<(), ConfigError> {

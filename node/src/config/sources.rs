@@ -20,7 +20,11 @@ pub const SYSTEM_FILE: &str = "/etc/krake/node.toml";
 
 /// Every key with its help text. Flags, `krake-node config keys` and the suggestions for mistyped
 /// keys come from here.
-pub const KEYS: &[(&str, &str)] = &[
+pub fn keys() -> impl Iterator<Item = &'static (&'static str, &'static str)> + Clone {
+    OF_NODE.iter().chain(&krake_gateway::config::KEYS)
+}
+
+const OF_NODE: &[(&str, &str)] = &[
     (
         "site.name",
         "The site's name, unique in the federation (a DNS-1123 label)",
@@ -197,7 +201,7 @@ fn syntax(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
     }
 }
 
-/// Refuses keys that no entry of [`KEYS`] names, so that the message can suggest one.
+/// Refuses keys that no entry of [`keys`] names, so that the message can suggest one.
 fn check_keys(table: &Table, prefix: &str, origin: &str) -> Result<(), ConfigError> {
     for (name, value) in table {
         let key = if prefix.is_empty() {
@@ -209,9 +213,7 @@ fn check_keys(table: &Table, prefix: &str, origin: &str) -> Result<(), ConfigErr
             check_source_keys(&key, value, origin)?;
             continue;
         }
-        let is_section = KEYS
-            .iter()
-            .any(|(known, _)| known.starts_with(&format!("{key}.")));
+        let is_section = keys().any(|(known, _)| known.starts_with(&format!("{key}.")));
         match value {
             Value::Table(inner) if is_section => check_keys(inner, &key, origin)?,
             _ => return Err(unknown(&key, origin)),
@@ -279,7 +281,7 @@ pub(super) fn value_at<'a>(tree: &'a Table, key: &str) -> Option<&'a Value> {
 
 /// Whether `key` is a whole key, or lies inside one that holds a table (`metrics.carbon`).
 fn is_leaf(key: &str) -> bool {
-    KEYS.iter().any(|(known, _)| {
+    keys().any(|(known, _)| {
         key == *known
             || (matches!(*known, "metrics" | "site.labels" | "peers.contacts")
                 && key.starts_with(&format!("{known}.")))
@@ -288,10 +290,9 @@ fn is_leaf(key: &str) -> bool {
 
 fn unknown(key: &str, origin: &str) -> ConfigError {
     // Sections count, too, because a mistyped section is not similar to any whole key.
-    let sections = KEYS
-        .iter()
-        .filter_map(|(known, _)| known.rsplit_once('.').map(|(section, _)| section));
-    let known = KEYS.iter().map(|(known, _)| *known).chain(sections);
+    let sections =
+        keys().filter_map(|(known, _)| known.rsplit_once('.').map(|(section, _)| section));
+    let known = keys().map(|(known, _)| *known).chain(sections);
     ConfigError::UnknownKey {
         key: key.to_owned(),
         origin: origin.to_owned(),

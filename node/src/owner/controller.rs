@@ -131,7 +131,7 @@ impl Owner {
         done
     }
 
-    pub(super) fn look_at(&self, apps: impl IntoIterator<Item = AppKey>) {
+    pub(crate) fn look_at(&self, apps: impl IntoIterator<Item = AppKey>) {
         let mut apps = apps.into_iter().peekable();
         if apps.peek().is_some() {
             self.change(|owned| apps.for_each(|app| owned.look_at(app)));
@@ -146,6 +146,7 @@ impl Owner {
             records::ASSIGN,
             records::VOLUMES,
             records::DEPARTED,
+            records::GATEWAYS,
         ];
         let mut batches = host.watch(&[&others[..], &DEFINITIONS].concat());
         loop {
@@ -176,7 +177,11 @@ impl Owner {
                     owned.decide_all(true);
                 });
             }
-            if DEFINITIONS.iter().any(|prefix| batch.touches(prefix)) {
+            if DEFINITIONS
+                .iter()
+                .chain([&records::GATEWAYS])
+                .any(|prefix| batch.touches(prefix))
+            {
                 self.change(|owned| owned.decide_all(true));
             }
             if batch.reset || batch.touches(records::DEPARTED) {

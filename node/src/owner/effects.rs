@@ -191,6 +191,7 @@ impl<'a> Effects<'a> {
                 | Reply::IfTheseLeave(_)
                 | Reply::Backends(_)
                 | Reply::Rights(_)
+                | Reply::Findings(_)
                 | Reply::Cost(_),
             ) => {}
             Ok(Reply::Later) => debug!(app = %app.app, site = %target, "the site is asked later"),

@@ -41,10 +41,11 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
-    /// Reads the volumes, and the assignment and the placement if they have changed. `None`: the
+    /// Reads the volumes and the reach, and the assignment and the placement if they have changed. `None`: the
     /// assignment cannot be read, so the application may run anywhere.
-    fn read_rest(mut self, catalog: &Catalog, group: GroupId) -> Option<Self> {
-        let app = &self.app.app;
+    fn read_rest(mut self, federation: &Federation, group: GroupId) -> Option<Self> {
+        let (app, catalog) = (&self.app.app, &federation.catalog);
+        self.app.reach = federation.traffic.reach(app);
         self.app.kept = volumes::usable(catalog, app);
         let assign_key = records::assign_key(app);
         let placement = catalog.host.get(
@@ -179,7 +180,7 @@ pub(super) fn load(
         before.entry.modified == entry.modified && Arc::ptr_eq(&before.definitions, &definitions)
     };
     if let Some(before) = before.filter(is_same) {
-        return before.read_rest(catalog, group);
+        return before.read_rest(federation, group);
     }
     let object: Value = catalog::parse(&key, &entry)?;
     let (spec, unread) = spec_of(&object);
@@ -201,5 +202,5 @@ pub(super) fn load(
         is_released,
         definitions,
     }
-    .read_rest(catalog, group)
+    .read_rest(federation, group)
 }

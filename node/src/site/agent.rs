@@ -6,6 +6,8 @@
 
 mod copy_reports;
 mod exchange;
+pub mod gateway;
+mod gateway_checks;
 mod inventory;
 mod leases;
 mod probe;
@@ -66,6 +68,8 @@ pub struct SiteBackend {
     /// Held from the question whether an application fits to the promise of its room. Otherwise two
     /// applications could get the same room.
     pub promising: tokio::sync::Mutex<()>,
+    /// Its gateway.
+    pub gateway: gateway::GatewayState,
     /// Tells that the next inventory will end a reservation.
     has_settled: Notify,
     /// How long volumes are kept. `None`: without end.
@@ -87,6 +91,7 @@ impl SiteBackend {
             reservations: Mutex::default(),
             market: Mutex::default(),
             promising: tokio::sync::Mutex::default(),
+            gateway: gateway::GatewayState::default(),
             has_settled: Notify::new(),
             keep_volumes_for,
             kept: tokio::sync::Mutex::default(),
@@ -206,6 +211,18 @@ impl Agent {
             tasks.spawn(
                 "agent::follow_market",
                 self.clone().follow_market(Arc::clone(backend)),
+            );
+            tasks.spawn(
+                "agent::announce_gateway",
+                self.clone().announce_gateway(Arc::clone(backend)),
+            );
+            tasks.spawn(
+                "agent::route_gateway",
+                self.clone().route_gateway(Arc::clone(backend)),
+            );
+            tasks.spawn(
+                "agent::mirror_services",
+                self.clone().mirror_services(Arc::clone(backend)),
             );
         }
         tasks.spawn("agent::follow_catalog", self.clone().follow_catalog());

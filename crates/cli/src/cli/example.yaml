@@ -53,6 +53,9 @@ spec:
     # How much better another site must be before the application moves there (0 to 1).
     stickiness: 0.1
 
+  # In a federation with gateways, this gives its Service a public name.
+  # expose: [{service: NAME, port: 80}]
+
   # How the application moves to a better site: surge starts the new copy first. An application with
   # volumes (volumeClaimTemplates or a PersistentVolumeClaim) stays with its data. `enabled: true`
   # lets it move, too: it then restarts with empty volumes.

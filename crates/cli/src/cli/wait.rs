@@ -237,8 +237,13 @@ pub fn summary(object: &Value) -> String {
         .filter(|condition| text(condition, "/status") != "True")
         .map(|condition| text(condition, "/message"))
         .unwrap_or_default();
+    let address = if phase == "Running" {
+        text(object, "/status/addresses/0")
+    } else {
+        ""
+    };
     // A site that leaves the federation says what it waits for.
-    for message in [message, text(object, "/status/leaving")] {
+    for message in [address, message, text(object, "/status/leaving")] {
         if let Some(first) = message.lines().next() {
             line.push_str("  ");
             line.push_str(first);

@@ -23,7 +23,7 @@ const USERS: [(char, &str, bool); 6] = [
 const ALL: &str = "nveasf";
 
 /// Each route, a method, and who may use it for what is named `own`. For other names, only `f` may.
-const ROUTES: [(&str, &str, &str); 23] = [
+const ROUTES: [(&str, &str, &str); 26] = [
     ("/livez", "GET", ALL),
     ("/healthz", "GET", ALL),
     ("/readyz", "GET", ALL),
@@ -40,6 +40,9 @@ const ROUTES: [(&str, &str, &str); 23] = [
     ("/v1/consensus", "GET", "sf"),
     ("/v1/consensus/peers", "GET", "sf"),
     ("/metrics", "GET", "sf"),
+    ("/v1/gateways", "GET", "f"),
+    ("/v1/gateways/{backend}", "POST", "f"),
+    ("/v1/gateways/{backend}", "DELETE", "f"),
     ("/v1/audit", "GET", "f"),
     ("/v1/tokens", "GET", "f"),
     ("/v1/tokens", "POST", "f"),

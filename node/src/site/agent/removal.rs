@@ -109,6 +109,11 @@ impl Agent {
             ));
         }
         self.keep_volumes(backend, noted, removal.disposal).await?;
+        if self.awaits_mirrors(backend) && backend.driver.observe_one(noted.uid).await?.is_some() {
+            return Ok(Deletion::InProgress(vec![
+                "all of it, until the gateway has answered".to_owned(),
+            ]));
+        }
         let deletion = backend.driver.delete(noted.uid, noted.epoch).await?;
         if deletion == Deletion::Gone {
             // The owner has to know of them when it learns that the copy is gone.

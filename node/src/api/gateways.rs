@@ -1,0 +1,236 @@
+//! `/v1/gateways`: the gateways of this site ask for their routes here. Also their metrics, and
+//! the checks of all gateways for `krakectl doctor`.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use futures::future::join_all;
+use http::{StatusCode, header};
+use krake_traffic::routes::Routes;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use serde_json::json;
+
+use super::json::{Answer, Path, ProblemJson, body_of, unwritten};
+use super::{ApiParts, ApiState};
+use crate::rpc::client::ask_within;
+use crate::rpc::{self, Reply};
+use crate::site::agent::{Agent, SiteBackend};
+
+/// The path of one backend's gateway.
+pub(super) const OF_BACKEND: &str = "/v1/gateways/{backend}";
+/// How long another node or a resolver may take to answer a check.
+const CHECK_TIME: Duration = Duration::from_secs(3);
+
+fn backend_of<'a>(parts: &'a ApiParts, name: &str) -> Result<&'a Arc<SiteBackend>, ProblemJson> {
+    let found = parts
+        .agent
+        .backends()
+        .iter()
+        .find(|backend| backend.name == name);
+    found.ok_or_else(|| {
+        let text = format!(
+            "site {} has no backend `{name}`: see `gateway.backend`",
+            parts.federation.site
+        );
+        ProblemJson::new(StatusCode::NOT_FOUND, "krake::not-found", text)
+    })
+}
+
+fn refused(why: String) -> ProblemJson {
+    ProblemJson::new(StatusCode::CONFLICT, "krake::invalid", why)
+}
+
+pub(super) async fn poll(
+    State(shared): State<ApiState>,
+    Path(backend): Path<String>,
+    request: Request,
+) -> Result<Response, ProblemJson> {
+    let (backend, poll) = (
+        backend_of(&shared.parts, &backend)?,
+        body_of(request).await?,
+    );
+    Ok(
+        match shared
+            .parts
+            .agent
+            .poll_gateway(backend, poll)
+            .await
+            .map_err(refused)?
+        {
+            Some(routes) => ([(header::CONTENT_TYPE, "application/json")], routes).into_response(),
+            None => StatusCode::NO_CONTENT.into_response(),
+        },
+    )
+}
+
+pub(super) async fn remove(State(shared): State<ApiState>, Path(name): Path<String>) -> Answer {
+    let backend = backend_of(&shared.parts, &name)?;
+    if backend.gateway.running().is_some() {
+        return Err(refused(
+            "the gateway is running: stop it, wait five seconds, and repeat this".to_owned(),
+        ));
+    }
+    shared
+        .parts
+        .agent
+        .remove_gateway(backend)
+        .await
+        .map_err(unwritten)?;
+    Ok(Json(json!({"backend": name})))
+}
+
+/// Lists all gateways, and what those of this site serve.
+pub(super) async fn list(State(shared): State<ApiState>) -> Answer {
+    let items = shared.parts.federation.gateways().into_iter().map(|(name, (at, gateway))| {
+        json!({"name": name, "site": at.site, "backend": at.backend, "silent": gateway.is_silent, "offers": gateway.announcement})
+    });
+    let own = shared.parts.agent.backends().iter().filter_map(|backend| {
+        let poll = backend.gateway.running()?;
+        let routes: Routes = serde_json::from_slice(&backend.gateway.routes()?).ok()?;
+        let names: Vec<&String> = routes
+            .hosts
+            .keys()
+            .filter(|_| routes.version == poll.has)
+            .collect();
+        Some(json!({"backend": backend.name, "linked": poll.linked, "names": names}))
+    });
+    Ok(Json(
+        json!({"items": Vec::from_iter(items), "own": Vec::from_iter(own)}),
+    ))
+}
+
+/// Adds the counters that this site's gateways have reported last.
+pub(super) fn register(registry: &mut Registry, agent: &Agent) {
+    type Labelled<M> = Family<Vec<(&'static str, String)>, M>;
+    let [up, links, open] = [(); 3].map(|()| Labelled::<Gauge>::default());
+    let [accepted, received, sent, errors] = [(); 4].map(|()| Labelled::<Counter>::default());
+    for backend in agent
+        .backends()
+        .iter()
+        .filter(|backend| backend.gateway.routes().is_some())
+    {
+        let labels = |more: Option<(&'static str, &String)>| {
+            let all = [("backend", &backend.name)].into_iter().chain(more);
+            all.map(|(key, value)| (key, value.clone()))
+                .collect::<Vec<_>>()
+        };
+        let poll = backend.gateway.running();
+        up.get_or_create(&labels(None)).set(poll.is_some().into());
+        let Some(poll) = poll else { continue };
+        links
+            .get_or_create(&labels(None))
+            .set(poll.linked.len() as i64);
+        for (way, counts) in &poll.traffic {
+            let labels = labels(Some(("way", way)));
+            open.get_or_create(&labels).set(counts.open as i64);
+            accepted.get_or_create(&labels).inc_by(counts.accepted);
+            received.get_or_create(&labels).inc_by(counts.received);
+            sent.get_or_create(&labels).inc_by(counts.sent);
+        }
+        for (reason, count) in &poll.errors {
+            errors
+                .get_or_create(&labels(Some(("reason", reason))))
+                .inc_by(*count);
+        }
+    }
+    let registry = registry.sub_registry_with_prefix("gateway");
+    registry.register("up", "Whether the gateway asks this node for routes", up);
+    registry.register("links", "Other gateways with which it has a link", links);
+    registry.register(
+        "open_connections",
+        "Connections that are open at the gateway",
+        open,
+    );
+    registry.register(
+        "connections",
+        "Connections of the gateway, and DNS queries over UDP",
+        accepted,
+    );
+    registry.register(
+        "received_bytes",
+        "Bytes that the gateway has received",
+        received,
+    );
+    registry.register("sent_bytes", "Bytes that the gateway has sent", sent);
+    registry.register(
+        "errors",
+        "Connections and requests that the gateway has refused or could not serve",
+        errors,
+    );
+}
+
+/// The problems of all gateways and of their zone, each with what to do.
+pub(super) async fn findings(parts: &ApiParts) -> Vec<(String, String)> {
+    let (federation, gateways) = (&parts.federation, parts.federation.gateways());
+    let unheard = federation.network.unheard();
+    let nodes = gateways.values().map(|(at, _)| at.node);
+    let others: BTreeSet<_> = nodes
+        .filter(|node| *node != federation.own && !unheard.contains_key(node))
+        .collect();
+    let asked = others.into_iter().map(async |node| {
+        match ask_within(
+            &federation.network,
+            node,
+            &rpc::Request::CheckGateways,
+            CHECK_TIME,
+        )
+        .await
+        {
+            Ok(Reply::Findings(findings)) => findings,
+            _ => Vec::new(),
+        }
+    });
+    let zones = federation.traffic.directory().unwrap_or_default().zones();
+    let server = gateways
+        .iter()
+        .find(|(_, (_, one))| !one.is_silent && !one.announcement.dns.is_empty());
+    let server = server.map(|(name, (_, gateway))| (&**name, &gateway.announcement.dns[..]));
+    let delegations = zones.iter().map(|zone| delegation(zone, server));
+    let (theirs, delegations) = tokio::join!(join_all(asked), join_all(delegations));
+    let mut findings = [parts.agent.gateway_findings(), theirs.concat()].concat();
+    findings.extend(delegations.into_iter().flatten());
+    if zones.len() > 1 {
+        let zones = Vec::from_iter(zones).join(", ");
+        findings.push((
+            format!("the gateways have different zones: {zones}"),
+            "give all the same `gateway.zone`; until then, applications have a name in each"
+                .to_owned(),
+        ));
+    }
+    findings
+}
+
+/// Checks that this machine's resolver finds a zone's DNS server under its name.
+async fn delegation(zone: &str, server: Option<(&str, &[SocketAddr])>) -> Option<(String, String)> {
+    let Some((name, addresses)) = server else {
+        return Some((
+            format!("no gateway serves DNS for the zone {zone}"),
+            "set `gateway.dns` at two or more gateways".to_owned(),
+        ));
+    };
+    // Clients resolve these names themselves (RFC 6761).
+    if zone.rsplit('.').next() == Some("localhost") {
+        return None;
+    }
+    let host = format!("{name}.{zone}.");
+    let found = tokio::time::timeout(CHECK_TIME, tokio::net::lookup_host((&*host, 0))).await;
+    let found: Vec<IpAddr> = found
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|at| at.ip())
+        .collect();
+    let expected = addresses.first()?.ip();
+    addresses.iter().all(|at| !found.contains(&at.ip())).then(|| {
+        let problem = format!("the zone {zone} is not delegated to the gateways: {host} does not resolve to {expected}");
+        (problem, format!("add to the parent zone, for each gateway with `gateway.dns` at port 53: `{zone}. NS {host}` and `{host} A {expected}`"))
+    })
+}

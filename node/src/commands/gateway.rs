@@ -1,0 +1,189 @@
+//! `krake-node gateway`: runs a backend's gateway, and asks the site's node for its routes.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use http::{Method, StatusCode};
+use krake_gateway::Gateway;
+use krake_model::ids::is_dns_label;
+use krake_traffic::routes::{PATH, Poll};
+use serde_json::Value;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::{info, warn};
+
+use crate::config::{Config, ConfigError};
+use crate::open_files;
+
+/// How long the node may take to answer. It holds a poll for two seconds.
+const ANSWER_TIME: Duration = Duration::from_secs(15);
+/// The pause after the node has not answered.
+const PAUSE: Duration = Duration::from_millis(250);
+/// The pause after the node has refused.
+const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+
+/// The way to the site's node.
+struct Node {
+    http: reqwest::Client,
+    url: String,
+    /// The socket or the URL, for messages.
+    place: String,
+    token: Option<String>,
+    backend: String,
+}
+
+fn read(key: &str, file: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(file)
+        .with_context(|| format!("`gateway.{key}`: cannot read {}", file.display()))
+}
+
+impl Node {
+    fn of(config: &Config) -> anyhow::Result<Self> {
+        let own = config.gateway.clone().unwrap_or_default();
+        let first = config
+            .backends
+            .first()
+            .map_or("default", |backend| &backend.name);
+        let backend = own.backend.unwrap_or_else(|| first.to_owned());
+        let invalid = |key, problem: &str| ConfigError::Invalid {
+            key,
+            problem: problem.to_owned(),
+        };
+        if !is_dns_label(&backend) {
+            bail!(invalid(
+                "gateway.backend",
+                "must be the name of one of the site's backends"
+            ));
+        }
+        let builder = reqwest::Client::builder().no_proxy().timeout(ANSWER_TIME);
+        let (builder, base, place) = match (&own.node, &own.ca_file) {
+            (None, _) => {
+                let socket = config.socket_path();
+                (
+                    builder.tls_certs_only([]).unix_socket(socket.as_path()),
+                    "http://node",
+                    socket.display().to_string(),
+                )
+            }
+            (Some(url), _) if !url.starts_with("https://") => bail!(invalid(
+                "gateway.node",
+                "must be a URL such as https://10.0.0.4:7443"
+            )),
+            (Some(url), None) => (builder, &**url, url.clone()),
+            (Some(url), Some(file)) => {
+                let tls = krake_tls::trusting(read("ca_file", file)?.as_bytes());
+                let tls =
+                    tls.map_err(|why| anyhow!("`gateway.ca_file`: {} {why}", file.display()))?;
+                (builder.tls_backend_preconfigured(tls), &**url, url.clone())
+            }
+        };
+        Ok(Self {
+            http: builder.build()?,
+            url: format!("{}{PATH}/{backend}", base.trim_end_matches('/')),
+            place,
+            token: own
+                .token_file
+                .as_ref()
+                .map(|file| read("token_file", file))
+                .transpose()?,
+            backend,
+        })
+    }
+
+    /// Returns the body of the answer, if it has one.
+    async fn ask(
+        &self,
+        method: Method,
+        poll: Option<&Poll>,
+    ) -> anyhow::Result<Option<bytes::Bytes>> {
+        let mut request = self.http.request(method, &self.url).json(&poll);
+        if let Some(token) = &self.token {
+            request = request.bearer_auth(token.trim());
+        }
+        let answer = request
+            .send()
+            .await
+            .with_context(|| format!("the node does not answer at {}", self.place))?;
+        match (answer.status(), answer.bytes().await?) {
+            (StatusCode::NO_CONTENT, _) => Ok(None),
+            (StatusCode::OK, body) => Ok(Some(body)),
+            (status, body) => {
+                let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+                let detail = body["detail"]
+                    .as_str()
+                    .or(body["message"].as_str())
+                    .unwrap_or_default();
+                bail!("the node refuses: {detail} [{}]", status.as_u16())
+            }
+        }
+    }
+
+    async fn follow(&self, gateway: &Arc<Gateway>) {
+        let mut complaint = String::new();
+        loop {
+            let answer = self.ask(Method::POST, Some(&gateway.poll())).await;
+            let routes = answer
+                .and_then(|body| Ok(body.map(|body| serde_json::from_slice(&body)).transpose()?));
+            if gateway.hears_node(routes.is_ok()) && routes.is_ok() {
+                info!("the node answers");
+                complaint.clear();
+            }
+            match routes {
+                Ok(Some(routes)) => gateway.take(routes).await,
+                Ok(None) => {}
+                Err(error) => {
+                    if std::mem::replace(&mut complaint, error.to_string()) != complaint {
+                        warn!(
+                            error = format!("{error:#}"),
+                            "the gateway keeps its last routes"
+                        );
+                    }
+                    tokio::time::sleep(if error.is::<reqwest::Error>() {
+                        PAUSE
+                    } else {
+                        REFUSED_PAUSE
+                    })
+                    .await;
+                }
+            }
+        }
+    }
+}
+
+/// Runs until SIGTERM or SIGINT.
+///
+/// # Errors
+/// When the configuration has no gateway, or its files or ports cannot be used.
+pub async fn run(config: &Config) -> anyhow::Result<()> {
+    let own = config.gateway.clone().ok_or_else(|| ConfigError::Invalid {
+        key: "gateway",
+        problem: "is not in the configuration: add a section [gateway]; `krake-node config keys` lists its keys".to_owned(),
+    })?;
+    let (mut terminate, mut interrupt) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
+    // A closed terminal, or a reload that was meant for the node, must not end all connections.
+    let _hangup = signal(SignalKind::hangup())?;
+    let node = Node::of(config)?;
+    let directory = config.node.data_dir.join("gateways").join(&node.backend);
+    let gateway = Gateway::start(own, &directory, open_files::raise())?;
+    info!(backend = node.backend, "the gateway runs");
+    tokio::select! {
+        () = node.follow(&gateway) => {}
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+    gateway.stop().await;
+    info!("stopped");
+    Ok(())
+}
+
+/// Removes the gateway from the federation.
+///
+/// # Errors
+/// When it is running, or the node cannot write the catalog.
+pub async fn remove(config: &Config) -> anyhow::Result<()> {
+    Node::of(config)?.ask(Method::DELETE, None).await.map(drop)
+}

@@ -1,0 +1,98 @@
+//! The gateways of the federation, and what this node has worked out about traffic.
+
+use std::collections::BTreeMap;
+
+use krake_model::application::{CopyRole, CopyState};
+use krake_model::decision::Target;
+use krake_model::{AppKey, AppUid, ApplicationSpec};
+use krake_placement::expose;
+use krake_traffic::{App, Directory, Gateway, Located, Reach, gateway_name};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::Federation;
+use crate::records::GatewayRecord;
+
+/// What `crate::traffic` keeps up to date.
+#[derive(Debug, Default)]
+pub struct Traffic {
+    /// The applications and gateways. `None` until the catalog has been read.
+    pub directory: watch::Sender<Option<Directory>>,
+    /// The reach of each application, by its namespace and name.
+    pub reaches: Mutex<BTreeMap<String, BTreeMap<String, Reach>>>,
+}
+
+impl Traffic {
+    /// The applications and gateways, if the catalog has been read.
+    pub fn directory(&self) -> Option<Directory> {
+        self.directory.borrow().clone()
+    }
+
+    /// The reach of an application, if it has been worked out.
+    pub fn reach(&self, app: &AppKey) -> Option<Reach> {
+        self.reaches
+            .lock()
+            .get(&app.namespace)?
+            .get(&app.name)
+            .cloned()
+    }
+}
+
+/// What a gateway does for the applications of its backend.
+pub(super) fn ability(record: Option<&GatewayRecord>) -> expose::Gateway {
+    match record.filter(|record| !record.silent) {
+        None => expose::Gateway::None,
+        Some(record) if record.announcement.ingress.is_empty() => expose::Gateway::Services,
+        Some(_) => expose::Gateway::Ingresses,
+    }
+}
+
+impl Federation {
+    /// The gateways of all sites, by their names.
+    pub fn gateways(&self) -> BTreeMap<String, (Target, Gateway)> {
+        let (committed, mut all) = (self.committed(), BTreeMap::new());
+        for site in &committed.sites {
+            for (backend, record) in &site.gateways {
+                let gateway = Gateway {
+                    announcement: record.announcement.clone(),
+                    labels: site.labels_of(backend),
+                    is_silent: record.silent,
+                };
+                let target = Target {
+                    node: site.node,
+                    site: site.name.clone(),
+                    backend: backend.clone(),
+                };
+                all.insert(gateway_name(&site.name, backend), (target, gateway));
+            }
+        }
+        all
+    }
+
+    /// Warnings about the traffic of an application with this spec, if it ran at one of `targets`.
+    pub fn traffic_warnings(
+        &self,
+        key: &AppKey,
+        spec: &ApplicationSpec,
+        targets: &[Target],
+    ) -> Vec<String> {
+        let names: Vec<String> = targets
+            .iter()
+            .map(|at| gateway_name(&at.site, &at.backend))
+            .collect();
+        let only = names.first().filter(|_| names.len() == 1);
+        let copy = only.map(|name| Located {
+            gateway: name.clone(),
+            role: CopyRole::Active,
+            state: CopyState::Pending,
+        });
+        let app = App::new(
+            (key, AppUid::new(uuid::Uuid::nil()), 0),
+            "",
+            spec,
+            &self.definitions(),
+        );
+        let directory = self.traffic.directory().unwrap_or_default();
+        directory.warnings(key, app.with_copies(copy.as_slice()), &names)
+    }
+}

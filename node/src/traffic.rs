@@ -1,0 +1,233 @@
+//! Keeps this node's directory of applications and gateways in line with its replica of the catalog.
+
+mod claims;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use krake_consensus::Batch;
+use krake_model::application::{CopyState, CopyStatus};
+use krake_model::{AppKey, AppUid, GroupId};
+use krake_traffic::{App, Directory, Located, gateway_name};
+use serde::Deserialize;
+use tokio::sync::broadcast::error::RecvError;
+
+use crate::federation::Federation;
+use crate::kinds::spec_of;
+use crate::owner::controller::Owner;
+use crate::records::{self, Assigned};
+use crate::tasks::Tasks;
+
+/// The shortest pause between two updates, in which further changes gather.
+const PAUSE: Duration = Duration::from_millis(20);
+/// The pause is at least this many times as long as the update took.
+const DUTY: u32 = 5;
+const APPLICATIONS: &str = "applications/";
+
+/// Starts the tasks, which run until the program ends.
+pub(crate) fn start(tasks: &Tasks, federation: &Federation, owner: &Owner) {
+    tasks.spawn("traffic", follow(federation.clone(), owner.clone()));
+    tasks.spawn("traffic::claims", claims::keep(federation.clone()));
+}
+
+/// What is read of every change of an application. Its spec is read only when it is new.
+#[derive(Deserialize)]
+struct Outline {
+    metadata: Metadata,
+    #[serde(default)]
+    status: Option<Status>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    uid: AppUid,
+    #[serde(default)]
+    generation: i64,
+    #[serde(default)]
+    creation_timestamp: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Status {
+    copies: Vec<CopyStatus>,
+}
+
+fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -> Option<App> {
+    let (catalog, group) = (&federation.catalog, federation.catalog.group_of(key));
+    let (Outline { metadata, status }, entry) = catalog.read(group, &records::app_key(key))?;
+    let app = match known
+        .filter(|known| (known.uid, known.generation) == (metadata.uid, metadata.generation))
+    {
+        Some(known) => known.clone(),
+        None => {
+            let (spec, _) = spec_of(&serde_json::from_slice(&entry.value).ok()?);
+            App::new(
+                (key, metadata.uid, metadata.generation),
+                &metadata.creation_timestamp,
+                &spec,
+                &federation.definitions(),
+            )
+        }
+    };
+    // The status follows the assignment with a delay, in which new pods need their neighbours.
+    let (assigned, shown) = (
+        catalog.read::<Assigned>(group, &records::assign_key(key)),
+        status.unwrap_or_default().copies,
+    );
+    let copies = assigned
+        .iter()
+        .flat_map(|(assigned, _)| &assigned.copies)
+        .map(|copy| {
+            let (site, backend) = (&copy.target.site, &copy.target.backend);
+            let shown = shown
+                .iter()
+                .find(|shown| (&shown.site, &shown.backend) == (site, backend));
+            Located {
+                gateway: gateway_name(site, backend),
+                role: copy.role,
+                state: shown.map_or(CopyState::Pending, |shown| shown.state),
+            }
+        });
+    Some(app.with_copies(&copies.collect::<Vec<_>>()))
+}
+
+/// What has to be read again.
+#[derive(Default)]
+struct Changed {
+    all: bool,
+    meta: bool,
+    apps: BTreeSet<AppKey>,
+}
+
+impl Changed {
+    fn add(&mut self, round: &[Batch]) {
+        for batch in round {
+            self.all |= batch.reset;
+            self.meta |= batch.group == GroupId::META;
+            let keys = batch.changes.iter().map(|change| &change.key);
+            let keys = keys
+                .filter(|key| key.starts_with(APPLICATIONS) || key.starts_with(records::ASSIGN));
+            self.apps.extend(keys.map(|key| app_of(key)));
+        }
+    }
+}
+
+fn app_of(key: &str) -> AppKey {
+    let (namespace, name) = records::object_names(key);
+    AppKey::new(namespace, name)
+}
+
+/// Reads what has changed. Returns the namespaces whose reach may be another one, or `None` if the
+/// directory is the same.
+fn update(
+    federation: &Federation,
+    directory: &mut Directory,
+    mut changed: Changed,
+) -> Option<BTreeSet<String>> {
+    let (catalog, mut is_new) = (&federation.catalog, changed.all);
+    if changed.all {
+        changed.apps.extend(directory.apps().map(|(key, _)| key));
+        for group in catalog.shard_groups() {
+            changed.apps.extend(
+                catalog
+                    .host
+                    .list(group, APPLICATIONS)
+                    .0
+                    .iter()
+                    .map(|(key, _)| app_of(key)),
+            );
+        }
+    }
+    if changed.all || changed.meta {
+        let gateways = federation
+            .gateways()
+            .into_iter()
+            .map(|(name, (_, gateway))| (name, gateway));
+        let claims = catalog
+            .read_all::<String>(GroupId::META, records::CLAIMS)
+            .into_iter();
+        let claims =
+            claims.map(|(key, holder, _)| (key[records::CLAIMS.len()..].to_owned(), holder));
+        let (gateways, claims): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            (gateways.collect(), claims.collect());
+        is_new |= (&gateways, &claims) != (&*directory.gateways, &*directory.claims);
+        (directory.gateways, directory.claims) = (Arc::new(gateways), Arc::new(claims));
+    }
+    let mut namespaces = BTreeSet::new();
+    for key in changed.apps {
+        let app = read(federation, &key, directory.get(&key).map(|known| &**known));
+        if directory.set(&key, app) {
+            namespaces.insert(key.namespace);
+        }
+    }
+    if is_new {
+        namespaces.extend(directory.apps().map(|(key, _)| key.namespace));
+    }
+    (is_new || !namespaces.is_empty()).then_some(namespaces)
+}
+
+/// Works out the reach of a namespace's applications. Returns those for which it has changed.
+fn appraise(federation: &Federation, directory: &Directory, namespace: &str) -> Vec<AppKey> {
+    let now = directory.reaches(namespace);
+    let mut reaches = federation.traffic.reaches.lock();
+    let before = reaches.remove(namespace).unwrap_or_default();
+    let changed = now
+        .iter()
+        .filter(|(name, reach)| before.get(*name) != Some(reach));
+    let changed = changed
+        .map(|(name, _)| AppKey::new(namespace, name))
+        .collect();
+    if !now.is_empty() {
+        reaches.insert(namespace.to_owned(), now);
+    }
+    changed
+}
+
+async fn follow(federation: Federation, owner: Owner) {
+    let prefixes = [
+        APPLICATIONS,
+        records::ASSIGN,
+        records::GATEWAYS,
+        records::CLAIMS,
+        "sites/",
+    ];
+    let mut rounds = federation.catalog.host.watch(&prefixes);
+    let (mut directory, mut changed) = (
+        Directory::default(),
+        Changed {
+            all: true,
+            ..Changed::default()
+        },
+    );
+    loop {
+        let begun = Instant::now();
+        if let Some(namespaces) = update(&federation, &mut directory, std::mem::take(&mut changed))
+        {
+            federation
+                .traffic
+                .directory
+                .send_replace(Some(directory.clone()));
+            let apps = namespaces
+                .iter()
+                .flat_map(|namespace| appraise(&federation, &directory, namespace));
+            owner.look_at(apps.filter(|app| owner.owns(app)).collect::<Vec<_>>());
+        }
+        let mut pause = std::pin::pin!(tokio::time::sleep(PAUSE.max(begun.elapsed() * DUTY)));
+        let mut has_news = false;
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut pause, if has_news => break,
+                round = rounds.recv() => match round {
+                    Ok(round) => changed.add(&round),
+                    Err(RecvError::Lagged(_)) => changed.all = true,
+                    Err(RecvError::Closed) => return,
+                },
+            }
+            has_news = true;
+        }
+    }
+}

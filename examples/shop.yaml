@@ -41,6 +41,8 @@ spec:
                   ports: [{containerPort: 8080}]
                   resources:
                     requests: {cpu: 250m, memory: 128Mi}
+  # In a federation with gateways, this publishes the Service as shop.default.ZONE:
+  # expose: [{service: shop, port: 80}]
   placement:
     weights: {carbon: 0.6, price: 0.3, latency: 0.1}
     stickiness: 0.1

@@ -8,6 +8,7 @@ pub mod day;
 pub mod embedded;
 pub mod kube;
 pub mod packages;
+pub mod pod_proxy;
 pub mod ports;
 pub mod process;
 pub mod profile;
@@ -17,6 +18,8 @@ mod site;
 pub mod state;
 mod testnet;
 
+pub use site::GatewayAddresses;
 pub use testnet::{
-    CONTEXT, DEMO, Death, SITES, Site, Stopped, Testnet, UpOptions, down, is_ready, logs, sites,
+    CONTEXT, DEMO, Death, SITES, Site, Stopped, Testnet, UpOptions, demo_host, down, is_ready,
+    logs, sites,
 };

@@ -36,6 +36,13 @@ impl Programs {
         }
     }
 
+    /// Whether `krake-node` has the command `gateway`, which older versions lack.
+    pub(crate) fn has_gateway(&self) -> bool {
+        let mut help = std::process::Command::new(&self.node);
+        let output = help.args(["gateway", "--help"]).output();
+        output.is_ok_and(|output| output.status.success())
+    }
+
     fn missing(&self) -> Vec<&'static str> {
         [
             (NODE, &self.node),

@@ -1,7 +1,10 @@
-//! The files and processes of one site: configuration, cluster and node.
+//! The files and processes of one site: configuration, cluster, node and gateway.
+
+mod gateway;
 
 use std::net::Ipv4Addr;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -9,8 +12,10 @@ use anyhow::{Context, bail};
 use serde_json::json;
 use toml::{Table, Value};
 
+pub use self::gateway::{GatewayAddresses, ZONE};
 use crate::client::NodeClient;
-use crate::containers::{Cluster, Host, Tools, relay};
+use crate::containers::relay::{self, Protocol};
+use crate::containers::{Cluster, Host, Tools};
 use crate::kube::{Assets, Capacity, RealCluster};
 use crate::ports;
 use crate::process::{self, ProcessId, look_among, write_private};
@@ -145,7 +150,9 @@ pub fn node_config(
         set(key, value.into())?;
     }
     for (key, value) in &state.settings {
-        set(key, read_value(value))?;
+        if !key.starts_with(gateway::SECTION) {
+            set(key, read_value(value))?;
+        }
     }
     Ok(toml::to_string(&table)?)
 }
@@ -168,20 +175,23 @@ impl Starter {
         Ok(())
     }
 
-    /// A command for `krake-node` with the site's configuration, in the site's network.
-    fn node_command(&self, site: &str) -> anyhow::Result<Command> {
+    /// A command for `krake-node` with this configuration, in the site's network.
+    fn node_command(&self, site: &str, config: &Path) -> anyhow::Result<Command> {
         let mut command = match self.directory.require()?.host(site) {
             Some(host) => host.command(&self.programs.node)?,
             None => Command::new(&self.programs.node),
         };
-        command
-            .arg("--config")
-            .arg(self.directory.node_config(site));
+        command.arg("--config").arg(config);
         Ok(command)
     }
 
     /// Makes the port of a server reachable from the machine, if its site has a network of its own.
-    fn start_relay(&self, site: &str, server: (ProcessId, u16)) -> anyhow::Result<()> {
+    fn start_relay(
+        &self,
+        site: &str,
+        server: (ProcessId, u16),
+        protocol: Protocol,
+    ) -> anyhow::Result<()> {
         if self.kube != KubeKind::Containers {
             return Ok(());
         }
@@ -192,9 +202,13 @@ impl Starter {
                 .zip(state.network.as_mut())
                 .context("the site has no network")?;
             network.relays.retain(|relay| relay.is_alive());
-            network
-                .relays
-                .push(relay::start(host, &self.programs.testnet, server, &log)?);
+            network.relays.push(relay::start(
+                host,
+                &self.programs.testnet,
+                server,
+                protocol,
+                &log,
+            )?);
             Ok(())
         })
     }
@@ -216,6 +230,10 @@ impl Starter {
         self.directory.create(Some(name))?;
         self.directory.create_socket_directory(name)?;
         let config = node_config(&self.directory, site, state)?;
+        if let Some(own) = &site.gateway {
+            let config = gateway::config(&config, site, own, state)?;
+            write_private(&self.directory.gateway_config(name), config.as_bytes())?;
+        }
         write_private(&self.directory.node_config(name), config.as_bytes())
     }
 
@@ -287,7 +305,7 @@ impl Starter {
                 let note = |processes: &_| self.note_cluster(name, processes);
                 let cluster = RealCluster::start_with(assets, &dir, name, capacity, note).await?;
                 cluster.detach();
-                Ok(())
+                self.start_pod_proxy(site).await
             }
             KubeKind::Embedded => self.start_embedded(site).await,
             KubeKind::Containers => self.start_containers(site).await,
@@ -307,7 +325,7 @@ impl Starter {
         };
         let first = cluster.start(tools, &self.programs.node)?;
         self.note_cluster(name, &[("cluster".to_owned(), first)])?;
-        self.start_relay(name, (first, port))?;
+        self.start_relay(name, (first, port), Protocol::Tcp)?;
         cluster.ready(first).await
     }
 
@@ -344,7 +362,7 @@ impl Starter {
             pods,
             gpus,
         } = &site.profile.capacity;
-        let arguments = [
+        let mut arguments = vec![
             "embedded-cluster".to_owned(),
             format!("--dir={}", dir.display()),
             format!("--listen=127.0.0.1:{port}"),
@@ -353,6 +371,10 @@ impl Starter {
             format!("--pods={pods}"),
             format!("--gpus={gpus}"),
         ];
+        if let Some(port) = site.gateway.map(|gateway| gateway.pod_proxy_port) {
+            require_free(port, name, "pods").await?;
+            arguments.push(format!("--pod-proxy={}", gateway::loopback(port)));
+        }
         let process = process::spawn_detached(&self.programs.testnet, &arguments, &[], &log)?;
         self.note_cluster(name, &[("embedded".to_owned(), process)])?;
         let kubeconfig = self.directory.kubeconfig(name);
@@ -379,7 +401,8 @@ impl Starter {
 
     /// Runs `krake-node` for a command that ends, `init` or `join`.
     async fn run_node(&self, site: &str, arguments: &[&str]) -> anyhow::Result<()> {
-        let mut command = tokio::process::Command::from(self.node_command(site)?);
+        let command = self.node_command(site, &self.directory.node_config(site))?;
+        let mut command = tokio::process::Command::from(command);
         command
             .args(arguments)
             .stdin(Stdio::null())
@@ -444,14 +467,14 @@ impl Starter {
         require_free(site.api_port, name, "API").await?;
         require_free(site.peer_port, name, "peers").await?;
         let log = self.directory.node_log(name);
-        let mut command = self.node_command(name)?;
+        let mut command = self.node_command(name, &self.directory.node_config(name))?;
         command.arg("run");
         let process = process::detach(command, Stdio::null(), &log)?;
         self.directory.update(|state| {
             state.site_mut(name)?.node = Some(process);
             Ok(())
         })?;
-        self.start_relay(name, (process, site.api_port))?;
+        self.start_relay(name, (process, site.api_port), Protocol::Tcp)?;
         let client = self.client(name)?;
         let what = format!("the node of {name}");
         self.wait_ready(process, &what, &log, async || {
@@ -480,7 +503,7 @@ impl Starter {
         &self,
         process: ProcessId,
         what: &str,
-        log: &std::path::Path,
+        log: &Path,
         ready: impl AsyncFn() -> bool,
     ) -> anyhow::Result<()> {
         let patience = self.patience();
@@ -527,14 +550,11 @@ async fn require_free(port: u16, site: &str, what: &str) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
-    use std::path::Path;
 
     use super::*;
-    use crate::state::Wish;
+    use crate::state::{Gateway, Wish};
 
-    #[test]
-    fn a_node_accepts_its_configuration() {
-        let directory = Directory::new(Path::new("/net")).unwrap();
+    fn state() -> State {
         let sites: Vec<SiteState> = crate::profile::profiles(3)
             .into_iter()
             .map(|profile| SiteState {
@@ -546,14 +566,51 @@ mod tests {
                 node: None,
                 cluster: Vec::new(),
                 guard: None,
+                gateway: None,
                 blocked: BTreeSet::new(),
             })
             .collect();
         let settings = BTreeMap::from([
             ("defaults.detect_after".to_owned(), "5s".to_owned()),
             ("capacity.pods".to_owned(), "7".to_owned()),
+            ("gateway.zone".to_owned(), "example.org".to_owned()),
         ]);
-        let state = State::new(KubeKind::Embedded, 4, settings, sites);
+        State::new(KubeKind::Embedded, 4, settings, sites)
+    }
+
+    #[test]
+    fn a_gateway_gets_the_nodes_configuration_and_its_own_table() {
+        let (directory, state) = (Directory::new(Path::new("/net")).unwrap(), state());
+        let node = node_config(&directory, &state.sites[1], &state).unwrap();
+        let own_table = |dials_out| {
+            let own = Gateway {
+                link_port: 0x5001,
+                http_port: 20_005,
+                tls_port: 20_006,
+                dns_port: 20_007,
+                pod_proxy_port: 20_008,
+                dials_out,
+                process: None,
+            };
+            let text = gateway::config(&node, &state.sites[1], &own, &state).unwrap();
+            let mut table: Table = text.parse().unwrap();
+            let own = table.remove("gateway").unwrap();
+            assert_eq!(table, node.parse().unwrap());
+            own
+        };
+        let public = own_table(false);
+        assert_eq!(public["http"][0].as_str(), Some("127.0.0.1:20005"));
+        assert_eq!(public["tcp"].as_str(), Some("127.77.80.1:19000-19099"));
+        assert_eq!(public["zone"].as_str(), Some("example.org"));
+        let hidden = own_table(true);
+        assert_eq!(hidden["listen"], Value::Array(Vec::new()));
+        assert_eq!(hidden.get("tcp"), None);
+        assert_eq!(hidden["pods"].as_str(), Some("127.77.80.1:10000-18999"));
+    }
+
+    #[test]
+    fn a_node_accepts_its_configuration() {
+        let (directory, state) = (Directory::new(Path::new("/net")).unwrap(), state());
         let text = node_config(&directory, &state.sites[1], &state).unwrap();
         let table: Table = text.parse().unwrap();
         assert_eq!(table["site"]["name"].as_str(), Some("stockholm"));

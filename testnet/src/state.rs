@@ -5,7 +5,8 @@
 //! DIR/lock              held while state.json is changed
 //! DIR/krakectl.toml     context `testnet` for krakectl
 //! DIR/day.json, day.log the day that is played, and where applications ran in each hour
-//! DIR/sites/NAME/       node.toml, node.log, api.kubeconfig, data/ (of the node), cluster/
+//! DIR/sites/NAME/       node.toml, node.log, api.kubeconfig, data/ (of the node), cluster/,
+//!                       gateway.toml, gateway.log
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +78,25 @@ pub struct Component {
     pub process: ProcessId,
 }
 
+/// The gateway of a site. Its ports are reserved on the machine's loopback address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gateway {
+    /// Port for other gateways.
+    pub link_port: u16,
+    /// Public port for HTTP.
+    pub http_port: u16,
+    /// Public port for TLS.
+    pub tls_port: u16,
+    /// Public port for DNS.
+    pub dns_port: u16,
+    /// Port at which the cluster answers for its simulated pods.
+    pub pod_proxy_port: u16,
+    /// Whether it only dials out, without public ports or one for other gateways.
+    pub dials_out: bool,
+    /// Its process when it was last started.
+    pub process: Option<ProcessId>,
+}
+
 /// A site of the testnet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct SiteState {
@@ -97,6 +117,9 @@ pub struct SiteState {
     /// The guard of the cluster when it was last started.
     #[serde(default)]
     pub guard: Option<ProcessId>,
+    /// The gateway, if the site has one.
+    #[serde(default)]
+    pub gateway: Option<Gateway>,
     /// Sites from which this one is cut off.
     pub blocked: BTreeSet<String>,
 }
@@ -108,6 +131,7 @@ impl SiteState {
         self.node
             .into_iter()
             .chain(self.guard)
+            .chain(self.gateway_process())
             .chain(cluster)
             .filter(|process| process.is_alive())
             .collect()
@@ -117,6 +141,16 @@ impl SiteState {
     pub fn cluster_alive(&self) -> Vec<ProcessId> {
         let cluster = self.cluster.iter().map(|component| component.process);
         cluster.filter(|process| process.is_alive()).collect()
+    }
+
+    /// The process of its gateway when it was last started.
+    pub fn gateway_process(&self) -> Option<ProcessId> {
+        self.gateway?.process
+    }
+
+    /// Whether it has a gateway that does not run.
+    pub fn gateway_is_down(&self) -> bool {
+        self.gateway.is_some() && !self.gateway_process().is_some_and(ProcessId::is_alive)
     }
 
     /// Whether its node runs.
@@ -145,6 +179,9 @@ pub struct State {
     /// The network of sites with containers, when it was last created.
     #[serde(default)]
     pub network: Option<Network>,
+    /// Whether the user wants gateways; `None` if no start has said so.
+    #[serde(default)]
+    pub gateways: Option<bool>,
 }
 
 impl State {
@@ -164,6 +201,7 @@ impl State {
             holder: None,
             day: None,
             network: None,
+            gateways: None,
         }
     }
 
@@ -301,6 +339,21 @@ impl Directory {
     /// The log of a site's node.
     pub fn node_log(&self, site: &str) -> PathBuf {
         self.site(site).join("node.log")
+    }
+
+    /// The configuration of a site's gateway.
+    pub fn gateway_config(&self, site: &str) -> PathBuf {
+        self.site(site).join("gateway.toml")
+    }
+
+    /// The log of a site's gateway.
+    pub fn gateway_log(&self, site: &str) -> PathBuf {
+        self.site(site).join("gateway.log")
+    }
+
+    /// Whether a site has left the federation.
+    pub fn has_left(&self, site: &str) -> bool {
+        self.data(site).join("left").exists()
     }
 
     /// The kubeconfig for the API of a site's node.
@@ -546,6 +599,7 @@ mod tests {
                 node: None,
                 cluster: Vec::new(),
                 guard: None,
+                gateway: None,
                 blocked: BTreeSet::new(),
             })
             .collect();

@@ -3,6 +3,7 @@
 mod containers;
 mod faults;
 mod form;
+mod gateways;
 mod prepare;
 
 use std::collections::BTreeMap;
@@ -15,14 +16,15 @@ use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use self::prepare::prepare;
+pub use self::gateways::demo_host;
+use self::prepare::{assign_gateways, prepare};
 use crate::client::NodeClient;
 use crate::day::{Day, Table};
 use crate::process::{self, ProcessId};
 use crate::profile::{Profile, SITES_MAX, profiles};
 use crate::programs::{Programs, ensure_programs};
 use crate::progress::Progress;
-use crate::site::Starter;
+use crate::site::{GatewayAddresses, Starter};
 use crate::state::{Directory, KubeKind, SiteState, State, Wish};
 
 /// The default number of sites.
@@ -50,6 +52,10 @@ pub struct UpOptions {
     pub shards: Option<u16>,
     /// Configuration of all nodes, such as `defaults.detect_after` = `5s`.
     pub settings: BTreeMap<String, String>,
+    /// Whether the sites have gateways. If `None`, as in the existing testnet, or none.
+    pub gateways: Option<bool>,
+    /// The sites whose gateways only dial out. If empty, those of the existing testnet.
+    pub dial_out: Vec<String>,
     /// Deploy the demo application, and wait until it is ready.
     pub demo: bool,
     /// Values of metrics over a day, and the time in which they are played.
@@ -59,7 +65,7 @@ pub struct UpOptions {
 }
 
 impl UpOptions {
-    /// Options for five sites with embedded Kubernetes in `dir`.
+    /// Options for five sites with embedded Kubernetes and without gateways in `dir`.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),
@@ -67,6 +73,8 @@ impl UpOptions {
             kube: None,
             shards: None,
             settings: BTreeMap::new(),
+            gateways: None,
+            dial_out: Vec::new(),
             demo: false,
             day: None,
             progress: Progress::default(),
@@ -110,6 +118,9 @@ pub struct Site {
     /// The address of a site with containers, in the network between the sites.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<Ipv4Addr>,
+    /// The public addresses of its gateway. A gateway that only dials out has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<GatewayAddresses>,
 }
 
 /// A federation on this machine.
@@ -137,6 +148,7 @@ impl Testnet {
         let mut day = None;
         let state = directory.claim(|before| {
             let mut state = prepare(&directory, before, &options)?;
+            assign_gateways(&directory, &mut state, &options, || programs.has_gateway())?;
             if let Some((table, length)) = &options.day {
                 let sites: Vec<&Profile> = state.sites.iter().map(|site| &site.profile).collect();
                 day = Some(Day::new(table, &sites, *length)?);
@@ -342,7 +354,7 @@ pub async fn down(directory: &Directory) -> anyhow::Result<Stopped> {
 pub struct Death {
     /// Name of the site.
     pub site: String,
-    /// `node`, or a component of the cluster.
+    /// `node`, `gateway`, or a component of the cluster.
     pub component: String,
     /// Identity of the process.
     pub process: ProcessId,
@@ -377,6 +389,9 @@ pub fn logs(directory: &Directory, site: &SiteState) -> BTreeMap<String, PathBuf
         })
         .collect();
     logs.insert("node".to_owned(), directory.node_log(name));
+    if site.gateway.is_some() {
+        logs.insert("gateway".to_owned(), directory.gateway_log(name));
+    }
     logs
 }
 
@@ -394,10 +409,20 @@ fn deaths(directory: &Directory, state: &State) -> Vec<Death> {
         let guard = site.guard.filter(|_| !cluster.is_empty());
         let guard = guard.map(|guard| ("guard".to_owned(), guard));
         let cluster = cluster.iter().map(|c| (c.name.clone(), c.process));
-        for (component, process) in node.into_iter().chain(guard).chain(cluster) {
+        let runs = matches!(
+            site.wish,
+            Wish::Running | Wish::NodeKilled | Wish::ClusterKilled
+        );
+        let gateway = site
+            .gateway_process()
+            .filter(|_| runs && !directory.has_left(name));
+        let gateway = gateway.map(|gateway| ("gateway".to_owned(), gateway));
+        for (component, process) in node.into_iter().chain(guard).chain(cluster).chain(gateway) {
             if !process.is_alive() {
                 let log = if component == "node" {
                     directory.node_log(name)
+                } else if component == "gateway" {
+                    directory.gateway_log(name)
                 } else {
                     directory
                         .cluster(name)
@@ -432,6 +457,7 @@ pub fn sites(directory: &Directory, state: &State) -> Vec<Site> {
             data_dir: directory.data(name),
             log: directory.node_log(name),
             address: state.host(name).map(crate::containers::Host::address),
+            gateway: GatewayAddresses::of(site, state),
         }
     };
     state.sites.iter().map(site).collect()

@@ -247,6 +247,77 @@ async fn many_sites_on_one_machine_form_a_federation() {
     assert_eq!(left_behind(&dir), Vec::<String>::new());
 }
 
+/// The page at a URL of the zone `localhost`, if a gateway answers with one.
+async fn page(url: &str) -> Option<String> {
+    let client = reqwest::Client::builder()
+        .tls_certs_only([])
+        .no_proxy()
+        .resolve("shop.default.localhost", ([127, 0, 0, 1], 0).into())
+        .timeout(SOON)
+        .build()
+        .unwrap();
+    let answer = client.get(url).send().await.ok()?;
+    answer.error_for_status().ok()?.text().await.ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_demo_answers_at_the_url_of_the_first_screen() {
+    let _shared = MACHINE.read().await;
+    let progress = Progress::default();
+    krake_testnet::programs::ensure_programs(&progress)
+        .await
+        .unwrap();
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path().join("net");
+    let _down = Down(&dir);
+    let arguments = "up --sites 3 --shards 2 --demo --detach --dial-out stockholm";
+    let up = run(&dir, &arguments.split(' ').collect::<Vec<_>>());
+    assert!(up.status.success(), "{}", text(&up.stderr));
+    let directory = Directory::new(&dir).unwrap();
+    let testnet = Testnet::open(directory.clone(), &progress).await.unwrap();
+    let port = testnet.gateway("dresden").unwrap().http.port();
+    let url = format!("http://shop.default.localhost:{port}");
+    let screen = text(&up.stdout);
+    let first = format!("  1 while sleep 1; do curl -sS {url} ");
+    assert!(screen.contains(&first), "{screen}");
+
+    // The application answers from a site that only dials out.
+    assert!(testnet.gateway("stockholm").is_err());
+    let first = page(&url).await.unwrap();
+    assert!(
+        first.starts_with("This page is simulated: pod shop-"),
+        "{first}"
+    );
+    assert!(first.contains("at site stockholm, port 8080"), "{first}");
+
+    // A gateway outlives its node, and ends with its site.
+    let gateway_of = |site: &str| {
+        let state = directory.require().unwrap();
+        state.site(site).unwrap().gateway_process().unwrap()
+    };
+    let (dresden, paris) = (gateway_of("dresden"), gateway_of("paris"));
+    testnet.kill("dresden", true).await.unwrap();
+    assert!(page(&url).await.is_some());
+    testnet.restart("dresden").await.unwrap();
+    assert!(dresden.is_alive());
+    testnet.kill("paris", false).await.unwrap();
+    assert!(!paris.is_alive());
+    testnet.restart("paris").await.unwrap();
+    assert!(gateway_of("paris").is_alive());
+    testnet.restart_gateway("dresden").await.unwrap();
+    assert!(!dresden.is_alive());
+
+    // The suggested metric changes the site on the page.
+    testnet.metric("stockholm", "carbon", 900.0).await.unwrap();
+    until("another site answers", async || {
+        page(&url).await.filter(|page| !page.contains("stockholm"))
+    })
+    .await;
+    assert_eq!(testnet.unexpected_deaths().unwrap(), []);
+    testnet.down().await.unwrap();
+    assert_eq!(left_behind(&dir), Vec::<String>::new());
+}
+
 fn program(dir: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_krake-testnet"));
     command
@@ -317,6 +388,10 @@ fn the_program_says_one_json_object_and_cleans_up() {
         let path = Path::new(site[file].as_str().unwrap());
         assert!(path.exists(), "{file}: {}", path.display());
     }
+    for port in ["http", "tls", "dns"] {
+        let address = site["gateway"][port].as_str().unwrap();
+        assert!(address.starts_with("127.0.0.1:"), "{port}: {address}");
+    }
     let pid = u32::try_from(site["pid"].as_u64().unwrap()).unwrap();
     assert!(ProcessId::of(pid).is_some_and(ProcessId::is_alive));
     assert!(!site["kube_pids"].as_array().unwrap().is_empty());
@@ -347,6 +422,8 @@ fn the_program_says_one_json_object_and_cleans_up() {
     assert_eq!(usage.status.code(), Some(2));
     let logs = run(&dir, &["logs", "dresden"]);
     assert!(text(&logs.stdout).contains("the node runs"));
+    let logs = run(&dir, &["logs", "dresden", "--component", "gateway"]);
+    assert!(logs.status.success(), "{}", text(&logs.stderr));
 
     let down = run(&dir, &["down", "--purge"]);
     assert!(down.status.success(), "{}", text(&down.stderr));
@@ -385,7 +462,7 @@ fn an_interrupt_stops_everything_at_any_time() {
         if name == "down" {
             let down = run(&dir, &["down"]);
             let told = text(&down.stdout);
-            assert!(told.starts_with("stopped 3 processes of "), "{told}");
+            assert!(told.starts_with("stopped 4 processes of "), "{told}");
         } else {
             let holder = ProcessId::of(up.id()).unwrap();
             assert!(holder.signal(nix::sys::signal::Signal::SIGINT));

@@ -6,8 +6,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use krake_testnet::embedded;
 use krake_testnet::state::KubeKind;
+use krake_testnet::{embedded, pod_proxy};
 
 use super::output::Output;
 
@@ -96,10 +96,13 @@ pub enum Command {
     /// Run the embedded Kubernetes of one site in the foreground
     #[command(hide = true)]
     EmbeddedCluster(embedded::Options),
+    /// Answer for the simulated pods of one site in the foreground
+    #[command(hide = true)]
+    PodProxy(pod_proxy::Options),
     /// Play the day of a running testnet
     #[command(hide = true)]
     PlayDay,
-    /// Pass on the connections of the socket at the standard input
+    /// Pass on the connections or datagrams of the socket at the standard input
     #[command(hide = true)]
     Relay {
         /// The process with which the relay ends
@@ -129,6 +132,15 @@ pub struct UpArguments {
     /// The Kubernetes of the sites [default: embedded, or as in DIR]
     #[arg(long, value_enum)]
     pub kube: Option<KubeKind>,
+    /// Start no gateways; later starts in DIR keep this choice
+    #[arg(long, overrides_with = "gateways")]
+    pub no_gateways: bool,
+    /// Start a gateway at every site; this is the default, unless DIR had --no-gateways
+    #[arg(long)]
+    pub gateways: bool,
+    /// Let the gateway of this site only dial out, as behind NAT; repeatable [default: as in DIR]
+    #[arg(long, value_name = "SITE")]
+    pub dial_out: Vec<String>,
     /// Number of shards of the catalog; it cannot be changed later [default: 16]
     #[arg(long, value_name = "N")]
     pub shards: Option<u16>,
@@ -152,7 +164,7 @@ pub struct LogsArguments {
     /// Keep printing new lines until Ctrl-C
     #[arg(short, long)]
     pub follow: bool,
-    /// Component whose log is shown: node, embedded, etcd, kube-apiserver, …
+    /// Component whose log is shown: node, gateway, embedded, etcd, kube-apiserver, …
     #[arg(long, default_value = "node")]
     pub component: String,
     /// Number of lines to show from the end of the log
@@ -163,14 +175,14 @@ pub struct LogsArguments {
 /// `chaos …`
 #[derive(Debug, Subcommand)]
 pub enum Chaos {
-    /// Kill the node and the cluster of a site, as a power failure would
+    /// Kill the node, the gateway and the cluster of a site, as a power failure would
     Kill {
         /// Name of the site
         site: String,
-        /// Kill only the node; its cluster keeps running
+        /// Kill only the node; its cluster and gateway keep running
         #[arg(long)]
         node_only: bool,
-        /// Kill only the cluster; its node keeps running
+        /// Kill only the cluster; its node and gateway keep running
         #[arg(long, conflicts_with = "node_only")]
         cluster_only: bool,
     },

@@ -10,11 +10,11 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use clap::Parser;
 use krake_testnet::progress::Progress;
 use krake_testnet::state::Directory;
-use krake_testnet::{Testnet, containers, embedded, kube};
+use krake_testnet::{Testnet, containers, embedded, kube, pod_proxy};
 
 use arguments::{Arguments, Chaos, Command};
 use output::print;
@@ -38,19 +38,18 @@ pub fn main() -> ExitCode {
 }
 
 async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    if let Command::EmbeddedCluster(options) = arguments.command {
+    if let Command::EmbeddedCluster(_) | Command::PodProxy(_) = arguments.command {
         tracing_subscriber::fmt()
             .with_writer(std::io::stderr)
             .with_ansi(false)
             // The error would go to the same broken stream, and panic.
             .log_internal_errors(false)
             .init();
-        embedded::run(options).await?;
-        return Ok(ExitCode::SUCCESS);
     }
     let directory = Directory::new(&arguments.dir)?;
     match arguments.command {
-        Command::EmbeddedCluster(_) => bail!("handled above"),
+        Command::EmbeddedCluster(options) => embedded::run(options).await?,
+        Command::PodProxy(options) => pod_proxy::run(options).await?,
         Command::Up(options) => return up::up(directory, options).await,
         Command::PlayDay => krake_testnet::day::play(&directory, print).await?,
         Command::Status { output } => status::status(&directory, output).await?,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, TableStyle};
+use krake_testnet::GatewayAddresses;
 use krake_testnet::client::NodeClient;
 use krake_testnet::state::{Directory, SiteState, State, Wish};
 use serde_json::{Value, json};
@@ -112,10 +113,11 @@ impl View {
 
 /// A word for the state of a site's processes.
 fn doing(directory: &Directory, site: &SiteState) -> &'static str {
-    let has_left = || directory.data(&site.profile.name).join("left").exists();
+    let has_left = || directory.has_left(&site.profile.name);
     let cluster_runs = !site.cluster.is_empty() && site.cluster_alive().len() == site.cluster.len();
     match (site.wish, site.node_alive(), cluster_runs) {
         (Wish::Paused, _, _) => "paused",
+        (_, true, true) if site.gateway_is_down() => "gateway down",
         (_, true, true) => "running",
         (Wish::Killed, false, _) => "killed",
         (Wish::NodeKilled, false, true) => "node killed",
@@ -140,7 +142,7 @@ pub fn plain_table() -> Table {
 /// The table of sites.
 pub fn site_table(directory: &Directory, state: &State, view: &View) -> String {
     let mut table = plain_table();
-    table.set_header([
+    let header = [
         "SITE",
         "PLACE",
         "OPERATOR",
@@ -151,7 +153,9 @@ pub fn site_table(directory: &Directory, state: &State, view: &View) -> String {
         "FREE",
         "STATE",
         "APPS",
-    ]);
+    ];
+    let has_gateways = state.sites.iter().any(|site| site.gateway.is_some());
+    table.set_header(header.into_iter().chain(has_gateways.then_some("GATEWAY")));
     for column in 3..=6 {
         if let Some(column) = table.column_mut(column) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -164,6 +168,12 @@ pub fn site_table(directory: &Directory, state: &State, view: &View) -> String {
             let value = profile.metrics.get(metric);
             value.map_or_else(String::new, |value| format!("{value:.digits$}"))
         };
+        let gateway = site
+            .gateway
+            .map(|_| match GatewayAddresses::of(site, state) {
+                Some(addresses) => addresses.http.to_string(),
+                None => "dials out".to_owned(),
+            });
         let state = match (doing(directory, site), view.seen(name)) {
             ("running", seen) => seen,
             (doing, seen) => format!("{seen} ({doing})"),
@@ -174,7 +184,7 @@ pub fn site_table(directory: &Directory, state: &State, view: &View) -> String {
             let others: Vec<&str> = site.blocked.iter().map(String::as_str).collect();
             format!(", cut off from {}", others.join(" "))
         };
-        table.add_row([
+        let row = [
             name.clone(),
             format!("{} {}", profile.place, profile.country),
             profile.operator.clone(),
@@ -185,7 +195,8 @@ pub fn site_table(directory: &Directory, state: &State, view: &View) -> String {
             view.free(name),
             format!("{state}{cut_off}"),
             view.apps_at(name).join(", "),
-        ]);
+        ];
+        table.add_row(row.into_iter().chain(gateway));
     }
     let lines = table.lines().map(|line| line.trim_end().to_owned());
     lines.collect::<Vec<_>>().join("\n")

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use krake_testnet::containers::IMAGE;
 use krake_testnet::day::{Table, WINTER};
 use krake_testnet::state::{Directory, KubeKind, State, Wish};
-use krake_testnet::{Testnet, UpOptions};
+use krake_testnet::{GatewayAddresses, Testnet, UpOptions, demo_host};
 use serde_json::{Value, json};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -56,7 +56,12 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         .day
         .map(|file| read_day(file.as_deref()))
         .transpose()?;
+    let before = directory.load()?;
+    let had_gateways = before.as_ref().and_then(|state| state.gateways);
+    let wants_gateways = arguments.gateways || had_gateways.unwrap_or(true);
     let mut options = UpOptions {
+        gateways: Some(wants_gateways && !arguments.no_gateways),
+        dial_out: arguments.dial_out,
         day: day.clone().map(|day| (day, arguments.day_length)),
         kube: arguments.kube,
         shards: arguments.shards,
@@ -72,7 +77,7 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         "krake-testnet {} in {}{}",
         env!("CARGO_PKG_VERSION"),
         short(directory.path()),
-        match directory.load()? {
+        match before {
             Some(_) => ": restarting the existing testnet with its data (down --purge deletes it)",
             None => "",
         }
@@ -229,23 +234,28 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
         site_table(directory, state, &view),
         String::new(),
     ];
-    let mut runs_at = None;
+    let (mut runs_at, mut url) = (None, None);
     if demo {
         let why = async {
             let founder = &state.sites.first()?.profile.name;
             let client = testnet.client(founder).ok()?;
-            client.get("/v1/why/default/shop").await.ok()
+            let app = "/apis/krake.dev/v1/namespaces/default/applications/shop";
+            let app = client.get(app).await.unwrap_or_default();
+            Some((client.get("/v1/why/default/shop").await.ok()?, app))
         };
-        let why = why.await.unwrap_or_default();
+        let (why, app) = why.await.unwrap_or_default();
         lines.extend(because(&why));
         lines.push(String::new());
         runs_at = why["decision"]["chosen"]["site"]
             .as_str()
             .map(ToOwned::to_owned);
+        if app["spec"]["expose"].get(0).is_some() {
+            url = demo_url(state, runs_at.as_deref());
+        }
     }
     lines.extend(reach(directory, state, &words));
     lines.push(String::new());
-    lines.extend(try_next(state, &words, runs_at.as_deref()));
+    lines.extend(try_next(state, &words, runs_at.as_deref(), url.as_deref()));
     lines.push(String::new());
     lines.push(if detach {
         format!(
@@ -369,8 +379,19 @@ fn reach(directory: &Directory, state: &State, words: &Words) -> Vec<String> {
     lines
 }
 
+/// The URL of the demo application. If possible, it leads to the gateway of a site other than
+/// `runs_at`, because a suggested command kills that one.
+fn demo_url(state: &State, runs_at: Option<&str>) -> Option<String> {
+    let public = state.sites.iter().filter_map(|site| {
+        let is_killed = runs_at == Some(site.profile.name.as_str());
+        Some((is_killed, GatewayAddresses::of(site, state)?.http.port()))
+    });
+    let (_, port) = public.min_by_key(|(is_killed, _)| *is_killed)?;
+    Some(format!("http://{}:{port}", demo_host(state)))
+}
+
 /// Three commands to try, which work when pasted as they are.
-fn try_next(state: &State, words: &Words, runs_at: Option<&str>) -> Vec<String> {
+fn try_next(state: &State, words: &Words, runs_at: Option<&str>, url: Option<&str>) -> Vec<String> {
     let Words { testnet, krakectl } = words;
     let Some(site) = runs_at else {
         let (file, flags) = match state.kube {
@@ -397,9 +418,13 @@ fn try_next(state: &State, words: &Words, runs_at: Option<&str>) -> Vec<String> 
             ),
         ];
     };
-    let first = match state.host(site) {
-        Some(host) => format!("{testnet} exec -- curl {}:30080", host.address()),
-        None => format!("{krakectl} why shop"),
+    let first = match (url, state.host(site)) {
+        (Some(url), _) => format!(
+            "while sleep 1; do curl -sS {url} | head -1; done\n      \
+             Each answer names the site. Keep it running, and use another terminal for 2 and 3."
+        ),
+        (None, Some(host)) => format!("{testnet} exec -- curl {}:30080", host.address()),
+        (None, None) => format!("{krakectl} why shop"),
     };
     vec![
         "Three things to try:".to_owned(),
@@ -410,8 +435,7 @@ fn try_next(state: &State, words: &Words, runs_at: Option<&str>) -> Vec<String> 
         ),
         format!("      {krakectl} get apps -w"),
         format!("  3 {testnet} chaos kill {site}"),
-        "      The site fails, node and cluster. After about 20 s the app runs elsewhere."
-            .to_owned(),
+        "      The whole site fails. After about 20 s the app runs elsewhere.".to_owned(),
         format!(
             "      {testnet} chaos restart {site} brings the site back, and its old copy is removed."
         ),

@@ -4,19 +4,34 @@
 //! A socket stays in the network where it was created. The relay therefore runs on the host, and
 //! inherits a socket of the machine as its standard input.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use tokio::net::{TcpListener, TcpStream};
+use nix::sys::socket::{SockType, getsockopt, sockopt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use super::Host;
 use crate::process::{self, LOOK, ProcessId};
 
 /// How often a relay checks that its server still runs.
 const CHECK: Duration = Duration::from_millis(100);
+/// How long a relay waits for the answer to a datagram.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// The size of the largest datagram.
+const DATAGRAM_MAX: usize = 65_535;
+
+/// The protocol of a relayed port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    /// Connections.
+    Tcp,
+    /// Datagrams that get at most one answer each, as in DNS.
+    Udp,
+}
 
 /// Starts a relay to the port of `server`. It ends with the server, so that the port refuses
 /// connections again. `testnet` is the program `krake-testnet`.
@@ -27,21 +42,38 @@ pub fn start(
     host: Host,
     testnet: &Path,
     (server, port): (ProcessId, u16),
+    protocol: Protocol,
     log: &Path,
 ) -> anyhow::Result<ProcessId> {
-    let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-        .with_context(|| format!("cannot listen at port {port}"))?;
+    let address = (Ipv4Addr::LOCALHOST, port);
+    let socket = match protocol {
+        Protocol::Tcp => std::net::TcpListener::bind(address).map(OwnedFd::from),
+        Protocol::Udp => std::net::UdpSocket::bind(address).map(OwnedFd::from),
+    };
+    let socket = socket.with_context(|| format!("cannot listen at port {port}"))?;
     let mut command = host.command(testnet)?;
     command.args(["relay", &server.pid.to_string()]);
-    process::detach(command, OwnedFd::from(listener).into(), log)
+    process::detach(command, socket.into(), log)
 }
 
-/// Passes connections on until the process `server` has ended.
+/// Passes connections or datagrams on until the process `server` has ended.
 ///
 /// # Errors
 /// When the standard input is not a socket that listens.
 pub async fn run(server: u32) -> anyhow::Result<()> {
-    let listener = std::net::TcpListener::from(std::io::stdin().as_fd().try_clone_to_owned()?);
+    let socket = std::io::stdin().as_fd().try_clone_to_owned()?;
+    match getsockopt(&socket, sockopt::SockType)? {
+        SockType::Datagram => relay_datagrams(socket.into())?,
+        _ => relay_connections(socket.into())?,
+    }
+    let server = ProcessId::of(server);
+    while server.is_some_and(ProcessId::is_alive) {
+        tokio::time::sleep(CHECK).await;
+    }
+    Ok(())
+}
+
+fn relay_connections(listener: std::net::TcpListener) -> std::io::Result<()> {
     listener.set_nonblocking(true)?;
     let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
     tokio::spawn(async move {
@@ -59,9 +91,35 @@ pub async fn run(server: u32) -> anyhow::Result<()> {
             });
         }
     });
-    let server = ProcessId::of(server);
-    while server.is_some_and(ProcessId::is_alive) {
-        tokio::time::sleep(CHECK).await;
-    }
     Ok(())
+}
+
+fn relay_datagrams(socket: std::net::UdpSocket) -> std::io::Result<()> {
+    socket.set_nonblocking(true)?;
+    let (address, socket) = (socket.local_addr()?, Arc::new(UdpSocket::from_std(socket)?));
+    tokio::spawn(async move {
+        let mut buffer = vec![0; DATAGRAM_MAX];
+        loop {
+            let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
+                tokio::time::sleep(LOOK).await;
+                continue;
+            };
+            let (socket, question) = (Arc::clone(&socket), buffer[..length].to_vec());
+            tokio::spawn(async move {
+                let answer = ask(address, &question).await?;
+                socket.send_to(&answer, client).await
+            });
+        }
+    });
+    Ok(())
+}
+
+/// Sends a datagram from a socket of its own, so that the answer belongs to one client.
+async fn ask(server: SocketAddr, question: &[u8]) -> std::io::Result<Vec<u8>> {
+    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(question).await?;
+    let mut answer = Vec::with_capacity(DATAGRAM_MAX);
+    tokio::time::timeout(ANSWER_WITHIN, socket.recv_buf(&mut answer)).await??;
+    Ok(answer)
 }

@@ -423,11 +423,13 @@ impl Checks {
         // An update that omits assigned values keeps them.
         if let Some(old) = old {
             for field in ["clusterIP", "clusterIPs"] {
-                if let (None, Some(value)) = (object["spec"].get(field), old["spec"].get(field)) {
+                let is_omitted = object["spec"].get(field).is_none_or(|value| value == "");
+                if is_omitted && let Some(value) = old["spec"].get(field) {
                     object["spec"][field] = value.clone();
                 }
             }
             unchanged(kind, Some(old), object, &["/spec/clusterIP"])?;
+            drop_fields_of_old_type(old, object);
         }
         let others = self
             .store
@@ -456,7 +458,7 @@ impl Checks {
                 object["spec"][field] = value;
             }
         }
-        if matches!(text(object, "/spec/type"), "NodePort" | "LoadBalancer") {
+        if has_node_ports(object) {
             give_node_ports(kind, old, object, others.iter())?;
         }
         Ok(())
@@ -509,6 +511,37 @@ impl Checks {
             _ => {}
         }
         Ok(())
+    }
+}
+
+fn has_node_ports(service: &Value) -> bool {
+    matches!(text(service, "/spec/type"), "NodePort" | "LoadBalancer")
+}
+
+/// Removes the fields that a Service's new type does not have, and so frees its node ports. An
+/// apply leaves assigned values in place, because no manager owns them.
+fn drop_fields_of_old_type(old: &Value, object: &mut Value) {
+    let remove = |object: &mut Value, field: &str| {
+        object.as_object_mut().and_then(|map| map.remove(field));
+    };
+    let is_balanced = |service: &Value| text(service, "/spec/type") == "LoadBalancer";
+    if is_balanced(old) && !is_balanced(object) {
+        for field in [
+            "allocateLoadBalancerNodePorts",
+            "healthCheckNodePort",
+            "loadBalancerClass",
+        ] {
+            remove(&mut object["spec"], field);
+        }
+    }
+    if has_node_ports(old) && !has_node_ports(object) {
+        remove(&mut object["spec"], "externalTrafficPolicy");
+        let ports = object
+            .pointer_mut("/spec/ports")
+            .and_then(Value::as_array_mut);
+        for port in ports.into_iter().flatten() {
+            remove(port, "nodePort");
+        }
     }
 }
 
@@ -644,6 +677,22 @@ impl Admission for Checks {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_service_loses_its_node_ports_with_its_type() {
+        let service = |kind: &str| {
+            json!({"spec": {"type": kind, "externalTrafficPolicy": "Local",
+                "ports": [{"port": 80, "nodePort": 30_080}]}})
+        };
+        let changed = |kind: &str| {
+            let mut object = service(kind);
+            drop_fields_of_old_type(&service("LoadBalancer"), &mut object);
+            object
+        };
+        assert_eq!(changed("NodePort"), service("NodePort"));
+        let plain = json!({"spec": {"type": "ClusterIP", "ports": [{"port": 80}]}});
+        assert_eq!(changed("ClusterIP"), plain);
+    }
 
     #[test]
     fn names_and_labels_follow_kubernetes() {

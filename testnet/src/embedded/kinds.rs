@@ -38,6 +38,7 @@ fn kind(names: &Names, schema: Value, columns: Vec<Column>) -> Kind {
             | "ServiceAccount"
             | "Event"
             | "Endpoints"
+            | "EndpointSlice"
             | "NetworkPolicy"
             | "Role"
             | "RoleBinding"
@@ -98,6 +99,7 @@ const fn cluster_wide(
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const NETWORK: &str = "networking.k8s.io";
+const DISCOVERY: &str = "discovery.k8s.io";
 
 fn core() -> Vec<Kind> {
     let simple = schemas::plain;
@@ -207,6 +209,11 @@ fn others() -> Vec<Kind> {
             columns::ingress(),
         ),
         kind(
+            &names(DISCOVERY, "v1", "EndpointSlice", "endpointslices", &[]),
+            simple(),
+            age(),
+        ),
+        kind(
             &names(
                 NETWORK,
                 "v1",
@@ -285,6 +292,7 @@ pub(crate) fn is_builtin_group(group: &str) -> bool {
         "" | "apps"
             | "batch"
             | NETWORK
+            | DISCOVERY
             | "policy"
             | "autoscaling"
             | RBAC

@@ -48,6 +48,7 @@ use tokio_util::sync::CancellationToken;
 use self::admission::Checks;
 use self::controller::Controller;
 use self::journal::FileJournal;
+use crate::pod_proxy;
 
 /// The Kubernetes version that the API reports.
 pub(crate) const VERSION: &str = "v1.33.0";
@@ -79,6 +80,9 @@ pub struct Options {
     /// nvidia.com/gpu
     #[arg(long, default_value_t = 0)]
     pub gpus: u64,
+    /// Address of an HTTP proxy that answers for the simulated pods
+    #[arg(long)]
+    pub pod_proxy: Option<SocketAddr>,
 }
 
 /// Serves until SIGTERM or SIGINT.
@@ -146,7 +150,21 @@ pub async fn serve(options: Options, stop: CancellationToken) -> anyhow::Result<
         waiting: Waiting::default(),
     });
     let controller = tokio::spawn(Controller::new(store, registry).run());
-    let served = server::serve(&dir, listener, address, service, stop).await;
+    let pods = async {
+        let Some(listen) = options.pod_proxy else {
+            return std::future::pending().await;
+        };
+        let options = pod_proxy::Options {
+            site: server::site_of(&dir),
+            kubeconfig: dir.join("kubeconfig"),
+            listen,
+        };
+        pod_proxy::run(options).await
+    };
+    let served = tokio::select! {
+        served = server::serve(&dir, listener, address, service, stop) => served,
+        failed = pods => failed,
+    };
     controller.abort();
     served
 }

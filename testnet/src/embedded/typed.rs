@@ -5,8 +5,8 @@
 
 use k8s_openapi::api::{
     apps::v1 as apps, autoscaling::v2 as autoscaling, batch::v1 as batch,
-    coordination::v1 as coordination, core::v1 as core, networking::v1 as networking,
-    policy::v1 as policy, rbac::v1 as rbac,
+    coordination::v1 as coordination, core::v1 as core, discovery::v1 as discovery,
+    networking::v1 as networking, policy::v1 as policy, rbac::v1 as rbac,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1 as extensions;
 use krake_kube_api::{ApiError, Cause, Kind};
@@ -31,6 +31,7 @@ fn round_trip(kind: &Kind, object: &Value) -> Option<Result<Value, String>> {
         "PersistentVolumeClaim" => through::<core::PersistentVolumeClaim>(object),
         "Event" => through::<core::Event>(object),
         "Endpoints" => through::<core::Endpoints>(object),
+        "EndpointSlice" => through::<discovery::EndpointSlice>(object),
         "Deployment" => through::<apps::Deployment>(object),
         "ReplicaSet" => through::<apps::ReplicaSet>(object),
         "StatefulSet" => through::<apps::StatefulSet>(object),

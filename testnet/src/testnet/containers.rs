@@ -5,17 +5,21 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, bail};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{DEMO, Testnet};
+use super::Testnet;
 use crate::containers::{self, Host, Network, Tools, WEB_SERVER};
 use crate::state::{State, Wish};
 
-/// The demo application with a web server whose image the clusters have.
-pub(super) fn demo() -> anyhow::Result<String> {
-    let mut app: Value = serde_saphyr::from_str(DEMO)?;
-    app["spec"]["source"]["manifests"] = serde_saphyr::from_multiple::<Value>(WEB_SERVER)?.into();
-    Ok(app.to_string())
+/// The manifests of the demo application: a web server whose image the clusters have, and the
+/// Service `shop`, which gives it the same host name as in other testnets.
+pub(super) fn demo_manifests() -> anyhow::Result<Value> {
+    let mut manifests = serde_saphyr::from_multiple::<Value>(WEB_SERVER)?;
+    manifests.push(json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"name": "shop"},
+        "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]},
+    }));
+    Ok(manifests.into())
 }
 
 impl Testnet {

@@ -22,7 +22,7 @@ const READY_WITHIN: Duration = Duration::from_secs(20);
 const DYING: Duration = Duration::from_millis(500);
 
 impl Testnet {
-    /// Kills the node and cluster of a site, as a power failure would, or only the node.
+    /// Kills all processes of a site, as a power failure would, or only the node.
     ///
     /// # Errors
     /// When there is no such site, or none of its processes run.
@@ -50,7 +50,7 @@ impl Testnet {
         Ok(())
     }
 
-    /// Kills the cluster of a site, and leaves its node running.
+    /// Kills the cluster of a site, and leaves its node and gateway running.
     ///
     /// # Errors
     /// When there is no such site, or its cluster does not run.
@@ -75,7 +75,7 @@ impl Testnet {
         Ok(())
     }
 
-    /// Restarts a killed site, first the cluster and then the node, and waits until the node
+    /// Restarts a killed site, in the order cluster, node, gateway, and waits until the node
     /// answers. It then waits a while until the node is ready, and returns whether it is. A node is
     /// not ready while its groups have no majority, or their leaders are behind a partition.
     ///
@@ -88,11 +88,13 @@ impl Testnet {
             bail!("{site} is paused; continue it with chaos resume {site}");
         }
         let expected = match state.kube {
-            KubeKind::Real => 5,
+            // With a gateway, one more process answers for the pods.
+            KubeKind::Real => 5 + usize::from(before.gateway.is_some()),
             KubeKind::Embedded | KubeKind::Containers => 1,
         };
         let cluster_runs = before.cluster_alive().len() == expected;
         if cluster_runs
+            && !before.gateway_is_down()
             && let Some(node) = before.node
             && !node.gone_within(DYING).await
         {
@@ -109,6 +111,9 @@ impl Testnet {
             }
             if !before.node_alive() {
                 self.starter.start_node(&before).await?;
+            }
+            if before.gateway_is_down() {
+                self.starter.start_gateway(&before).await?;
             }
             Ok(())
         };

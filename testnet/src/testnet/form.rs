@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use futures::future::{try_join, try_join_all};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
 use super::{CONTEXT, DEMO, Testnet, UpOptions, is_ready};
@@ -77,8 +77,15 @@ impl Testnet {
                 self.directory.path().display()
             )
         })??;
+        let has_gateways = self.has_gateways(state).await?;
+        if has_gateways {
+            self.until_linked(state).await?;
+        }
         if options.demo {
-            self.deploy_demo().await?;
+            self.deploy_demo(has_gateways).await?;
+            if has_gateways {
+                self.until_demo_answers(state).await?;
+            }
         }
         if day.is_some() {
             self.start_day()?;
@@ -180,6 +187,7 @@ impl Testnet {
             let _turn = parts.starts.acquire().await?;
             starter.start_node(site).await?
         };
+        starter.start_gateway(site).await?;
         starter.node_ready(name, process).await?;
         parts.nodes.advance();
         if is_first {
@@ -225,7 +233,7 @@ impl Testnet {
     }
 
     /// Returns when one of the testnet's processes ends, with the error for it.
-    async fn until_death(&self) -> anyhow::Error {
+    pub(super) async fn until_death(&self) -> anyhow::Error {
         loop {
             if let Err(death) = self.check_alive() {
                 return death;
@@ -272,17 +280,20 @@ impl Testnet {
         }
     }
 
-    async fn deploy_demo(&self) -> anyhow::Result<()> {
+    async fn deploy_demo(&self, is_exposed: bool) -> anyhow::Result<()> {
         let step = self.progress.step("demo app `shop`", 1);
         let state = self.directory.require()?;
         let founder = state.sites.first().context("no sites")?;
         let client = self.client(&founder.profile.name)?;
-        let demo = match state.kube {
-            KubeKind::Containers => super::containers::demo()?,
-            KubeKind::Embedded | KubeKind::Real => DEMO.to_owned(),
-        };
+        let mut demo: Value = serde_saphyr::from_str(DEMO)?;
+        if state.kube == KubeKind::Containers {
+            demo["spec"]["source"]["manifests"] = super::containers::demo_manifests()?;
+        }
+        if is_exposed {
+            demo["spec"]["expose"] = json!([{"service": "shop", "port": 80}]);
+        }
         client
-            .apply(DEMO_PATH, &demo)
+            .apply(DEMO_PATH, &demo.to_string())
             .await
             .context("the demo app was not accepted")?;
         let end = tokio::time::Instant::now() + DEMO_WITHIN;

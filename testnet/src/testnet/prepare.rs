@@ -6,7 +6,7 @@ use anyhow::bail;
 
 use super::{SITES, UpOptions};
 use crate::profile::{SITES_MAX, profiles};
-use crate::state::{Directory, KubeKind, SiteState, State, Wish};
+use crate::state::{Directory, Gateway, KubeKind, SiteState, State, Wish};
 use crate::{containers, ports};
 
 /// The state for a start: the existing one, or a new one.
@@ -48,6 +48,53 @@ pub(super) fn prepare(
     Ok(state)
 }
 
+/// Gives each site a gateway, or none. A gateway keeps its ports across restarts. `is_supported`
+/// says whether the program `krake-node` has a gateway.
+pub(super) fn assign_gateways(
+    directory: &Directory,
+    state: &mut State,
+    options: &UpOptions,
+    is_supported: impl FnOnce() -> bool,
+) -> anyhow::Result<()> {
+    const PORTS: usize = 5;
+    for name in &options.dial_out {
+        state.site(name)?;
+    }
+    state.gateways = options.gateways.or(state.gateways);
+    if state.gateways != Some(true) || !is_supported() {
+        if !options.dial_out.is_empty() {
+            bail!("--dial-out needs gateways, but they are off or this krake-node has none");
+        }
+        for site in &mut state.sites {
+            site.gateway = None;
+        }
+        return Ok(());
+    }
+    let new = state.sites.iter_mut().filter(|site| site.gateway.is_none());
+    let new: Vec<&mut SiteState> = new.collect();
+    let taken = ports::allocate(directory.path(), new.len() * PORTS)?;
+    for (site, ports) in new.into_iter().zip(taken.chunks_exact(PORTS)) {
+        site.gateway = Some(Gateway {
+            link_port: ports[0],
+            http_port: ports[1],
+            tls_port: ports[2],
+            dns_port: ports[3],
+            pod_proxy_port: ports[4],
+            dials_out: false,
+            process: None,
+        });
+    }
+    for site in &mut state.sites {
+        if let Some(gateway) = &mut site.gateway {
+            gateway.process = None;
+            if !options.dial_out.is_empty() {
+                gateway.dials_out = options.dial_out.contains(&site.profile.name);
+            }
+        }
+    }
+    Ok(())
+}
+
 fn fresh(directory: &Directory, options: &UpOptions) -> anyhow::Result<State> {
     let chosen = match options.profiles.len() {
         0 => profiles(SITES),
@@ -74,6 +121,7 @@ fn fresh(directory: &Directory, options: &UpOptions) -> anyhow::Result<State> {
             node: None,
             cluster: Vec::new(),
             guard: None,
+            gateway: None,
             blocked: BTreeSet::new(),
         })
         .collect();
@@ -88,6 +136,35 @@ fn fresh(directory: &Directory, options: &UpOptions) -> anyhow::Result<State> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_restart_keeps_the_gateways_unless_told_otherwise() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::new(dir.path()).unwrap();
+        let mut options = UpOptions::new(dir.path()).sites(3).unwrap();
+        // Older versions wrote no fields for gateways.
+        let mut old = serde_json::json!(fresh(&directory, &options).unwrap());
+        old.as_object_mut().unwrap().remove("gateways");
+        for site in old["sites"].as_array_mut().unwrap() {
+            site.as_object_mut().unwrap().remove("gateway");
+        }
+        let mut state: State = serde_json::from_value(old).unwrap();
+        let mut start = |gateways, dial_out: &[&str], is_supported| {
+            options.gateways = gateways;
+            options.dial_out = dial_out.iter().map(ToString::to_string).collect();
+            assign_gateways(&directory, &mut state, &options, || is_supported)
+                .map(|()| state.site("paris").unwrap().gateway)
+        };
+        assert_eq!(start(None, &[], true).unwrap(), None);
+        assert_eq!(start(Some(true), &[], false).unwrap(), None);
+        let paris = start(Some(true), &["paris"], true).unwrap();
+        assert!(paris.unwrap().dials_out);
+        assert_eq!(start(None, &[], true).unwrap(), paris);
+        let error = start(None, &["pariss"], true).unwrap_err().to_string();
+        assert!(error.contains("did you mean `paris`?"), "{error}");
+        assert_eq!(start(Some(false), &[], true).unwrap(), None);
+        assert!(start(None, &["paris"], true).is_err());
+    }
 
     #[test]
     fn a_restart_does_not_change_what_is_there() {

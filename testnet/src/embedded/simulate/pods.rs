@@ -365,11 +365,11 @@ fn waiting_for(time: Timestamp) -> Outcome {
     }
 }
 
-/// An address in the pod network that depends only on the pod.
+/// An address in the pod network, 10.128.0.0/9, that depends only on the pod.
 fn address(pod: &Value) -> String {
     let hash = blake3::hash(uid(pod).as_bytes());
     let bytes = hash.as_bytes();
-    format!("10.244.{}.{}", bytes[0], 1 + bytes[1] % 254)
+    format!("10.{}.{}.{}", 128 | bytes[0], bytes[1], 1 + bytes[2] % 254)
 }
 
 fn status(pod: &Value, old: &Value, state: &State<'_>, clock: &Clock) -> Value {

@@ -19,5 +19,5 @@ pub mod testnet;
 pub use kubectl::{kubectl, kubectls};
 pub use testnet::{
     Site, Testnet, curl, library, program, refused, run_within, signal, succeeded, unplaceable_app,
-    wait_for,
+    wait_for, while_asking,
 };

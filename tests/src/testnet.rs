@@ -45,10 +45,13 @@ impl Up {
         library: Option<&Path>,
         arguments: &[&str],
     ) -> Self {
+        // Gateways double the processes, so only the tests that ask for them get them.
+        let is_own = program.parent() == Some(programs());
         let output = Command::new(program)
             .envs(library.map(|library| ("LD_PRELOAD", library)))
             .args(["up", "--detach", "-o", "json", "--dir"])
             .arg(directory)
+            .args(is_own.then_some("--no-gateways"))
             .args(arguments)
             .output()
             .expect("krake-testnet can be started");
@@ -405,4 +408,35 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option
         );
         std::thread::sleep(LOOK);
     }
+}
+
+/// Calls `ask` up to ten times a second while `work` runs, and asserts that no call has failed.
+pub fn while_asking(ask: impl Fn() -> Result<(), String> + Sync, work: impl FnOnce()) {
+    let (working, ended) = std::sync::mpsc::channel::<()>();
+    let (ask, mut answers) = (&ask, Vec::new());
+    std::thread::scope(|scope| {
+        // Dropped also when the test fails, which ends the client.
+        let _working = working;
+        let answers = &mut answers;
+        scope.spawn(move || {
+            let (first, mut begun) = (Instant::now(), Instant::now());
+            let pause = |begun: Instant| Duration::from_millis(100).saturating_sub(begun.elapsed());
+            while ended.recv_timeout(pause(begun))
+                == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+            {
+                begun = Instant::now();
+                answers.push(ask().map_err(|why| format!("after {:.1?}: {why}", first.elapsed())));
+            }
+        });
+        work();
+    });
+    let failed: Vec<&String> = answers
+        .iter()
+        .filter_map(|answer| answer.as_ref().err())
+        .collect();
+    assert!(
+        answers.len() > 10 && failed.is_empty(),
+        "of {} calls, these failed: {failed:#?}",
+        answers.len()
+    );
 }

@@ -2,4 +2,5 @@
 
 mod moves;
 mod pods;
+mod traffic;
 mod web;

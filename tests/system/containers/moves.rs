@@ -1,12 +1,11 @@
 //! Moves of real containers cost no request, no data and no working version.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use krake_testnet::containers::IMAGE;
 use krake_tests::apps::{ctl, ctl_with, kept, node, runs_only_at, says, until};
-use krake_tests::{Testnet, curl, refused, run_within, succeeded, wait_for};
+use krake_tests::{Testnet, curl, refused, run_within, succeeded, wait_for, while_asking};
 use serde_json::{Value, json};
 
 use crate::pods::{app, in_pod};
@@ -15,35 +14,21 @@ use crate::web::{BEST, HOME, NEXT, WEB, archive};
 const SOON: Duration = Duration::from_secs(120);
 const DRAINS: usize = 10;
 
-/// Asks the first address in the status until `stop`. Returns the number of answers, and the
-/// addresses that gave none.
-fn follow_the_status(net: &Testnet, stop: &AtomicBool) -> (usize, Vec<String>) {
-    let (mut answered, mut lost) = (0, Vec::new());
-    while !stop.load(Ordering::Relaxed) {
-        let app = node(net).get(&["applications", "web"]).unwrap();
-        let mut copies = app["status"]["copies"].as_array().unwrap().iter();
-        let address = copies
-            .find_map(|copy| copy["services"]["web"][0].as_str())
-            .unwrap_or("none.invalid");
-        let mut client = net.command(&["exec", "--"]);
-        client
-            .arg(curl())
-            .args(["--fail", "--max-time", "5", &format!("http://{address}")]);
-        match run_within(&mut client, SOON).status.success() {
-            true => answered += 1,
-            false => lost.push(app["status"].to_string()),
-        }
-    }
-    (answered, lost)
-}
-
-/// Sets its flag also when the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+/// Asks the first address in the status.
+fn follow_the_status(net: &Testnet) -> Result<(), String> {
+    let app = node(net).get(&["applications", "web"]).unwrap();
+    let mut copies = app["status"]["copies"].as_array().unwrap().iter();
+    let address = copies
+        .find_map(|copy| copy["services"]["web"][0].as_str())
+        .unwrap_or("none.invalid");
+    let mut client = net.command(&["exec", "--"]);
+    client
+        .arg(curl())
+        .args(["--fail", "--max-time", "5", &format!("http://{address}")]);
+    let has_answered = run_within(&mut client, SOON).status.success();
+    has_answered
+        .then_some(())
+        .ok_or_else(|| app["status"].to_string())
 }
 
 fn a_client_that_follows_the_status_loses_no_request(net: &Testnet) {
@@ -52,25 +37,19 @@ fn a_client_that_follows_the_status_loses_no_request(net: &Testnet) {
     wait_for("its Service answers", SOON, || {
         crate::web::page_at(net, None, BEST)
     });
-    let stop = AtomicBool::new(false);
-    let (answered, lost) = std::thread::scope(|scope| {
-        let client = scope.spawn(|| follow_the_status(net, &stop));
-        let stopping = Stop(&stop);
-        for _ in 0..DRAINS {
-            let app = node(net).get(&["applications", "web"]).unwrap();
-            let mut copies = app["status"]["copies"].as_array().unwrap().iter();
-            let site = copies.find(|copy| copy["role"] == "active").unwrap()["site"]
-                .as_str()
-                .unwrap();
-            succeeded(&ctl(net, &format!("site drain {site}")));
-            succeeded(&ctl(net, &format!("site uncordon {site}")));
-        }
-        drop(stopping);
-        client.join().unwrap()
-    });
-    assert!(
-        answered > 10 * DRAINS && lost.is_empty(),
-        "{answered} answers; lost: {lost:#?}"
+    while_asking(
+        || follow_the_status(net),
+        || {
+            for _ in 0..DRAINS {
+                let app = node(net).get(&["applications", "web"]).unwrap();
+                let mut copies = app["status"]["copies"].as_array().unwrap().iter();
+                let site = copies.find(|copy| copy["role"] == "active").unwrap()["site"]
+                    .as_str()
+                    .unwrap();
+                succeeded(&ctl(net, &format!("site drain {site}")));
+                succeeded(&ctl(net, &format!("site uncordon {site}")));
+            }
+        },
     );
     succeeded(&ctl(net, "delete app web"));
 }

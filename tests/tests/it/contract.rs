@@ -17,6 +17,7 @@ async fn the_driver_keeps_its_contract_on_embedded_kubernetes() {
         memory: "64Gi".to_owned(),
         pods: 440,
         gpus: 0,
+        pod_proxy: None,
     };
     let cluster = tokio::spawn(embedded::serve(options, stop.clone()));
     let kubeconfig = dir.join("kubeconfig");

@@ -8,6 +8,7 @@ mod contract;
 mod disks;
 mod exclusive;
 mod features;
+mod gateways;
 mod hanging_cluster;
 mod history;
 mod layers;

@@ -15,6 +15,7 @@ mod catalog;
 #[allow(dead_code, reason = "the simulation makes sites, too")]
 mod crowd;
 mod etcd;
+mod gateway;
 mod kwok;
 mod machine;
 mod measure;
@@ -543,6 +544,9 @@ struct Arguments {
     apps: usize,
     #[command(flatten)]
     crowd: assignment::CrowdOptions,
+    /// gateway: measure only this part [default: both]
+    #[arg(long, value_name = "PART")]
+    only: Option<gateway::Part>,
     #[command(subcommand)]
     comparison: Option<Comparison>,
 }
@@ -563,6 +567,12 @@ enum Comparison {
         /// Number of shards over which the keys are spread
         #[arg(long, default_value_t = 16)]
         shards: u16,
+    },
+    /// The part of the scenario `gateway` that runs in its own network namespace
+    #[command(hide = true)]
+    Proxies {
+        /// The path of krake-node
+        node: PathBuf,
     },
 }
 
@@ -595,6 +605,8 @@ enum Scenario {
     Sources,
     /// Cost of rights, time to revoke a token, and logs and ports through another site.
     Users,
+    /// Requests during moves and failovers; speed and memory of gateways, in turn with HAProxy.
+    Gateway,
     /// CPU and memory of idle nodes.
     Idle,
     /// Time from a submitted application to its objects in the cluster, compared with a direct
@@ -635,14 +647,15 @@ async fn five(bench: &mut Option<Bench>) -> &mut Bench {
 #[tokio::main]
 async fn main() {
     let arguments = Arguments::parse();
-    if let Some(Comparison::Puts {
-        clients,
-        against,
-        rounds,
-        shards,
-    }) = arguments.comparison
-    {
-        return catalog::puts(&clients, &against, rounds, shards).await;
+    match arguments.comparison {
+        Some(Comparison::Puts {
+            clients,
+            against,
+            rounds,
+            shards,
+        }) => return catalog::puts(&clients, &against, rounds, shards).await,
+        Some(Comparison::Proxies { node }) => return gateway::in_namespace(&node).await,
+        None => {}
     }
     let mut shared = None;
     // The order of the enum matters: scenarios that need the machine for themselves run before
@@ -668,6 +681,7 @@ async fn main() {
             Scenario::Rest => rest::run().await,
             Scenario::Sources => sources::run().await,
             Scenario::Users => users::run().await,
+            Scenario::Gateway => gateway::run(arguments.only).await,
             Scenario::Idle => five(&mut shared).await.idle().await,
             Scenario::Latency => five(&mut shared).await.latency(100).await,
             Scenario::Burst => five(&mut shared).await.burst(500).await,

@@ -86,8 +86,17 @@ impl Processors {
 
 /// Resident memory of a process in MiB.
 pub fn resident(pid: u32) -> f64 {
+    memory(pid, "VmRSS:")
+}
+
+/// Resident memory of a process in MiB, without files such as its program, which processes share.
+pub fn private(pid: u32) -> f64 {
+    memory(pid, "RssAnon:")
+}
+
+fn memory(pid: u32, field: &str) -> f64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let line = status.lines().find_map(|line| line.strip_prefix(field));
     let kib = line.unwrap().split_whitespace().next().unwrap();
     kib.parse::<f64>().unwrap() / 1024.0
 }

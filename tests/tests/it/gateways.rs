@@ -1,0 +1,191 @@
+//! Names and Services follow their applications, in a testnet with gateways and simulated pods.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, until};
+use krake_tests::{Testnet, refused, succeeded, wait_for, while_asking};
+use serde_json::{Value, json};
+
+const SOON: Duration = Duration::from_secs(60);
+const SHOP: &str = "shop.default.localhost";
+
+/// An application with a Service of its name, which runs at `site`.
+fn serving(name: &str, site: &str) -> Value {
+    let mut app = app(name, "100m", "carbon");
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+        "spec": {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]}});
+    app["spec"]["source"]["manifests"]
+        .as_array_mut()
+        .unwrap()
+        .push(service);
+    app["spec"]["placement"]["pin"] = json!({"site": site});
+    app
+}
+
+fn page(at: SocketAddr, host: &str) -> String {
+    let ask = || {
+        let (mut stream, mut answer) = (TcpStream::connect(at)?, String::new());
+        stream.set_read_timeout(Some(SOON))?;
+        stream.write_all(
+            format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").as_bytes(),
+        )?;
+        stream.read_to_string(&mut answer).map(|_| answer)
+    };
+    ask().unwrap_or_else(|error| error.to_string())
+}
+
+fn web(net: &Testnet, site: &str) -> SocketAddr {
+    net.site(site).gateway.unwrap().http
+}
+
+fn answers(net: &Testnet, gateway: &str, host: &str, text: &str) {
+    wait_for(&format!("{host} at {gateway} says `{text}`"), SOON, || {
+        page(web(net, gateway), host).contains(text).then_some(())
+    });
+}
+
+fn names_belong_to_their_namespace(net: &Testnet) {
+    let mut shop = serving("shop", "stockholm");
+    shop["spec"]["expose"] = json!([{"service": "shop", "hosts": ["www.example.org"]}, {"service": "shop", "protocol": "tcp"}]);
+    succeeded(&ctl_with(net, "apply --wait", &shop));
+    let addresses = says(net, "shop", ":190")["status"]["addresses"].take();
+    assert_eq!([&addresses[0], &addresses[1]], [SHOP, "www.example.org"]);
+    assert!(succeeded(&ctl(net, "get apps")).contains(SHOP));
+    let port: u16 = addresses[2]
+        .as_str()
+        .unwrap()
+        .rsplit_once(':')
+        .unwrap()
+        .1
+        .parse()
+        .unwrap();
+    for site in ["dresden", "stockholm"] {
+        answers(net, site, "www.example.org", "site stockholm");
+        let at = (net.site(site).gateway.unwrap().tcp, port).into();
+        wait_for("the port is open", SOON, || {
+            page(at, "any").contains("site stockholm").then_some(())
+        });
+    }
+    shop["metadata"]["namespace"] = "other".into();
+    refused(
+        &ctl_with(net, "apply", &shop),
+        &["belongs to another namespace"],
+    );
+    shop["spec"]["expose"] = json!([{"service": "shop", "hosts": [SHOP]}]);
+    refused(
+        &ctl_with(net, "apply", &shop),
+        &["in the federation's zone"],
+    );
+    shop["spec"]["expose"] = json!([{"service": "shpo"}]);
+    refused(&ctl_with(net, "apply", &shop), &["no Service `shpo`"]);
+}
+
+fn moves_and_restarts_cost_no_request(net: &Testnet) {
+    let ask = || {
+        let pages = ["dresden", "stockholm"].map(|site| page(web(net, site), SHOP));
+        pages
+            .into_iter()
+            .find(|page| !page.starts_with("HTTP/1.1 200"))
+            .map_or(Ok(()), Err)
+    };
+    while_asking(ask, || {
+        succeeded(&ctl(net, "move shop --to paris"));
+        runs_only_at(net, "shop", "paris");
+        answers(net, "stockholm", SHOP, "site paris");
+        net.run(&["chaos", "kill", "paris", "--node-only"]);
+        answers(net, "stockholm", SHOP, "site paris");
+        net.run(&["chaos", "restart", "paris"]);
+    });
+}
+
+fn a_service_keeps_its_address_while_its_application_comes_and_goes(net: &Testnet) {
+    let find = |kind: &str, name: &str| node(net).cluster_get(&[kind, name, "-n", "krake-default"]);
+    let state = |what: &str, is_own: bool| {
+        wait_for(what, SOON, || {
+            let service = find("services", "shop")?;
+            let has_gateway = find("endpointslices", "shop-krake").is_some();
+            (has_gateway != is_own && (service["spec"]["selector"]["app"] == "shop") == is_own)
+                .then(|| service["metadata"]["uid"].clone())
+        })
+    };
+    let mut front = serving("front", "dresden");
+    front["spec"]["source"]["manifests"][0]["spec"]["template"]["spec"]["containers"][0]["env"] =
+        json!([{"name": "API", "value": "http://shop"}]);
+    assert!(!succeeded(&ctl_with(net, "apply --wait", &front)).contains("cannot be reached"));
+    says(net, "front", "it can reach shop");
+    let first = state("the Service leads to the gateway", false);
+    for (site, is_own) in [("dresden", true), ("stockholm", false)] {
+        succeeded(&ctl(net, &format!("move shop --to {site}")));
+        runs_only_at(net, "shop", site);
+        assert_eq!(state("the Service follows", is_own), first);
+    }
+
+    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "closed"}, "spec": {"podSelector": {}}});
+    front["spec"]["source"]["manifests"]
+        .as_array_mut()
+        .unwrap()
+        .push(policy);
+    for verb in ["plan", "apply"] {
+        assert!(
+            succeeded(&ctl_with(net, verb, &front))
+                .contains("cannot be reached from dresden: NetworkPolicy closed"),
+            "{verb}"
+        );
+    }
+    says(net, "shop", "is not offered at other sites");
+    wait_for("the mirror is gone", SOON, || {
+        find("services", "shop").is_none().then_some(())
+    });
+    succeeded(&ctl(net, "delete app front"));
+}
+
+fn a_headless_service_is_replaced_by_its_mirror(net: &Testnet) {
+    let mut db = serving("db", "stockholm");
+    db["spec"]["source"]["manifests"][1]["spec"]["clusterIP"] = "None".into();
+    succeeded(&ctl_with(net, "apply --wait", &db));
+    for (site, is_headless) in [("stockholm", true), ("dresden", false), ("stockholm", true)] {
+        succeeded(&ctl(net, &format!("move db --to {site}")));
+        runs_only_at(net, "db", site);
+        wait_for("the Service is replaced", SOON, || {
+            let service =
+                net.site("stockholm")
+                    .cluster_get(&["services", "db", "-n", "krake-default"])?;
+            ((service["spec"]["clusterIP"] == "None") == is_headless).then_some(())
+        });
+    }
+    succeeded(&ctl(net, "delete app db"));
+}
+
+fn a_lost_site_is_replaced(net: &Testnet) {
+    let metrics = succeeded(&node(net).raw("/metrics"));
+    assert!(
+        metrics.contains("krake_gateway_links{backend=\"default\"} 2"),
+        "{metrics}"
+    );
+    assert!(
+        !metrics.contains("krake_gateway_sent_bytes_total{backend=\"default\",way=\"http\"} 0")
+    );
+    let checks = succeeded(&node(net).raw("/v1/checks"));
+    assert!(!checks.contains("gateway"), "{checks}");
+    net.run(&["chaos", "kill", "stockholm"]);
+    until(net, "shop", "runs elsewhere", |app| {
+        let mut copies = app["status"]["copies"].as_array().unwrap().iter();
+        copies.any(|copy| copy["site"] != "stockholm" && copy["state"] == "Ready")
+    });
+    assert!(page(web(net, "dresden"), SHOP).contains("simulated"));
+    succeeded(&ctl(net, "delete app shop --wait=false"));
+    answers(net, "dresden", SHOP, " 404 ");
+}
+
+#[test]
+fn names_and_services_follow_their_applications() {
+    let net = &Testnet::up(&["--sites", "3", "--gateways", "--dial-out", "paris"]);
+    names_belong_to_their_namespace(net);
+    moves_and_restarts_cost_no_request(net);
+    a_service_keeps_its_address_while_its_application_comes_and_goes(net);
+    a_headless_service_is_replaced_by_its_mirror(net);
+    a_lost_site_is_replaced(net);
+}

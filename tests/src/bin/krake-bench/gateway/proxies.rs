@@ -18,6 +18,9 @@ const READY_WITHIN: Duration = Duration::from_secs(20);
 /// The gateways, and the ports for their links.
 const GATEWAYS: [(&str, u16); 2] = [("first", 7445), ("second", 7446)];
 const DESTINATION: &str = "default/shop/shop:80";
+/// What comes before the seed in a key of PKCS #8 version 1 (RFC 8410). HAProxy cannot read the
+/// version 2 that rcgen generates.
+const ED25519_HEAD: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// Two proxies with TLS 1.3 between them. Dropping the pair kills them.
 pub struct Pair {
@@ -81,7 +84,8 @@ impl Pair {
     /// `reuse` is the setting `http-reuse`.
     pub async fn haproxy(between: &str, reuse: &str) -> Self {
         let mut pair = Self::new(9080, 9081);
-        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+        let key = [&ED25519_HEAD[..], &rand::random::<[u8; 32]>()].concat();
+        let key = rcgen::KeyPair::try_from(key).unwrap();
         let params = rcgen::CertificateParams::new([HOST.to_owned()]).unwrap();
         let pem = params.self_signed(&key).unwrap().pem() + &key.serialize_pem();
         std::fs::write(pair.files.path().join("link.pem"), pem).unwrap();

@@ -6,6 +6,7 @@
 //! environment and from flags are read as TOML, or as text if that fails. Unknown keys are errors.
 
 pub mod check;
+pub mod drivers;
 pub mod metric_sources;
 pub mod sources;
 
@@ -15,7 +16,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use krake_gateway::config::outward;
-use krake_k8s_driver::{Growth, PodSecurity};
 use krake_model::member::Location;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use krake_model::time::{duration, some_duration};
@@ -254,35 +254,17 @@ impl Default for PeersConfig {
 
 /// One of `[[backends]]`.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct BackendConfig {
+    /// Its kind, with all keys that are not listed here.
+    #[serde(flatten)]
+    pub driver: drivers::Driver,
     /// Its name; the first one is usually `default`.
     #[serde(default = "default_backend_name")]
     pub name: String,
-    /// The kubeconfig. By default `KUBECONFIG`, `~/.kube/config` or the pod's service account.
-    #[serde(default)]
-    pub kubeconfig: Option<PathBuf>,
-    /// The context in the kubeconfig.
-    #[serde(default)]
-    pub context: Option<String>,
-    /// The namespace in the cluster. `{namespace}` stands for the application's namespace in the
-    /// federation.
-    #[serde(default = "default_namespace_template")]
-    pub namespace_template: String,
-    /// The Pod Security Standard that pods have to meet.
-    #[serde(default)]
-    pub pod_security: PodSecurity,
     /// Namespaces of the federation whose applications the operator admits. An empty list admits
     /// all.
     #[serde(default)]
     pub namespaces: Vec<String>,
-    /// Cluster-scoped kinds that the operator admits, such as `ClusterRole` or
-    /// `rbac.authorization.k8s.io/ClusterRole`. By default there are none.
-    #[serde(default)]
-    pub cluster_scoped_kinds: Vec<String>,
-    /// Kinds that the operator refuses, such as `Secret`, `apps/Deployment` or `deployments.apps`.
-    #[serde(default)]
-    pub denied_kinds: Vec<String>,
     /// Labels of this backend, which override those of the site.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -293,9 +275,6 @@ pub struct BackendConfig {
     /// applications' `failover.detectAfter`.
     #[serde(default, deserialize_with = "some_duration")]
     pub lost_after: Option<Duration>,
-    /// How far the cluster grows by itself. Room up to there counts.
-    #[serde(default)]
-    pub grows_to: Option<Growth>,
     /// Whether users may open shells in their pods, and forward ports to them. By default they may.
     #[serde(default)]
     pub shells: Option<bool>,
@@ -327,10 +306,6 @@ fn duration_or_forever<'de, D: Deserializer<'de>>(
 
 fn default_backend_name() -> String {
     "default".to_owned()
-}
-
-fn default_namespace_template() -> String {
-    "krake-{namespace}".to_owned()
 }
 
 /// `[capacity]`.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::Context;
 use krake_consensus::DiskError;
 use krake_gossip::{Network, NetworkConfig};
-use krake_k8s_driver::KubernetesBackend;
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
 use krake_model::{AppKey, FederationId};
 use krake_placement::spec::Defaults;
@@ -94,31 +93,19 @@ async fn open_backend(
     federation: FederationId,
     site: &str,
 ) -> anyhow::Result<Arc<SiteBackend>> {
-    let driver = KubernetesBackend::new(krake_k8s_driver::Config {
+    let site = krake_machines::Site {
         federation,
-        site: site.to_owned(),
-        kubeconfig: config.kubeconfig.clone(),
-        context: config.context.clone(),
-        namespace_template: config.namespace_template.clone(),
-        pod_security: config.pod_security,
-        cluster_scoped_kinds: config.cluster_scoped_kinds.clone(),
-        denied_kinds: config.denied_kinds.clone(),
-    })
-    .await
-    .with_context(|| {
+        name: site.to_owned(),
+        backend: config.name.clone(),
+        namespaces: config.namespaces.clone(),
+    };
+    let driver = config.driver.open(site).await.with_context(|| {
         format!(
-            "the backend `{}` cannot be used; see its kubeconfig and context under `backends` in the configuration",
+            "the backend `{}` cannot be used; see its entry under `backends` in the configuration",
             config.name
         )
     })?;
-    let driver = driver
-        .admitting(config.namespaces.clone())
-        .growing_to(config.grows_to.clone());
-    let backend = SiteBackend::new(
-        config.name.clone(),
-        Arc::new(driver),
-        config.keep_volumes_for,
-    );
+    let backend = SiteBackend::new(config.name.clone(), driver, config.keep_volumes_for);
     Ok(Arc::new(backend))
 }
 

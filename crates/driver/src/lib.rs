@@ -1,11 +1,12 @@
 //! The driver interface: what the node needs from anything that can run applications.
 //!
-//! A driver implements [`Backend`]. One value of it stands for one Kubernetes cluster (or, later,
-//! one `OpenStack` project or vSphere pool). To write a driver, begin there: each method says what
-//! it may assume and what an error means.
+//! A driver implements [`Backend`]. One value of it stands for one Kubernetes cluster, one
+//! OpenStack project or one vSphere pool. To write a driver, begin there: each method says what it
+//! may assume and what an error means. Only those behind a [`Capabilities`] flag, and those of
+//! backends that have nothing of the kind, have defaults.
 //!
 //! Calls start work and return without waiting for the result. The result shows in
-//! [`Backend::observe`], and [`Backend::changes`] tells the node when to look. The node makes all
+//! [`Backend::observe`], and [`Backend::watch`] tells the node when to look. The node makes all
 //! decisions and keeps all deadlines; a backend never acts on its own.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,22 @@ pub struct Workload {
     /// later copy has a higher one. The backend passes it to everything that it runs, so that a
     /// database can refuse an older copy.
     pub exclusive: Option<u64>,
+    /// Whether the site remembers that this copy has started here. If it has data and the backend
+    /// has nothing of it, that data is missing.
+    pub has_started: bool,
+}
+
+/// What a backend can do beside running applications. The node asks for nothing else.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Capabilities {
+    /// It runs exclusive applications: see [`Backend::fence`] and [`Backend::renew_lease`].
+    pub leases: bool,
+    /// [`Backend::proxy`] serves `log`.
+    pub logs: bool,
+    /// [`Backend::proxy`] serves `exec`, `attach` and `portforward`.
+    pub shells: bool,
+    /// [`Backend::snapshot_capacity`] tells which applications could make room for another.
+    pub exchanges: bool,
 }
 
 /// The capacity of a backend and the API kinds that it serves.
@@ -110,6 +127,31 @@ impl BackendError {
             message: message.into(),
         }
     }
+}
+
+/// How many admitted namespaces a refusal names.
+const NAMED_MAX: usize = 10;
+
+/// Checks whether a site admits applications of `namespace`. `admitted` lists namespaces of the
+/// federation; an empty list admits all.
+///
+/// # Errors
+/// [`Code::Forbidden`] if it does not.
+pub fn admit_namespace(admitted: &[String], namespace: &str) -> Result<(), BackendError> {
+    if admitted.is_empty() || admitted.iter().any(|one| one == namespace) {
+        return Ok(());
+    }
+    let named = admitted[..admitted.len().min(NAMED_MAX)].join(", ");
+    let more = match admitted.len().saturating_sub(NAMED_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Err(BackendError::new(
+        Code::Forbidden,
+        format!(
+            "this site does not admit applications of namespace `{namespace}`, only those of {named}{more}"
+        ),
+    ))
 }
 
 /// The state of an application at a backend.
@@ -232,7 +274,7 @@ pub enum Deletion {
 pub struct Trial {
     /// The workload in question.
     pub workload: Arc<Workload>,
-    /// Other workloads to which room is promised, as in [`Backend::fits`].
+    /// Other workloads to which room is promised, as in [`Backend::check_capacity`].
     pub promised: Vec<Arc<Workload>>,
 }
 
@@ -256,7 +298,7 @@ pub struct Instance {
     pub pod: Value,
 }
 
-/// The answer to [`Backend::reach`]. If it switches protocols, its extensions have the connection.
+/// The answer to [`Backend::proxy`]. If it switches protocols, its extensions have the connection.
 pub type Answer = http::Response<UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
 
 /// A place that runs applications, such as one Kubernetes cluster.
@@ -264,6 +306,9 @@ pub type Answer = http::Response<UnsyncBoxBody<Bytes, Box<dyn std::error::Error 
 pub trait Backend: Send + Sync + 'static {
     /// The kind of backend, such as `kubernetes`.
     fn kind(&self) -> &'static str;
+
+    /// What it can do.
+    fn capabilities(&self) -> Capabilities;
 
     /// An id that no other backend has, and that stays the same while this one keeps its objects.
     /// `None` if the backend does not reveal one.
@@ -280,21 +325,17 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Whether the backend still answers. It is asked between two inventories, and must cost much
     /// less than one.
-    async fn answers(&self) -> bool {
-        true
-    }
+    async fn ping(&self) -> bool;
 
     /// Returns at a sign that the backend may no longer answer, such as a broken connection. The
-    /// agent then checks at once whether it [`Backend::answers`].
-    async fn disturbed(&self) {
+    /// agent then calls [`Backend::ping`] at once.
+    async fn connection_lost(&self) {
         std::future::pending::<()>().await;
     }
 
-    /// Whether inventories and [`Backend::fits`] already count all the room of a workload that is
+    /// Whether inventories and [`Backend::check_capacity`] already count all the room of a workload that is
     /// ready. A driver may learn of the room later than of the readiness.
-    async fn counts(&self, _workload: &Workload) -> bool {
-        true
-    }
+    async fn is_accounted(&self, workload: &Workload) -> bool;
 
     /// The rights that the driver lacks for checks that it can do without, such as `list
     /// storageclasses`.
@@ -302,8 +343,13 @@ pub trait Backend: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// What the operator has configured that the backend does not have, such as an image.
+    async fn problems(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Checks whether the site's policy and the backend admit a workload, and learns for
-    /// [`Backend::fits`] what the backend would change in it. What cannot be checked is admitted.
+    /// [`Backend::check_capacity`] what the backend would change in it. What cannot be checked is admitted.
     ///
     /// # Errors
     /// Why the workload is not admitted.
@@ -315,39 +361,30 @@ pub trait Backend: Send + Sync + 'static {
     /// yet. Their room is not given away. What of them runs already is known to the backend, and
     /// counts once. The same holds for `workload`: a newer version of a running one replaces it.
     ///
-    /// A yes is certain unless something else changes. A backend that cannot tell says yes.
+    /// A yes is certain unless something else changes.
     ///
     /// # Errors
     /// [`Code::NoCapacity`] with a reason for people that has the numbers, such as "none of 5
     /// machines has 8 CPU free; the largest gap is 6.5". [`Code::Forbidden`] if a quota of the
     /// backend is in the way.
-    async fn fits(
+    async fn check_capacity(
         &self,
         workload: &Workload,
         promised: &[Arc<Workload>],
-    ) -> Result<(), BackendError> {
-        let _ = (workload, promised);
-        Ok(())
-    }
+    ) -> Result<(), BackendError>;
 
-    /// Prepares questions like that of [`Backend::fits`], for the case that some of the `residents`
+    /// Prepares questions like that of [`Backend::check_capacity`], for the case that some of the `residents`
     /// were gone. `None` if the backend cannot tell: then no application leaves it for another one.
     ///
     /// # Errors
     /// When a workload cannot be read, or the backend does not answer.
-    async fn survey(
+    async fn snapshot_capacity(
         &self,
         trials: &[Trial],
         residents: &[Arc<Workload>],
     ) -> Result<Option<Box<dyn Survey>>, BackendError> {
         let _ = (trials, residents);
         Ok(None)
-    }
-
-    /// Whether [`Backend::fits`] looks at the room that is really free. For any other backend the
-    /// node compares the sums of [`Inventory`].
-    fn knows_room(&self) -> bool {
-        false
     }
 
     /// Makes the backend run exactly this workload: applies every component, and removes objects
@@ -433,16 +470,18 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// When something could not be stopped. Everything else was.
-    async fn stop(&self, uid: AppUid) -> Result<(), BackendError>;
+    async fn fence(&self, _uid: AppUid) -> Result<(), BackendError> {
+        Err(self.lacks("leases"))
+    }
 
     /// Lets an exclusive application run for `time` from now on. A guard inside the backend stops
     /// it after that, in case the node cannot. A backend without a guard ignores the call.
     ///
     /// # Errors
     /// When the guard could not be told.
-    async fn renew(&self, uid: AppUid, time: Duration) -> Result<(), BackendError> {
+    async fn renew_lease(&self, uid: AppUid, time: Duration) -> Result<(), BackendError> {
         let _ = (uid, time);
-        Ok(())
+        Err(self.lacks("leases"))
     }
 
     /// Lists what runs for the applications of a namespace of the federation, or of all. With a
@@ -451,29 +490,31 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// When the backend does not answer.
-    async fn pods(
+    async fn list_instances(
         &self,
         namespace: Option<&str>,
         name: Option<&str>,
-    ) -> Result<Vec<Instance>, BackendError> {
-        let _ = (namespace, name);
-        Ok(Vec::new())
-    }
+    ) -> Result<Vec<Instance>, BackendError>;
 
     /// Passes a user's request on to an instance. `part` is `events`, or `log`, `exec`, `attach` or
     /// `portforward` with the query and the protocols that Kubernetes has for them.
     ///
     /// # Errors
     /// When the backend does not answer, or offers no such part.
-    async fn reach(
+    async fn proxy(
         &self,
         instance: &Instance,
         part: &str,
         request: http::Request<()>,
     ) -> Result<Answer, BackendError> {
         let _ = (instance, request);
-        let text = format!("a backend of the kind {} has no {part}", self.kind());
-        Err(BackendError::new(Code::Unsupported, text))
+        Err(self.lacks(part))
+    }
+
+    /// The error for something that this kind of backend does not have.
+    fn lacks(&self, what: &str) -> BackendError {
+        let text = format!("a backend of the kind {} has no {what}", self.kind());
+        BackendError::new(Code::Unsupported, text)
     }
 
     /// The addresses that the backend's gateway may dial, and those from which it is called. They
@@ -481,15 +522,11 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// While they are not known completely.
-    async fn wiring(&self) -> Result<Wiring, BackendError> {
-        Ok(Wiring::default())
-    }
+    async fn wiring(&self) -> Result<Wiring, BackendError>;
 
     /// Returns when [`Backend::wiring`] or the effect of [`Backend::mirror`] may have changed since
     /// the last call.
-    async fn rewired(&self) {
-        std::future::pending::<()>().await;
-    }
+    async fn wiring_changed(&self);
 
     /// Makes exactly these Services exist beside the applications of their namespaces, and lead to
     /// the gateway unless their own application serves here. Returns whether a part has to wait, so
@@ -506,9 +543,9 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// When the backend does not answer.
-    async fn tidy(&self) -> Result<(), BackendError>;
+    async fn collect_garbage(&self) -> Result<(), BackendError>;
 
     /// Subscribes to the ids of applications whose objects changed. A receiver that falls behind
     /// must observe all applications.
-    fn changes(&self) -> broadcast::Receiver<AppUid>;
+    fn watch(&self) -> broadcast::Receiver<AppUid>;
 }

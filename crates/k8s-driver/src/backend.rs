@@ -28,8 +28,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use krake_driver::{
-    Answer, Backend, BackendError, Claim, Code, Deletion, Instance, Inventory, Observed, Phase,
-    Survey, Trial, VolumeChange, Workload,
+    Answer, Backend, BackendError, Capabilities, Claim, Code, Deletion, Instance, Inventory,
+    Observed, Phase, Survey, Trial, VolumeChange, Workload, admit_namespace,
 };
 use krake_model::traffic::{Mirrors, Wiring};
 use krake_model::volume::KeptVolume;
@@ -47,7 +47,6 @@ use tracing::{debug, info, warn};
 use self::connection::Complaint;
 pub(crate) use self::connection::client_of;
 use self::demand::Promised;
-use self::namespaces::admit_namespace;
 use self::objects::{Fingerprint, brought, reference};
 use self::refusals::Podless;
 use crate::cache::{Cache, Noticed};
@@ -198,7 +197,7 @@ struct Inner {
     changes: broadcast::Sender<AppUid>,
     mirroring: tokio::sync::Mutex<mirrors::Mirroring>,
     diversions: Mutex<mirrors::Diversions>,
-    /// See [`Backend::rewired`].
+    /// See [`Backend::wiring_changed`].
     rewired: Arc<Notify>,
 }
 
@@ -457,6 +456,15 @@ impl Backend for KubernetesBackend {
         "kubernetes"
     }
 
+    fn capabilities(&self) -> Capabilities {
+        Capabilities {
+            leases: true,
+            logs: true,
+            shells: true,
+            exchanges: true,
+        }
+    }
+
     async fn identity(&self) -> Result<Option<String>, BackendError> {
         let inner = &self.inner();
         Ok(inner.load().await?.map(str::to_owned))
@@ -483,18 +491,18 @@ impl Backend for KubernetesBackend {
         self.inner().missing_rights().await
     }
 
-    async fn answers(&self) -> bool {
+    async fn ping(&self) -> bool {
         self.inner().goes_on().await.is_ok()
     }
 
-    async fn disturbed(&self) {
+    async fn connection_lost(&self) {
         match self.inner().capacity.get() {
             Some(capacity) => capacity.watch_broke().await,
             None => std::future::pending().await,
         }
     }
 
-    async fn counts(&self, workload: &Workload) -> bool {
+    async fn is_accounted(&self, workload: &Workload) -> bool {
         let inner = &self.inner();
         let Ok(demand) = inner.demand(workload, &Volumes::new()) else {
             return true;
@@ -509,7 +517,7 @@ impl Backend for KubernetesBackend {
         inner.probe(workload).await
     }
 
-    async fn fits(
+    async fn check_capacity(
         &self,
         workload: &Workload,
         promised: &[Arc<Workload>],
@@ -526,7 +534,7 @@ impl Backend for KubernetesBackend {
         answer.map_err(|error| BackendError::new(Code::NoCapacity, error.to_string()))
     }
 
-    async fn survey(
+    async fn snapshot_capacity(
         &self,
         trials: &[Trial],
         residents: &[Arc<Workload>],
@@ -546,10 +554,6 @@ impl Backend for KubernetesBackend {
         };
         snapshot.residents = residents.iter().filter_map(read).collect();
         Ok(Some(Box::new(snapshot)))
-    }
-
-    fn knows_room(&self) -> bool {
-        true
     }
 
     async fn apply(&self, workload: &Workload) -> Result<(), BackendError> {
@@ -736,7 +740,7 @@ impl Backend for KubernetesBackend {
         self.inner().has_claims(app, names).await
     }
 
-    async fn stop(&self, uid: AppUid) -> Result<(), BackendError> {
+    async fn fence(&self, uid: AppUid) -> Result<(), BackendError> {
         let inner = &self.inner();
         match inner.ledger_of(uid).await? {
             Some(ledger) => {
@@ -746,7 +750,7 @@ impl Backend for KubernetesBackend {
         }
     }
 
-    async fn renew(&self, uid: AppUid, time: Duration) -> Result<(), BackendError> {
+    async fn renew_lease(&self, uid: AppUid, time: Duration) -> Result<(), BackendError> {
         let inner = &self.inner();
         let ledger = inner.ledger_of(uid).await?;
         match ledger.filter(|ledger| ledger.exclusive) {
@@ -755,14 +759,14 @@ impl Backend for KubernetesBackend {
         }
     }
 
-    async fn tidy(&self) -> Result<(), BackendError> {
+    async fn collect_garbage(&self) -> Result<(), BackendError> {
         let inner = &self.inner();
         inner.load().await?;
         inner.probed.lock().forget_old();
         inner.remove_empty_namespaces().await
     }
 
-    async fn pods(
+    async fn list_instances(
         &self,
         namespace: Option<&str>,
         name: Option<&str>,
@@ -770,7 +774,7 @@ impl Backend for KubernetesBackend {
         self.inner().pods(namespace, name).await
     }
 
-    async fn reach(
+    async fn proxy(
         &self,
         instance: &Instance,
         part: &str,
@@ -783,7 +787,7 @@ impl Backend for KubernetesBackend {
         self.inner().wiring().await
     }
 
-    async fn rewired(&self) {
+    async fn wiring_changed(&self) {
         let rewired = Arc::clone(&self.inner().rewired);
         rewired.notified().await;
     }
@@ -792,7 +796,7 @@ impl Backend for KubernetesBackend {
         self.inner().mirror(mirrors).await
     }
 
-    fn changes(&self) -> broadcast::Receiver<AppUid> {
+    fn watch(&self) -> broadcast::Receiver<AppUid> {
         self.inner().changes.subscribe()
     }
 }

@@ -27,6 +27,7 @@ mod leases;
 mod ledger;
 mod readiness;
 mod services;
+mod settings;
 #[cfg(test)]
 mod testing;
 mod trouble;
@@ -36,3 +37,4 @@ pub use crate::fit::Growth;
 pub use crate::guard::ClusterGuard;
 pub use crate::kind_name::KindName;
 pub use crate::ledger::UID_LABEL;
+pub use settings::Settings;

@@ -5,6 +5,7 @@ pub mod data;
 pub mod history;
 pub mod hooks;
 pub mod jobs;
+pub mod machines;
 pub mod needs;
 pub mod outline;
 pub mod pods;
@@ -45,10 +46,10 @@ pub fn title(manifest: &Value) -> String {
     )
 }
 
-/// Whether another project than Kubernetes defines the kinds of this `apiVersion`.
+/// Whether another project than Kubernetes and Krake defines the kinds of this `apiVersion`.
 pub fn is_custom(api_version: &str) -> bool {
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
-    group.contains('.') && !group.ends_with(".k8s.io")
+    group.contains('.') && !group.ends_with(".k8s.io") && api_version != machines::API_VERSION
 }
 
 /// The beginning of a text that a message quotes.

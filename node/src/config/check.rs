@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use krake_k8s_driver::{Growth, KindName};
 use krake_model::report::BACKENDS_MAX;
 
 use krake_model::ids::{LABEL_FORM, is_dns_label};
@@ -283,31 +282,14 @@ impl Config {
             if !names.insert(&backend.name) {
                 return invalid(format!("has `{}` twice", backend.name));
             }
-            if !backend.namespace_template.contains("{namespace}") {
-                return invalid(format!(
-                    "`{}`: namespace_template must contain {{namespace}}",
-                    backend.name
-                ));
+            if let Err(problem) = backend.driver.check() {
+                return invalid(format!("`{}`: {problem}", backend.name));
             }
             if backend.lost_after.is_some_and(|time| time > DURATION_MAX) {
                 return invalid(format!(
                     "`{}`: lost_after must be at most 7days",
                     backend.name
                 ));
-            }
-            if backend.grows_to.as_ref().is_some_and(Growth::is_too_small) {
-                return invalid(format!(
-                    "`{}`: grows_to has less cpu or memory than one new machine",
-                    backend.name
-                ));
-            }
-            for (key, kinds) in [
-                ("denied_kinds", &backend.denied_kinds),
-                ("cluster_scoped_kinds", &backend.cluster_scoped_kinds),
-            ] {
-                if let Some(error) = kinds.iter().find_map(|kind| KindName::read(kind).err()) {
-                    return invalid(format!("`{}`: {key}: {error}", backend.name));
-                }
             }
             let mut namespaces = backend.namespaces.iter();
             if let Some(namespace) = namespaces.find(|name| !is_dns_label(name)) {

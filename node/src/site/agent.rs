@@ -401,7 +401,7 @@ impl Agent {
     }
 
     async fn follow_backend(self, backend: Arc<SiteBackend>) {
-        let mut changes = backend.driver.changes();
+        let mut changes = backend.driver.watch();
         loop {
             match changes.recv().await {
                 Ok(uid) => {

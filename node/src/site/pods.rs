@@ -184,7 +184,11 @@ async fn list(State(site): State<Arc<Site>>, Query(scope): Query<Scope>) -> Resp
     let mut listed = Listed::default();
     for backend in &site.backends {
         let name = || backend.name.clone();
-        match backend.driver.pods(scope.namespace.as_deref(), None).await {
+        match backend
+            .driver
+            .list_instances(scope.namespace.as_deref(), None)
+            .await
+        {
             Ok(pods) => listed
                 .pods
                 .extend(pods.into_iter().map(|one| (name(), one.app, one.pod))),
@@ -236,8 +240,16 @@ impl Site {
             .find(|one| one.name == backend)
             .ok_or_else(missing)?
             .driver;
+        let can = driver.capabilities();
+        if (is_shell && !can.shells) || (part == "log" && !can.logs) {
+            return Err(failed(driver.lacks(if is_shell {
+                "shells and forwarded ports"
+            } else {
+                "logs"
+            })));
+        }
         let pods = driver
-            .pods(Some(&namespace), Some(&name))
+            .list_instances(Some(&namespace), Some(&name))
             .await
             .map_err(failed)?;
         let pod = pods.first().ok_or_else(missing)?;
@@ -248,7 +260,7 @@ impl Site {
         *passed.method_mut() = request.method().clone();
         *passed.uri_mut() = request.uri().clone();
         *passed.headers_mut() = negotiating(request.headers());
-        let answer = driver.reach(pod, &part, passed).await.map_err(failed)?;
+        let answer = driver.proxy(pod, &part, passed).await.map_err(failed)?;
         if answer.status() == StatusCode::FORBIDDEN || answer.status() == StatusCode::UNAUTHORIZED {
             return Err(ApiError::forbidden(format!(
                 "the cluster of {site} does not allow pods/{part} to its node; the site's operator can add this right"

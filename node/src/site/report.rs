@@ -282,7 +282,7 @@ impl Reporter {
             };
             if let Ok(inventory) = &*backend.inventory.lock()
                 && tells_rooms
-                && backend.driver.knows_room()
+                && backend.driver.capabilities().exchanges
             {
                 let room = RoomReport {
                     largest: inventory.largest,

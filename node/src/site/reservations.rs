@@ -359,6 +359,7 @@ mod tests {
             epoch: krake_model::Epoch::default(),
             components: Vec::new(),
             exclusive: None,
+            has_started: false,
         })
     }
 

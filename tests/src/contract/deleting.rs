@@ -57,7 +57,7 @@ pub(super) async fn a_deletion_waits_for_finalizers_and_leaves_nothing(site: Sit
     ensure!(backend.delete(workload.uid, workload.epoch).await? == Deletion::Gone);
     eventually("the namespace goes", || async {
         // The driver of another case may have deleted it first.
-        match backend.tidy().await {
+        match backend.collect_garbage().await {
             Ok(()) => {}
             Err(error) if error.code.is_temporary() => {}
             Err(error) => return Err(error.into()),
@@ -184,7 +184,7 @@ pub(super) async fn what_an_operator_has_put_into_a_namespace_stays(site: Site) 
     // An empty namespace would be gone by then.
     let started = Instant::now();
     while started.elapsed() < Duration::from_secs(13) {
-        backend.tidy().await?;
+        backend.collect_garbage().await?;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let phase = api.need(&path).await?["status"]["phase"].clone();

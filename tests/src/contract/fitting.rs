@@ -17,7 +17,9 @@ pub(super) async fn what_fits_nowhere_is_refused_with_the_numbers(site: Site) ->
             let container = &mut web["spec"]["template"]["spec"]["containers"][0];
             container["resources"]["limits"] = json!({"nvidia.com/gpu": gpus});
         }
-        backend.fits(&site.app("shop", vec![web]), &[]).await
+        backend
+            .check_capacity(&site.app("shop", vec![web]), &[])
+            .await
     };
     fits("10m", 0).await?;
     let words = [
@@ -48,7 +50,7 @@ pub(super) async fn promised_room_is_kept_and_counts_once(site: Site) -> Result<
     let backend = site.backend().await?;
     let mut machines = 0;
     while backend
-        .fits(&large(&site, &backend, "all", machines + 1).await?, &[])
+        .check_capacity(&large(&site, &backend, "all", machines + 1).await?, &[])
         .await
         .is_ok()
     {
@@ -65,8 +67,15 @@ pub(super) async fn promised_room_is_kept_and_counts_once(site: Site) -> Result<
     );
     let check = async || {
         let others = std::slice::from_ref(&promised);
-        backend.fits(&one, others).await.context("one more")?;
-        refused(backend.fits(&two, others).await, Code::NoCapacity, &[])
+        backend
+            .check_capacity(&one, others)
+            .await
+            .context("one more")?;
+        refused(
+            backend.check_capacity(&two, others).await,
+            Code::NoCapacity,
+            &[],
+        )
     };
     check().await.context("before it runs")?;
     apply(&backend, &promised).await?;
@@ -74,7 +83,7 @@ pub(super) async fn promised_room_is_kept_and_counts_once(site: Site) -> Result<
     ready(&backend, promised.uid).await?;
     check().await.context("while it runs")?;
     // What runs fits, and so does a version of it that takes the same room.
-    backend.fits(&promised, &[]).await?;
+    backend.check_capacity(&promised, &[]).await?;
     delete(&backend, &promised).await
 }
 
@@ -94,7 +103,7 @@ pub(super) async fn a_cluster_that_grows_takes_what_fits_on_a_new_machine(
     );
     let fits = async |cpu| {
         let workload = site.app("shop", vec![deployment("web", 1, "x:1", cpu)]);
-        backend.fits(&workload, &[]).await
+        backend.check_capacity(&workload, &[]).await
     };
     fits("96").await?;
     refused(fits("97").await, Code::NoCapacity, &["97 CPU"])

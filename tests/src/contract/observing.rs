@@ -26,7 +26,7 @@ pub(super) async fn a_restarted_driver_sees_what_runs(site: Site) -> Result<()> 
 
 pub(super) async fn changes_are_told(site: Site) -> Result<()> {
     let backend = site.backend().await?;
-    let mut changes = backend.changes();
+    let mut changes = backend.watch();
     let workload = site.app("shop", vec![deployment("web", 1, "x:1", "10m")]);
     apply(&backend, &workload).await?;
     // This reads the state only when the driver reports a change, so an unreported change is a

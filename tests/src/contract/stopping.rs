@@ -47,7 +47,7 @@ pub(super) async fn every_kind_of_pods_is_stopped(site: Site) -> Result<()> {
     let workload = site.app("shop", vec![of("Deployment", "web"), set, agent, pod]);
     apply(&backend, &workload).await?;
     ready(&backend, workload.uid).await?;
-    backend.stop(workload.uid).await?;
+    backend.fence(workload.uid).await?;
     no_pod_runs(&api, &place).await?;
     delete(&backend, &workload).await
 }
@@ -83,8 +83,8 @@ pub(super) async fn an_exclusive_app_stops_without_loss_and_starts_again(site: S
     let expected = json!([{"name": "KRAKE_EPOCH", "value": "7"}]);
     ensure!(*variables == expected, "{web}");
 
-    backend.stop(uid).await?;
-    backend.stop(uid).await?;
+    backend.fence(uid).await?;
+    backend.fence(uid).await?;
     no_pod_runs(&api, &place).await?;
     let settings = format!("/api/v1/namespaces/{place}/configmaps/settings");
     api.need(&settings).await?;
@@ -94,10 +94,10 @@ pub(super) async fn an_exclusive_app_stops_without_loss_and_starts_again(site: S
 
     // The guard stops it when the node does not renew its lease.
     let time = Duration::from_secs(20);
-    backend.renew(uid, time).await?;
+    backend.renew_lease(uid, time).await?;
     for (now, replicas) in [(0, 2), (4, 2), (8, 2), (12, 2), (16, 2), (20, 2), (24, 0)] {
         if now == 8 {
-            backend.renew(uid, time).await?;
+            backend.renew_lease(uid, time).await?;
         }
         CLOCK.store(now, Ordering::Relaxed);
         ensure!(guard.look(clock).await? == 1);
@@ -105,7 +105,7 @@ pub(super) async fn an_exclusive_app_stops_without_loss_and_starts_again(site: S
         ensure!(web["spec"]["replicas"] == replicas, "at {now} s: {web}");
     }
     no_pod_runs(&api, &place).await?;
-    backend.renew(uid, time).await?;
+    backend.renew_lease(uid, time).await?;
     apply(&backend, &workload).await?;
     CLOCK.store(28, Ordering::Relaxed);
     guard.look(clock).await?;

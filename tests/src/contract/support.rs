@@ -63,6 +63,7 @@ impl Site {
             epoch: epoch(1),
             components,
             exclusive: None,
+            has_started: false,
         }
     }
 

@@ -76,6 +76,7 @@ mod tests {
             epoch: Epoch::default(),
             components: vec![component],
             exclusive: None,
+            has_started: false,
         }
     }
 

@@ -58,27 +58,6 @@ const ACCOUNT_TIME: Duration = Duration::from_secs(3);
 const ACCOUNT_PAUSE: Duration = Duration::from_millis(50);
 /// How long the driver waits before it looks again at a namespace that is kept for its content.
 const KEPT_PAUSE: Duration = Duration::from_secs(300);
-/// How many admitted namespaces a refusal names.
-const NAMED_MAX: usize = 10;
-
-/// Checks whether a site admits applications of `namespace`. `admitted` lists namespaces of the
-/// federation; an empty list admits all.
-pub(super) fn admit_namespace(admitted: &[String], namespace: &str) -> Result<(), BackendError> {
-    if admitted.is_empty() || admitted.iter().any(|one| one == namespace) {
-        return Ok(());
-    }
-    let named = admitted[..admitted.len().min(NAMED_MAX)].join(", ");
-    let more = match admitted.len().saturating_sub(NAMED_MAX) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    Err(BackendError::new(
-        Code::Forbidden,
-        format!(
-            "this site does not admit applications of namespace `{namespace}`, only those of {named}{more}"
-        ),
-    ))
-}
 
 /// What keeps a namespace from being removed, as Kubernetes says in its conditions.
 fn why_it_stays(namespace: &DynamicObject) -> String {
@@ -285,6 +264,7 @@ mod tests {
     use super::*;
     use crate::KubernetesBackend;
     use crate::testing::{Fault, Objects, config};
+    use krake_driver::admit_namespace;
 
     #[tokio::test]
     async fn a_namespace_is_not_removed_while_kubernetes_could_not_finish_that() {
@@ -303,11 +283,11 @@ mod tests {
             let asked = cluster.asked.lock();
             asked.iter().any(|path| path == "/api/v1/namespaces")
         };
-        backend.tidy().await.unwrap();
+        backend.collect_garbage().await.unwrap();
         assert!(!looked());
         backend.inner().cluster.look_again();
         backend.inner().cluster.kinds().await.unwrap();
-        backend.tidy().await.unwrap();
+        backend.collect_garbage().await.unwrap();
         assert!(looked());
     }
 
@@ -337,7 +317,7 @@ mod tests {
             refusal.message,
             "this site does not admit applications of namespace `team-a`, only those of team-b, team-c"
         );
-        let refusal = admit(&["team"; NAMED_MAX + 2]).unwrap_err();
+        let refusal = admit(&["team"; 10 + 2]).unwrap_err();
         assert!(refusal.message.ends_with(", team and 2 more"), "{refusal}");
     }
 }

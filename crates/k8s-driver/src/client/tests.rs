@@ -41,14 +41,17 @@ async fn a_plugin_is_asked_again_when_the_cluster_refuses_its_token() {
     for token in ["first", "second"] {
         tell(token);
         *cluster.token.lock() = Some(token.to_owned());
-        backend.tidy().await.unwrap();
+        backend.collect_garbage().await.unwrap();
     }
     let starts = || std::fs::read_to_string(scratch.path().join("starts")).unwrap();
     assert_eq!(starts().lines().count(), 2);
     // A plugin that does not help is not started for every request.
     *cluster.token.lock() = Some("other".to_owned());
     for _ in 0..5 {
-        assert_eq!(backend.tidy().await.unwrap_err().code, Code::Unreachable);
+        assert_eq!(
+            backend.collect_garbage().await.unwrap_err().code,
+            Code::Unreachable
+        );
     }
     assert_eq!(starts().lines().count(), 2);
 }
@@ -102,7 +105,7 @@ async fn a_busy_cluster_is_asked_again_when_it_says_and_is_not_lost() {
         .faults
         .lock()
         .insert(namespaces, vec![busy(3600); 2]);
-    let error = backend.tidy().await.unwrap_err();
+    let error = backend.collect_garbage().await.unwrap_err();
     assert_eq!(error.code, Code::Busy, "{error}");
     backend.inventory().await.unwrap();
 }

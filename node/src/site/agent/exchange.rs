@@ -73,7 +73,7 @@ impl Agent {
             let waiting = table.waiting_beside(workload.uid);
             (table.leavers(&workload.uid), waiting, left)
         };
-        let fits = backend.driver.fits(workload, promised).await;
+        let fits = backend.driver.check_capacity(workload, promised).await;
         let after = self.in_the_way(backend, terms);
         let may_wait = terms.budget.is_some() || after.is_some() || !leavers.is_empty();
         match fits {
@@ -114,7 +114,7 @@ impl Agent {
             return Err(full());
         }
         let there = self.workloads(may_go);
-        let survey = backend.driver.survey(&trials, &there).await?;
+        let survey = backend.driver.snapshot_capacity(&trials, &there).await?;
         let survey = survey.ok_or_else(full)?;
         let residents = backend.market.lock().residents().clone();
         let is_allowed = self.limit_without(backend, workload.uid, needs);
@@ -198,7 +198,7 @@ impl Agent {
     pub(super) async fn follow_market(self, backend: Arc<SiteBackend>) {
         loop {
             tokio::time::sleep(LOOK).await;
-            if !backend.driver.knows_room() || !self.inner.federation.exchanges() {
+            if !backend.driver.capabilities().exchanges || !self.inner.federation.exchanges() {
                 continue;
             }
             let begun = Instant::now();
@@ -242,7 +242,7 @@ impl Agent {
         let able =
             (0..REACH).flat_map(|reach| residents.able(Ways::within(reach), f64::MAX, begun));
         let there = self.workloads(able.map(|(_, uid)| uid).collect::<BTreeSet<_>>());
-        let Some(survey) = backend.driver.survey(&trials, &there).await? else {
+        let Some(survey) = backend.driver.snapshot_capacity(&trials, &there).await? else {
             return Ok(());
         };
         let limits: Vec<_> = sizes
@@ -292,5 +292,6 @@ fn newcomer(size: &Resources) -> Workload {
         epoch: Epoch::default(),
         components: vec![pod],
         exclusive: None,
+        has_started: false,
     }
 }

@@ -259,7 +259,7 @@ impl Agent {
             }
             tokio::select! {
                 _ = directories.changed() => {}
-                () = backend.driver.rewired(), if gateway.is_some() => {}
+                () = backend.driver.wiring_changed(), if gateway.is_some() => {}
                 () = state.has_ports.notified() => {}
                 () = sleep(again) => {}
             }

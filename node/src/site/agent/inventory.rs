@@ -187,7 +187,13 @@ impl Agent {
             app,
             epoch: Epoch::default(),
             components,
+            has_started: false,
         });
+        if workload.exclusive.is_some() && !backend.driver.capabilities().leases {
+            return Err(backend
+                .driver
+                .lacks("leases, which `failover.mode: exclusive` needs"));
+        }
         backend.driver.admit(&workload).await?;
         let silent = |reason| refused(format!("its cluster does not answer: {reason}"));
         let inventory = backend.inventory.lock().clone().map_err(silent)?;
@@ -236,7 +242,7 @@ impl Agent {
         }
         // The driver has looked at the pods that the manifests describe. An autoscaler may have
         // made more of them.
-        let is_checked = backend.driver.knows_room() && request.needs.fits(&described);
+        let is_checked = request.needs.fits(&described);
         let free = if is_checked {
             UNLIMITED
         } else {
@@ -324,7 +330,7 @@ impl Agent {
         for (key, since) in settled {
             let workload = backend.reservations.lock().workload(&key.0);
             let is_counted = match workload.filter(|_| since.elapsed() < UNSURE_MAX) {
-                Some(workload) => backend.driver.counts(&workload).await,
+                Some(workload) => backend.driver.is_accounted(&workload).await,
                 None => true,
             };
             if is_counted {
@@ -397,7 +403,7 @@ impl Agent {
             }
             if healthy && tidied.is_none_or(|at| at.elapsed() >= TIDY_PAUSE) {
                 tidied = last;
-                if let Err(error) = backend.driver.tidy().await {
+                if let Err(error) = backend.driver.collect_garbage().await {
                     debug!(backend = backend.name, %error, "not tidied");
                 }
             }

@@ -246,7 +246,7 @@ impl Agent {
             let Some(backend) = self.backend(&backend) else {
                 return;
             };
-            if let Err(error) = backend.driver.renew(uid, time).await {
+            if let Err(error) = backend.driver.renew_lease(uid, time).await {
                 debug!(%uid, %error, "the guard could not be told of a renewed lease");
             }
         }))
@@ -257,7 +257,7 @@ impl Agent {
         let Some(backend) = self.backend(&backend) else {
             return;
         };
-        if let Err(error) = backend.driver.stop(uid).await {
+        if let Err(error) = backend.driver.fence(uid).await {
             warn!(%uid, %error, "a copy without a lease could not be stopped yet");
         }
     }

@@ -31,11 +31,11 @@ pub(super) async fn until_inventory_is_due(backend: &SiteBackend, last: Instant)
             () = sleep_until(last + INVENTORY_INTERVAL) => return Instant::now(),
             () = &mut has_settled => return Instant::now(),
             () = sleep(PROBE_INTERVAL) => {}
-            () = backend.driver.disturbed() => {}
+            () = backend.driver.connection_lost() => {}
         }
         let asked = Instant::now();
         let has_answered = backend.inventory.lock().is_ok();
-        if has_answered && timeout(PROBE_TIME, backend.driver.answers()).await != Ok(true) {
+        if has_answered && timeout(PROBE_TIME, backend.driver.ping()).await != Ok(true) {
             return asked;
         }
     }

@@ -433,5 +433,6 @@ pub(super) fn workload_of(assignment: &Assignment) -> Workload {
         epoch: assignment.epoch,
         components: assignment.manifests.clone(),
         exclusive: None,
+        has_started: assignment.cluster.is_some(),
     }
 }

@@ -84,20 +84,20 @@ impl Backend for Probe {
         Ok(Inventory::default())
     }
 
-    async fn answers(&self) -> bool {
+    async fn ping(&self) -> bool {
         if self.health == Health::Hangs {
             std::future::pending::<()>().await;
         }
         self.health == Health::Answers
     }
 
-    async fn disturbed(&self) {
+    async fn connection_lost(&self) {
         if self.health != Health::Dead {
             std::future::pending::<()>().await;
         }
     }
 
-    async fn counts(&self, workload: &Workload) -> bool {
+    async fn is_accounted(&self, workload: &Workload) -> bool {
         // It never learns of the pods of this application.
         workload.app.name != "app-2"
     }
@@ -106,7 +106,11 @@ impl Backend for Probe {
         Ok(())
     }
 
-    async fn fits(&self, _: &Workload, promised: &[Arc<Workload>]) -> Result<(), BackendError> {
+    async fn check_capacity(
+        &self,
+        _: &Workload,
+        promised: &[Arc<Workload>],
+    ) -> Result<(), BackendError> {
         // Another question may come meanwhile.
         tokio::time::sleep(Duration::from_millis(20)).await;
         let is_full = self.room.is_some_and(|room| promised.len() >= room);
@@ -114,8 +118,28 @@ impl Backend for Probe {
         if is_full { Err(full()) } else { Ok(()) }
     }
 
-    fn knows_room(&self) -> bool {
-        self.room.is_some()
+    fn capabilities(&self) -> krake_driver::Capabilities {
+        krake_driver::Capabilities {
+            leases: true,
+            exchanges: self.room.is_some(),
+            ..Default::default()
+        }
+    }
+
+    async fn list_instances(
+        &self,
+        _: Option<&str>,
+        _: Option<&str>,
+    ) -> Result<Vec<krake_driver::Instance>, BackendError> {
+        Ok(Vec::new())
+    }
+
+    async fn wiring(&self) -> Result<krake_model::traffic::Wiring, BackendError> {
+        Ok(Default::default())
+    }
+
+    async fn wiring_changed(&self) {
+        std::future::pending::<()>().await;
     }
 
     async fn apply(&self, workload: &Workload) -> Result<(), BackendError> {
@@ -158,15 +182,15 @@ impl Backend for Probe {
         Ok(Deletion::Gone)
     }
 
-    async fn stop(&self, _: AppUid) -> Result<(), BackendError> {
+    async fn fence(&self, _: AppUid) -> Result<(), BackendError> {
         Ok(())
     }
 
-    async fn tidy(&self) -> Result<(), BackendError> {
+    async fn collect_garbage(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn changes(&self) -> tokio::sync::broadcast::Receiver<AppUid> {
+    fn watch(&self) -> tokio::sync::broadcast::Receiver<AppUid> {
         tokio::sync::broadcast::channel(1).1
     }
 }

@@ -1,0 +1,88 @@
+//! The driver's keys of an entry of `[[backends]]`.
+
+use std::path::PathBuf;
+
+use krake_driver::BackendError;
+use krake_model::FederationId;
+use serde::Deserialize;
+
+use crate::{Config, Growth, KindName, KubernetesBackend, PodSecurity};
+
+/// How a site uses a cluster.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Settings {
+    /// The kubeconfig. By default `KUBECONFIG`, `~/.kube/config` or the pod's service account.
+    #[serde(default)]
+    pub kubeconfig: Option<PathBuf>,
+    /// The context in the kubeconfig.
+    #[serde(default)]
+    pub context: Option<String>,
+    /// The namespace in the cluster. `{namespace}` stands for the application's namespace in the
+    /// federation.
+    #[serde(default = "default_namespace_template")]
+    pub namespace_template: String,
+    /// The Pod Security Standard that pods have to meet.
+    #[serde(default)]
+    pub pod_security: PodSecurity,
+    /// Cluster-scoped kinds that the operator admits, such as `ClusterRole` or
+    /// `rbac.authorization.k8s.io/ClusterRole`. By default there are none.
+    #[serde(default)]
+    pub cluster_scoped_kinds: Vec<String>,
+    /// Kinds that the operator refuses, such as `Secret`, `apps/Deployment` or `deployments.apps`.
+    #[serde(default)]
+    pub denied_kinds: Vec<String>,
+    /// How far the cluster grows by itself. Room up to there counts.
+    #[serde(default)]
+    pub grows_to: Option<Growth>,
+}
+
+fn default_namespace_template() -> String {
+    "krake-{namespace}".to_owned()
+}
+
+impl Settings {
+    /// Checks what the types do not.
+    ///
+    /// # Errors
+    /// The key, what is wrong with it, and what to do.
+    pub fn check(&self) -> Result<(), String> {
+        if !self.namespace_template.contains("{namespace}") {
+            return Err("namespace_template must contain {namespace}".to_owned());
+        }
+        if self.grows_to.as_ref().is_some_and(Growth::is_too_small) {
+            return Err("grows_to has less cpu or memory than one new machine".to_owned());
+        }
+        for (key, kinds) in [
+            ("denied_kinds", &self.denied_kinds),
+            ("cluster_scoped_kinds", &self.cluster_scoped_kinds),
+        ] {
+            if let Some(error) = kinds.iter().find_map(|kind| KindName::read(kind).err()) {
+                return Err(format!("{key}: {error}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the kubeconfig. The cluster need not answer yet.
+    ///
+    /// # Errors
+    /// When the kubeconfig cannot be read or used.
+    pub async fn open(
+        &self,
+        federation: FederationId,
+        site: &str,
+    ) -> Result<KubernetesBackend, BackendError> {
+        let backend = KubernetesBackend::new(Config {
+            federation,
+            site: site.to_owned(),
+            kubeconfig: self.kubeconfig.clone(),
+            context: self.context.clone(),
+            namespace_template: self.namespace_template.clone(),
+            pod_security: self.pod_security,
+            cluster_scoped_kinds: self.cluster_scoped_kinds.clone(),
+            denied_kinds: self.denied_kinds.clone(),
+        });
+        Ok(backend.await?.growing_to(self.grows_to.clone()))
+    }
+}

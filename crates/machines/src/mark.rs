@@ -1,0 +1,92 @@
+//! What is stored with each unit, so that a node finds its applications again.
+
+use std::collections::BTreeSet;
+
+use krake_model::volume::Keeping;
+use krake_model::{AppKey, AppUid, Epoch};
+use krake_workload::machines::{Machine, Port};
+use serde::{Deserialize, Serialize};
+
+/// The mark of a unit, as JSON. New fields need defaults.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// The application's identity.
+    pub uid: AppUid,
+    /// Its name.
+    pub app: AppKey,
+    /// The newest epoch that was applied.
+    pub epoch: Epoch,
+    /// Its manifests.
+    pub parts: Vec<Part>,
+    /// The instances and stacks that keep their disks and have run, and so have data.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub data: BTreeSet<String>,
+    /// Set if the unit is a kept volume, and no copy any more.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<Keeping>,
+    /// Whether the kept unit has been seen powered off. Its operator may start it after that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_off: bool,
+    /// Whether the kept unit was set aside for a new copy.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_aside: bool,
+}
+
+/// What has to be known of a manifest without its application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// Its name.
+    pub name: String,
+    /// The number of its machines. `None` for a stack.
+    pub replicas: Option<u64>,
+    /// Whether its disks are data.
+    pub keeps_disk: bool,
+    /// The bytes of each of them.
+    pub disk: u64,
+    /// See [`Machine::build`].
+    pub build: String,
+    /// Its ports.
+    pub ports: Vec<Port>,
+}
+
+impl Part {
+    pub(crate) fn of(machine: &Machine) -> Self {
+        Self {
+            name: machine.name.clone(),
+            replicas: (!machine.is_stack()).then_some(machine.replicas),
+            keeps_disk: machine.keeps_disk,
+            disk: machine.disk,
+            build: machine.build(),
+            ports: machine.ports.clone(),
+        }
+    }
+
+    /// The names of what is built as a whole: its instances, or the stack.
+    pub fn pieces(&self) -> Vec<String> {
+        match self.replicas {
+            Some(count) => (0..count)
+                .map(|index| format!("{}-{index}", self.name))
+                .collect(),
+            None => vec![self.name.clone()],
+        }
+    }
+
+    /// Its kind and name.
+    pub(crate) fn title(&self) -> String {
+        let kind = self.replicas.map_or(krake_workload::machines::STACK, |_| {
+            krake_workload::machines::MACHINE
+        });
+        format!("{kind}/{}", self.name)
+    }
+}
+
+impl Mark {
+    /// Reads the text of a mark.
+    pub fn read(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+
+    pub(crate) fn text(&self) -> String {
+        serde_json::to_string(self).unwrap_or_default()
+    }
+}

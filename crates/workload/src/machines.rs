@@ -1,0 +1,402 @@
+//! Virtual machines among the manifests: `VirtualMachine` and `HeatStack`.
+
+use std::collections::BTreeSet;
+
+use krake_model::Resources;
+use krake_model::ids::is_dns_label;
+use krake_model::resources::parse_quantity;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+
+use crate::{Unreadable, digest, list, quoted};
+
+/// The API version of both kinds.
+pub const API_VERSION: &str = "krake.dev/v1";
+/// The kind of machines that run on every backend that has machines.
+pub const MACHINE: &str = "VirtualMachine";
+/// The kind of native templates for OpenStack.
+pub const STACK: &str = "HeatStack";
+/// Among the kinds that a backend serves, this begins the name of each image that it has.
+pub const IMAGE_PREFIX: &str = "image/";
+/// The most machines of one manifest.
+pub const REPLICAS_MAX: u64 = 20;
+/// The most ports of one manifest.
+const PORTS_MAX: usize = 20;
+/// The largest user data. Nova takes 64 KiB after base64.
+const USER_DATA_BYTES_MAX: usize = 32 * 1024;
+/// The longest name, so that the number of a machine fits into its host name.
+const NAME_BYTES_MAX: usize = 50;
+
+/// A port that a machine's firewall opens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Port {
+    /// Its name, which may be empty.
+    pub name: String,
+    /// Its number.
+    pub port: u16,
+    /// Whether it is for UDP. Otherwise it is for TCP.
+    pub is_udp: bool,
+}
+
+/// What a manifest asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Shape {
+    /// Equal machines from an image.
+    Machine {
+        /// The logical name of the image.
+        image: String,
+        /// The text for cloud-init.
+        user_data: String,
+    },
+    /// Whatever a Heat template describes.
+    Stack {
+        /// The template, as YAML or JSON.
+        template: String,
+        /// The values of its parameters.
+        parameters: Map<String, Value>,
+    },
+}
+
+/// A `VirtualMachine` or a `HeatStack`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Machine {
+    /// Its name.
+    pub name: String,
+    /// The whole CPUs of one machine, or of a stack in all.
+    pub cpu: u64,
+    /// Their memory in bytes.
+    pub memory: u64,
+    /// Their disk in bytes.
+    pub disk: u64,
+    /// Whether its disks are data.
+    pub keeps_disk: bool,
+    /// The number of machines. For a stack it is the most that its template may create.
+    pub replicas: u64,
+    /// Its ports.
+    pub ports: Vec<Port>,
+    /// The rest.
+    pub shape: Shape,
+}
+
+/// Whether a manifest is one of the two kinds.
+pub fn is_machine(manifest: &Value) -> bool {
+    manifest["apiVersion"] == API_VERSION
+        && (manifest["kind"] == MACHINE || manifest["kind"] == STACK)
+}
+
+/// The machines among manifests, without those that are invalid.
+pub fn all(manifests: &[Value]) -> impl Iterator<Item = Machine> {
+    let machines = manifests.iter().filter(|manifest| is_machine(manifest));
+    machines.filter_map(|manifest| Machine::read(manifest).ok())
+}
+
+fn wrong<T>(path: &str, message: impl Into<String>) -> Result<T, Unreadable> {
+    Err(Unreadable {
+        path: path.to_owned(),
+        message: message.into(),
+    })
+}
+
+fn known_fields(path: &str, object: &Value, known: &[&str]) -> Result<(), Unreadable> {
+    let Some(fields) = object.as_object() else {
+        return wrong(
+            path,
+            format!("must be a map with the fields {}", known.join(", ")),
+        );
+    };
+    match fields.keys().find(|field| !known.contains(&field.as_str())) {
+        Some(field) => wrong(
+            &format!("{path}.{}", quoted(field.escape_debug().to_string())),
+            format!("is not a field; there are {}", known.join(", ")),
+        ),
+        None => Ok(()),
+    }
+}
+
+fn whole(path: &str, value: &Value, most: u64, default: Option<u64>) -> Result<u64, Unreadable> {
+    let number = match value {
+        Value::Null => default,
+        Value::String(text) => text.parse().ok(),
+        number => number.as_u64(),
+    };
+    let number = number.filter(|number| (1..=most).contains(number));
+    number.map_or_else(
+        || wrong(path, format!("must be a whole number from 1 to {most}")),
+        Ok,
+    )
+}
+
+fn bytes(path: &str, value: &Value, example: &str) -> Result<u64, Unreadable> {
+    let bytes = value.as_str().and_then(|text| parse_quantity(text).ok());
+    let bytes = bytes.filter(|bytes| (1 << 20..=1 << 50).contains(bytes));
+    bytes.map_or_else(
+        || {
+            wrong(
+                path,
+                format!("must be a size with its unit, such as {example}"),
+            )
+        },
+        Ok,
+    )
+}
+
+fn flag(path: &str, value: &Value) -> Result<bool, Unreadable> {
+    match value {
+        Value::Null => Ok(true),
+        Value::Bool(flag) => Ok(*flag),
+        _ => wrong(path, "must be true or false, without quotes"),
+    }
+}
+
+fn ports(spec: &Value) -> Result<Vec<Port>, Unreadable> {
+    if !(spec["ports"].is_null() || spec["ports"].is_array())
+        || list(spec, "ports").len() > PORTS_MAX
+    {
+        return wrong(
+            ".spec.ports",
+            format!("must be a list of at most {PORTS_MAX} ports, such as [22, 5432]"),
+        );
+    }
+    let mut ports = Vec::<Port>::new();
+    for (index, entry) in list(spec, "ports").iter().enumerate() {
+        let path = &format!(".spec.ports[{index}]");
+        let entry = &if entry.is_object() {
+            entry.clone()
+        } else {
+            json!({"port": entry})
+        };
+        known_fields(path, entry, &["port", "name", "protocol"])?;
+        let port = whole(path, &entry["port"], u16::MAX.into(), None)? as u16;
+        let is_udp = match entry["protocol"]
+            .as_str()
+            .map(str::to_ascii_uppercase)
+            .as_deref()
+        {
+            None | Some("TCP") => false,
+            Some("UDP") => true,
+            Some(_) => return wrong(&format!("{path}.protocol"), "must be TCP or UDP"),
+        };
+        let default = format!("{}-{port}", if is_udp { "udp" } else { "tcp" });
+        let name = entry["name"].as_str().map_or(default, str::to_owned);
+        if !is_dns_label(&name)
+            || ports
+                .iter()
+                .any(|other| other.name == name || (other.port, other.is_udp) == (port, is_udp))
+        {
+            return wrong(
+                path,
+                "needs a number and a name that no other port has; a name has lower-case letters, digits and `-`",
+            );
+        }
+        ports.push(Port { name, port, is_udp });
+    }
+    Ok(ports)
+}
+
+impl Machine {
+    /// Reads a manifest for which [`is_machine`] holds.
+    ///
+    /// # Errors
+    /// The first field that is wrong.
+    pub fn read(manifest: &Value) -> Result<Self, Unreadable> {
+        let name = manifest["metadata"]["name"].as_str().unwrap_or_default();
+        if !is_dns_label(name)
+            || name.len() > NAME_BYTES_MAX
+            || !name.starts_with(|c: char| c.is_ascii_lowercase())
+        {
+            return wrong(
+                ".metadata.name",
+                format!(
+                    "must be 1 to {NAME_BYTES_MAX} lower-case letters, digits and `-`, and begin with a letter"
+                ),
+            );
+        }
+        match manifest["kind"] == STACK {
+            true => Self::of_stack(name, &manifest["spec"]),
+            false => Self::of_machine(name, &manifest["spec"]),
+        }
+    }
+
+    fn of_machine(name: &str, spec: &Value) -> Result<Self, Unreadable> {
+        known_fields(
+            ".spec",
+            spec,
+            &[
+                "cpu", "memory", "disk", "image", "userData", "ports", "replicas",
+            ],
+        )?;
+        let disk = &if spec["disk"].is_object() {
+            spec["disk"].clone()
+        } else {
+            json!({"size": spec["disk"]})
+        };
+        known_fields(".spec.disk", disk, &["size", "keep"])?;
+        let image = spec["image"]
+            .as_str()
+            .filter(|image| image.len() <= 63 && image.split('.').all(is_dns_label));
+        let Some(image) = image else {
+            return wrong(
+                ".spec.image",
+                "must be the name of an image that sites offer, such as debian-12",
+            );
+        };
+        let user_data = match &spec["userData"] {
+            Value::Null => "",
+            Value::String(text) if text.len() <= USER_DATA_BYTES_MAX => text,
+            _ => {
+                return wrong(
+                    ".spec.userData",
+                    format!(
+                        "must be a text of at most {USER_DATA_BYTES_MAX} bytes: write `userData: |` before it"
+                    ),
+                );
+            }
+        };
+        Ok(Self {
+            name: name.to_owned(),
+            cpu: whole(".spec.cpu", &spec["cpu"], 1024, None)?,
+            memory: bytes(".spec.memory", &spec["memory"], "2Gi")?,
+            disk: bytes(".spec.disk", &disk["size"], "20Gi")?,
+            keeps_disk: flag(".spec.disk.keep", &disk["keep"])?,
+            replicas: whole(".spec.replicas", &spec["replicas"], REPLICAS_MAX, Some(1))?,
+            ports: ports(spec)?,
+            shape: Shape::Machine {
+                image: image.to_owned(),
+                user_data: user_data.to_owned(),
+            },
+        })
+    }
+
+    fn of_stack(name: &str, spec: &Value) -> Result<Self, Unreadable> {
+        known_fields(
+            ".spec",
+            spec,
+            &["template", "parameters", "needs", "ports", "keep"],
+        )?;
+        let needs = &spec["needs"];
+        known_fields(".spec.needs", needs, &["cpu", "memory", "disk", "machines"])?;
+        let template = match &spec["template"] {
+            Value::String(text) if !text.trim().is_empty() => text.clone(),
+            template @ Value::Object(_) => template.to_string(),
+            _ => {
+                return wrong(
+                    ".spec.template",
+                    "must be a Heat template, as a map or as a text",
+                );
+            }
+        };
+        if !(spec["parameters"].is_null() || spec["parameters"].is_object()) {
+            return wrong(".spec.parameters", "must be a map from names to values");
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            cpu: whole(".spec.needs.cpu", &needs["cpu"], 100_000, None)?,
+            memory: bytes(".spec.needs.memory", &needs["memory"], "2Gi")?,
+            disk: if needs["disk"].is_null() {
+                0
+            } else {
+                bytes(".spec.needs.disk", &needs["disk"], "20Gi")?
+            },
+            keeps_disk: flag(".spec.keep", &spec["keep"])?,
+            replicas: whole(
+                ".spec.needs.machines",
+                &needs["machines"],
+                REPLICAS_MAX,
+                Some(1),
+            )?,
+            ports: ports(spec)?,
+            shape: Shape::Stack {
+                template,
+                parameters: spec["parameters"].as_object().cloned().unwrap_or_default(),
+            },
+        })
+    }
+
+    /// Whether it is a `HeatStack`.
+    pub const fn is_stack(&self) -> bool {
+        matches!(self.shape, Shape::Stack { .. })
+    }
+
+    /// Its kind and name, such as `VirtualMachine/db`.
+    pub fn title(&self) -> String {
+        format!(
+            "{}/{}",
+            if self.is_stack() { STACK } else { MACHINE },
+            self.name
+        )
+    }
+
+    /// The names of its machines, such as `db-0`. Those of a stack are not known beforehand.
+    pub fn instances(&self) -> impl Iterator<Item = String> {
+        let count = if self.is_stack() { 0 } else { self.replicas };
+        (0..count).map(|index| format!("{}-{index}", self.name))
+    }
+
+    /// What all its machines need together. Each counts as one pod.
+    pub fn resources(&self) -> Resources {
+        let times = if self.is_stack() { 1 } else { self.replicas };
+        Resources {
+            cpu_millis: self.cpu * 1000 * times,
+            memory_bytes: self.memory * times,
+            pods: self.replicas,
+        }
+    }
+
+    /// What its largest machine is known to need.
+    pub const fn largest(&self) -> Resources {
+        match self.is_stack() {
+            true => Resources::ZERO,
+            false => Resources {
+                cpu_millis: self.cpu * 1000,
+                memory_bytes: self.memory,
+                pods: 1,
+            },
+        }
+    }
+
+    /// The image that a backend must have, as an entry of its kinds.
+    pub fn image_kind(&self) -> Option<String> {
+        match &self.shape {
+            Shape::Machine { image, .. } => Some(format!("{IMAGE_PREFIX}{image}")),
+            Shape::Stack { .. } => None,
+        }
+    }
+
+    /// The fields that cannot change without building its machines anew, with their values.
+    fn fixed(&self) -> Value {
+        match &self.shape {
+            Shape::Machine { image, user_data } => {
+                json!({"cpu": self.cpu, "memory": self.memory, "disk": self.disk, "image": image, "userData": user_data})
+            }
+            Shape::Stack {
+                template,
+                parameters,
+            } => json!({"template": template, "parameters": parameters}),
+        }
+    }
+
+    /// A digest that differs if its machines have to be built anew.
+    pub fn build(&self) -> String {
+        digest(&self.fixed())
+    }
+}
+
+/// Why a later version of an application would cost a machine its data, if it would.
+pub fn loss(before: &[Value], after: &[Value]) -> Option<String> {
+    let after: Vec<Machine> = all(after).collect();
+    all(before).filter(|old| old.keeps_disk).find_map(|old| {
+        let change = match after.iter().find(|new| new.title() == old.title()) {
+            None => "cannot be removed".to_owned(),
+            Some(new) if !new.keeps_disk => "cannot stop keeping it".to_owned(),
+            Some(new) if !old.is_stack() && new.replicas < old.replicas => "cannot get fewer replicas".to_owned(),
+            Some(new) => {
+                let (old, new) = (old.fixed(), new.fixed());
+                let fields = old.as_object().into_iter().flatten();
+                let changed: BTreeSet<&str> = fields.filter(|(field, value)| new[field] != **value).map(|(field, _)| &**field).collect();
+                changed.first()?;
+                format!("would be built anew for another {}", Vec::from_iter(changed).join(", "))
+            }
+        };
+        Some(format!("{} has data, and {change}. Leave it as it is and add another machine, or delete the application with its data", old.title()))
+    })
+}

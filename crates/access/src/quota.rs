@@ -6,7 +6,7 @@ use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use krake_workload::pods::pods_of;
 use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
 use krake_workload::scalers::scalers_of;
-use krake_workload::{digest, is_custom, list, title};
+use krake_workload::{digest, is_custom, list, machines, title};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -79,7 +79,8 @@ pub fn combine(all: &mut Amounts, more: &Amounts, with: fn(u64, u64) -> u64) {
 }
 
 /// What an Application takes. An autoscaled object counts with the most pods that it can get, a
-/// DaemonSet with those that it has at its site, and a completed Job not at all.
+/// DaemonSet with those that it has at its site, a machine as a pod, and a completed Job not at
+/// all.
 pub fn demand(application: &Value) -> Demand {
     let manifests = application["spec"]["source"]["manifests"].as_array();
     let manifests = manifests.map_or(&[][..], Vec::as_slice);
@@ -108,6 +109,15 @@ pub fn demand(application: &Value) -> Demand {
         each.values_mut()
             .for_each(|one| *one = one.saturating_mul(count));
         combine(&mut demand.amounts, &each, u64::saturating_add);
+    }
+    for all in machines::all(manifests).map(|machine| machine.resources()) {
+        let each = [
+            (CPU, all.cpu_millis),
+            (MEMORY, all.memory_bytes),
+            (PODS, all.pods),
+        ];
+        let each = each.map(|(name, amount)| (name.to_owned(), amount));
+        combine(&mut demand.amounts, &each.into(), u64::saturating_add);
     }
     demand.amounts.insert(APPLICATIONS.to_owned(), 1);
     demand

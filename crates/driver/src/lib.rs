@@ -333,8 +333,8 @@ pub trait Backend: Send + Sync + 'static {
         std::future::pending::<()>().await;
     }
 
-    /// Whether inventories and [`Backend::check_capacity`] already count all the room of a workload that is
-    /// ready. A driver may learn of the room later than of the readiness.
+    /// Whether inventories and [`Backend::check_capacity`] already count all the room of a workload
+    /// that is ready. A driver may learn of the room later than of the readiness.
     async fn is_accounted(&self, workload: &Workload) -> bool;
 
     /// The rights that the driver lacks for checks that it can do without, such as `list
@@ -349,7 +349,8 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Checks whether the site's policy and the backend admit a workload, and learns for
-    /// [`Backend::check_capacity`] what the backend would change in it. What cannot be checked is admitted.
+    /// [`Backend::check_capacity`] what the backend would change in it. What cannot be checked is
+    /// admitted.
     ///
     /// # Errors
     /// Why the workload is not admitted.
@@ -373,8 +374,9 @@ pub trait Backend: Send + Sync + 'static {
         promised: &[Arc<Workload>],
     ) -> Result<(), BackendError>;
 
-    /// Prepares questions like that of [`Backend::check_capacity`], for the case that some of the `residents`
-    /// were gone. `None` if the backend cannot tell: then no application leaves it for another one.
+    /// Prepares questions like that of [`Backend::check_capacity`], for the case that some of the
+    /// `residents` were gone. `None` if the backend cannot tell: then no application leaves it for
+    /// another one.
     ///
     /// # Errors
     /// When a workload cannot be read, or the backend does not answer.

@@ -25,8 +25,8 @@ const TTL_OF_SERVERS: u32 = 300;
 const GATEWAYS_MAX: usize = 8;
 /// The largest answer over UDP, which no network has to split.
 const UDP_BYTES_MAX: u16 = 1232;
-/// The answers that one network (/24 or /56) gets in a second over UDP. Further ones say to use TCP,
-/// and are no larger than their questions, so a forged sender gains nothing.
+/// The answers that one network (/24 or /56) gets in a second over UDP. Further ones say to use
+/// TCP, and are no larger than their questions, so a forged sender gains nothing.
 const ANSWERS_A_SECOND: u16 = 200;
 /// The number of counters among which networks are spread.
 const COUNTERS: usize = 4096;

@@ -146,7 +146,8 @@ impl Gateway {
                     cut: CancellationToken::new(),
                 })
             }
-            // On the heap, because a handshake is large and every connection would have room for it.
+            // On the heap, because a handshake is large and every connection would have room for
+            // it.
             Hop::Gateway(name, onward) => {
                 Box::pin(self.peers.named(name)?.open(self, id, onward)).await
             }

@@ -26,8 +26,8 @@ struct State {
     used: usize,
     /// The sockets of each of [`holders`].
     held: HashMap<String, usize>,
-    /// The newcomers by their number, those at the port for gateways apart from all others. Dropping
-    /// a sender ends its connection.
+    /// The newcomers by their number, those at the port for gateways apart from all others.
+    /// Dropping a sender ends its connection.
     newcomers: [BTreeMap<u64, oneshot::Sender<()>>; 2],
     arrived: u64,
 }

@@ -15,7 +15,8 @@ use crate::sockets::{self, Client};
 
 /// The largest size of a TLS client's first message.
 const HELLO_BYTES_MAX: usize = 16 * 1024;
-/// How long a connection from an unknown address waits. A new pod can be faster than the news of it.
+/// How long a connection from an unknown address waits. A new pod can be faster than the news of
+/// it.
 const NEWS_TIME: Duration = Duration::from_secs(5);
 
 /// Carries a connection to the destination of this id, or resets it. `first` has been read already.

@@ -168,11 +168,23 @@ impl Machines {
 
     /// Asks the platform whether it can build a workload, and remembers its size.
     async fn check(&self, workload: &Workload, machines: &[Machine]) -> Result<(), BackendError> {
-        let size = self
-            .cache
-            .platform
-            .check(&workload.app.namespace, machines)
-            .await?;
+        // Machines that exist stay valid when the site stops offering their image or flavour.
+        let split = self.cache.look(|units| {
+            let parts = copy_of(units, workload.uid).map_or(&[][..], |copy| &copy.mark.parts);
+            machines.iter().cloned().partition::<Vec<_>, _>(|machine| {
+                let next = Part::of(machine);
+                parts.iter().any(|part| {
+                    (&part.name, &part.build, part.replicas)
+                        == (&next.name, &next.build, next.replicas)
+                })
+            })
+        });
+        let (built, new) = split.await?;
+        let namespace = &workload.app.namespace;
+        let size = self.cache.platform.check(namespace, &new).await?;
+        let size = built
+            .iter()
+            .fold(size, |all, one| all.saturating_add(&one.resources()));
         let mut sizes = self.sizes.lock();
         if sizes.len() >= SIZES_MAX {
             sizes.clear();

@@ -28,8 +28,8 @@ pub struct Unit {
 pub enum Progress {
     /// The backend is working on it.
     Working,
-    /// The next step needs another call of [`Platform::build`]. That is also so if a part other than
-    /// a machine has been removed by hand.
+    /// The next step needs another call of [`Platform::build`]. That is also so if a part other
+    /// than a machine has been removed by hand.
     Incomplete,
     /// Nothing is going on.
     Done,
@@ -148,8 +148,8 @@ pub trait Platform: Send + Sync + 'static {
     /// Begins to power a machine on or off.
     async fn power(&self, instance: &Instance, is_on: bool) -> Result<(), BackendError>;
 
-    /// Takes the next steps to remove a unit with all its machines and disks. It is called until the
-    /// unit is gone, also after a removal has failed.
+    /// Takes the next steps to remove a unit with all its machines and disks. It is called until
+    /// the unit is gone, also after a removal has failed.
     async fn remove(&self, unit: &Unit) -> Result<(), BackendError>;
 
     /// Reads the end of a machine's console.

@@ -87,8 +87,8 @@ pub struct Mirror {
     pub ports: Vec<MirrorPort>,
     /// Whether new connections belong to a copy at another backend.
     pub is_elsewhere: bool,
-    /// Whether it has clients outside its namespace, such as a load balancer. A gateway would refuse
-    /// them, so the Service leads to the copy here for as long as that is ready.
+    /// Whether it has clients outside its namespace, such as a load balancer. A gateway would
+    /// refuse them, so the Service leads to the copy here for as long as that is ready.
     pub is_outward: bool,
 }
 

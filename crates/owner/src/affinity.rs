@@ -106,6 +106,14 @@ fn stays_with_data(app: &StoredApp, memory: &Memory) -> bool {
     !app.may_move() && app.active().is_some_and(|copy| has_data(&copy.target))
 }
 
+/// Where the application has machines with data. Only its user's word starts them elsewhere, also
+/// if their site is drained or removed.
+fn machines_at<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
+    let active = app.active().map(|copy| &copy.target);
+    let data = data_at(app).or(active.filter(|target| may_have_data(app, memory, target)));
+    data.filter(|_| !app.outline.claims.machines.is_empty())
+}
+
 /// Notes in the assignment of a move where the newest data is.
 pub(crate) fn note_move(
     app: &StoredApp,
@@ -158,7 +166,8 @@ fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
     }
 }
 
-/// Adds to a problem everything that speaks against its sites because of a pin, data, revisions or neighbours.
+/// Adds to a problem everything that speaks against its sites because of a pin, data, revisions or
+/// neighbours.
 pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     let current = problem.current.clone();
     let is_other = |site: &SiteState| current.as_ref() != Some(&site.target);
@@ -167,6 +176,17 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     if app.needs.has_data || !app.kept.is_empty() {
         refuse(problem, |site| {
             in_the_way(app, &site.target).filter(|_| has_older(site))
+        });
+    }
+    if let Some(data) = machines_at(app, memory) {
+        let is_asked = |site: &SiteState| {
+            pin(app).is_some_and(|pin| pin.site == site.target.site && word(app, pin).is_some())
+        };
+        refuse(problem, |site| {
+            (is_other(site) && site.target != *data && !is_asked(site)).then(|| format!(
+                "the disks of its machines are at {data}; `krakectl move {name} --to {} --abandon-data` starts new ones",
+                site.target.site
+            ))
         });
     }
     if !bind(app, memory, problem) && current.is_some() && !revisions::has_been_ready(app, memory) {

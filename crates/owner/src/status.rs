@@ -364,6 +364,12 @@ fn unsupported(app: &StoredApp) -> Option<&str> {
 
 /// The effect of a setting on an application that stays, or waits for its site.
 fn way_out(app: &StoredApp, setting: &str) -> String {
+    if !app.outline.claims.machines.is_empty() {
+        let name = &app.app.name;
+        return format!(
+            "`krakectl move {name} --to SITE --abandon-data` starts its machines elsewhere with new disks"
+        );
+    }
     let price = if app.needs.has_data {
         " with empty volumes"
     } else {

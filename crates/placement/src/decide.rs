@@ -26,6 +26,7 @@ use crate::expose::Gateway;
 use crate::price::{cost, weight};
 use crate::spec::ResolvedPolicy;
 pub use krake_workload::jobs::JOB;
+use krake_workload::machines::IMAGE_PREFIX;
 use krake_workload::needs::Needs;
 
 /// A site's backend as the deciding node sees it.
@@ -524,9 +525,7 @@ pub(crate) fn filter(
     let mut missing = kinds.filter(|kind| !site.kinds.contains(*kind)).peekable();
     if site.report_age.is_some() && missing.peek().is_some() {
         let missing: Vec<&str> = missing.map(String::as_str).collect();
-        reject(Filter::Kind, &|| {
-            format!("its cluster does not serve {}", missing.join(", "))
-        });
+        reject(Filter::Kind, &|| kind_message(&missing));
     }
     if site.gateway < problem.policy.gateway {
         let lack = match site.gateway {
@@ -606,6 +605,20 @@ fn broken(problem: &Problem, record: &DecisionRecord) -> Option<Vec<String>> {
         constraints.partition(|constraint| filter_of(constraint, &metrics) == Filter::Stale);
     let is_known = unknown.is_empty() || !broken.is_empty();
     is_known.then(|| broken.iter().map(ToString::to_string).collect())
+}
+
+/// What a backend lacks. Its images do not matter if it has no machines.
+fn kind_message(missing: &[&str]) -> String {
+    let images = missing
+        .iter()
+        .filter_map(|one| one.strip_prefix(IMAGE_PREFIX));
+    let kinds = missing.iter().filter(|one| !one.starts_with(IMAGE_PREFIX));
+    match Vec::from_iter(kinds.copied()).join(", ") {
+        kinds if kinds.is_empty() => {
+            format!("it has no image {}", Vec::from_iter(images).join(", "))
+        }
+        kinds => format!("its cluster does not serve {kinds}"),
+    }
 }
 
 fn capacity_message(needs: &Resources, free: &Resources) -> String {

@@ -14,6 +14,7 @@ use crate::definitions::Definitions;
 use crate::expose::{self, Gateway};
 use crate::home::Home;
 use crate::near::Place;
+use krake_workload::machines;
 use krake_workload::needs::{self, Needs};
 
 /// The largest number of manifests of an application.
@@ -436,6 +437,11 @@ impl Check {
         asked: Option<MigrationStrategy>,
     ) -> MigrationStrategy {
         let mode = spec.failover.as_ref().and_then(|failover| failover.mode);
+        let mut keeping = machines::all(&spec.source.manifests).filter(|one| one.keeps_disk);
+        if let Some(machine) = keeping.next() {
+            self.stays(spec, &machine.title());
+            return MigrationStrategy::Recreate;
+        }
         if mode != Some(FailoverMode::Exclusive) {
             return asked.unwrap_or_default();
         }
@@ -457,11 +463,36 @@ impl Check {
                 self.error(path, format!(
                     "`failover.mode: exclusive` does not allow {kind}: its operator may run pods that cannot be stopped; put it into another application"
                 ));
+            } else if machines::is_machine(manifest) {
+                self.error(path, "`failover.mode: exclusive` does not allow virtual machines: no guard stops them when their site is cut off");
             } else if scales_up {
                 self.error(path, "`failover.mode: exclusive` does not allow minReplicas: 0, with which the autoscaler would start stopped pods");
             }
         }
         MigrationStrategy::Recreate
+    }
+
+    /// Refuses the settings that would start a machine with data twice, or without its disk.
+    fn stays(&mut self, spec: &ApplicationSpec, machine: &str) {
+        let migration = spec.migration.clone().unwrap_or_default();
+        let mode = spec.failover.as_ref().and_then(|failover| failover.mode);
+        for (path, is_set) in [
+            ("spec.migration.enabled", migration.enabled == Some(true)),
+            (
+                "spec.migration.strategy",
+                migration.strategy == Some(MigrationStrategy::Surge),
+            ),
+            (
+                "spec.failover.mode",
+                mode.is_some_and(|mode| mode != FailoverMode::Never),
+            ),
+        ] {
+            if is_set {
+                self.error(path, format!(
+                    "the disk of {machine} is data, so it moves only by `krakectl move --abandon-data`. Leave this field out, or set `keep: false` if the disk may be lost"
+                ));
+            }
+        }
     }
 
     fn home(

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::needs::kind_of;
 use crate::pods::spec_in;
-use crate::{is_custom, list, title};
+use crate::{is_custom, list, machines, title};
 
 /// The kind of claims.
 pub const CLAIM: &str = "PersistentVolumeClaim";
@@ -24,6 +24,8 @@ pub struct Claims {
     pub named: BTreeSet<String>,
     /// Custom objects, as `Kind/name`. Their operators may create claims.
     pub custom: BTreeSet<String>,
+    /// The virtual machines and stacks whose disks are data, as `Kind/name`.
+    pub machines: BTreeSet<String>,
 }
 
 /// Whether `claim` is `template` with the number of a pod behind it.
@@ -67,6 +69,8 @@ impl Claims {
                 .flat_map(|(_, pod)| mounted_by(pod));
             claims.named.extend(mounted.map(str::to_owned));
         }
+        let keeping = machines::all(manifests).filter(|machine| machine.keeps_disk);
+        claims.machines.extend(keeping.map(|one| one.title()));
         let named = std::mem::take(&mut claims.named).into_iter();
         claims.named = named.filter(|name| !claims.creates(name, "")).collect();
         claims
@@ -74,7 +78,8 @@ impl Claims {
 
     /// Whether the manifests show that the application has data.
     pub fn has_data(&self) -> bool {
-        !(self.declared.is_empty() && self.templates.is_empty() && self.named.is_empty())
+        let all = [&self.declared, &self.templates, &self.named, &self.machines];
+        all.iter().any(|names| !names.is_empty())
     }
 
     /// Whether the manifests would create a claim of this name. `source` is the object that
@@ -82,6 +87,10 @@ impl Claims {
     pub fn creates(&self, claim: &str, source: &str) -> bool {
         self.declared.contains(claim)
             || self.custom.contains(source)
+            || self.machines.iter().any(|title| {
+                // KubeVirt has one object for each replica.
+                title == source || is_numbered(source, &format!("{title}-"))
+            })
             || self
                 .templates
                 .iter()

@@ -400,3 +400,104 @@ pub fn loss(before: &[Value], after: &[Value]) -> Option<String> {
         Some(format!("{} has data, and {change}. Leave it as it is and add another machine, or delete the application with its data", old.title()))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::Claims;
+    use crate::needs::needs_of;
+
+    fn machine(change: Value) -> Value {
+        let mut spec = json!({"cpu": 2, "memory": "4Gi", "disk": "20Gi", "image": "debian-12",
+            "replicas": 2, "ports": [5432, {"port": 53, "protocol": "UDP"}], "userData": "password"});
+        spec.as_object_mut()
+            .unwrap()
+            .extend(change.as_object().cloned().unwrap());
+        json!({"apiVersion": API_VERSION, "kind": MACHINE, "metadata": {"name": "db"}, "spec": spec})
+    }
+
+    #[test]
+    fn a_machine_needs_room_and_its_image_and_is_a_service() {
+        let manifests = [machine(json!({}))];
+        let needs = needs_of(&manifests).unwrap();
+        assert_eq!(
+            (needs.resources.cpu_millis, needs.largest.memory_bytes),
+            (4000, 4 << 30)
+        );
+        assert_eq!(
+            Vec::from_iter(needs.kinds),
+            ["image/debian-12", "krake.dev/v1/VirtualMachine"]
+        );
+        let services = crate::services::services(&manifests);
+        assert_eq!(services[0].ports, [(5432, "tcp-5432".to_owned())]);
+    }
+
+    #[test]
+    fn a_disk_is_data_unless_the_manifest_says_otherwise() {
+        let claims = Claims::of(&[machine(json!({}))]);
+        let sources = [
+            "VirtualMachine/db",
+            "VirtualMachine/db-1",
+            "VirtualMachine/dbx",
+        ];
+        assert_eq!(
+            sources.map(|source| claims.creates("", source)),
+            [true, true, false]
+        );
+        let scratch = machine(json!({"disk": {"size": "1Gi", "keep": false}}));
+        assert!(claims.has_data() && !Claims::of(&[scratch]).has_data());
+    }
+
+    #[test]
+    fn only_changes_that_keep_the_disks_are_no_loss() {
+        let before = [machine(json!({}))];
+        for (change, expected) in [
+            (
+                json!({"replicas": 3, "ports": [22], "memory": "4096Mi"}),
+                None,
+            ),
+            (json!({"replicas": 1}), Some("fewer replicas")),
+            (
+                json!({"cpu": 4, "image": "other"}),
+                Some("another cpu, image"),
+            ),
+            (
+                json!({"disk": {"size": "20Gi", "keep": false}}),
+                Some("stop keeping"),
+            ),
+        ] {
+            let found = loss(&before, &[machine(change)]);
+            assert_eq!(found.is_some(), expected.is_some(), "{found:?}");
+            assert!(
+                found
+                    .unwrap_or_default()
+                    .contains(expected.unwrap_or_default())
+            );
+        }
+        assert!(loss(&before, &[]).unwrap().contains("cannot be removed"));
+    }
+
+    #[test]
+    fn a_wrong_field_is_named_with_its_path() {
+        for (change, path) in [
+            (json!({"cpu": 0.5}), ".spec.cpu"),
+            (json!({"memory": 4}), ".spec.memory"),
+            (json!({"userdata": ""}), ".spec.userdata"),
+            (json!({"ports": [80, 80]}), ".spec.ports[1]"),
+            (
+                json!({"disk": {"size": "1Gi", "keep": "no"}}),
+                ".spec.disk.keep",
+            ),
+        ] {
+            let errors = needs_of(&[machine(change)]).unwrap_err();
+            assert_eq!(errors[0].0, format!("spec.source.manifests[0]{path}"));
+        }
+    }
+
+    #[test]
+    fn user_data_is_hidden() {
+        let app = json!({"spec": {"source": {"manifests": [machine(json!({}))]}}});
+        let shown = crate::secrets::hide(&app).unwrap().to_string();
+        assert!(!shown.contains("password") && shown.contains("debian-12"));
+    }
+}

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::data::Claims;
 use crate::jobs::is_run_once;
+use crate::machines::{Machine, is_machine};
 use crate::pods::pods_of;
 use crate::requests::{CPU, MEMORY, PODS, Requests};
 use crate::scalers::{Scaler, scalers};
@@ -24,7 +25,8 @@ pub struct Needs {
     pub others: BTreeSet<String>,
     /// The part of `resources` that belongs to pods whose number an autoscaler decides.
     pub scaled: Resources,
-    /// Kinds, as `group/version/Kind` (`v1/ConfigMap` for the core group).
+    /// Kinds, as `group/version/Kind` (`v1/ConfigMap` for the core group), and the images of
+    /// machines, as `image/NAME`.
     pub kinds: BTreeSet<String>,
     /// Whether the application has volumes that outlive their pods. Their data would stay behind if
     /// it moved.
@@ -53,6 +55,12 @@ impl Needs {
     }
 
     fn add_pods(&mut self, manifest: &Value, is_scaled: bool) -> Result<(), Unreadable> {
+        if is_machine(manifest) {
+            let machine = Machine::read(manifest)?;
+            self.resources = self.resources.saturating_add(&machine.resources());
+            self.largest = self.largest.max(&machine.largest());
+            self.kinds.extend(machine.image_kind());
+        }
         let Some(pods) = pods_of(manifest)? else {
             return Ok(());
         };

@@ -1,14 +1,21 @@
-//! Hides the Secrets among the manifests of an application.
+//! Hides the Secrets among the manifests of an application, and what machines are set up with.
 
 use serde_json::Value;
+
+use crate::machines::{MACHINE, STACK, is_machine};
 
 /// The annotation in which `kubectl apply` keeps a copy of the whole object.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// What a reader sees instead of a value.
 pub const HIDDEN: &str = "(hidden)";
+/// The fields of a machine's spec that usually have passwords and keys.
+const OF_MACHINES: [&str; 3] = ["userData", "template", "parameters"];
 
 fn is_secret(manifest: &Value) -> bool {
-    manifest["kind"] == "Secret" || manifest["items"].as_array().is_some_and(|list| any(list))
+    let is_set = |field: &&str| !manifest["spec"][field].is_null();
+    manifest["kind"] == "Secret"
+        || (is_machine(manifest) && OF_MACHINES.iter().any(is_set))
+        || manifest["items"].as_array().is_some_and(|list| any(list))
 }
 
 fn any(manifests: &[Value]) -> bool {
@@ -25,7 +32,8 @@ pub fn has_secrets(application: &Value) -> bool {
 pub fn hide(application: &Value) -> Option<Value> {
     // The copy may have a Secret that was removed later.
     let copy = application["metadata"]["annotations"][LAST_APPLIED].as_str();
-    if !has_secrets(application) && !copy.is_some_and(|copy| copy.contains("Secret")) {
+    let is_in_copy = |kind: &&str| copy.is_some_and(|copy| copy.contains(kind));
+    if !has_secrets(application) && !["Secret", MACHINE, STACK].iter().any(is_in_copy) {
         return None;
     }
     let mut shown = application.clone();
@@ -49,6 +57,11 @@ fn hide_in(manifests: Option<&mut Value>) {
     for secret in manifests.filter(|manifest| is_secret(manifest)) {
         hide_copy(secret);
         hide_in(secret.get_mut("items"));
+        for field in OF_MACHINES {
+            if let Some(value) = secret.pointer_mut(&format!("/spec/{field}")) {
+                *value = HIDDEN.into();
+            }
+        }
         for field in ["data", "stringData"] {
             match secret.get_mut(field) {
                 Some(Value::Object(data)) => data.values_mut().for_each(|one| *one = HIDDEN.into()),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::Engine as _;
 use serde_json::Value;
 
+use crate::machines::{self, Machine};
 use crate::{list, pods};
 
 /// The annotation with which a user decides whether a Service is offered at other sites.
@@ -90,7 +91,24 @@ fn of_kind<'a>(
     found.filter_map(|one| Some((one["metadata"]["name"].as_str()?, one)))
 }
 
-/// The Services among the manifests.
+/// The ports of a machine are a Service of its name.
+fn of_machine(manifest: &Value) -> Option<Service> {
+    let machine = machines::is_machine(manifest)
+        .then(|| Machine::read(manifest))?
+        .ok()?;
+    let tcp = machine.ports.into_iter().filter(|port| !port.is_udp);
+    let ports: Vec<(u16, String)> = tcp.map(|port| (port.port, port.name)).collect();
+    let offer = manifest["metadata"]["annotations"][OFFER].as_str();
+    (!ports.is_empty()).then(|| Service {
+        name: machine.name,
+        ports,
+        pods: vec![labels_in(&manifest["metadata"]["labels"])],
+        offer: offer.and_then(|offer| offer.parse().ok()),
+        is_outward: false,
+    })
+}
+
+/// The Services among the manifests, and those of machines.
 pub fn services(manifests: &[Value]) -> Vec<Service> {
     let templates = manifests.iter().filter_map(|manifest| {
         let (place, _) = pods::spec_in(manifest)?;
@@ -132,7 +150,10 @@ pub fn services(manifests: &[Value]) -> Vec<Service> {
             offer: offer.and_then(|offer| offer.parse().ok()),
         }
     };
-    of_kind(manifests, "v1", "Service").map(read).collect()
+    let services = of_kind(manifests, "v1", "Service").map(read);
+    services
+        .chain(manifests.iter().filter_map(of_machine))
+        .collect()
 }
 
 /// The policies among the manifests that limit incoming connections.

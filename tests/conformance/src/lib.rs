@@ -35,7 +35,8 @@ pub trait Bench: Send + Sync {
     /// Removes the instances of an application behind the driver's back.
     async fn remove_by_hand(&self, name: &str) -> Result<()>;
 
-    /// Powers the machines of an application off behind the driver's back. Only [`machines`] needs it.
+    /// Powers the machines of an application off behind the driver's back. Only [`machines`] needs
+    /// it.
     async fn power_off_by_hand(&self, name: &str) -> Result<()> {
         bail!("{name} is no machine")
     }
@@ -227,6 +228,7 @@ async fn no_room(bench: &dyn Bench) -> Result<()> {
 
 /// Ends a first apply later and later, until it has had time to return.
 async fn crashes(bench: &dyn Bench) -> Result<()> {
+    let mut apps = Vec::new();
     for millis in (0..14).map(|round| 2_u64 << round) {
         let (driver, app) = (
             bench.driver(false).await?,
@@ -240,9 +242,13 @@ async fn crashes(bench: &dyn Bench) -> Result<()> {
         // A request that was on its way may arrive later, and the node finds its effect by itself.
         let restarted = bench.driver(false).await?;
         restarted.adopt(&app).await?;
+        // A slow backend may finish such a request only in a later round.
+        apps.push(app);
         let begun = tokio::time::Instant::now();
         loop {
-            delete(&*restarted, &app).await?;
+            for app in &apps {
+                delete(&*restarted, app).await?;
+            }
             match nothing_is_left(bench).await {
                 Err(error) if begun.elapsed() > LIMIT => {
                     return Err(error.context(format!("ended after {millis} ms")));
@@ -268,6 +274,11 @@ pub async fn all(bench: &dyn Bench) -> Result<()> {
     crashes(bench).await.context("crashes")
 }
 
+async fn id_of(driver: &dyn Backend, machine: &str) -> Result<Option<Value>> {
+    let found = driver.list_instances(None, Some(machine)).await?.pop();
+    Ok(found.map(|mut one| one.pod["metadata"]["uid"].take()))
+}
+
 /// Runs the cases about the data of machines, for drivers that are built on `krake_machines`.
 ///
 /// # Errors
@@ -279,15 +290,7 @@ pub async fn machines(bench: &dyn Bench) -> Result<()> {
         vec![machine("db", 1, true), machine("cache", 1, false)],
     );
     ensure!(ready(driver, &app).await?.has_data);
-    let id = async |name: &str| {
-        anyhow::Ok(
-            driver
-                .list_instances(None, Some(name))
-                .await?
-                .pop()
-                .map(|mut one| one.pod["metadata"]["uid"].take()),
-        )
-    };
+    let id = async |name: &str| id_of(driver, name).await;
     let (db, cache) = (id("db-0").await?, id("cache-0").await?);
     ensure!(driver.wiring().await?.endpoints[&(app.uid, "db".to_owned(), 5432)].len() == 1);
 
@@ -326,7 +329,17 @@ pub async fn machines(bench: &dyn Bench) -> Result<()> {
     ready(driver, &app)
         .await
         .context("a stopped machine is started")?;
+    kept_machines(bench, driver, app, db).await
+}
 
+/// Keeps the machine with the id `db`, uses it again, and loses it.
+async fn kept_machines(
+    bench: &dyn Bench,
+    driver: &dyn Backend,
+    app: Workload,
+    db: Option<Value>,
+) -> Result<()> {
+    let id = async |name: &str| id_of(driver, name).await;
     let [claim] = &driver.claims(app.uid).await?[..] else {
         bail!("it has not one claim")
     };

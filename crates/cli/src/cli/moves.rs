@@ -5,7 +5,8 @@ use std::time::Duration;
 use clap::Args;
 use krake_model::application::{Pin, PinVolumes};
 use krake_model::{AppKey, DecisionRecord};
-use serde_json::json;
+use krake_workload::data::Claims;
+use serde_json::{Value, json};
 
 use super::args::duration;
 use super::exit::Exit;
@@ -58,6 +59,18 @@ fn obstacles<'a>(decision: &'a DecisionRecord, site: &str) -> Vec<&'a str> {
         .collect()
 }
 
+/// The warning for an application whose machines with data leave another site than `to`.
+fn twice(app: &Value, to: &str) -> Option<String> {
+    let manifests = app["spec"]["source"]["manifests"].as_array()?;
+    let machine = Claims::of(manifests).machines.pop_first()?;
+    let copies = app["status"]["copies"].as_array()?.iter();
+    let mut sites = copies.filter_map(|copy| copy["site"].as_str());
+    let left = sites.find(|site| *site != to)?;
+    Some(format!(
+        "warning: if {left} is only cut off, it still runs {machine}. That machine is powered off and kept when the site is reached"
+    ))
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -81,7 +94,7 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
         // A merge patch would keep the word of an earlier request.
         pin["volumes"] = json!(volumes);
     }
-    session
+    let app = session
         .client
         .merge(
             &target.path(),
@@ -95,6 +108,9 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
     session.ui.out(&format!(
         "{title} is pinned to {site}, until `krakectl move {name} --auto`"
     ))?;
+    if let Some(warning) = volumes.and_then(|_| twice(&app, site)) {
+        session.ui.note(&warning);
+    }
     let why = session
         .client
         .why(&AppKey::new(&target.namespace, name))

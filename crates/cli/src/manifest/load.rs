@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use krake_workload::machines::{MACHINE, STACK};
 use serde_json::Value;
 
 use super::krake;
@@ -63,7 +64,8 @@ impl Part {
 
     fn is_ours(&self) -> bool {
         let api = self.node.text("apiVersion");
-        api.is_some_and(|api| api.split('/').next() == Some("krake.dev"))
+        let is_machine = matches!(self.node.text("kind"), Some(MACHINE | STACK));
+        api.is_some_and(|api| !is_machine && api.split('/').next() == Some("krake.dev"))
             || krake::is_known(&self.node)
     }
 }

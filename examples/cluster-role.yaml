@@ -40,7 +40,8 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [list]
-  # The site has one namespace for each namespace of the federation.
+  # The site has one namespace for each namespace of the federation. On OpenShift you can leave
+  # this rule out, and the node requests projects: see docs/backends/openshift.md.
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [get, list, create, patch, delete]
@@ -55,6 +56,20 @@ rules:
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [apps, autoscaling, batch, networking.k8s.io, policy]
     resources: ["*"]
+    verbs: [get, list, watch, create, patch, delete]
+  # OpenShift's Routes. Without `routes/custom-host`, a Route cannot name its host.
+  - apiGroups: [route.openshift.io]
+    resources: [routes]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [route.openshift.io]
+    resources: [routes/custom-host]
+    verbs: [create]
+  # Virtual machines with KubeVirt, and the images from which CDI fills their disks.
+  - apiGroups: [kubevirt.io]
+    resources: [virtualmachines]
+    verbs: [get, list, watch, create, patch, delete]
+  - apiGroups: [cdi.kubevirt.io]
+    resources: [volumeimportsources]
     verbs: [get, list, watch, create, patch, delete]
   # For a site with a gateway: these lead the Services of applications at other sites to it.
   - apiGroups: [discovery.k8s.io]

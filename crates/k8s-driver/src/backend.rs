@@ -7,6 +7,7 @@ mod connection;
 mod demand;
 mod dry_run;
 mod hooks;
+mod machines;
 mod mirrors;
 mod names;
 mod namespaces;
@@ -14,6 +15,7 @@ mod objects;
 mod observe;
 mod pods;
 mod probes;
+mod projects;
 mod quotas;
 mod refusals;
 mod removal;
@@ -54,6 +56,7 @@ use crate::capacity::{Capacity, Changed, Used};
 use crate::cluster::{Cluster, call, call_unless};
 use crate::fit::{self, ClusterState, Growth, Snapshot, Volumes};
 use crate::kind_name::KindName;
+use crate::kubevirt::{self, Images};
 use crate::leases;
 use crate::ledger::{FEDERATION_LABEL, LEDGER_LABEL, Ledger, ObjectRef, SITE_LABEL};
 use crate::readiness::tells_in_events;
@@ -118,7 +121,7 @@ struct Known {
     applied: BTreeMap<ObjectRef, Fingerprint>,
     /// Digests of the manifests that were applied.
     manifests: BTreeMap<ObjectRef, String>,
-    /// An object has completed or failed, and the ledger at the cluster does not say so yet.
+    /// An object has ended or has got data, and the ledger at the cluster does not say so yet.
     has_run: bool,
     applying: bool,
     /// When the deletion of the application was first requested.
@@ -211,6 +214,7 @@ pub struct KubernetesBackend {
     /// Namespaces of the federation whose applications the site admits. Empty means all.
     admitted: Arc<[String]>,
     growth: Option<Arc<Growth>>,
+    images: Arc<Images>,
 }
 
 impl std::fmt::Debug for KubernetesBackend {
@@ -232,6 +236,7 @@ impl KubernetesBackend {
             complaint: Arc::default(),
             admitted: Arc::default(),
             growth: None,
+            images: Arc::default(),
         })
     }
 
@@ -240,6 +245,15 @@ impl KubernetesBackend {
     pub fn growing_to(self, growth: Option<Growth>) -> Self {
         Self {
             growth: growth.map(Arc::new),
+            ..self
+        }
+    }
+
+    /// Runs virtual machines of these images, if the cluster has KubeVirt.
+    #[must_use]
+    pub fn offering(self, images: Images) -> Self {
+        Self {
+            images: Arc::new(images),
             ..self
         }
     }
@@ -473,7 +487,8 @@ impl Backend for KubernetesBackend {
     async fn inventory(&self) -> Result<Inventory, BackendError> {
         // The watches do not notice that a cluster no longer answers, so ask it directly.
         let inner = self.living().await?;
-        let kinds = inner.cluster.kinds().await?;
+        let mut kinds = inner.cluster.kinds().await?;
+        kubevirt::add_kinds(&mut kinds, &self.images);
         let growth = self.growth.as_deref();
         inner.load().await?;
         let room = inner.capacity().ask(growth, fit::summary).await?;
@@ -504,7 +519,9 @@ impl Backend for KubernetesBackend {
 
     async fn is_accounted(&self, workload: &Workload) -> bool {
         let inner = &self.inner();
-        let Ok(demand) = inner.demand(workload, &Volumes::new()) else {
+        let workload = self.rendered(workload);
+        let Ok(demand) = workload.and_then(|workload| inner.demand(&workload, &Volumes::new()))
+        else {
             return true;
         };
         let has_all = |cluster: &ClusterState<'_>| fit::has_all(cluster, &demand);
@@ -513,6 +530,7 @@ impl Backend for KubernetesBackend {
 
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
         let inner = &self.inner();
+        let workload = &*self.rendered(workload)?;
         self.admit_objects(inner, workload).await?;
         inner.probe(workload).await
     }
@@ -524,6 +542,8 @@ impl Backend for KubernetesBackend {
     ) -> Result<(), BackendError> {
         let inner = &self.inner();
         inner.load().await?;
+        let workload = &*self.rendered(workload)?;
+        let promised = &self.all_rendered(promised);
         inner.check_names(workload, promised)?;
         let volumes = inner.volumes_of(workload).await;
         let demand = inner.demand(workload, &volumes)?;
@@ -544,6 +564,8 @@ impl Backend for KubernetesBackend {
         let growth = self.growth.as_deref();
         let mut snapshot = inner.capacity().ask(growth, Snapshot::new).await?;
         for Trial { workload, promised } in trials {
+            let workload = &*self.rendered(workload)?;
+            let promised = self.all_rendered(promised);
             let others = promised.iter().filter(|other| other.uid != workload.uid);
             let demand = inner.demand(workload, &Volumes::new())?;
             snapshot.trials.push((demand, inner.demands(others)));
@@ -552,14 +574,20 @@ impl Backend for KubernetesBackend {
             let demand = inner.demand(resident, &Volumes::new()).ok()?;
             Some((resident.uid, demand))
         };
-        snapshot.residents = residents.iter().filter_map(read).collect();
+        snapshot.residents = self
+            .all_rendered(residents)
+            .iter()
+            .filter_map(read)
+            .collect();
         Ok(Some(Box::new(snapshot)))
     }
 
     async fn apply(&self, workload: &Workload) -> Result<(), BackendError> {
         let inner = &self.inner();
         inner.load().await?;
+        let workload = &*self.rendered(workload)?;
         self.admit_objects(inner, workload).await?;
+        inner.require_disks(workload).await?;
         let result = inner.apply(workload).await;
         if !Arc::ptr_eq(inner, &self.inner()) {
             return Err(BackendError::new(
@@ -625,6 +653,9 @@ impl Backend for KubernetesBackend {
         if inner.known.lock().contains_key(&workload.uid) {
             return Ok(());
         }
+        // If its machines cannot be rendered, none of their objects was applied.
+        let rendered = self.rendered(workload);
+        let workload = rendered.as_deref().unwrap_or(workload);
         let objects: Result<_, _> = workload.components.iter().map(reference).collect();
         let ledger = Ledger {
             uid: workload.uid,
@@ -636,11 +667,9 @@ impl Backend for KubernetesBackend {
             failed: Vec::new(),
             exclusive: workload.exclusive.is_some(),
             release: hooks::release(None, workload),
+            with_data: BTreeSet::new(),
         };
-        let (resource, _) = inner.cluster.resource("v1", "Namespace").await?;
-        let api = inner.api(&resource, None);
-        let what = "looking for the namespace";
-        let found = call_unless(404, what, api.get(&ledger.namespace)).await?;
+        let found = inner.read_namespace(&ledger.namespace).await?;
         if found.is_none_or(|found| found.metadata.deletion_timestamp.is_some()) {
             // Nothing of the application exists, or the namespace is being removed and accepts no
             // more objects.
@@ -673,6 +702,7 @@ impl Backend for KubernetesBackend {
             (entry.ledger.clone(), begun)
         };
         inner.rewired.notify_one();
+        inner.forget_data(&ledger).await?;
         let removed = match inner.hand_over(&ledger).await {
             Ok(true) => inner.remove_all(&ledger, begun).await,
             waits => waits

@@ -195,7 +195,8 @@ impl Cluster {
             .collect())
     }
 
-    fn known(&self, api_version: &str, kind: &str) -> Option<(ApiResource, bool)> {
+    /// Like [`Cluster::resource`], without asking the cluster again.
+    pub(crate) fn known(&self, api_version: &str, kind: &str) -> Option<(ApiResource, bool)> {
         let key = (api_version.to_owned(), kind.to_owned());
         self.kinds.read().known.get(&key).cloned()
     }

@@ -1,5 +1,7 @@
 //! The ledger: a `ConfigMap` that lists what was applied for an application, in its namespace.
 
+use std::collections::BTreeSet;
+
 use krake_model::{AppKey, AppUid, Epoch};
 use krake_workload::hooks::Event;
 use serde::{Deserialize, Serialize};
@@ -115,6 +117,8 @@ pub(crate) struct Ledger {
     pub(crate) exclusive: bool,
     /// Set from the first version with Helm hooks on.
     pub(crate) release: Option<Release>,
+    /// The disks and virtual machines that have had data. They are never created again.
+    pub(crate) with_data: BTreeSet<ObjectRef>,
 }
 
 impl Ledger {
@@ -152,6 +156,9 @@ impl Ledger {
                 map["data"][key] = json!(ended).to_string().into();
             }
         }
+        if !self.with_data.is_empty() {
+            map["data"]["withData"] = json!(self.with_data).to_string().into();
+        }
         if let Some(release) = &self.release {
             map["data"]["release"] = json!(release).to_string().into();
         }
@@ -182,6 +189,7 @@ impl Ledger {
             failed: ended("failed")?,
             exclusive: object["metadata"]["labels"][EXCLUSIVE_LABEL] == "true",
             release: data("release").and_then(|text| serde_json::from_str(text).ok()),
+            with_data: serde_json::from_str(data("withData").unwrap_or("[]")).ok()?,
         })
     }
 }
@@ -210,6 +218,7 @@ mod tests {
     #[test]
     fn a_ledger_is_this_config_map_and_survives_it() {
         let ledger = Ledger {
+            with_data: [].into(),
             uid: "00000000-0000-0000-0000-000000000007".parse().unwrap(),
             app: AppKey::new("default", "shop"),
             epoch: Epoch {
@@ -257,6 +266,7 @@ mod tests {
         };
         let ended = vec![(job, "0123456789abcdef".to_owned())];
         let ledger = Ledger {
+            with_data: [].into(),
             finished: ended.clone(),
             failed: ended,
             exclusive: true,

@@ -10,6 +10,8 @@
 //!
 //! Whether an application fits is decided by a pure function: see [`fit`].
 //!
+//! KubeVirt and OpenShift are found by discovery: see `kubevirt.rs` and `openshift.rs`.
+//!
 //! Begin with [`KubernetesBackend`]. `backend/objects.rs` applies and removes single objects, and
 //! `readiness.rs` decides when an object is ready.
 
@@ -23,8 +25,10 @@ mod endpoints;
 pub mod fit;
 mod guard;
 mod kind_name;
+mod kubevirt;
 mod leases;
 mod ledger;
+mod openshift;
 mod readiness;
 mod services;
 mod settings;
@@ -36,5 +40,6 @@ pub use crate::backend::{Config, KubernetesBackend, PodSecurity};
 pub use crate::fit::Growth;
 pub use crate::guard::ClusterGuard;
 pub use crate::kind_name::KindName;
+pub use crate::kubevirt::Images;
 pub use crate::ledger::UID_LABEL;
 pub use settings::Settings;

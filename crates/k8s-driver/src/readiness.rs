@@ -13,6 +13,8 @@
 
 use serde_json::Value;
 
+use crate::{kubevirt, openshift};
+
 /// The health of an object, according to its status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Health {
@@ -155,6 +157,8 @@ pub(crate) fn judge(api: &str, kind: &str, object: &Value) -> Health {
             }
         }
         ("apiextensions.k8s.io", "CustomResourceDefinition") => definition(object),
+        ("kubevirt.io", "VirtualMachine") => kubevirt::health(object),
+        (openshift::ROUTES, "Route") => openshift::health(object),
         _ => custom(object),
     }
 }

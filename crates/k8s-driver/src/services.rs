@@ -8,7 +8,7 @@ use serde_json::Value;
 /// in its status, which every node has in memory.
 pub(crate) const SERVICES_MAX: usize = 32;
 /// The largest number of addresses of one service that are reported, for the same reason.
-const ADDRESSES_MAX: usize = 8;
+pub(crate) const ADDRESSES_MAX: usize = 8;
 /// The largest length of a host name (RFC 1035 §2.3.4).
 const HOST_BYTES_MAX: usize = 253;
 

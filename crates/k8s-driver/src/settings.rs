@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use krake_driver::BackendError;
 use krake_model::FederationId;
+use krake_model::ids::is_dns_label;
 use serde::Deserialize;
 
-use crate::{Config, Growth, KindName, KubernetesBackend, PodSecurity};
+use crate::{Config, Growth, Images, KindName, KubernetesBackend, PodSecurity};
 
 /// How a site uses a cluster.
 #[derive(Clone, Debug, Deserialize)]
@@ -35,6 +36,10 @@ pub struct Settings {
     /// How far the cluster grows by itself. Room up to there counts.
     #[serde(default)]
     pub grows_to: Option<Growth>,
+    /// The images for virtual machines: references to container disks, by the names that manifests
+    /// use. A cluster with KubeVirt runs machines only if there are some.
+    #[serde(default)]
+    pub images: Images,
 }
 
 fn default_namespace_template() -> String {
@@ -52,6 +57,18 @@ impl Settings {
         }
         if self.grows_to.as_ref().is_some_and(Growth::is_too_small) {
             return Err("grows_to has less cpu or memory than one new machine".to_owned());
+        }
+        for (name, reference) in &self.images {
+            if !name.split('.').all(is_dns_label) {
+                return Err(format!(
+                    "images: `{name}` must have only lower-case letters, digits, `-` and `.`"
+                ));
+            }
+            if reference.is_empty() || reference.contains("://") || reference.contains(' ') {
+                return Err(format!(
+                    "images.{name} must be a container disk, such as quay.io/containerdisks/debian:12"
+                ));
+            }
         }
         for (key, kinds) in [
             ("denied_kinds", &self.denied_kinds),
@@ -83,6 +100,9 @@ impl Settings {
             cluster_scoped_kinds: self.cluster_scoped_kinds.clone(),
             denied_kinds: self.denied_kinds.clone(),
         });
-        Ok(backend.await?.growing_to(self.grows_to.clone()))
+        Ok(backend
+            .await?
+            .growing_to(self.grows_to.clone())
+            .offering(self.images.clone()))
     }
 }

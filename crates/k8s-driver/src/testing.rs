@@ -36,6 +36,7 @@ pub(crate) fn noted(objects: &[[&str; 3]]) -> (String, Value) {
         }
     };
     let ledger = Ledger {
+        with_data: [].into(),
         uid: uid(),
         app: AppKey::new("default", "shop"),
         epoch: Epoch::default(),

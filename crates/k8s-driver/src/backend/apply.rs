@@ -175,7 +175,7 @@ impl Inner {
     /// [`Begun::is_unnoted`].
     async fn begin(&self, workload: &Workload, chart: &Chart<'_>) -> Result<Begun, BackendError> {
         let objects: Vec<ObjectRef> = chart.all().map(reference).collect::<Result<_, _>>()?;
-        let before = self.known.lock().get(&workload.uid).cloned();
+        let before = self.known_with_data(workload.uid);
         // An application keeps its namespace even if the template has changed. Otherwise it would
         // run twice.
         let namespace = before.as_ref().map_or_else(
@@ -229,6 +229,12 @@ impl Inner {
             failed: unchanged(|ledger| &ledger.failed),
             exclusive: workload.exclusive.is_some(),
             release: hooks::release(before.as_ref(), workload),
+            with_data: before
+                .iter()
+                .flat_map(|known| &known.ledger.with_data)
+                .filter(|object| objects.contains(object))
+                .cloned()
+                .collect(),
         };
         self.claim(&noted, &fresh, &digests(&chart.plain))?;
         // The guard only sees what is in a ledger, and hooks run only once for each version.

@@ -18,6 +18,7 @@ use super::objects::reference;
 use super::pods::labelled;
 use super::volumes::{KEPT_LABEL, REUSED_ANNOTATION};
 use crate::cluster::{call, call_unless};
+use crate::kubevirt::DATA_ANNOTATION;
 use crate::ledger::{Ledger, ObjectRef};
 
 pub(super) const STATEFUL_SET: &str = "StatefulSet";
@@ -263,7 +264,11 @@ impl Inner {
                 .iter()
                 .find(|(template, _)| is_numbered(&name, template));
             let relation = if is_listed && labelled(&claim.metadata) == Some(ledger.uid) {
-                Some(Relation::Created(format!("{CLAIM}/{name}"), false))
+                let machine = claim.annotations().get(DATA_ANNOTATION).cloned();
+                Some(Relation::Created(
+                    machine.unwrap_or_else(|| format!("{CLAIM}/{name}")),
+                    false,
+                ))
             } else if let Some((_, relation)) = template {
                 Some(relation.clone())
             } else if !has_custom

@@ -130,7 +130,15 @@ impl Inner {
         let (namespaces, _) = self.cluster.resource("v1", "Namespace").await?;
         let api = self.api(&namespaces, None);
         let params = ListParams::default().limit(1);
-        let list = call_unless(429, "checking the connection", api.list(&params)).await?;
+        let what = "checking the connection";
+        let list = match call_unless(429, what, api.list(&params)).await {
+            // Projects have no resource version of their own, but all kinds in etcd share one.
+            Err(error) => {
+                self.projects_after(error)?;
+                call_unless(429, what, self.core("Node", None).await?.list(&params)).await?
+            }
+            Ok(list) => list,
+        };
         let Some(list) = list else {
             // The cluster is busy, so it is there.
             return Ok(true);

@@ -4,10 +4,12 @@ use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
 use krake_model::AppKey;
-use kube::api::{DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
+use kube::ResourceExt as _;
+use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use tracing::{debug, info, warn};
 
+use super::projects::{created_for, is_of_template};
 use super::{Inner, MANAGER};
 use crate::cluster::{call, call_unless};
 use crate::ledger::{LEDGER_LABEL, NAMESPACE_LABEL, POD_SECURITY_LABEL, UID_LABEL};
@@ -68,6 +70,16 @@ fn why_it_stays(namespace: &DynamicObject) -> String {
     reasons.map(|reason| format!("; {reason}")).collect()
 }
 
+/// The refusal of a namespace that exists for another purpose than the federation's namespace `of`.
+pub(super) fn foreign(name: &str, of: &str) -> BackendError {
+    BackendError::new(
+        Code::Forbidden,
+        format!(
+            "namespace `{name}` exists, but Krake did not create it for `{of}`; the site's operator can set another `namespace_template` under `[[backends]]`"
+        ),
+    )
+}
+
 impl Inner {
     pub(super) fn namespace_for(&self, app: &AppKey) -> String {
         self.config
@@ -92,7 +104,14 @@ impl Inner {
             "labels": {NAMESPACE_LABEL: app.namespace, POD_SECURITY_LABEL: level,
                 "app.kubernetes.io/managed-by": "krake"}}});
         let (params, patch) = (PatchParams::apply(MANAGER), Patch::Apply(&object));
-        let found = call(&what, api.get_opt(name)).await?;
+        let mut found = self.read_namespace(name).await?;
+        let is_new = found.is_none();
+        if is_new
+            && let Err(error) = call(&what, api.patch(name, &params.clone().force(), &patch)).await
+        {
+            self.projects_after(error)?;
+            found = Some(self.request_project(name, &app.namespace).await?);
+        }
         match found {
             Some(found) if found.metadata.deletion_timestamp.is_some() => {
                 return Err(BackendError::new(
@@ -101,18 +120,14 @@ impl Inner {
                 ));
             }
             Some(found) => {
-                let labels = found.metadata.labels.unwrap_or_default();
-                let is = |key: &str, value: &str| labels.get(key).is_some_and(|is| is == value);
-                if !is(NAMESPACE_LABEL, &app.namespace) {
-                    return Err(BackendError::new(
-                        Code::Forbidden,
-                        format!(
-                            "{what} exists, but Krake did not create it for `{}`; the site's operator can set another `namespace_template` under `[[backends]]`",
-                            app.namespace
-                        ),
-                    ));
+                if created_for(&found) != Some(&app.namespace) {
+                    return Err(foreign(name, &app.namespace));
                 }
-                if !is(POD_SECURITY_LABEL, level) {
+                if found
+                    .labels()
+                    .get(POD_SECURITY_LABEL)
+                    .is_none_or(|is| is != level)
+                {
                     // On a conflict, the site's operator has set another level, which stays.
                     match call_unless(409, &what, api.patch(name, &params, &patch)).await {
                         // Applications there keep running as before.
@@ -125,10 +140,10 @@ impl Inner {
                     }
                 }
             }
-            None => {
-                call(&what, api.patch(name, &params.force(), &patch)).await?;
-                self.wait_for_account(name).await;
-            }
+            None => {}
+        }
+        if is_new {
+            self.wait_for_account(name).await;
         }
         self.used.lock().insert(name.to_owned());
         self.namespaces.lock().insert(name.to_owned());
@@ -158,13 +173,13 @@ impl Inner {
     ///
     /// Examples are volume claims, which Kubernetes keeps when a StatefulSet is deleted, and
     /// objects that the site's operator created.
-    async fn belonging(&self, namespace: &str) -> Result<Option<String>, BackendError> {
+    async fn belonging(&self, namespace: &DynamicObject) -> Result<Option<String>, BackendError> {
         for (api_version, kind) in BELONGINGS {
             let (resource, _) = match self.cluster.resource(api_version, kind).await {
                 Err(error) if error.code == Code::Unsupported => continue,
                 found => found?,
             };
-            let api = self.api(&resource, Some(namespace));
+            let api = self.api(&resource, namespace.metadata.name.as_deref());
             let params = ListParams::default().labels(&format!("!{UID_LABEL}"));
             let list = call(
                 "looking at what is in a namespace",
@@ -175,6 +190,7 @@ impl Inner {
             let found = items.find(|one| {
                 let name = one.metadata.name.as_deref().unwrap_or_default();
                 !OF_CLUSTER.iter().any(|begin| name.starts_with(begin))
+                    && !is_of_template(namespace, kind, &one.metadata)
             });
             if let Some(found) = found {
                 let name = found.metadata.name.unwrap_or_default();
@@ -201,11 +217,7 @@ impl Inner {
             // namespace would take no application.
             return Ok(());
         }
-        let (resource, _) = self.cluster.resource("v1", "Namespace").await?;
-        let api = self.api(&resource, None);
-        let params = ListParams::default().labels(NAMESPACE_LABEL);
-        let list = call("reading the namespaces", api.list(&params)).await?;
-        for namespace in list.items {
+        for namespace in self.own_namespaces().await? {
             let Some(name) = namespace.metadata.name.clone() else {
                 continue;
             };
@@ -230,7 +242,7 @@ impl Inner {
                 // The ledger belongs to another site, or cannot be read.
                 continue;
             }
-            if let Some(belonging) = self.belonging(&name).await? {
+            if let Some(belonging) = self.belonging(&namespace).await? {
                 debug!(
                     name,
                     belonging, "a namespace without applications is kept for its content"
@@ -244,11 +256,7 @@ impl Inner {
             if self.is_used(&name) {
                 continue;
             }
-            call(
-                &format!("removing namespace `{name}`"),
-                api.delete(&name, &DeleteParams::background()),
-            )
-            .await?;
+            self.remove_namespace(&name).await?;
             info!(name, "an empty namespace was removed");
         }
         Ok(())

@@ -9,17 +9,18 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::AppUid;
 use krake_workload::scalers::scalers_of;
-use krake_workload::{digest, is_custom};
+use krake_workload::{digest, is_custom, list};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Map, Value, json};
 
 use super::dry_run::try_create;
+use super::machines::keep_built;
 use super::mirrors::is_service;
 use super::{Inner, MANAGER};
 use crate::cluster::{CALL_TIME, call, call_unless, status_code, write};
 use crate::leases::number_pods;
 use crate::ledger::{APP_ANNOTATION, Ledger, ObjectRef, UID_LABEL};
-use crate::readiness;
+use crate::{openshift, readiness};
 
 /// Kinds whose objects have pods.
 const OWNERS: [&str; 7] = [
@@ -78,6 +79,8 @@ fn content(object: &Value) -> Option<String> {
         let words: Map<String, Value> = words.map(|(k, v)| (k.clone(), v.clone())).collect();
         content.insert(format!("metadata.{part}"), words.into());
     }
+    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    openshift::drop_filled(name, &mut content);
     Some(digest(&Value::Object(content)))
 }
 
@@ -87,9 +90,11 @@ pub(super) fn uid(object: &Value) -> &str {
 }
 
 pub(super) fn fingerprint(object: &Value) -> Fingerprint {
+    // The generation of a Route also rises when the platform gives it a host.
     let generation = object
         .pointer("/metadata/generation")
-        .and_then(Value::as_i64);
+        .and_then(Value::as_i64)
+        .filter(|_| !openshift::looks_like_route(object));
     Fingerprint {
         uid: uid(object).to_owned(),
         generation,
@@ -258,6 +263,9 @@ impl Inner {
             .prepare(workload, manifest, &api, namespace, namespaced)
             .await?;
         self.cache.watch(&self.cluster.client, &resource);
+        if !self.may_build(&api, &object, &manifest, ledger).await? {
+            return Ok(None);
+        }
         let params = PatchParams::apply(MANAGER).force();
         let patch = Patch::Apply(&manifest);
         let apply = || write(&what, api.patch(&object.name, &params, &patch));
@@ -329,6 +337,8 @@ impl Inner {
             }
         }
         drop_server_fields(&mut manifest);
+        keep_built(api, &object, &mut manifest).await?;
+        leave_to_platform(api, &object, &mut manifest).await?;
         encode_texts(&object, &mut manifest);
         number_pods(&mut manifest, workload.exclusive);
         rename_accounts(&mut manifest, &workload.app.namespace, namespace);
@@ -654,6 +664,34 @@ fn drop_server_fields(manifest: &mut Value) {
             !is_exported || !key.starts_with("clusterIP") || is_none
         });
     }
+}
+
+/// Keeps an apply from removing what OpenShift fills in. The platform would add it again, and the
+/// driver would apply again.
+async fn leave_to_platform(
+    api: &Api<DynamicObject>,
+    object: &ObjectRef,
+    manifest: &mut Value,
+) -> Result<(), BackendError> {
+    if openshift::is_route(object)
+        && let Some(Value::Object(spec)) = manifest.get_mut("spec")
+    {
+        spec.retain(|key, value| {
+            key != "host" || value.as_str().is_some_and(|host| !host.is_empty())
+        });
+    }
+    // An apply replaces this list as a whole.
+    if object.kind == "ServiceAccount"
+        && let Some(Value::Array(own)) = manifest.get_mut("imagePullSecrets")
+        && let Some(found) = call(&object.to_string(), api.get_opt(&object.name)).await?
+    {
+        for secret in list(&found.data, "imagePullSecrets") {
+            if openshift::is_platform_secret(&object.name, secret) && !own.contains(secret) {
+                own.push(secret.clone());
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Gives an object its namespace, and what says to which application it belongs.

@@ -11,22 +11,25 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::claims::{STATEFUL_SET, may_have_claims};
+use super::machines::MISSING;
 use super::objects::{fingerprint, uid};
 use super::{Inner, Known, STATUS_TIME, hooks};
 use crate::cache::Noticed;
 use crate::capacity::Changed;
 use crate::ledger::{Ledger, ObjectRef, Progress};
 use crate::readiness::{self, End, Health};
-use crate::services::{self, SERVICES_MAX};
+use crate::services::{self, ADDRESSES_MAX, SERVICES_MAX};
+use crate::{kubevirt, openshift};
 
 /// Kinds whose readiness is that of their pods.
-const WITH_PODS: [&str; 6] = [
+const WITH_PODS: [&str; 7] = [
     "Deployment",
     "StatefulSet",
     "DaemonSet",
     "ReplicaSet",
     "Pod",
     "Job",
+    "VirtualMachine",
 ];
 
 /// The state of a release that is not done.
@@ -159,11 +162,12 @@ impl Inner {
         entry.drifted |= changed;
     }
 
-    /// Records, in memory, objects that run once and have ended.
+    /// Records, in memory, objects that run once and have ended, and those that have data.
     pub(super) fn note_finished(&self, known: &mut Known) {
         if known.applying || known.deleting_since.is_some() {
             return;
         }
+        self.note_data(known);
         let (uid, namespace) = (known.ledger.uid, known.ledger.namespace.clone());
         let objects: Vec<ObjectRef> = known.manifests.keys().cloned().collect();
         for object in objects {
@@ -196,6 +200,11 @@ impl Inner {
                 let broken = true;
                 let health = Health::waiting(why);
                 Health { broken, ..health }
+            } else if ledger.with_data.contains(object) && self.cache.is_synced(api, kind) {
+                Health {
+                    broken: true,
+                    ..Health::waiting(MISSING)
+                }
             } else if self.cache.is_synced(api, kind) {
                 Health::waiting("it is not there yet")
             } else {
@@ -275,7 +284,22 @@ impl Inner {
             let addresses = services::addresses(&service, node);
             (!addresses.is_empty()).then(|| (object.name.clone(), addresses))
         });
-        told.take(SERVICES_MAX).collect()
+        let mut told: BTreeMap<String, Vec<String>> = told.collect();
+        let routes = ledger
+            .objects
+            .iter()
+            .filter(|object| openshift::is_route(object));
+        for route in routes.filter_map(|route| self.cache.get(ledger.uid, route, &ledger.namespace))
+        {
+            let service = route["spec"]["to"]["name"].as_str().unwrap_or_default();
+            for address in openshift::addresses(&route) {
+                let addresses = told.entry(service.to_owned()).or_default();
+                if addresses.len() < ADDRESSES_MAX && !addresses.contains(&address) {
+                    addresses.push(address);
+                }
+            }
+        }
+        told.into_iter().take(SERVICES_MAX).collect()
     }
 
     /// The hook that keeps a release from being done.
@@ -323,7 +347,7 @@ impl Inner {
         let mut message = None;
         let (mut have_pods, mut homeless) = (false, false);
         let mut plain = (0_u32, 0_u32);
-        let (mut works, mut has_data) = (true, false);
+        let (mut works, mut has_data) = (true, !ledger.with_data.is_empty());
         let (mut replicas, mut claims) = (BTreeMap::new(), BTreeSet::new());
         for object in &ledger.objects {
             let mut namespace = ledger.namespace.as_str();
@@ -360,10 +384,15 @@ impl Inner {
                 broken |= health.broken;
                 let capacity = self.capacity.get();
                 let why = capacity.and_then(|capacity| capacity.why_unplaced(object, namespace));
+                let is_machine = object.api_version == kubevirt::VERSION;
+                let why = why.filter(|why| !(is_machine && kubevirt::waits_for_disk(why)));
                 homeless |= why.is_some() || health.refused;
                 message.get_or_insert_with(|| {
                     let trouble = capacity.and_then(|all| all.trouble(object, namespace));
-                    let parts = [health.message, why.or(trouble)].into_iter().flatten();
+                    // The status of a machine may repeat the scheduler's words.
+                    let own = health.message.as_deref().unwrap_or_default();
+                    let more = why.or(trouble).filter(|more| !own.contains(more));
+                    let parts = [health.message, more].into_iter().flatten();
                     format!("{object}: {}", parts.collect::<Vec<_>>().join(": "))
                 });
             }

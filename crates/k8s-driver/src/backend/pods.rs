@@ -8,17 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use http_body_util::BodyExt as _;
 use krake_driver::{Answer, BackendError, Code, Instance};
 use krake_model::{AppKey, AppUid};
+use kube::ResourceExt as _;
 use kube::api::{ListParams, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::Inner;
 use crate::cluster::{call, call_unless};
+use crate::kubevirt::console_of;
 use crate::ledger::UID_LABEL;
 
 /// The most owners above a pod, as in operator's object, Deployment, ReplicaSet.
 const OWNERS_MAX: usize = 4;
 /// The most owners whose application is remembered.
 const REMEMBERED_MAX: usize = 10_000;
+
+/// The annotation of a pod that tells clients which container to show.
+const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
 /// An application, and its object as `Kind/name`.
 type Root = (AppUid, String);
@@ -115,6 +120,10 @@ impl Inner {
                 let app = app.and_then(|uid| apps.get(&uid));
                 if let Some((app, _)) = app.filter(|(_, own)| own == place) {
                     pod.metadata.managed_fields = None;
+                    if let Some(console) = console_of(&pod.data["spec"]) {
+                        pod.annotations_mut()
+                            .insert(DEFAULT_CONTAINER.to_owned(), console.to_owned());
+                    }
                     let (app, pod) = (app.clone(), json!(pod));
                     pods.push(Instance { app, pod });
                 }
@@ -144,7 +153,13 @@ impl Inner {
             ),
             _ => {
                 let query = head.uri.query().unwrap_or_default();
-                format!("{base}/pods/{}/{part}?{query}", text("name"))
+                let is_named = query.split('&').any(|pair| pair.starts_with("container="));
+                let console =
+                    console_of(&instance.pod["spec"]).filter(|_| part == "log" && !is_named);
+                let console = console
+                    .map(|name| format!("container={name}&"))
+                    .unwrap_or_default();
+                format!("{base}/pods/{}/{part}?{console}{query}", text("name"))
             }
         };
         let uri = uri.parse();

@@ -14,8 +14,9 @@ use serde_json::{Map, Value, json};
 use tracing::debug;
 
 use super::{AT_ONCE, Inner, MANAGER};
-use crate::cluster::{call, call_unless};
+use crate::cluster::call;
 use crate::ledger::POD_SECURITY_LABEL;
+use crate::openshift::{self, NO_CONSTRAINT};
 
 /// How long the checks may take. The owner waits three seconds for the site's answer.
 const PROBE_TIME: Duration = Duration::from_secs(2);
@@ -31,12 +32,7 @@ const FITTING: [&str; 6] = [
     "topologySpreadConstraints",
 ];
 /// Parts of refusals that concern the probe, and not the pods of the workload.
-const OF_PROBE: [&str; 4] = [
-    "cannot create resource",
-    "service account",
-    "dry run",
-    "security context constraint",
-];
+const OF_PROBE: [&str; 3] = ["cannot create resource", "service account", "dry run"];
 /// Parts of refusals that are the same in each namespace of the site.
 const OF_CLUSTER: [&str; 3] = ["RuntimeClass", "PriorityClass", "PodSecurity"];
 
@@ -168,8 +164,22 @@ impl Inner {
             if with_pods.is_empty() {
                 return Ok(());
             }
-            let Ok(at) = self.probing_place(&namespace).await else {
-                return Ok(());
+            let at = match self
+                .probing_place(&namespace)
+                .await
+                .map_err(|error| self.projects_after(error))
+            {
+                Ok(at) => at,
+                // A node that has only projects probes in that of the application.
+                Err(Ok(_))
+                    if self
+                        .ensure_namespace(&namespace, &workload.app)
+                        .await
+                        .is_ok() =>
+                {
+                    namespace.clone()
+                }
+                Err(_) => return Ok(()),
             };
             let probes: Vec<BoxFuture<'_, _>> = with_pods
                 .into_iter()
@@ -208,13 +218,13 @@ impl Inner {
             self.core("Namespace", None).await?,
             "looking for a namespace",
         );
-        let found = call_unless(404, what, api.get(namespace)).await?;
+        let found = self.read_namespace(namespace).await?;
         if found.is_some_and(|found| found.metadata.deletion_timestamp.is_none()) {
             return Ok(namespace.to_owned());
         }
         let level = self.config.pod_security.name();
         let name = format!("probes-for-krake-{level}");
-        if call_unless(404, what, api.get(&name)).await?.is_none() {
+        if self.read_namespace(&name).await?.is_none() {
             let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name,
                 "labels": {POD_SECURITY_LABEL: level, "app.kubernetes.io/managed-by": "krake"}}});
             call(
@@ -288,7 +298,11 @@ impl Inner {
             error.code == Code::NoCapacity && self.known.lock().contains_key(&workload.uid);
         let is_of_range =
             !brings(workload, "LimitRange", None) && self.is_of_limit_range(&error, at).await;
-        if !is_own && (holds(&error, workload) || is_of_range) {
+        let may_be_granted = error.message.contains(NO_CONSTRAINT)
+            && self
+                .may_get_constraint(workload, pods.template, &pod, at)
+                .await;
+        if !is_own && !may_be_granted && (holds(&error, workload) || is_of_range) {
             // A policy may treat the application's own namespace differently.
             let (own, says) = (self.place_of(workload), |words: &&str| {
                 error.message.contains(*words)
@@ -301,11 +315,43 @@ impl Inner {
             }
             return Err(BackendError::new(
                 Code::Forbidden,
-                without_name(&error.message),
+                openshift::explain(without_name(&error.message)),
             ));
         }
         debug!(app = %workload.app, %error, "what the cluster does to these pods is not known");
         Ok(())
+    }
+
+    /// Whether the real pods may use a security context constraint that the probe could not: the
+    /// workload binds roles itself, or a role is bound to their account, which does not exist yet.
+    async fn may_get_constraint(
+        &self,
+        workload: &Workload,
+        template: &Value,
+        probe: &Value,
+        at: &str,
+    ) -> bool {
+        let granting = [
+            "RoleBinding",
+            "ClusterRoleBinding",
+            "SecurityContextConstraints",
+        ];
+        if granting.iter().any(|kind| brings(workload, kind, None)) {
+            return true;
+        }
+        let account = &template["spec"]["serviceAccountName"];
+        if *account == probe["spec"]["serviceAccountName"] {
+            return false;
+        }
+        let names_it = |binding: &DynamicObject| {
+            list(&binding.data, "subjects")
+                .iter()
+                .any(|one| one["name"] == *account)
+        };
+        let bindings = self
+            .list_all("rbac.authorization.k8s.io/v1", "RoleBinding", Some(at))
+            .await;
+        bindings.map_or(true, |bindings| bindings.iter().any(names_it))
     }
 
     /// Whether a pod is invalid because of the default limits of its namespace.

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::Inner;
 use super::classes::claims_of;
 use crate::fit::shown;
+use crate::kubevirt::launcher;
 
 /// Amounts by the keys of a quota, as [`key_of`] writes them.
 type Taken = BTreeMap<String, u64>;
@@ -48,7 +49,10 @@ fn add(taken: &mut Taken, manifests: &[Value]) {
     };
     for manifest in manifests {
         let kind = manifest["kind"].as_str().unwrap_or_default();
-        let pods = pods_of(manifest).ok().flatten();
+        let launcher = launcher(manifest);
+        let pods = pods_of(launcher.as_ref().unwrap_or(manifest))
+            .ok()
+            .flatten();
         let least = scalers_of(manifest, manifests).map(|scaler| scaler.least);
         let count = least.fold(pods.map_or(1, |pods| pods.count), u64::max);
         if matches!(kind, "Job" | "CronJob") {

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::Inner;
 use crate::cluster::{call, call_unless};
+use crate::kubevirt::DATA_ANNOTATION;
 use crate::ledger::{FEDERATION_LABEL, ObjectRef, SITE_LABEL, UID_LABEL};
 
 /// The label of kept claims. Its value is the reason.
@@ -162,10 +163,11 @@ impl Inner {
 
     pub(super) async fn keep(&self, location: &str, keeping: &Keeping) -> Result<(), BackendError> {
         let (namespace, name) = location.split_once('/').unwrap_or_default();
-        let namespaces = self.core("Namespace", None).await?;
-        let owner = call("reading a namespace", namespaces.get(namespace))
+        let owner = self
+            .read_namespace(namespace)
             .await?
-            .uid();
+            .and_then(|found| found.uid());
+        let owner = owner.ok_or_else(|| busy(format!("namespace `{namespace}` was not found")))?;
         let mut metadata = json!({
             "labels": {UID_LABEL: null, KEPT_LABEL: keeping.reason},
             "annotations": {KEEPING_ANNOTATION: json!(keeping).to_string(), REUSED_ANNOTATION: null},
@@ -198,7 +200,9 @@ impl Inner {
             // The application has a claim of this name again.
             return Ok(());
         }
-        let label = source.starts_with(CLAIM).then_some(uid);
+        let is_listed =
+            source.starts_with(CLAIM) || claim.annotations().contains_key(DATA_ANNOTATION);
+        let label = is_listed.then_some(uid);
         let metadata = json!({
             "labels": {UID_LABEL: label, KEPT_LABEL: null, FEDERATION_LABEL: null, SITE_LABEL: null},
             "annotations": {KEEPING_ANNOTATION: null, REUSED_ANNOTATION: format!("{uid} {source}")},

@@ -252,6 +252,7 @@ impl Footprint {
         self.namespace == namespace
             && match (kind, own_kind) {
                 ("Deployment", "ReplicaSet") | ("CronJob", "Job") => above == Some(name),
+                ("VirtualMachine", crate::kubevirt::INSTANCE) => name == own_name,
                 _ => kind == own_kind && name == own_name,
             }
     }

@@ -140,7 +140,16 @@ fn dense(names: &[Arc<str>], amounts: &Amounts) -> Vec<u64> {
 /// How many pods of `group` run, and whether they will be replaced because they request something
 /// else.
 pub(super) fn running(pods: &Pods, group: &Group, demand: &Demand) -> (u64, bool) {
-    let is_same = |pod: &Footprint| pod.requests == group.pod.footprint.requests;
+    let wanted = &group.pod.footprint.requests;
+    let is_same = |pod: &Footprint| match pod.owner.0 == crate::kubevirt::INSTANCE {
+        // KubeVirt adds its own overhead to the requests of a machine.
+        true => wanted.iter().all(|one| {
+            pod.requests
+                .iter()
+                .any(|has| has.0 == one.0 && has.1 >= one.1)
+        }),
+        false => pod.requests == *wanted,
+    };
     let by_name = |group: &Group| {
         let named = group.names.iter().filter_map(|name| {
             let pod = pods.get(&demand.namespace, name)?;

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::cluster::{CORDONED, Footprint, NO_EXECUTE, NO_SCHEDULE, Taint, required_terms};
 use super::selector::{Labels, Machines, Near, Requirement, Selector};
+use crate::kubevirt::launcher;
 
 /// Labels that controllers give to the pods of one version of an object. Constraints that name them
 /// count only the pods of that version, and all new pods are of the same one.
@@ -253,8 +254,9 @@ pub fn uses(manifests: &[Value], claim: &str) -> bool {
             number.parse::<u64>().ok()
         };
         let mut templates = list(&manifest["spec"], "volumeClaimTemplates").iter();
+        let launcher = launcher(manifest);
         templates.any(|template| begins(template).is_some())
-            || pods_of(manifest)
+            || pods_of(launcher.as_ref().unwrap_or(manifest))
                 .ok()
                 .flatten()
                 .is_some_and(|pods| claims(&pods.template["spec"]).any(|one| one == claim))
@@ -278,7 +280,10 @@ impl Demand {
             let kind = text("/kind").unwrap_or_default().to_owned();
             let object = (kind, text("/metadata/name").unwrap_or_default().to_owned());
             let wrong = |error: String| format!("{} {}: {error}", object.0, object.1);
-            let Some(shape) = pods_of(manifest).map_err(|error| wrong(error.message))? else {
+            let launcher = launcher(manifest);
+            let Some(shape) = pods_of(launcher.as_ref().unwrap_or(manifest))
+                .map_err(|error| wrong(error.message))?
+            else {
                 continue;
             };
             let spec = &shape.template["spec"];

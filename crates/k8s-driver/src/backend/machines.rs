@@ -1,0 +1,171 @@
+//! Applies the objects of virtual machines without losing data.
+//!
+//! The ledger lists the disks and machines that have had data. An apply never creates those again.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use krake_driver::{BackendError, Code, Workload};
+use krake_model::AppUid;
+use krake_workload::data::CLAIM;
+use krake_workload::machines::MACHINE;
+use kube::api::{Api, DynamicObject};
+use serde_json::{Value, json};
+
+use super::{Inner, Known, KubernetesBackend};
+use crate::cluster::call;
+use crate::kubevirt::{self, SOURCE, build_of, data_of};
+use crate::ledger::{Ledger, ObjectRef};
+
+/// Why an object that has had data is not ready when it does not exist.
+pub(super) const MISSING: &str = "it is missing. It had data, so it is not built anew: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
+
+async fn read(api: &Api<DynamicObject>, object: &ObjectRef) -> Result<Option<Value>, BackendError> {
+    let found = call(&object.to_string(), api.get_opt(&object.name)).await?;
+    Ok(found.map(|found| json!(found)))
+}
+
+/// Adapts a rendered manifest to the object that exists. Refuses another build of one with data.
+pub(super) async fn keep_built(
+    api: &Api<DynamicObject>,
+    object: &ObjectRef,
+    manifest: &mut Value,
+) -> Result<(), BackendError> {
+    if build_of(manifest).is_none() {
+        return Ok(());
+    }
+    let Some(found) = read(api, object).await? else {
+        return Ok(());
+    };
+    // With a UID, the apply fails instead of creating an object that was removed in the meantime.
+    manifest["metadata"]["uid"] = found["metadata"]["uid"].clone();
+    match object.kind.as_str() {
+        // CDI refuses changes, and the operator may have mapped the image to another reference.
+        SOURCE => manifest["spec"] = found["spec"].clone(),
+        // A claim that was set aside has no source, and cannot get one.
+        CLAIM if found["spec"]["dataSourceRef"].is_null() => {
+            if let Some(spec) = manifest["spec"].as_object_mut() {
+                spec.remove("dataSourceRef");
+            }
+        }
+        MACHINE if data_of(&found).is_some() && build_of(&found) != build_of(manifest) => {
+            let message = format!("{object} has data, and this version would build it anew");
+            return Err(BackendError::new(Code::Invalid, message));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+impl KubernetesBackend {
+    /// A workload as the rest of the driver sees it: with KubeVirt's objects for its machines.
+    pub(super) fn rendered<'a>(
+        &self,
+        workload: &'a Workload,
+    ) -> Result<Cow<'a, Workload>, BackendError> {
+        kubevirt::rendered(workload, &self.images)
+    }
+
+    /// The same for other applications. One that cannot be rendered has no machines here.
+    pub(super) fn all_rendered(&self, workloads: &[Arc<Workload>]) -> Vec<Arc<Workload>> {
+        let one = |workload: &Arc<Workload>| match self.rendered(workload) {
+            Ok(Cow::Owned(rendered)) => Arc::new(rendered),
+            _ => Arc::clone(workload),
+        };
+        workloads.iter().map(one).collect()
+    }
+}
+
+impl Inner {
+    /// Refuses a copy that has started here, if both its ledger and one of its disks are gone.
+    pub(super) async fn require_disks(&self, workload: &Workload) -> Result<(), BackendError> {
+        if !workload.has_started || self.known.lock().contains_key(&workload.uid) {
+            return Ok(());
+        }
+        let is_disk = |one: &&Value| one["kind"] == CLAIM && data_of(one).is_some();
+        let disks: Vec<ObjectRef> = workload
+            .components
+            .iter()
+            .filter(is_disk)
+            .filter_map(ObjectRef::of)
+            .collect();
+        for disk in disks {
+            let api = self.core(CLAIM, Some(&self.place_of(workload))).await?;
+            if read(&api, &disk).await?.is_none() {
+                return Err(BackendError::new(
+                    Code::Conflict,
+                    format!("{disk}: {MISSING}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a prepared manifest may be applied. Removes a machine of another build first.
+    pub(super) async fn may_build(
+        &self,
+        api: &Api<DynamicObject>,
+        object: &ObjectRef,
+        manifest: &Value,
+        ledger: &Ledger,
+    ) -> Result<bool, BackendError> {
+        if manifest["metadata"]["uid"].is_null() {
+            return Ok(!ledger.with_data.contains(object));
+        }
+        if object.kind == MACHINE
+            && data_of(manifest).is_none()
+            && let Some(found) = read(api, object).await?
+            && build_of(&found) != build_of(manifest)
+        {
+            self.remove_one(ledger.uid, object, &ledger.namespace)
+                .await?;
+            let message = format!("{object} is being replaced by its new version");
+            return Err(BackendError::new(Code::Busy, message));
+        }
+        Ok(true)
+    }
+
+    /// Records, in memory, the disks and machines that have data now.
+    pub(super) fn note_data(&self, known: &mut Known) {
+        let ledger = &mut known.ledger;
+        for object in &ledger.objects {
+            if [CLAIM, MACHINE].contains(&object.kind.as_str())
+                && let Some(found) = self.cache.get(ledger.uid, object, &ledger.namespace)
+                && kubevirt::has_data(&found)
+                && ledger.with_data.insert(object.clone())
+            {
+                (known.has_run, known.noted) = (true, false);
+            }
+        }
+    }
+
+    /// The state of an application, with the data that it has got since it was last observed.
+    pub(super) fn known_with_data(&self, uid: AppUid) -> Option<Known> {
+        let mut all = self.known.lock();
+        let known = all.get_mut(&uid)?;
+        if known.deleting_since.is_none() {
+            self.note_data(known);
+        }
+        Some(known.clone())
+    }
+
+    /// Forgets the data of a copy that is being deleted. If the application returns before the
+    /// deletion ends, its machines are created again on the disks that it is given.
+    pub(super) async fn forget_data(&self, ledger: &Ledger) -> Result<(), BackendError> {
+        if ledger.with_data.is_empty() {
+            return Ok(());
+        }
+        let mut ledger = ledger.clone();
+        ledger.with_data.clear();
+        // Other errors must not stop the deletion: the namespace may be gone.
+        if let Err(error) = self.write_ledger(&ledger, false).await
+            && error.code == Code::Unreachable
+        {
+            return Err(error);
+        }
+        if let Some(known) = self.known.lock().get_mut(&ledger.uid) {
+            known.ledger.with_data.clear();
+        }
+        Ok(())
+    }
+}

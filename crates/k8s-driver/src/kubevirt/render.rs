@@ -1,0 +1,253 @@
+//! Replaces each machine among the manifests by objects of Kubernetes and KubeVirt.
+
+use std::borrow::Cow;
+
+use krake_driver::{BackendError, Code, Workload};
+use krake_model::AppUid;
+use krake_workload::data::CLAIM;
+use krake_workload::machines::{MACHINE, Machine, Port, Shape, is_machine};
+use krake_workload::title;
+use serde_json::{Value, json};
+
+use super::{BUILD_ANNOTATION, DATA_ANNOTATION, Images, SOURCE, VERSION};
+use crate::ledger::{ObjectRef, UID_LABEL};
+
+const CDI: &str = "cdi.kubevirt.io";
+/// The label of a machine's pods. Its value is the name of the manifest.
+const MACHINE_LABEL: &str = "krake.dev/machine";
+/// The user data of a machine without any. With it, cloud-init still sets the host name.
+const NO_USER_DATA: &str = "#cloud-config\n";
+
+/// The workload with its machines rendered.
+///
+/// # Errors
+/// When a machine is invalid, or cannot run at this site.
+pub(crate) fn rendered<'a>(
+    workload: &'a Workload,
+    images: &Images,
+) -> Result<Cow<'a, Workload>, BackendError> {
+    if !workload.components.iter().any(is_machine) {
+        return Ok(Cow::Borrowed(workload));
+    }
+    let mut plain = workload.clone();
+    plain.components.retain(|manifest| !is_machine(manifest));
+    for manifest in workload.components.iter().filter(|one| is_machine(one)) {
+        let refused =
+            |code, why: &str| BackendError::new(code, format!("{}: {why}", title(manifest)));
+        let machine = Machine::read(manifest).map_err(|error| {
+            refused(Code::Invalid, &format!("{} {}", error.path, error.message))
+        })?;
+        let Shape::Machine { image, user_data } = &machine.shape else {
+            return Err(refused(
+                Code::Unsupported,
+                "Heat templates run only on OpenStack",
+            ));
+        };
+        if workload.exclusive.is_some() {
+            return Err(refused(
+                Code::Unsupported,
+                "an exclusive application cannot have machines",
+            ));
+        }
+        let Some(image) = images.get(image) else {
+            let why = format!(
+                "this site has no image `{image}`; its operator can add it to `images` under `[[backends]]`"
+            );
+            return Err(refused(Code::Unsupported, &why));
+        };
+        for object in objects(&machine, workload.uid, image, user_data) {
+            let own = ObjectRef::of(&object);
+            if plain
+                .components
+                .iter()
+                .any(|other| ObjectRef::of(other) == own)
+            {
+                let why = format!(
+                    "it creates {}, which the application already has; rename one of the two",
+                    title(&object)
+                );
+                return Err(refused(Code::Invalid, &why));
+            }
+            plain.components.push(object);
+        }
+    }
+    Ok(Cow::Owned(plain))
+}
+
+/// A size in whole MiB, rounded up. libvirt and CDI align to those.
+fn size(bytes: u64) -> String {
+    format!("{}Mi", bytes.div_ceil(1 << 20))
+}
+
+const fn protocol(port: &Port) -> &'static str {
+    if port.is_udp { "UDP" } else { "TCP" }
+}
+
+fn objects(machine: &Machine, uid: AppUid, image: &str, user_data: &str) -> Vec<Value> {
+    let name = &machine.name;
+    let user_data = if user_data.is_empty() {
+        NO_USER_DATA
+    } else {
+        user_data
+    };
+    let mut objects = vec![
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": format!("{name}-user-data")},
+            "stringData": {"userdata": user_data}}),
+        firewall(machine),
+    ];
+    objects.extend((!machine.ports.is_empty()).then(|| service(machine)));
+    if machine.keeps_disk {
+        objects.push(json!({"apiVersion": format!("{CDI}/v1beta1"), "kind": SOURCE,
+            "metadata": {"name": format!("{name}-image"), "annotations": {BUILD_ANNOTATION: machine.build()}},
+            "spec": {"source": {"registry": {"url": format!("docker://{image}")}}}}));
+    }
+    for instance in machine.instances() {
+        objects.extend(machine.keeps_disk.then(|| disk(machine, &instance)));
+        objects.push(virtual_machine(machine, &instance, uid, image));
+    }
+    objects
+}
+
+fn firewall(machine: &Machine) -> Value {
+    let port = |port: &Port| json!({"port": port.port, "protocol": protocol(port)});
+    let mut spec = json!({"podSelector": {"matchLabels": {MACHINE_LABEL: machine.name}}, "policyTypes": ["Ingress"]});
+    // A rule without ports would open all of them.
+    if !machine.ports.is_empty() {
+        spec["ingress"] = json!([{"ports": Vec::from_iter(machine.ports.iter().map(port))}]);
+    }
+    json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": format!("{}-ports", machine.name)}, "spec": spec})
+}
+
+fn service(machine: &Machine) -> Value {
+    let port =
+        |port: &Port| json!({"name": port.name, "port": port.port, "protocol": protocol(port)});
+    json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": machine.name},
+        "spec": {"selector": {MACHINE_LABEL: machine.name}, "ports": Vec::from_iter(machine.ports.iter().map(port))}})
+}
+
+fn annotations(machine: &Machine, instance: &str) -> Value {
+    let mut annotations = json!({BUILD_ANNOTATION: machine.build()});
+    if machine.keeps_disk {
+        annotations[DATA_ANNOTATION] = format!("{MACHINE}/{instance}").into();
+    }
+    annotations
+}
+
+fn disk(machine: &Machine, instance: &str) -> Value {
+    // CDI reserves about 6 % of a claim for its file system.
+    let storage = size(machine.disk + machine.disk / 16);
+    json!({"apiVersion": "v1", "kind": CLAIM,
+        "metadata": {"name": format!("{instance}-disk"), "annotations": annotations(machine, instance)},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": storage}},
+            "dataSourceRef": {"apiGroup": CDI, "kind": SOURCE, "name": format!("{}-image", machine.name)}}})
+}
+
+fn virtual_machine(machine: &Machine, instance: &str, uid: AppUid, image: &str) -> Value {
+    let mut volumes = match machine.keeps_disk {
+        true => vec![
+            json!({"name": "root", "persistentVolumeClaim": {"claimName": format!("{instance}-disk")}}),
+        ],
+        // A container disk has the size of its image, so the requested room is a second disk.
+        false => vec![
+            json!({"name": "root", "containerDisk": {"image": image}}),
+            json!({"name": "scratch", "emptyDisk": {"capacity": size(machine.disk)}}),
+        ],
+    };
+    let secret = json!({"name": format!("{}-user-data", machine.name)});
+    volumes.push(json!({"name": "cloud-init", "cloudInitNoCloud": {"secretRef": secret}}));
+    let disk = |volume: &Value| json!({"name": volume["name"], "disk": {"bus": "virtio"}});
+    let domain = json!({
+        "cpu": {"cores": machine.cpu},
+        // Without a request, KubeVirt reserves only a tenth of each CPU.
+        "resources": {"requests": {"cpu": machine.cpu.to_string(), "memory": size(machine.memory)}},
+        "devices": {
+            "disks": Vec::from_iter(volumes.iter().map(disk)),
+            "interfaces": [{"name": "default", "masquerade": {}}],
+            "logSerialConsole": true,
+        },
+    });
+    json!({"apiVersion": VERSION, "kind": MACHINE,
+        "metadata": {"name": instance, "annotations": annotations(machine, instance)},
+        "spec": {"runStrategy": "Always", "template": {
+            "metadata": {"labels": {MACHINE_LABEL: machine.name, UID_LABEL: uid}},
+            "spec": {"domain": domain, "networks": [{"name": "default", "pod": {}}], "volumes": volumes}}}})
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_conformance::{machine, workload};
+
+    use super::*;
+    use crate::kubevirt::{data_of, launcher};
+
+    fn render(components: Vec<Value>) -> Result<Vec<Value>, BackendError> {
+        let images = Images::from([("debian-12".to_owned(), "disks/debian:12".to_owned())]);
+        Ok(rendered(&workload("app", components), &images)?
+            .into_owned()
+            .components)
+    }
+
+    #[test]
+    fn each_replica_with_data_gets_a_claim_that_is_filled_with_the_image() {
+        let mut db = machine("db", 2, true);
+        db["spec"]["replicas"] = 2.into();
+        let all = render(vec![db]).unwrap();
+        let titles = [
+            "Secret/db-user-data",
+            "NetworkPolicy/db-ports",
+            "Service/db",
+            "VolumeImportSource/db-image",
+            "PersistentVolumeClaim/db-0-disk",
+            "VirtualMachine/db-0",
+            "PersistentVolumeClaim/db-1-disk",
+            "VirtualMachine/db-1",
+        ];
+        assert_eq!(Vec::from_iter(all.iter().map(title)), titles);
+        assert_eq!(
+            all[1]["spec"]["ingress"],
+            json!([{"ports": [{"port": 5432, "protocol": "TCP"}]}])
+        );
+        assert_eq!(
+            all[3]["spec"]["source"]["registry"]["url"],
+            "docker://disks/debian:12"
+        );
+        assert_eq!(data_of(&all[6]), Some("VirtualMachine/db-1"));
+        let pod = launcher(&all[7]).unwrap();
+        assert_eq!(
+            pod["spec"]["containers"][0]["resources"]["requests"],
+            json!({"cpu": "2", "memory": "512Mi"})
+        );
+        assert_eq!(
+            pod["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"],
+            "db-1-disk"
+        );
+    }
+
+    #[test]
+    fn a_machine_without_data_and_ports_has_no_claim_and_is_closed() {
+        let mut cache = machine("cache", 1, false);
+        cache["spec"]["ports"] = json!([]);
+        let [_, firewall, cache] = &render(vec![cache]).unwrap()[..] else {
+            panic!("there are other objects")
+        };
+        assert!(firewall["spec"]["ingress"].is_null() && data_of(cache).is_none());
+        let volumes = &cache["spec"]["template"]["spec"]["volumes"];
+        assert_eq!(volumes[0]["containerDisk"]["image"], "disks/debian:12");
+        assert_eq!(volumes[1]["emptyDisk"]["capacity"], "1024Mi");
+    }
+
+    #[test]
+    fn a_refusal_says_whether_another_site_may_help() {
+        let code = |components| render(components).unwrap_err().code;
+        let mut other = machine("db", 1, true);
+        other["spec"]["image"] = "plan-9".into();
+        assert_eq!(code(vec![other]), Code::Unsupported);
+        let stack = json!({"apiVersion": "krake.dev/v1", "kind": "HeatStack", "metadata": {"name": "db"},
+            "spec": {"template": "resources: {}", "needs": {"cpu": 1, "memory": "1Gi"}}});
+        assert_eq!(code(vec![stack]), Code::Unsupported);
+        assert_eq!(code(vec![machine("db", 0, true)]), Code::Invalid);
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"}});
+        assert_eq!(code(vec![machine("db", 1, true), service]), Code::Invalid);
+    }
+}

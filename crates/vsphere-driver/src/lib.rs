@@ -1,27 +1,30 @@
-//! VMware vSphere as a backend.
+//! VMware vSphere as a backend, through the SOAP API of a vCenter.
+//!
+//! A unit is a folder and a resource pool of the same name. A custom field of the folder holds the
+//! mark. A machine is cloned from a template, configured in one step, and only then powered on.
 
-use krake_driver::{BackendError, Code};
+mod collector;
+mod guest;
+mod machine;
+mod places;
+mod platform;
+mod settings;
+mod soap;
+mod unit;
+mod vcenter;
+mod watch;
+mod xml;
+
+use krake_driver::BackendError;
 use krake_machines::{Machines, Site};
 
-/// The driver's keys of an entry of `[[backends]]`.
-#[derive(Debug, Clone, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Settings {}
+pub use settings::Settings;
 
-impl Settings {
-    /// Checks what the types do not.
-    ///
-    /// # Errors
-    /// The key, what is wrong with it, and what to do.
-    pub fn check(&self) -> Result<(), String> {
-        Ok(())
-    }
-}
-
-/// Reads the credentials. The backend need not answer yet.
+/// Reads the credentials. The backend need not answer yet. It must be called in a Tokio runtime.
 ///
 /// # Errors
 /// When a file that the settings name cannot be used.
-pub fn open(_settings: &Settings, _site: Site) -> Result<Machines, BackendError> {
-    Err(BackendError::new(Code::Unsupported, "not written yet"))
+pub fn open(settings: &Settings, site: Site) -> Result<Machines, BackendError> {
+    let vcenter = vcenter::VCenter::new(settings, site.prefix())?;
+    Ok(Machines::new(platform::Vsphere::start(vcenter), site))
 }

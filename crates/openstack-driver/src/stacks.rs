@@ -1,0 +1,295 @@
+//! Changes stacks without harm to machines that have data.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use krake_driver::{BackendError, Code};
+use krake_machines::{Instance, Mark, Order, Unit};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::client::{Client, Service, with_query};
+use crate::offer::Offer;
+use crate::template::{PORT_SUFFIX, STACK_SUFFIX, Template};
+use crate::{items, tags, text};
+
+/// How long one call waits for Nova to delete machines.
+const DELETE_TIME: Duration = Duration::from_secs(20);
+const DELETE_PAUSE: Duration = Duration::from_millis(500);
+
+fn path_of(unit: &Unit) -> String {
+    format!("stacks/{}/{}", unit.name, unit.id)
+}
+
+/// The path of a resource's link. Behind a proxy, the link itself may name an internal host.
+fn link(resource: &Value, relation: &str) -> Option<String> {
+    let link = items(&resource["links"])
+        .iter()
+        .find(|link| link["rel"] == relation)?;
+    Some(format!(
+        "stacks/{}",
+        text(&link["href"]).split_once("/stacks/")?.1
+    ))
+}
+
+pub(crate) async fn find(client: &Client, name: &str) -> Result<Option<Value>, BackendError> {
+    Ok(client
+        .list(
+            Service::Heat,
+            &with_query("stacks", &[("name", name)]),
+            "stacks",
+        )
+        .await?
+        .pop())
+}
+
+pub(crate) async fn resources(client: &Client, unit: &Unit) -> Result<Vec<Value>, BackendError> {
+    resources_at(client, &format!("{}/resources", path_of(unit))).await
+}
+
+/// All resources below one that is a nested stack.
+pub(crate) async fn nested(client: &Client, resource: &Value) -> Result<Vec<Value>, BackendError> {
+    match link(resource, "nested") {
+        Some(stack) => resources_at(client, &format!("{stack}/resources?nested_depth=100")).await,
+        None => Ok(Vec::new()),
+    }
+}
+
+/// A stack that was deleted a moment ago has no resources.
+async fn resources_at(client: &Client, path: &str) -> Result<Vec<Value>, BackendError> {
+    let answer = client.if_exists(Service::Heat, Method::GET, path).await?;
+    Ok(answer.map_or_else(Vec::new, |answer| items(&answer["resources"]).to_vec()))
+}
+
+async fn set_health(
+    client: &Client,
+    resource: &Value,
+    is_healthy: bool,
+) -> Result<(), BackendError> {
+    let path = link(resource, "self").ok_or_else(|| {
+        BackendError::new(Code::Unreachable, "Heat lists a resource without its link")
+    })?;
+    let body = json!({"mark_unhealthy": !is_healthy});
+    client
+        .call(Service::Heat, Method::PATCH, &path, Some(&body))
+        .await
+        .map(drop)
+}
+
+/// The machine or the manifest that a resource of a unit's stack belongs to.
+fn piece_of(resource: &Value) -> &str {
+    text(&resource["resource_name"])
+        .split('_')
+        .next()
+        .unwrap_or_default()
+}
+
+/// Clears the failures of protected resources, because every update replaces what has failed.
+async fn protect(
+    client: &Client,
+    resources: &[Value],
+    protected: &BTreeSet<String>,
+) -> Result<(), BackendError> {
+    for own in resources
+        .iter()
+        .filter(|one| protected.contains(piece_of(one)))
+    {
+        for resource in nested(client, own).await?.iter().chain([own]) {
+            let status = text(&resource["resource_status"]);
+            if !status.ends_with("_FAILED") || text(&resource["physical_resource_id"]).is_empty() {
+                continue;
+            }
+            // Heat only clears the failure of a check, so any other one is turned into that first.
+            if status != "CHECK_FAILED" {
+                set_health(client, resource, false).await?;
+            }
+            set_health(client, resource, true).await?;
+        }
+    }
+    Ok(())
+}
+
+/// An environment in which Heat fails an update rather than replace a protected machine. It covers
+/// a failure after [`protect`] has looked, and an operator's own update with `--existing`.
+fn forbid_replacement(protected: &BTreeSet<String>) -> Value {
+    let rules = protected
+        .iter()
+        .map(|name| (name.clone(), json!({"restricted_actions": ["replace"]})));
+    json!({"resource_registry": {"resources": serde_json::Map::from_iter(rules)}})
+}
+
+/// Deletes machines, and waits until they are gone. Heat would need quota for the old and the new
+/// ones together, and it fails to take the port from a machine that is being deleted.
+async fn delete_machines(client: &Client, machines: &[&Instance]) -> Result<(), BackendError> {
+    let paths: Vec<String> = machines
+        .iter()
+        .map(|one| format!("servers/{}", one.id))
+        .collect();
+    for path in &paths {
+        client
+            .if_exists(Service::Nova, Method::DELETE, path)
+            .await?;
+    }
+    let begun = Instant::now();
+    for (path, machine) in paths.iter().zip(machines) {
+        while client
+            .if_exists(Service::Nova, Method::GET, path)
+            .await?
+            .is_some()
+        {
+            if begun.elapsed() > DELETE_TIME {
+                return Err(BackendError::new(
+                    Code::Busy,
+                    format!("Nova is still deleting machine {}", machine.name),
+                ));
+            }
+            tokio::time::sleep(DELETE_PAUSE).await;
+        }
+    }
+    Ok(())
+}
+
+/// Makes the next update replace pieces. A port stays if it exists, and with it the address.
+async fn condemn(
+    client: &Client,
+    unit: &Unit,
+    resources: &[Value],
+    pieces: &BTreeSet<String>,
+) -> Result<(), BackendError> {
+    let (mut machines, mut failed) = (Vec::new(), Vec::new());
+    for resource in resources
+        .iter()
+        .filter(|one| pieces.contains(piece_of(one)))
+    {
+        let (name, piece, id) = (
+            text(&resource["resource_name"]),
+            piece_of(resource),
+            text(&resource["physical_resource_id"]),
+        );
+        let is_stack = name.ends_with(STACK_SUFFIX);
+        if id.is_empty() {
+            continue;
+        } else if is_stack || name == piece {
+            failed.push(resource);
+            machines.extend(
+                unit.instances
+                    .iter()
+                    .filter(|one| piece == if is_stack { &one.part } else { &one.name }),
+            );
+        } else if name.ends_with(PORT_SUFFIX)
+            && client
+                .if_exists(Service::Neutron, Method::GET, &format!("ports/{id}"))
+                .await?
+                .is_none()
+        {
+            failed.push(resource);
+        }
+    }
+    // An update that is still running would replace a resource as soon as it is marked.
+    delete_machines(client, &machines).await?;
+    for resource in failed {
+        set_health(client, resource, false).await?;
+    }
+    Ok(())
+}
+
+async fn is_being_deleted(client: &Client, unit: &Unit) -> Result<bool, BackendError> {
+    let stack = find(client, &unit.name)
+        .await?
+        .filter(|stack| stack["id"] == unit.id);
+    Ok(stack.is_none_or(|stack| stack["stack_status"] == "DELETE_IN_PROGRESS"))
+}
+
+/// The resources of a stack that is about to be updated.
+async fn before_update(
+    client: &Client,
+    unit: &Unit,
+    protected: &BTreeSet<String>,
+) -> Result<Vec<Value>, BackendError> {
+    if is_being_deleted(client, unit).await? {
+        return Err(BackendError::new(
+            Code::Busy,
+            format!("stack {} is being deleted", unit.name),
+        ));
+    }
+    let resources = client
+        .list(
+            Service::Heat,
+            &format!("{}/resources", path_of(unit)),
+            "resources",
+        )
+        .await?;
+    protect(client, &resources, protected).await?;
+    Ok(resources)
+}
+
+pub(crate) async fn build(
+    client: &Client,
+    unit: Option<&Unit>,
+    order: &Order<'_>,
+    offer: &Offer,
+) -> Result<(), BackendError> {
+    let body = |before: &Value| {
+        let mut body = Template::of(order, offer, before)?.body();
+        body["tags"] = tags::encode(order.mark).into();
+        body["environment"] = forbid_replacement(order.protected);
+        Ok::<_, BackendError>(body)
+    };
+    let Some(unit) = unit else {
+        let mut body = body(&Value::Null)?;
+        body["stack_name"] = order.name.into();
+        return client
+            .call(Service::Heat, Method::POST, "stacks", Some(&body))
+            .await
+            .map(drop);
+    };
+    let resources = before_update(client, unit, order.protected).await?;
+    let before = client
+        .call(
+            Service::Heat,
+            Method::GET,
+            &format!("{}/template", path_of(unit)),
+            None,
+        )
+        .await?;
+    if !before["resources"].is_object() {
+        return Err(BackendError::new(
+            Code::Unreachable,
+            format!("Heat answers with no template for stack {}", unit.name),
+        ));
+    }
+    let body = body(&before["resources"])?;
+    condemn(client, unit, &resources, &(order.rebuild - order.protected)).await?;
+    client
+        .call(Service::Heat, Method::PUT, &path_of(unit), Some(&body))
+        .await
+        .map(drop)
+}
+
+/// Heat changes tags only by an update, here with the template that the stack has.
+pub(crate) async fn set_mark(client: &Client, unit: &Unit, mark: &str) -> Result<(), BackendError> {
+    let protected = Mark::read(mark).map(|mark| mark.data).unwrap_or_default();
+    before_update(client, unit, &protected).await?;
+    let body = json!({"tags": tags::encode(mark), "environment": forbid_replacement(&protected)});
+    client
+        .call(Service::Heat, Method::PATCH, &path_of(unit), Some(&body))
+        .await
+        .map(drop)
+}
+
+pub(crate) async fn remove(client: &Client, unit: &Unit) -> Result<(), BackendError> {
+    // Another request would interrupt the deletion, and begin it again.
+    if is_being_deleted(client, unit).await? {
+        return Ok(());
+    }
+    match client
+        .if_exists(Service::Heat, Method::DELETE, &path_of(unit))
+        .await
+    {
+        // Heat answers 400 during the last step of a deletion.
+        Err(error) if error.code == Code::Invalid => {
+            Err(BackendError::new(Code::Busy, error.message))
+        }
+        other => other.map(drop),
+    }
+}

@@ -1,0 +1,160 @@
+//! What only OpenStack has.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use krake_conformance::{Bench as _, delete, drive, machine, ready, workload};
+use krake_driver::{Backend, Workload};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::cloud::{Cloud, items, text};
+
+pub async fn finish(cloud: &Cloud, driver: &dyn Backend, app: &Workload) -> Result<()> {
+    delete(driver, app).await?;
+    let left = cloud.leftovers().await?;
+    ensure!(left.is_empty(), "left behind: {left:?}");
+    Ok(())
+}
+
+async fn until(what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    let wait = async {
+        while !holds().await? {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        Ok(())
+    };
+    tokio::time::timeout(Duration::from_secs(120), wait)
+        .await
+        .context(what.to_owned())?
+}
+
+/// Also covers application credentials, the firewall and the console.
+pub async fn floating_addresses(cloud: &Cloud) -> Result<()> {
+    let path = format!(
+        "users/{}/application_credentials",
+        text(&cloud.about["user"]["id"])
+    );
+    let wanted =
+        json!({"application_credential": {"name": cloud.scratch.path(), "unrestricted": true}});
+    let made =
+        &cloud.call("keystone", Method::POST, &path, wanted).await?["application_credential"];
+    let entry = json!({"auth_type": "v3applicationcredential", "auth": {"auth_url": cloud.entry["auth"]["auth_url"],
+        "application_credential_id": made["id"], "application_credential_secret": made["secret"]}});
+    let driver = &*cloud.open(&entry, toml::toml! { floating_network = "public" })?;
+    let app = workload("public", vec![machine("public", 1, false)]);
+    ready(driver, &app).await?;
+    let seen = drive(driver, &app, "it has a floating address", |seen| {
+        !seen.services.is_empty()
+    })
+    .await?;
+    ensure!(
+        seen.services["public"][0].starts_with("198.51.100."),
+        "{seen:?}"
+    );
+
+    let group = cloud
+        .own("security_groups")
+        .await?
+        .pop()
+        .context("no security group")?;
+    let mut open = items(&group["security_group_rules"])
+        .iter()
+        .filter(|rule| rule["direction"] == "ingress");
+    ensure!(
+        open.clone().count() == 2
+            && open.all(|rule| rule["port_range_min"] == 5432 && rule["port_range_max"] == 5432)
+    );
+    ensure!(cloud.own("ports").await?[0]["security_groups"] == json!([group["id"]]));
+
+    let instance = driver
+        .list_instances(None, None)
+        .await?
+        .pop()
+        .context("no instance")?;
+    let log = driver
+        .proxy(&instance, "log", axum::http::Request::new(()))
+        .await?;
+    let log = axum::body::to_bytes(axum::body::Body::new(log.into_body()), 1 << 20).await?;
+    ensure!(log.starts_with(b"FAKE CONSOLE"), "{log:?}");
+    finish(cloud, driver, &app).await
+}
+
+/// Marks a stopped machine as failed by an operator's check, and then applies a new version.
+async fn survives_a_check(cloud: &Cloud, driver: &dyn Backend, app: &mut Workload) -> Result<()> {
+    let name = &app.app.name.clone();
+    let has_status =
+        async |end: &str| Ok(text(&cloud.own("stacks").await?[0]["stack_status"]).ends_with(end));
+    let server = cloud.server(name).await?;
+    until("the stack is at rest", async || {
+        has_status("COMPLETE").await
+    })
+    .await?;
+    cloud.power_off_by_hand(name).await?;
+    until("the stop is noticed", async || {
+        Ok(driver.observe().await?[0].drifted)
+    })
+    .await?;
+    let stack = &cloud.own("stacks").await?[0];
+    let path = format!(
+        "stacks/{}/{}/actions",
+        text(&stack["stack_name"]),
+        text(&stack["id"])
+    );
+    cloud
+        .call("heat", Method::POST, &path, json!({"check": null}))
+        .await?;
+    until("the check fails", async || has_status("CHECK_FAILED").await).await?;
+    app.epoch.index += 1;
+    app.components[0]["spec"]["ports"] = json!([22]);
+    ready(driver, app).await?;
+    until("the update is complete", async || {
+        has_status("UPDATE_COMPLETE").await
+    })
+    .await?;
+    ensure!(
+        cloud.server(name).await? == server,
+        "the machine was replaced"
+    );
+    finish(cloud, driver, app).await
+}
+
+pub async fn a_failed_check_costs_no_data(cloud: &Cloud) -> Result<()> {
+    let mut app = workload("checked", vec![machine("checked", 1, true)]);
+    ready(&*cloud.driver(false).await?, &app).await?;
+    let other_lists = toml::toml! {
+        flavors = ["large"]
+        images = { other = "debian-12" }
+    };
+    survives_a_check(cloud, &*cloud.open(&cloud.entry, other_lists)?, &mut app).await
+}
+
+/// A `HeatStack` with one server of a flavour, and with more resources.
+pub fn stack(name: &str, flavor: &str, more: &str) -> Value {
+    let template = format!(
+        "heat_template_version: 2018-08-31
+parameters:
+  flavor: {{type: string}}
+resources:
+  server:
+    type: OS::Nova::Server
+    properties:
+      name: {name}-0
+      flavor: {{get_param: flavor}}
+      image: debian-12
+      user_data_format: RAW
+      networks: [{{network: private}}]
+  {more}
+"
+    );
+    json!({"apiVersion": "krake.dev/v1", "kind": "HeatStack", "metadata": {"name": name},
+        "spec": {"template": template, "parameters": {"flavor": flavor}, "needs": {"cpu": 1, "memory": "512Mi"}, "ports": [80]}})
+}
+
+pub async fn heat_stack(cloud: &Cloud) -> Result<()> {
+    let driver = &*cloud.driver(false).await?;
+    let mut app = workload("native", vec![stack("native", "tiny", "")]);
+    ensure!(ready(driver, &app).await?.has_data);
+    ensure!(driver.wiring().await?.endpoints[&(app.uid, "native".to_owned(), 80)].len() == 1);
+    survives_a_check(cloud, driver, &mut app).await
+}

@@ -1,0 +1,75 @@
+//! The driver against a real OpenStack with a fake hypervisor.
+//!
+//! `KRAKE_OPENSTACK` may name the directory of one that already runs, and `KRAKE_CASE` a part of
+//! the names of the cases to run.
+
+mod bad_input;
+mod cloud;
+mod features;
+
+use anyhow::{Result, ensure};
+use futures::FutureExt as _;
+use futures::future::{LocalBoxFuture, join_all};
+
+use crate::cloud::{Cloud, Running};
+
+type Case = fn(&Cloud) -> LocalBoxFuture<'_, Result<()>>;
+
+const CASES: [(&str, Case); 8] = [
+    ("contract", |cloud| {
+        krake_conformance::all(cloud).boxed_local()
+    }),
+    ("data", |cloud| {
+        krake_conformance::machines(cloud).boxed_local()
+    }),
+    ("floating", |cloud| {
+        features::floating_addresses(cloud).boxed_local()
+    }),
+    ("check", |cloud| {
+        features::a_failed_check_costs_no_data(cloud).boxed_local()
+    }),
+    ("heat-stack", |cloud| {
+        features::heat_stack(cloud).boxed_local()
+    }),
+    ("bad-settings", |cloud| {
+        bad_input::settings(cloud).boxed_local()
+    }),
+    ("bad-templates", |cloud| {
+        bad_input::templates(cloud).boxed_local()
+    }),
+    ("no-room", |cloud| bad_input::no_room(cloud).boxed_local()),
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn openstack() -> Result<()> {
+    let running = Running::start().await?;
+    let directory = &running.directory;
+    let (wanted, begun) = (
+        std::env::var("KRAKE_CASE").unwrap_or_default(),
+        std::time::Instant::now(),
+    );
+    // The cases mostly wait for Heat, so they run at the same time, each as a site of its own.
+    let cases =
+        CASES
+            .iter()
+            .filter(|(name, _)| name.contains(&wanted))
+            .map(async |(name, case)| {
+                let outcome = async { case(&Cloud::new(directory.clone()).await?).await }.await;
+                let said = outcome
+                    .as_ref()
+                    .map_or_else(|error| format!("{error:#}"), |()| "ok".to_owned());
+                println!("{name} after {:.0?}: {said}", begun.elapsed());
+                outcome.err().map(|_| *name)
+            });
+    let failed: Vec<&str> = join_all(cases).await.into_iter().flatten().collect();
+    ensure!(failed.is_empty(), "failed: {failed:?}");
+    let servers = Cloud::new(directory.clone())
+        .await?
+        .list("nova", "servers", "servers")
+        .await?;
+    ensure!(
+        running.processes.is_empty() || servers.is_empty(),
+        "left behind: {servers:?}"
+    );
+    Ok(())
+}

@@ -172,7 +172,8 @@ enum Command {
     /// configuration, and gets its routes from the site's node. While the node does not answer, it
     /// uses the last ones.
     Gateway {
-        /// Remove the stopped gateway from the federation. Exposed applications then leave its backend
+        /// Remove the stopped gateway from the federation. Exposed applications then leave its
+        /// backend
         #[arg(long)]
         remove: bool,
         /// Any configuration key, as --KEY VALUE

@@ -61,9 +61,9 @@ pub enum Request {
     /// To a site: which of its backends have all these claims for the application? The answer is
     /// [`Reply::Backends`]. Only for members that read [`crate::formats::VOLUMES`].
     FindClaims(AppKey, Vec<String>),
-    /// To a site: which rights do its backends lack? The answer is [`Reply::Rights`]. Only for
+    /// To a site: what is wrong with its backends? The answer is [`Reply::Findings`]. Only for
     /// members that read [`crate::formats::VOLUMES`].
-    MissingRights,
+    CheckBackends,
     /// To a site: what is wrong with its gateways? The answer is [`Reply::Findings`]. Only for
     /// members that have a gateway.
     CheckGateways,
@@ -119,8 +119,6 @@ pub enum Reply {
     Cost(Option<f64>),
     /// Names of backends.
     Backends(Vec<String>),
-    /// Names of backends, each with a right that it lacks.
-    Rights(Vec<(String, String)>),
     /// Problems, each with what to do.
     Findings(Vec<(String, String)>),
 }

@@ -72,7 +72,7 @@ impl Services {
             Request::FindClaims(app, names) => {
                 Reply::Backends(self.agent.backends_with(&app, &names).await)
             }
-            Request::MissingRights => Reply::Rights(self.agent.missing_rights().await),
+            Request::CheckBackends => Reply::Findings(self.agent.backend_findings().await),
             Request::CheckGateways => Reply::Findings(self.agent.gateway_findings()),
             Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),
             Request::Release(release) => {

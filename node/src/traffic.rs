@@ -1,4 +1,5 @@
-//! Keeps this node's directory of applications and gateways in line with its replica of the catalog.
+//! Keeps this node's directory of applications and gateways in line with its replica of the
+//! catalog.
 
 mod claims;
 

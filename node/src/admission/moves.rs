@@ -5,6 +5,7 @@ use krake_model::application::{ApplicationStatus, CopyRole, FailoverMode, Pin, P
 use krake_model::decision::Target;
 use krake_model::{AppKey, ApplicationSpec, GroupId};
 use krake_workload::data::Claims;
+use krake_workload::machines;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -28,9 +29,12 @@ pub(crate) fn check_level(
     object: &Value,
 ) -> Result<(), Cause> {
     let mut fields = OF_LEVEL.iter();
-    match fields.find(|(of, field)| *of == plural && object.pointer(field).is_some()) {
-        Some((_, field)) if level::of(&federation.catalog) < level::NEWEST => {
-            Err(Cause::new(field[1..].replace('/', "."), level::NEEDED))
+    let field = fields.find(|(of, field)| *of == plural && object.pointer(field).is_some());
+    let field = field.map(|(_, field)| field[1..].replace('/', "."));
+    let machine = manifests_of(object).iter().position(machines::is_machine);
+    match field.or(machine.map(|index| format!("spec.source.manifests[{index}]"))) {
+        Some(field) if level::of(&federation.catalog) < level::NEWEST => {
+            Err(Cause::new(field, level::NEEDED))
         }
         _ => Ok(()),
     }
@@ -63,6 +67,13 @@ pub(crate) fn check(
                 message,
             ));
         }
+    }
+    // The site refuses such a change too, which covers a machine that is just starting.
+    let has_disks = old.filter(|_| !status_of(old).claims.is_empty());
+    if let Some(loss) =
+        has_disks.and_then(|old| machines::loss(manifests_of(old), manifests_of(object)))
+    {
+        return Err(Cause::new("spec.source.manifests", loss));
     }
     let pin_of = |object: &Value| Pin::deserialize(&object["spec"]["placement"]["pin"]).ok();
     let Some(pin) = pin_of(object).filter(|pin| old.and_then(pin_of).as_ref() != Some(pin)) else {

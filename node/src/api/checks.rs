@@ -82,8 +82,8 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     }
     findings.extend(of_assignments(federation));
     findings.extend(of_volumes(federation));
-    let (rights, issuers, gateways) = tokio::join!(
-        of_rights(&shared),
+    let (backends, issuers, gateways) = tokio::join!(
+        of_backends(&shared),
         shared.parts.access.broken_issuers(),
         super::gateways::findings(&shared.parts)
     );
@@ -92,7 +92,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
             .into_iter()
             .map(|(problem, help)| Finding { problem, help }),
     );
-    findings.extend(rights);
+    findings.extend(backends);
     findings.extend(issuers.into_iter().map(|(issuer, why)| Finding {
         problem: format!("{} cannot read the keys of the issuer {issuer}: {why}", federation.site),
         help: "check the Issuer's url and certificateAuthority; logins work only with the keys that a node has read before".to_owned(),
@@ -105,8 +105,8 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     ))
 }
 
-/// The findings about rights that backends lack for their checks.
-async fn of_rights(shared: &ApiState) -> Vec<Finding> {
+/// The findings that sites have about their backends.
+async fn of_backends(shared: &ApiState) -> Vec<Finding> {
     let federation = &shared.parts.federation;
     let (old, unheard) = (
         federation.not_reading(formats::VOLUMES),
@@ -117,36 +117,27 @@ async fn of_rights(shared: &ApiState) -> Vec<Finding> {
         .retain(|member| !old.contains(&member.site.name) && !unheard.contains_key(&member.node));
     let asked = members.iter().map(async |member| {
         let reply = if member.node == federation.own {
-            let own = tokio::time::timeout(CONNECT_TIME, shared.parts.agent.missing_rights());
-            own.await.ok().map(Reply::Rights)
+            let own = tokio::time::timeout(CONNECT_TIME, shared.parts.agent.backend_findings());
+            own.await.ok().map(Reply::Findings)
         } else {
             ask_within(
                 &federation.network,
                 member.node,
-                &Request::MissingRights,
+                &Request::CheckBackends,
                 CONNECT_TIME,
             )
             .await
             .ok()
         };
-        let Some(Reply::Rights(missing)) = reply else {
-            return None;
-        };
-        let rights = missing
-            .iter()
-            .map(|(backend, right)| format!("{right} at backend `{backend}`"));
-        (!missing.is_empty()).then(|| Finding {
-            problem: format!(
-                "{} cannot check all that an application needs before it accepts it",
-                member.site.name
-            ),
-            help: format!(
-                "give its node the right to {}, as in examples/cluster-role.yaml",
-                Vec::from_iter(rights).join(", ")
-            ),
-        })
+        match reply {
+            Some(Reply::Findings(found)) => found,
+            _ => Vec::new(),
+        }
     });
-    join_all(asked).await.into_iter().flatten().collect()
+    let found = join_all(asked).await.into_iter().flatten();
+    found
+        .map(|(problem, help)| Finding { problem, help })
+        .collect()
 }
 
 /// The findings about backends that cannot set kept volumes aside.

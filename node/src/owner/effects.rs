@@ -190,7 +190,6 @@ impl<'a> Effects<'a> {
                 | Reply::Replica(_)
                 | Reply::IfTheseLeave(_)
                 | Reply::Backends(_)
-                | Reply::Rights(_)
                 | Reply::Findings(_)
                 | Reply::Cost(_),
             ) => {}

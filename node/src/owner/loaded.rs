@@ -41,8 +41,8 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
-    /// Reads the volumes and the reach, and the assignment and the placement if they have changed. `None`: the
-    /// assignment cannot be read, so the application may run anywhere.
+    /// Reads the volumes and the reach, and the assignment and the placement if they have changed.
+    /// `None`: the assignment cannot be read, so the application may run anywhere.
     fn read_rest(mut self, federation: &Federation, group: GroupId) -> Option<Self> {
         let (app, catalog) = (&self.app.app, &federation.catalog);
         self.app.reach = federation.traffic.reach(app);

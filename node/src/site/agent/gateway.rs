@@ -49,7 +49,8 @@ pub struct GatewayState {
     /// The version and the JSON of its routes.
     routes: watch::Sender<Option<(String, Bytes)>>,
     mirrors: watch::Sender<Mirrors>,
-    /// Whether the backend has got any since the node started, and since when a removal waits for it.
+    /// Whether the backend has got any since the node started, and since when a removal waits for
+    /// it.
     has_mirrored: AtomicBool,
     awaited_since: OnceLock<Instant>,
     /// Why the backend could not mirror a Service.

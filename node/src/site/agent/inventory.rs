@@ -148,19 +148,31 @@ impl Agent {
         }
     }
 
-    /// The backends of this site, each with a right that it lacks for a check.
-    pub async fn missing_rights(&self) -> Vec<(String, String)> {
-        let mut missing = Vec::new();
-        for backend in self
-            .inner
-            .backends
-            .iter()
-            .filter(|one| one.inventory.lock().is_ok())
-        {
-            let rights = backend.driver.missing_rights().await.into_iter();
-            missing.extend(rights.map(|right| (backend.name.clone(), right)));
+    /// What the operator should mend at the backends of this site, each with what to do.
+    pub async fn backend_findings(&self) -> Vec<(String, String)> {
+        let site = &self.inner.federation.site;
+        let (mut findings, mut rights) = (Vec::new(), Vec::new());
+        let backends = self.inner.backends.iter();
+        for backend in backends.filter(|one| one.inventory.lock().is_ok()) {
+            let (name, driver) = (&backend.name, &backend.driver);
+            let missing = driver.missing_rights().await.into_iter();
+            rights.extend(missing.map(|right| format!("{right} at backend `{name}`")));
+            let help = format!(
+                "correct it at the backend, or under [[backends]] in the configuration of {site}"
+            );
+            let problems = driver.problems().await.into_iter();
+            findings.extend(problems.map(|why| (format!("{site}/{name}: {why}"), help.clone())));
         }
-        missing
+        if !rights.is_empty() {
+            findings.push((
+                format!("{site} cannot check all that an application needs before it accepts it"),
+                format!(
+                    "give its node the right to {}, as in examples/cluster-role.yaml",
+                    rights.join(", ")
+                ),
+            ));
+        }
+        findings
     }
 
     async fn try_reserve(

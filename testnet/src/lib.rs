@@ -7,6 +7,8 @@ pub mod containers;
 pub mod day;
 pub mod embedded;
 pub mod kube;
+pub mod openshift;
+pub mod openstack;
 pub mod packages;
 pub mod pod_proxy;
 pub mod ports;
@@ -17,6 +19,7 @@ pub mod progress;
 mod site;
 pub mod state;
 mod testnet;
+pub mod vsphere;
 
 pub use site::GatewayAddresses;
 pub use testnet::{

@@ -17,11 +17,11 @@ use crate::client::NodeClient;
 use crate::containers::relay::{self, Protocol};
 use crate::containers::{Cluster, Host, Tools};
 use crate::kube::{Assets, Capacity, RealCluster};
-use crate::ports;
 use crate::process::{self, ProcessId, look_among, write_private};
 use crate::programs::Programs;
 use crate::progress::Progress;
-use crate::state::{Component, Directory, KubeKind, SiteState, State};
+use crate::state::{Component, Directory, KubeKind, SiteState, State, Technology};
+use crate::{openshift, openstack, ports, vsphere};
 
 /// Time limit for a node or an embedded cluster to become ready, also on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(90);
@@ -121,10 +121,14 @@ pub fn node_config(
     set("api.listen", api.into())?;
     set("api.socket", text(directory.socket(name)))?;
     set("peers.listen", vec![peers].into())?;
-    let backend = Table::from_iter([
-        ("name".to_owned(), Value::from("default")),
-        ("kubeconfig".to_owned(), text(directory.kubeconfig(name))),
-    ]);
+    let mut backend = match site.technology {
+        Technology::Vsphere => vsphere::backend(&directory.cluster(name), site.cluster_port),
+        Technology::OpenStack => openstack::backend(&directory.cluster(name)),
+        Technology::Kubernetes | Technology::OpenShift => {
+            Table::from_iter([("kubeconfig".to_owned(), text(directory.kubeconfig(name)))])
+        }
+    };
+    backend.insert("name".to_owned(), "default".into());
     set("backends", Value::Array(vec![Value::Table(backend)]))?;
     let mut fixed = profile.metrics.clone();
     if let Some(played) = state.day.as_ref().and_then(|day| day.metrics.get(name)) {
@@ -270,8 +274,24 @@ impl Starter {
     ///
     /// # Errors
     /// When it does not start. The message includes the end of its log.
-    pub async fn start_cluster(&self, site: &SiteState) -> anyhow::Result<()> {
-        self.start_kubernetes(site).await?;
+    pub async fn start_cluster(&self, site: &SiteState, progress: &Progress) -> anyhow::Result<()> {
+        let name = &site.profile.name;
+        let directory = &self.directory.cluster(name);
+        match site.technology {
+            Technology::Kubernetes => self.start_kubernetes(site).await?,
+            Technology::OpenShift => {
+                self.start_kubernetes(site).await?;
+                openshift::install(&self.directory.kubeconfig(name), progress).await?;
+            }
+            Technology::Vsphere => {
+                require_free(site.cluster_port, name, "vSphere").await?;
+                let processes = vsphere::start(directory, site.cluster_port, progress).await?;
+                self.note_cluster(name, &processes)?;
+            }
+            Technology::OpenStack => {
+                self.note_cluster(name, &openstack::start(directory, progress).await?)?
+            }
+        }
         self.start_guard(site)
     }
 
@@ -281,7 +301,7 @@ impl Starter {
     /// # Errors
     /// When it does not start.
     pub fn start_guard(&self, site: &SiteState) -> anyhow::Result<()> {
-        if self.kube == KubeKind::Containers {
+        if self.kube == KubeKind::Containers || !site.technology.is_kubernetes() {
             return Ok(());
         }
         let name = &site.profile.name;
@@ -566,6 +586,7 @@ mod tests {
                 node: None,
                 cluster: Vec::new(),
                 guard: None,
+                technology: Technology::Kubernetes,
                 gateway: None,
                 blocked: BTreeSet::new(),
             })
@@ -605,7 +626,7 @@ mod tests {
         let hidden = own_table(true);
         assert_eq!(hidden["listen"], Value::Array(Vec::new()));
         assert_eq!(hidden.get("tcp"), None);
-        assert_eq!(hidden["pods"].as_str(), Some("127.77.80.1:10000-18999"));
+        assert_eq!(hidden["pods"].as_str(), Some("127.77.80.1:11000-18999"));
     }
 
     #[test]

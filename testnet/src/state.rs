@@ -50,6 +50,38 @@ impl std::fmt::Display for KubeKind {
     }
 }
 
+/// What runs the applications of a site.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Technology {
+    /// The testnet's kind of Kubernetes.
+    #[default]
+    Kubernetes,
+    /// The same, with the kinds of OpenShift.
+    OpenShift,
+    /// VMware's simulator of vSphere.
+    Vsphere,
+    /// OpenStack without a hypervisor.
+    OpenStack,
+}
+
+impl Technology {
+    /// Whether it has a Kubernetes API.
+    pub const fn is_kubernetes(self) -> bool {
+        matches!(self, Self::Kubernetes | Self::OpenShift)
+    }
+
+    /// Its name for people.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Kubernetes => "Kubernetes",
+            Self::OpenShift => "OpenShift",
+            Self::Vsphere => "vSphere",
+            Self::OpenStack => "OpenStack",
+        }
+    }
+}
+
 /// The state that the user last requested for a site.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -102,11 +134,14 @@ pub struct Gateway {
 pub struct SiteState {
     /// Place, metrics and capacity. The metrics include changes by `chaos metric`.
     pub profile: Profile,
+    /// What runs its applications.
+    #[serde(default)]
+    pub technology: Technology,
     /// Port of the node's API.
     pub api_port: u16,
     /// Port of the node for other nodes.
     pub peer_port: u16,
-    /// Port of the embedded cluster, or of one with containers.
+    /// Port of the embedded cluster, of one with containers, or of the simulator of vSphere.
     pub cluster_port: u16,
     /// The state that the user last requested.
     pub wish: Wish,
@@ -599,6 +634,7 @@ mod tests {
                 node: None,
                 cluster: Vec::new(),
                 guard: None,
+                technology: Technology::Kubernetes,
                 gateway: None,
                 blocked: BTreeSet::new(),
             })

@@ -25,7 +25,7 @@ use crate::profile::{Profile, SITES_MAX, profiles};
 use crate::programs::{Programs, ensure_programs};
 use crate::progress::Progress;
 use crate::site::{GatewayAddresses, Starter};
-use crate::state::{Directory, KubeKind, SiteState, State, Wish};
+use crate::state::{Directory, KubeKind, SiteState, State, Technology, Wish};
 
 /// The default number of sites.
 pub const SITES: usize = 5;
@@ -48,6 +48,8 @@ pub struct UpOptions {
     pub profiles: Vec<Profile>,
     /// The kind of Kubernetes. If `None`, that of the existing testnet, or embedded.
     pub kube: Option<KubeKind>,
+    /// The technologies of the last sites. The others have Kubernetes.
+    pub technologies: Vec<Technology>,
     /// Number of shards. If `None`, that of the existing testnet, or the default.
     pub shards: Option<u16>,
     /// Configuration of all nodes, such as `defaults.detect_after` = `5s`.
@@ -71,6 +73,7 @@ impl UpOptions {
             dir: dir.into(),
             profiles: Vec::new(),
             kube: None,
+            technologies: Vec::new(),
             shards: None,
             settings: BTreeMap::new(),
             gateways: None,
@@ -99,13 +102,16 @@ impl UpOptions {
 pub struct Site {
     /// Its name.
     pub name: String,
+    /// What runs its applications.
+    #[serde(default)]
+    pub technology: Technology,
     /// URL of the node's API.
     pub api: String,
     /// File with the admin token.
     pub token_file: PathBuf,
     /// The kubeconfig for the node.
     pub api_kubeconfig: PathBuf,
-    /// The kubeconfig for the site's Kubernetes.
+    /// The kubeconfig for the site's Kubernetes, if it has one.
     pub kubeconfig: PathBuf,
     /// Process id of the node.
     pub pid: u32,
@@ -448,6 +454,7 @@ pub fn sites(directory: &Directory, state: &State) -> Vec<Site> {
         let name = &site.profile.name;
         Site {
             name: name.clone(),
+            technology: site.technology,
             api: format!("http://127.0.0.1:{}", site.api_port),
             token_file: token_file.clone(),
             api_kubeconfig: directory.api_kubeconfig(name),

@@ -132,6 +132,12 @@ pub struct UpArguments {
     /// The Kubernetes of the sites [default: embedded, or as in DIR]
     #[arg(long, value_enum)]
     pub kube: Option<KubeKind>,
+    /// Give the last two sites OpenShift's kinds and a simulated vSphere; this needs Go
+    #[arg(long)]
+    pub mixed: bool,
+    /// Give one more site a real OpenStack without a hypervisor; its first start takes minutes
+    #[arg(long)]
+    pub openstack: bool,
     /// Start no gateways; later starts in DIR keep this choice
     #[arg(long, overrides_with = "gateways")]
     pub no_gateways: bool,

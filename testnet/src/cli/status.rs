@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use comfy_table::{CellAlignment, ContentArrangement, Table, TableStyle};
 use krake_testnet::GatewayAddresses;
 use krake_testnet::client::NodeClient;
-use krake_testnet::state::{Directory, SiteState, State, Wish};
+use krake_testnet::state::{Directory, SiteState, State, Technology, Wish};
 use serde_json::{Value, json};
 
 use super::output::{Output, print, print_json};
@@ -155,7 +155,12 @@ pub fn site_table(directory: &Directory, state: &State, view: &View) -> String {
         "APPS",
     ];
     let has_gateways = state.sites.iter().any(|site| site.gateway.is_some());
-    table.set_header(header.into_iter().chain(has_gateways.then_some("GATEWAY")));
+    let is_mixed = state
+        .sites
+        .iter()
+        .any(|site| site.technology != Technology::Kubernetes);
+    let header = header.into_iter().chain(is_mixed.then_some("BACKEND"));
+    table.set_header(header.chain(has_gateways.then_some("GATEWAY")));
     for column in 3..=6 {
         if let Some(column) = table.column_mut(column) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -196,7 +201,8 @@ pub fn site_table(directory: &Directory, state: &State, view: &View) -> String {
             format!("{state}{cut_off}"),
             view.apps_at(name).join(", "),
         ];
-        table.add_row(row.into_iter().chain(gateway));
+        let technology = is_mixed.then(|| site.technology.name().to_owned());
+        table.add_row(row.into_iter().chain(technology).chain(gateway));
     }
     let lines = table.lines().map(|line| line.trim_end().to_owned());
     lines.collect::<Vec<_>>().join("\n")

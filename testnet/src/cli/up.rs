@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use krake_testnet::containers::IMAGE;
 use krake_testnet::day::{Table, WINTER};
-use krake_testnet::state::{Directory, KubeKind, State, Wish};
+use krake_testnet::state::{Directory, KubeKind, State, Technology, Wish};
 use krake_testnet::{GatewayAddresses, Testnet, UpOptions, demo_host};
 use serde_json::{Value, json};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -59,7 +59,16 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
     let before = directory.load()?;
     let had_gateways = before.as_ref().and_then(|state| state.gateways);
     let wants_gateways = arguments.gateways || had_gateways.unwrap_or(true);
+    let technologies = [
+        (arguments.openstack, Technology::OpenStack),
+        (arguments.mixed, Technology::OpenShift),
+        (arguments.mixed, Technology::Vsphere),
+    ];
+    let technologies = technologies
+        .into_iter()
+        .filter_map(|(is_asked, one)| is_asked.then_some(one));
     let mut options = UpOptions {
+        technologies: technologies.collect(),
         gateways: Some(wants_gateways && !arguments.no_gateways),
         dial_out: arguments.dial_out,
         day: day.clone().map(|day| (day, arguments.day_length)),
@@ -346,7 +355,10 @@ fn reach(directory: &Directory, state: &State, words: &Words) -> Vec<String> {
             site.name.clone(),
             site.api.clone(),
             short(&site.api_kubeconfig),
-            short(&site.kubeconfig),
+            match site.technology.is_kubernetes() {
+                true => short(&site.kubeconfig),
+                false => format!("none: it has {}", site.technology.name()),
+            },
         ]);
     }
     lines.extend(table.lines().map(|line| format!(" {}", line.trim_end())));
@@ -395,6 +407,13 @@ fn try_next(state: &State, words: &Words, runs_at: Option<&str>, url: Option<&st
     let Words { testnet, krakectl } = words;
     let Some(site) = runs_at else {
         let (file, flags) = match state.kube {
+            _ if state
+                .sites
+                .iter()
+                .any(|site| !site.technology.is_kubernetes()) =>
+            {
+                ("machine.yaml", "")
+            }
             KubeKind::Containers => ("busybox-web.yaml", " --name web"),
             KubeKind::Embedded | KubeKind::Real => ("shop.yaml", ""),
         };

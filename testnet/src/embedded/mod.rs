@@ -6,8 +6,8 @@
 //! (`simulate`). A journal keeps the objects across restarts; all pods then start again, as after a
 //! power failure.
 //!
-//! Unsupported requests (logs, exec, binding, eviction, scale, most protobuf, `CronJob`) get an error
-//! (405, 415 or 501) with an explanation, and never a success. There are only Kubernetes' own
+//! Unsupported requests (logs, exec, binding, eviction, scale, most protobuf, `CronJob`) get an
+//! error (405, 415 or 501) with an explanation, and never a success. There are only Kubernetes' own
 //! priority classes: for pods with another one, controllers report the error of the real API
 //! server.
 //!

@@ -111,7 +111,7 @@ pub(super) fn config(
         set("tcp", format!("{own}:{TCP_PORTS}").into())?;
     }
     set("pods", format!("{own}:{POD_PORTS}").into())?;
-    if !has_host {
+    if !has_host && site.technology.is_kubernetes() {
         let proxy = loopback(gateway.pod_proxy_port);
         set("pod_proxy", proxy.to_string().into())?;
     }

@@ -88,6 +88,7 @@ impl Testnet {
             bail!("{site} is paused; continue it with chaos resume {site}");
         }
         let expected = match state.kube {
+            _ if !before.technology.is_kubernetes() => 1,
             // With a gateway, one more process answers for the pods.
             KubeKind::Real => 5 + usize::from(before.gateway.is_some()),
             KubeKind::Embedded | KubeKind::Containers => 1,
@@ -105,7 +106,7 @@ impl Testnet {
             if !cluster_runs {
                 process::kill_now(&before.cluster_alive()).await;
                 process::kill_now(before.guard.as_slice()).await;
-                self.starter.start_cluster(&before).await?;
+                self.starter.start_cluster(&before, &self.progress).await?;
             } else if !before.guard.is_some_and(process::ProcessId::is_alive) {
                 self.starter.start_guard(&before)?;
             }
@@ -169,7 +170,9 @@ impl Testnet {
             bail!("{site} is not paused");
         }
         process::signal_trees(&before.alive(), Signal::SIGCONT);
-        if let Some(assets) = &self.starter.assets {
+        if let Some(assets) = &self.starter.assets
+            && before.technology.is_kubernetes()
+        {
             let processes = before.cluster.iter();
             let processes = processes.map(|c| (c.name.clone(), c.process)).collect();
             let dir = self.directory.cluster(site);

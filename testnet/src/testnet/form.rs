@@ -159,7 +159,7 @@ impl Testnet {
         let is_newcomer = parts.newcomers.contains(name);
         let cluster = async {
             let _turn = parts.starts.acquire().await?;
-            starter.start_cluster(site).await?;
+            starter.start_cluster(site, &self.progress).await?;
             parts.clusters.advance();
             anyhow::Ok(())
         };

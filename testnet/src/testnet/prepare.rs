@@ -6,7 +6,7 @@ use anyhow::bail;
 
 use super::{SITES, UpOptions};
 use crate::profile::{SITES_MAX, profiles};
-use crate::state::{Directory, Gateway, KubeKind, SiteState, State, Wish};
+use crate::state::{Directory, Gateway, KubeKind, SiteState, State, Technology, Wish};
 use crate::{containers, ports};
 
 /// The state for a start: the existing one, or a new one.
@@ -36,6 +36,16 @@ pub(super) fn prepare(
     if let Some(shards) = options.shards.filter(|shards| *shards != state.shards) {
         let (had, wanted) = (state.shards.to_string(), shards.to_string());
         return Err(differs("shards", had, wanted));
+    }
+    let mut wanted = options.technologies.iter();
+    if let Some(lacking) =
+        wanted.find(|one| state.sites.iter().all(|site| site.technology != **one))
+    {
+        bail!(
+            "the testnet in {} has no {} site: delete it first with krake-testnet down --purge",
+            directory.path().display(),
+            lacking.name()
+        );
     }
     state.settings.extend(options.settings.clone());
     for site in &mut state.sites {
@@ -108,12 +118,25 @@ fn fresh(directory: &Directory, options: &UpOptions) -> anyhow::Result<State> {
             chosen.len()
         );
     }
+    if options.kube == Some(KubeKind::Containers) && !options.technologies.is_empty() {
+        bail!("--mixed and --openstack work with --kube embedded or real");
+    }
+    let Some(plain) = chosen.len().checked_sub(options.technologies.len()) else {
+        bail!(
+            "these technologies need at least {} sites: raise --sites",
+            options.technologies.len()
+        );
+    };
+    let technologies =
+        std::iter::repeat_n(Technology::Kubernetes, plain).chain(options.technologies.clone());
     let taken = ports::allocate(directory.path(), chosen.len() * 3)?;
     let sites = chosen
         .into_iter()
         .zip(taken.chunks_exact(3))
-        .map(|(profile, ports)| SiteState {
+        .zip(technologies)
+        .map(|((profile, ports), technology)| SiteState {
             profile,
+            technology,
             api_port: ports[0],
             peer_port: ports[1],
             cluster_port: ports[2],

@@ -1,4 +1,5 @@
-//! A front calls its store by the name of its Service, and a client calls the front, while both move.
+//! A front calls its store by the name of its Service, and a client calls the front, while both
+//! move.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 use std::time::Duration;

@@ -9,6 +9,7 @@ pub(crate) mod jobs;
 pub(crate) mod network;
 pub(crate) mod nodes;
 pub(crate) mod pods;
+pub(crate) mod router;
 pub(crate) mod sets;
 
 use std::sync::Arc;
@@ -124,6 +125,7 @@ pub(crate) fn step(
         ("batch", "jobs") => jobs::step(view, key, object, clock),
         ("", "services") => network::endpoints(view, object),
         ("", "persistentvolumeclaims") => bind(key, object),
+        ("route.openshift.io", "routes") => router::step(key, object, clock),
         crds::CRDS => match crds::established(object, &clock.text) {
             Some(status) => with_status(key, object, status),
             None => Outcome::default(),

@@ -1,0 +1,150 @@
+//! A virtual machine beside a web front, in a federation of Kubernetes, OpenStack and vSphere.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::path::Path;
+use std::time::Duration;
+
+use krake_testnet::state::Directory;
+use krake_testnet::vsphere;
+use krake_tests::apps::{ctl, ctl_with, node, runs_at, runs_only_at, says};
+use krake_tests::{Testnet, refused, succeeded, wait_for};
+use serde_json::{Value, json};
+
+const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/machine.yaml");
+const LATER: Duration = Duration::from_secs(180);
+
+/// The servers, stacks and security groups of the project, without the group that it always has.
+async fn in_cloud(directory: &Path) -> anyhow::Result<Value> {
+    let clouds: Value = serde_json::from_slice(&std::fs::read(directory.join("clouds.yaml"))?)?;
+    let (auth, http) = (
+        &clouds["clouds"]["krake"]["auth"],
+        reqwest::Client::builder()
+            .tls_certs_only([])
+            .no_proxy()
+            .build()?,
+    );
+    let own = json!({"name": "krake", "domain": {"id": "default"}, "password": auth["password"]});
+    let identity = json!({"methods": ["password"], "password": {"user": own}});
+    let scope = json!({"project": {"name": "krake", "domain": {"id": "default"}}});
+    let login = http.post(format!(
+        "{}/auth/tokens",
+        auth["auth_url"].as_str().unwrap()
+    ));
+    let login = login
+        .json(&json!({"auth": {"identity": identity, "scope": scope}}))
+        .send()
+        .await?;
+    let token = login.headers()["X-Subject-Token"].clone();
+    let catalog = login.json::<Value>().await?["token"]["catalog"].take();
+    let mut found = json!({});
+    for (service, path, key) in [
+        ("nova", "servers/detail", "servers"),
+        ("heat", "stacks", "stacks"),
+        ("neutron", "v2.0/security-groups", "security_groups"),
+    ] {
+        let mut entries = catalog.as_array().unwrap().iter();
+        let url = &entries.find(|one| one["name"] == service).unwrap()["endpoints"][0]["url"];
+        let request = http.get(format!("{}/{path}", url.as_str().unwrap()));
+        let answer = request.header("X-Auth-Token", &token).send().await?;
+        found[key] = answer.json::<Value>().await?[key].take();
+        found[key]
+            .as_array_mut()
+            .unwrap()
+            .retain(|one| one["name"] != "default");
+    }
+    Ok(found)
+}
+
+/// What the OpenStack of Paris and the vSphere of Warsaw have, as they list it themselves.
+fn at_backends(net: &Testnet) -> [Value; 2] {
+    let directory = Directory::new(net.directory()).unwrap();
+    let port = directory
+        .require()
+        .unwrap()
+        .site("warsaw")
+        .unwrap()
+        .cluster_port;
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let cloud = in_cloud(&directory.cluster("paris")).await;
+        let vcenter = vsphere::inventory(&directory.cluster("warsaw"), port).await;
+        [cloud.unwrap(), vcenter.unwrap()]
+    })
+}
+
+fn changed(net: &Testnet, pointer: &str, value: Value) -> Value {
+    let mut spec = node(net).get(&["applications", "db"]).unwrap()["spec"].take();
+    *spec.pointer_mut(pointer).unwrap() = value;
+    json!({"apiVersion": "krake.dev/v1", "kind": "Application", "metadata": {"name": "db"}, "spec": spec})
+}
+
+fn it_goes_to_the_greener_site_and_is_explained(net: &Testnet) {
+    succeeded(&net.krakectl(&["apply", "-f", EXAMPLE, "--wait"]));
+    runs_only_at(net, "db", "paris");
+    runs_only_at(net, "front", "stockholm");
+    let why = succeeded(&ctl(net, "why db"));
+    assert!(
+        why.contains("does not serve krake.dev/v1/VirtualMachine"),
+        "{why}"
+    );
+    assert!(succeeded(&ctl(net, "get pods")).contains("db-0"));
+    succeeded(&ctl(net, "logs db"));
+    says(net, "front", "it can reach db");
+    wait_for("the front's site has the Service", LATER, || {
+        net.site("stockholm")
+            .cluster_get(&["services", "db", "-n", "krake-default"])
+    });
+    let mut other = changed(net, "/source/manifests/0/spec/image", "plan9".into());
+    refused(
+        &ctl_with(net, "apply", &other),
+        &["has data", "another image"],
+    );
+    other["metadata"]["name"] = "other".into();
+    let plan = ctl_with(net, "plan", &other);
+    assert!(
+        String::from_utf8_lossy(&plan.stdout).contains("it has no image plan9"),
+        "{plan:?}"
+    );
+    other["spec"]["failover"] = json!({"mode": "prompt"});
+    refused(&ctl_with(net, "apply", &other), &["moves only by"]);
+}
+
+fn it_waits_for_its_site_and_moves_at_its_users_word(net: &Testnet) {
+    net.run(&["chaos", "kill", "paris", "--node-only"]);
+    let waiting = says(net, "db", "the application waits for it: `krakectl move db");
+    assert_eq!(waiting["status"]["copies"].as_array().unwrap().len(), 1);
+    refused(&ctl(net, "move db --to warsaw"), &["--abandon-data"]);
+    let moved = ctl(net, "move db --to warsaw --abandon-data");
+    succeeded(&moved);
+    assert!(String::from_utf8_lossy(&moved.stderr).contains("if paris is only cut off"));
+    runs_at(net, "db", "warsaw");
+    net.run(&["chaos", "restart", "paris"]);
+    runs_only_at(net, "db", "warsaw");
+    let [cloud, vcenter] = at_backends(net);
+    assert_eq!(cloud["servers"][0]["status"], "SHUTOFF", "{cloud}");
+    assert_eq!(vcenter["machines"][0]["power"], "poweredOn", "{vcenter}");
+}
+
+fn nothing_is_left(net: &Testnet) {
+    succeeded(&ctl(net, "delete app db front --yes"));
+    let kept = wait_for("the machine is kept", LATER, || {
+        let volumes = node(net).get(&["volumes"])?;
+        Some(volumes["items"][0]["metadata"]["name"].as_str()?.to_owned())
+    });
+    succeeded(&ctl(net, &format!("delete volume {kept} --yes")));
+    wait_for("the backends are empty", LATER, || {
+        let all = at_backends(net);
+        let lists = all.iter().flat_map(|one| one.as_object().unwrap().values());
+        lists
+            .filter_map(Value::as_array)
+            .all(Vec::is_empty)
+            .then_some(())
+    });
+}
+
+#[test]
+fn a_machine_with_data_changes_technology_only_at_its_users_word() {
+    let net = Testnet::up(&["--mixed", "--openstack", "--gateways"]);
+    it_goes_to_the_greener_site_and_is_explained(&net);
+    it_waits_for_its_site_and_moves_at_its_users_word(&net);
+    nothing_is_left(&net);
+}

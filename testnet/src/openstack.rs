@@ -19,7 +19,8 @@ use crate::progress::Progress;
 const CONDA: [&str; 3] = ["python=3.11.17", "uv=0.12.21", "rabbitmq-server=4.2.5"];
 const REQUIREMENTS: &str = include_str!("openstack/requirements.txt");
 const BIND_PORTS: &str = include_str!("openstack/bind_ports.py");
-const SCRIPTS: [(&str, &str); 3] = [
+const SCRIPTS: [(&str, &str); 4] = [
+    ("hypervisor.py", include_str!("openstack/hypervisor.py")),
     ("cloud.py", include_str!("openstack/cloud.py")),
     ("configure.py", include_str!("openstack/configure.py")),
     ("populate.py", include_str!("openstack/populate.py")),

@@ -13,11 +13,12 @@ use crate::packages;
 use crate::process::{self, ProcessId};
 use crate::progress::Progress;
 
-const SOURCES: [(&str, &str); 4] = [
+const SOURCES: [(&str, &str); 5] = [
     ("go.mod", include_str!("../vsphere/go.mod")),
     ("go.sum", include_str!("../vsphere/go.sum")),
     ("main.go", include_str!("../vsphere/main.go")),
     ("control.go", include_str!("../vsphere/control.go")),
+    ("disk.go", include_str!("../vsphere/disk.go")),
 ];
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
@@ -42,8 +43,8 @@ fn program(progress: &Progress) -> anyhow::Result<PathBuf> {
     Ok(packages::once("vcsim", &pins, progress, build)?.join("vcsim"))
 }
 
-/// Starts the simulator, and waits until it answers. Its certificate, password and identity are
-/// the same at each start in one directory.
+/// Starts the simulator, and waits until it answers. Its certificate, password, identity and
+/// machines are the same at each start in one directory.
 ///
 /// # Errors
 /// When it cannot be built, or does not start.

@@ -105,6 +105,8 @@ func main() {
 
 	registry.AddHandler(&tools{ManagedObjectReference: types.ManagedObjectReference{Type: "Tools", Value: "tools"}})
 	control := &control{service: service, registry: registry, folder: site, pool: *template.ResourcePool}
+	control.restore(file("inventory.json"), template.Self)
+	go control.save(file("inventory.json"))
 	registry.Handler = control.intercept
 	log.Fatal(http.ListenAndServeTLS(service.Listen.Host, file("cert.pem"), file("key.pem"), control.routes()))
 }

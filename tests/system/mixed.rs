@@ -109,7 +109,7 @@ fn it_goes_to_the_greener_site_and_is_explained(net: &Testnet) {
 }
 
 fn it_waits_for_its_site_and_moves_at_its_users_word(net: &Testnet) {
-    net.run(&["chaos", "kill", "paris", "--node-only"]);
+    net.run(&["chaos", "kill", "paris"]);
     let waiting = says(net, "db", "the application waits for it: `krakectl move db");
     assert_eq!(waiting["status"]["copies"].as_array().unwrap().len(), 1);
     refused(&ctl(net, "move db --to warsaw"), &["--abandon-data"]);

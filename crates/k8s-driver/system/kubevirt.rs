@@ -185,9 +185,7 @@ fn says(seen: &Observed, words: &str) -> bool {
 }
 
 async fn data(cluster: &Cluster, kubeconfig: &Path) -> Result<()> {
-    let (own, restarted) = (&driver("virt", kubeconfig).await?, async || {
-        driver("virt", kubeconfig).await
-    });
+    let own = &driver("virt", kubeconfig).await?;
     let mut app = workload(
         "db",
         vec![machine("db", 1, true), machine("cache", 1, false)],
@@ -231,7 +229,6 @@ async fn data(cluster: &Cluster, kubeconfig: &Path) -> Result<()> {
         .await?;
     ensure!(log.status() != 400, "no container was chosen");
     let (first_db, first_cache) = (uid(db).await?, uid(cache).await?);
-    let volume = cluster.get(DISK).await?["spec"]["volumeName"].take();
 
     app.epoch.index += 1;
     let mut rebuilding = app.clone();
@@ -262,7 +259,14 @@ async fn data(cluster: &Cluster, kubeconfig: &Path) -> Result<()> {
         uid(db).await? == first_db,
         "the machine with data was replaced"
     );
+    lost_and_kept(cluster, kubeconfig, app).await
+}
 
+async fn lost_and_kept(cluster: &Cluster, kubeconfig: &Path, mut app: Workload) -> Result<()> {
+    let restarted = async || driver("virt", kubeconfig).await;
+    let uid = async |path: &str| anyhow::Ok(cluster.get(path).await?["metadata"]["uid"].take());
+    let db = &format!("{MACHINES}/db-0");
+    let volume = cluster.get(DISK).await?["spec"]["volumeName"].take();
     cluster.delete(db).await?;
     let own = &restarted().await?;
     own.apply(&app).await?;

@@ -171,8 +171,9 @@ def serve() -> None:
     wait_for_port("rabbitmq")
     wait_for_api("placement")
     start("heat-engine", ["heat-engine", "--config-file", ".heat/heat.conf"])
-    for name, file in [("conductor", "nova"), ("scheduler", "nova"), ("compute", "compute")]:
-        start(f"nova-{name}", [f"nova-{name}", "--config-file", f"nova/{file}.conf"])
+    for name in ["nova-conductor", "nova-scheduler"]:
+        start(name, [name, "--config-file", "nova/nova.conf"])
+    start("nova-compute", ["python", "hypervisor.py", "--config-file", "nova/compute.conf"])
     for name in apis:
         wait_for_api(name)
     if is_new:

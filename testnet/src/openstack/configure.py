@@ -61,7 +61,7 @@ def configure(ports: dict[str, int]) -> None:
         **common,
         # The plain FakeDriver has a new node id at each start, which nova-compute refuses.
         "DEFAULT": {**bus, "host": "fake", "my_ip": "127.0.0.1", "state_path": here / "nova",
-                    "compute_driver": "fake.FakeDriverWithoutFakeNodes",
+                    "compute_driver": "fake.Lasting",
                     "report_interval": 5, "periodic_fuzzy_delay": 0},
         # The flavours fill a page, so clients have to follow its link.
         "api": {"max_limit": 6},

@@ -42,6 +42,25 @@ fn outside(net: &Testnet, programs: &Prefix, line: &[&str]) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
+/// A pod of another namespace calls the store. `page` shows what it got.
+fn strangers_are_refused(net: &Testnet, page: impl Fn() -> String) {
+    let mut stranger = server(
+        "stranger",
+        "paris",
+        "wget -qO- http://store.krake-default/cgi-bin/page 2>&1",
+    );
+    stranger["metadata"]["namespace"] = "other".into();
+    stranger["spec"]["expose"] = json!([{"service": "stranger"}]);
+    succeeded(&ctl_with(net, "apply --wait", &stranger));
+    let refused = wait_for("the stranger runs", SOON, || {
+        Some(page()).filter(|page| page.contains("wget") && !page.contains("bad address"))
+    });
+    assert!(
+        refused.contains("stranger at paris") && refused.contains("reset"),
+        "{refused}"
+    );
+}
+
 #[test]
 fn clients_and_neighbours_lose_no_request_while_applications_move() {
     let dig = debian("dig", &["bind9-dnsutils"], &Progress::default()).unwrap();
@@ -136,22 +155,7 @@ fn clients_and_neighbours_lose_no_request_while_applications_move() {
         runs_only_at(net, "front", "paris");
     });
 
-    let mut stranger = server(
-        "stranger",
-        "paris",
-        "wget -qO- http://store.krake-default/cgi-bin/page 2>&1",
-    );
-    stranger["metadata"]["namespace"] = "other".into();
-    stranger["spec"]["expose"] = json!([{"service": "stranger"}]);
-    succeeded(&ctl_with(net, "apply --wait", &stranger));
-    let refused = wait_for("the stranger runs", SOON, || {
-        Some(page_of("stranger.other.localhost", first))
-            .filter(|page| page.contains("wget") && !page.contains("bad address"))
-    });
-    assert!(
-        refused.contains("stranger at paris") && refused.contains("reset"),
-        "{refused}"
-    );
+    strangers_are_refused(net, || page_of("stranger.other.localhost", first));
     let checks = succeeded(&node(net).raw("/v1/checks"));
     assert!(!checks.contains("gateway"), "{checks}");
 }

@@ -1,7 +1,7 @@
 //! Kept machines. A unit with data is kept as a whole: it is powered off, and its mark says why.
 
 use krake_driver::{BackendError, Claim, Code, VolumeChange};
-use krake_model::volume::KeptVolume;
+use krake_model::volume::{KeptReason, KeptVolume};
 
 use crate::backend::Machines;
 use crate::cache::Entry;
@@ -65,6 +65,14 @@ impl Machines {
         let is_meant = |volume: &KeptVolume| volume_of(entry).is_some_and(|now| now.is(volume));
         let mark = marked.mark.clone();
         let mark = match change {
+            // Keeping it would power off all other machines of the application, too.
+            VolumeChange::Keep(_, keeping) if keeping.reason == KeptReason::Removed => {
+                let text = format!(
+                    "{} has data, and this version would remove it",
+                    keeping.source
+                );
+                return Err(BackendError::new(Code::Invalid, text));
+            }
             VolumeChange::Keep(_, keeping) => Mark {
                 kept: Some(keeping.clone()),
                 data: marked.data(),

@@ -108,10 +108,12 @@ fn stays_with_data(app: &StoredApp, memory: &Memory) -> bool {
 
 /// Where the application has machines with data. Only its user's word starts them elsewhere, also
 /// if their site is drained or removed.
-fn machines_at<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
-    let active = app.active().map(|copy| &copy.target);
-    let data = data_at(app).or(active.filter(|target| may_have_data(app, memory, target)));
-    data.filter(|_| !app.outline.claims.machines.is_empty())
+pub(crate) fn machines_at<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
+    // A site that cannot see the machines now reports no data, but the status remembers it.
+    let has_data =
+        |target: &&Target| !app.status.claims.is_empty() || may_have_data(app, memory, target);
+    let active = app.active().map(|copy| &copy.target).filter(has_data);
+    data_at(app).or(active).filter(|_| app.keeps_machines())
 }
 
 /// Notes in the assignment of a move where the newest data is.

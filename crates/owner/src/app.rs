@@ -159,6 +159,11 @@ impl StoredApp {
             .is_some_and(|assign| assign.generation == self.generation)
     }
 
+    /// Whether it has virtual machines whose disks are data.
+    pub(crate) fn keeps_machines(&self) -> bool {
+        !self.outline.claims.machines.is_empty()
+    }
+
     /// Whether it may move while its site is alive. An application with volumes restarts elsewhere
     /// with empty ones, so it moves only if its user allows that.
     pub fn may_move(&self) -> bool {

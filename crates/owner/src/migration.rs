@@ -105,6 +105,10 @@ pub(crate) fn advance(
         !(copy.role == CopyRole::Deleting && is_gone()
             || leases::has_left(app, memory, world, copy))
     });
+    if let Some(data) = affinity::machines_at(app, memory).filter(|at| world.has_left(&at.node)) {
+        // Without its copy, nothing else would say that the application has to wait.
+        next.legacy.data_at = Some(data.clone());
+    }
     leases::end_departed(app, world, &mut next);
     // The chosen site may not keep its reservation until the old copy is gone.
     next.pending

@@ -50,9 +50,9 @@ pub(crate) fn was_ready_at(app: &StoredApp, memory: &Memory, target: &Target) ->
 /// The last revision that was ready, if the newest one has never been.
 pub(crate) fn last_good<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Revision> {
     let last = memory.copies.last_ready(app)?;
-    app.earlier
-        .as_deref()
-        .filter(|earlier| earlier.outline.digest == last.revision)
+    // An earlier revision may lack machines that have data by now.
+    let earlier = app.earlier.as_deref().filter(|_| !app.keeps_machines());
+    earlier.filter(|earlier| earlier.outline.digest == last.revision)
 }
 
 /// The earlier revision that a new copy would start now. `None` stands for the newest one, which

@@ -140,7 +140,8 @@ fn give_up(
 /// Whether a copy that does not come up can be given up without a loss. A refused change does not
 /// stop the earlier version, which may run and have its data there.
 fn is_free(app: &StoredApp, report: &CopyReport) -> bool {
-    app.may_move() || (!report.has_data && report.ready == 0)
+    let had_disks = app.keeps_machines() && !app.status.claims.is_empty();
+    app.may_move() || (!had_disks && !report.has_data && report.ready == 0)
 }
 
 /// Whether pods of an earlier revision may still serve at `target`.
@@ -320,6 +321,33 @@ mod tests {
         play.pass(0);
         play.settle();
         assert_eq!(play.copies(), "site2:active");
+    }
+
+    #[test]
+    fn a_machine_with_data_leaves_a_removed_site_only_at_its_users_word() {
+        let machine = json!({"apiVersion": "krake.dev/v1", "kind": "VirtualMachine", "metadata": {"name": "db"},
+            "spec": {"cpu": 1, "memory": "1Gi", "disk": "1Gi", "image": "debian"}});
+        let mut play = Play::with(&[20.0, 300.0], json!({"source": {"manifests": [machine]}}));
+        play.settle();
+        play.report(1, ReportedState::Ready).has_data = true;
+        play.world.sites[0].leaving = true;
+        play.pass(60_000);
+        play.settle();
+        assert_eq!(play.copies(), "site1:active");
+        play.world.sites.remove(0);
+        play.world.left.insert(node(1));
+        play.pass(60_000);
+        play.settle();
+        assert_eq!(play.copies(), "");
+        let pin = json!({"site": "site2", "volumes": "empty", "requestedAt": "now"});
+        play.app.policy.pin = serde_json::from_value(pin).unwrap();
+        play.app.generation += 1;
+        play.pass(60_000);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+        play.report(2, ReportedState::Ready).has_data = true;
+        play.settle();
+        assert_eq!(play.app.legacy().unwrap().data_at, None);
     }
 
     #[test]

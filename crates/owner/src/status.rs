@@ -364,7 +364,7 @@ fn unsupported(app: &StoredApp) -> Option<&str> {
 
 /// The effect of a setting on an application that stays, or waits for its site.
 fn way_out(app: &StoredApp, setting: &str) -> String {
-    if !app.outline.claims.machines.is_empty() {
+    if app.keeps_machines() {
         let name = &app.app.name;
         return format!(
             "`krakectl move {name} --to SITE --abandon-data` starts its machines elsewhere with new disks"

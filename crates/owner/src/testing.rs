@@ -113,8 +113,16 @@ fn site(number: u8, carbon: f64) -> SiteState {
             memory_bytes: 1 << 30,
             pods: 10,
         },
-        kinds: BTreeSet::from(["v1/ConfigMap", "v1/PersistentVolumeClaim"].map(str::to_owned))
-            .into(),
+        kinds: BTreeSet::from(
+            [
+                "v1/ConfigMap",
+                "v1/PersistentVolumeClaim",
+                "krake.dev/v1/VirtualMachine",
+                "image/debian",
+            ]
+            .map(str::to_owned),
+        )
+        .into(),
         report_age: Some(Duration::ZERO),
         ..SiteState::unreported(Target {
             node: node(number),

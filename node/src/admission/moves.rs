@@ -1,7 +1,9 @@
 //! Checks and warnings about what a change does to an application's place and data.
 
 use krake_kube_api::Cause;
-use krake_model::application::{ApplicationStatus, CopyRole, FailoverMode, Pin, PinVolumes};
+use krake_model::application::{
+    ApplicationStatus, CopyRole, CopyState, FailoverMode, Pin, PinVolumes,
+};
 use krake_model::decision::Target;
 use krake_model::{AppKey, ApplicationSpec, GroupId};
 use krake_workload::data::Claims;
@@ -68,8 +70,14 @@ pub(crate) fn check(
             ));
         }
     }
-    // The site refuses such a change too, which covers a machine that is just starting.
-    let has_disks = old.filter(|_| !status_of(old).claims.is_empty());
+    // The site refuses such a change too, which covers a machine that is just starting. The user
+    // must then be able to take it back.
+    let status = status_of(old);
+    let is_refused = status
+        .copies
+        .iter()
+        .any(|copy| copy.state == CopyState::Failed);
+    let has_disks = old.filter(|_| !status.claims.is_empty() && !is_refused);
     if let Some(loss) =
         has_disks.and_then(|old| machines::loss(manifests_of(old), manifests_of(object)))
     {
@@ -91,7 +99,6 @@ pub(crate) fn check(
         );
         return Err(Cause::new("spec.placement.pin.site", message));
     }
-    let status = status_of(old);
     let active = status
         .copies
         .iter()

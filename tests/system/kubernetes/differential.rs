@@ -35,7 +35,7 @@ const LENGTH: usize = 40;
 /// Default seeds for each kind.
 const SEEDS: std::ops::Range<u64> = 0..28;
 /// Number of handwritten sequences, see [`seldom`].
-const SELDOM: usize = 4;
+const SELDOM: usize = 5;
 /// The most differences that are printed.
 const FAILURES_MAX: usize = 30;
 
@@ -653,7 +653,9 @@ fn seldom(kind: &Kind, namespace: &str) -> [Vec<Request>; SELDOM] {
         dying,
     );
     let second = vec![make.clone(), delete];
-    [first, second, vec![make, other], vec![dying]]
+    let alien = object(json!({"kind": "Other", "spec": {"size": 9, "set": ["a", "a"]}}));
+    let alien = write(Method::POST, &path, json, &[], alien);
+    [first, second, vec![make, other], vec![dying], vec![alien]]
 }
 
 fn compare(real: &Answer, own: &Answer, [left, right]: &mut [Names; 2]) -> Option<String> {

@@ -163,7 +163,12 @@ async fn missing_objects_are_named() -> Result<()> {
             matches!(&problems[..], [one] if one.starts_with(key)),
             "{problems:?}"
         );
-        fails(driver.admit(&app("web")).await, Code::Unsupported, "-gone");
+        let code = match key {
+            // Without these the machines cannot be listed.
+            "folder" | "resource_pool" => Code::Unreachable,
+            _ => Code::Unsupported,
+        };
+        fails(driver.admit(&app("web")).await, code, "-gone");
         assert!(driver.apply(&app("web")).await.is_err());
     }
     assert_eq!(simulator.leftovers().await?, [""; 0]);

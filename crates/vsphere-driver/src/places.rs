@@ -49,17 +49,26 @@ async fn find(client: &Client, key: &str, path: &str, kinds: &[&str]) -> Result<
         }))
 }
 
+async fn defined_field(client: &Client, manager: &Reference) -> Result<Option<String>> {
+    let defined = client.get(manager, &["field"]).await?;
+    let mut fields = defined.all("field").flat_map(|all| &all.children);
+    let field = fields.find(|field| field.text_of("name") == FIELD);
+    Ok(field.map(|field| field.text_of("key").to_owned()))
+}
+
 async fn field(client: &Client) -> Result<String> {
     let manager = client.manager("customFieldsManager").await?;
-    let defined = client.get(&manager, &["field"]).await?;
-    let mut fields = defined.all("field").flat_map(|all| &all.children);
-    if let Some(field) = fields.find(|field| field.text_of("name") == FIELD) {
-        return Ok(field.text_of("key").to_owned());
+    if let Some(key) = defined_field(client, &manager).await? {
+        return Ok(key);
     }
     let arguments = vec![leaf("name", FIELD), leaf("moType", "Folder")];
-    let added = client
-        .call("AddCustomFieldDef", &manager, arguments)
-        .await?;
+    let added = match client.call("AddCustomFieldDef", &manager, arguments).await {
+        // Another call, or another site, was faster.
+        Err(fault) if fault.kind == "DuplicateName" => {
+            return defined_field(client, &manager).await?.ok_or(fault);
+        }
+        added => added?,
+    };
     Ok(added
         .all("returnval")
         .map(|field| field.text_of("key"))

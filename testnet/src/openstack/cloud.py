@@ -179,7 +179,7 @@ def serve() -> None:
     if is_new:
         populate.offers(PORTS)
         Path("populated").touch()
-    # A machine that is sent to a host before its first heartbeat stays in BUILD for ever.
+    # A machine that is sent to a host before its first heartbeat never leaves BUILD.
     wait("the hypervisor", lambda: database.execute(
         "select 1 from nova.services s join nova_api.host_mappings m on m.host = s.host "
         "where s.binary = 'nova-compute' and s.report_count > 0"))

@@ -20,6 +20,22 @@ pub fn app(name: &str, cpu: &str, metric: &str) -> Value {
         "spec": {"placement": {"weights": {metric: 1}}, "source": {"manifests": [deployment]}}})
 }
 
+/// Gives an application a Service of its name, from port 80 to 8080, and pins it to a site.
+pub fn serving_at(mut app: Value, site: &str) -> Value {
+    let name = &app["metadata"]["name"];
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
+        "spec": {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]}});
+    add_manifest(&mut app, service);
+    app["spec"]["placement"]["pin"] = json!({"site": site});
+    app
+}
+
+/// Adds a manifest to an application.
+pub fn add_manifest(app: &mut Value, manifest: Value) {
+    let manifests = app["spec"]["source"]["manifests"].as_array_mut();
+    manifests.expect("it has manifests").push(manifest);
+}
+
 /// An application with this placement and without pods.
 pub fn app_with(name: &str, placement: &Value) -> Value {
     let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});

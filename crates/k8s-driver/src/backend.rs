@@ -131,8 +131,9 @@ struct Known {
     drifted: bool,
     /// How often its Services have been diverted or restored since the last apply that succeeded.
     rewirings: u32,
-    /// When its deletion has turned Services into mirrors that still led to its pods.
-    handed_over_at: Option<Instant>,
+    /// Until when neighbours may call its pods, after its deletion has turned Services into
+    /// mirrors.
+    called_until: Option<Instant>,
     /// Objects that were removed during an apply, with their last content.
     gone: Vec<(ObjectRef, Arc<Value>)>,
     was_ready: bool,
@@ -156,7 +157,7 @@ impl Known {
             noted: true,
             drifted: false,
             rewirings: 0,
-            handed_over_at: None,
+            called_until: None,
             gone: Vec::new(),
             was_ready: false,
             begun_at: None,

@@ -87,9 +87,11 @@ pub struct Mirror {
     pub ports: Vec<MirrorPort>,
     /// Whether new connections belong to a copy at another backend.
     pub is_elsewhere: bool,
-    /// Whether it has clients outside its namespace, such as a load balancer. A gateway would
-    /// refuse them, so the Service leads to the copy here for as long as that is ready.
+    /// Whether it has clients that a gateway cannot serve, such as a load balancer. The Service
+    /// then leads to the copy here for as long as that is ready.
     pub is_outward: bool,
+    /// Whether the Service has no cluster IP. Its ports are then those of the pods.
+    pub is_headless: bool,
 }
 
 /// A port of a [`Mirror`].

@@ -1,6 +1,6 @@
 //! What one backend needs: the routes of its gateway, and the mirrors of Services.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use krake_model::traffic::{Mirror, MirrorPort, Mirrors, Wiring};
@@ -44,15 +44,19 @@ impl Directory {
             for (Offer { app, service, .. }, _) in needed {
                 let port = |(port, name): &(u16, String)| MirrorPort {
                     name: name.clone(),
-                    port: *port,
+                    port: service.direct_ports.as_ref().map_or(*port, |all| all[port]),
                     gateway: (ports.get(&service_port(namespace, &service.name, *port)))
                         .map(|port| SocketAddr::new(address, *port)),
                 };
                 let first = app.serving.first().filter(|first| *first != own);
+                let mut ports: Vec<MirrorPort> = service.ports.iter().map(port).collect();
+                let mut seen = BTreeSet::new();
+                ports.retain(|one| seen.insert(one.port));
                 let mirror = Mirror {
                     app: app.uid,
                     is_outward: service.is_outward,
-                    ports: service.ports.iter().map(port).collect(),
+                    is_headless: service.direct_ports.is_some(),
+                    ports,
                     is_elsewhere: self
                         .working(own)
                         .and(first)

@@ -26,8 +26,11 @@ pub struct Service {
     pub pods: Vec<Labels>,
     /// The value of [`OFFER`].
     pub offer: Option<bool>,
-    /// Whether a load balancer or an ingress controller may send clients to it.
+    /// Whether it has to lead to its own pods while they run: a load balancer or an ingress
+    /// controller sends clients to it, or it gives the pods of a StatefulSet their names.
     pub is_outward: bool,
+    /// If it is headless, the port of the pods for each of its ports. Clients dial that one.
+    pub direct_ports: Option<BTreeMap<u16, u16>>,
 }
 
 /// A NetworkPolicy that limits incoming connections.
@@ -105,7 +108,20 @@ fn of_machine(manifest: &Value) -> Option<Service> {
         pods: vec![labels_in(&manifest["metadata"]["labels"])],
         offer: offer.and_then(|offer| offer.parse().ok()),
         is_outward: false,
+        direct_ports: None,
     })
+}
+
+/// The number of the `targetPort` in the entry of a Service's port.
+fn target_port(entry: &Value, manifests: &[Value]) -> Option<u16> {
+    let target = entry.get("targetPort")?;
+    let named = || {
+        let pods = manifests.iter().filter_map(pods::spec_in);
+        let containers = pods.flat_map(|(_, pod)| list(pod, "containers"));
+        let mut ports = containers.flat_map(|container| list(container, "ports"));
+        ports.find(|port| port["name"] == *target)?["containerPort"].as_u64()
+    };
+    u16::try_from(target.as_u64().or_else(named)?).ok()
 }
 
 /// The Services among the manifests, and those of machines.
@@ -138,12 +154,18 @@ pub fn services(manifests: &[Value]) -> Vec<Service> {
                 .any(|part| kind.contains(part));
             is_route && other["spec"].to_string().contains(&format!("\"{name}\""))
         };
+        let is_headless = manifest["spec"]["clusterIP"] == "None";
+        let names_pods = |other: &Value| is_headless && other["spec"]["serviceName"] == name;
+        let direct = |(port, entry)| (port, target_port(entry, manifests).unwrap_or(port));
         Service {
+            direct_ports: is_headless.then(|| tcp_ports(manifest).map(direct).collect()),
             is_outward: matches!(
                 manifest["spec"]["type"].as_str(),
                 Some("LoadBalancer" | "NodePort")
             ) || !list(&manifest["spec"], "externalIPs").is_empty()
-                || manifests.iter().any(routes_to_it),
+                || manifests
+                    .iter()
+                    .any(|other| routes_to_it(other) || names_pods(other)),
             name: name.to_owned(),
             ports: tcp_ports(manifest).map(named).collect(),
             pods,
@@ -305,6 +327,20 @@ mod tests {
         }
         let secret = json!({"kind": "Secret", "data": {"a": "cmVkaXM6Ly9jYWNoZQ=="}});
         assert!(named_hosts(&[secret], "shop").contains("cache"));
+    }
+
+    #[test]
+    fn clients_of_a_headless_service_dial_the_ports_of_its_pods() {
+        let ports =
+            json!([{"port": 1}, {"port": 2, "targetPort": 20}, {"port": 3, "targetPort": "sql"}]);
+        let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "db"},
+            "spec": {"clusterIP": "None", "selector": {"app": "db"}, "ports": ports}});
+        let container = json!({"ports": [{"name": "sql", "containerPort": 30}]});
+        let set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet",
+            "spec": {"serviceName": "db", "template": {"spec": {"containers": [container]}}}});
+        let db = services(&[service, set]).remove(0);
+        assert_eq!(db.direct_ports, Some([(1, 1), (2, 20), (3, 30)].into()));
+        assert!(db.is_outward);
     }
 
     #[test]

@@ -5,7 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, until};
+use krake_tests::apps::{
+    add_manifest, app, ctl, ctl_with, node, runs_only_at, says, serving_at, until,
+};
 use krake_tests::{Testnet, refused, succeeded, wait_for, while_asking};
 use serde_json::{Value, json};
 
@@ -14,15 +16,7 @@ const SHOP: &str = "shop.default.localhost";
 
 /// An application with a Service of its name, which runs at `site`.
 fn serving(name: &str, site: &str) -> Value {
-    let mut app = app(name, "100m", "carbon");
-    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
-        "spec": {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]}});
-    app["spec"]["source"]["manifests"]
-        .as_array_mut()
-        .unwrap()
-        .push(service);
-    app["spec"]["placement"]["pin"] = json!({"site": site});
-    app
+    serving_at(app(name, "100m", "carbon"), site)
 }
 
 fn page(at: SocketAddr, host: &str) -> String {
@@ -124,10 +118,7 @@ fn a_service_keeps_its_address_while_its_application_comes_and_goes(net: &Testne
     }
 
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "closed"}, "spec": {"podSelector": {}}});
-    front["spec"]["source"]["manifests"]
-        .as_array_mut()
-        .unwrap()
-        .push(policy);
+    add_manifest(&mut front, policy);
     for verb in ["plan", "apply"] {
         assert!(
             succeeded(&ctl_with(net, verb, &front))
@@ -142,21 +133,25 @@ fn a_service_keeps_its_address_while_its_application_comes_and_goes(net: &Testne
     succeeded(&ctl(net, "delete app front"));
 }
 
-fn a_headless_service_is_replaced_by_its_mirror(net: &Testnet) {
-    let mut db = serving("db", "stockholm");
-    db["spec"]["source"]["manifests"][1]["spec"]["clusterIP"] = "None".into();
-    succeeded(&ctl_with(net, "apply --wait", &db));
-    for (site, is_headless) in [("stockholm", true), ("dresden", false), ("stockholm", true)] {
-        succeeded(&ctl(net, &format!("move db --to {site}")));
-        runs_only_at(net, "db", site);
-        wait_for("the Service is replaced", SOON, || {
-            let service =
-                net.site("stockholm")
-                    .cluster_get(&["services", "db", "-n", "krake-default"])?;
-            ((service["spec"]["clusterIP"] == "None") == is_headless).then_some(())
+fn a_mirror_is_headless_if_its_service_is(net: &Testnet) {
+    let find = |kind, name| {
+        net.site("stockholm")
+            .cluster_get(&[kind, name, "-n", "krake-default"])
+    };
+    for is_headless in [true, false] {
+        let mut db = serving("db", "dresden");
+        if is_headless {
+            db["spec"]["source"]["manifests"][1]["spec"]["clusterIP"] = "None".into();
+        }
+        succeeded(&ctl_with(net, "apply --wait", &db));
+        wait_for("the mirror has the type of the Service", SOON, || {
+            let (service, slice) = (find("services", "db")?, find("endpointslices", "db-krake")?);
+            let has_port_of_pods = slice["ports"][0]["port"] == 8080;
+            ([service["spec"]["clusterIP"] == "None", has_port_of_pods] == [is_headless; 2])
+                .then_some(())
         });
+        succeeded(&ctl(net, "delete app db"));
     }
-    succeeded(&ctl(net, "delete app db"));
 }
 
 fn a_lost_site_is_replaced(net: &Testnet) {
@@ -186,6 +181,6 @@ fn names_and_services_follow_their_applications() {
     names_belong_to_their_namespace(net);
     moves_and_restarts_cost_no_request(net);
     a_service_keeps_its_address_while_its_application_comes_and_goes(net);
-    a_headless_service_is_replaced_by_its_mirror(net);
+    a_mirror_is_headless_if_its_service_is(net);
     a_lost_site_is_replaced(net);
 }

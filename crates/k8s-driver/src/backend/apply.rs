@@ -163,7 +163,7 @@ impl Inner {
         entry.manifests.retain(is_same);
         entry.applying = true;
         entry.gone.clear();
-        (entry.deleting_since, entry.handed_over_at) = (None, None);
+        (entry.deleting_since, entry.called_until) = (None, None);
         self.rewired.notify_one();
         Ok(())
     }

@@ -7,8 +7,13 @@
 //! selects no pod either.
 //!
 //! The selector is changed and never removed, because Kubernetes would then keep the old endpoints.
+//!
+//! The mirror of a headless Service is headless, too, so its name never vanishes. Its clients dial
+//! the port of the pods, which the gateway does not have. So its EndpointSlice names a *door*: a
+//! second mirror with a cluster IP and those ports.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
@@ -31,6 +36,8 @@ const NOWHERE: &str = "krake.dev/elsewhere";
 const SELECTOR: &str = "krake.dev/selector";
 /// How long the cluster's machines may take to learn of new endpoints. The old ones stay that long.
 const SPREAD_TIME: Duration = Duration::from_secs(3);
+/// How long clients may keep the addresses of a headless Service: the TTL that kubeadm sets.
+const NAME_TIME: Duration = Duration::from_secs(30);
 /// How often the mirrors are read from the cluster, to find those that another client has removed.
 const LIST_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -50,6 +57,10 @@ struct Written {
     slice: Option<String>,
     /// When it was last needed, after its application has arrived.
     needed_at: Option<Instant>,
+    /// Since when it keeps new connections from the copy here.
+    diverted_at: Option<Instant>,
+    /// The cluster IP of its Service.
+    address: Option<IpAddr>,
 }
 
 /// The mirrors. The lock around them is held while one is written.
@@ -88,13 +99,41 @@ fn is_headless(service: &Value) -> bool {
     service["spec"]["clusterIP"] == "None"
 }
 
+fn address_of(service: &Value) -> Option<IpAddr> {
+    service["spec"]["clusterIP"].as_str()?.parse().ok()
+}
+
 fn service_of(name: &str, mirror: &Mirror) -> Value {
     let ports = mirror
         .ports
         .iter()
         .map(|port| json!({"name": port.name, "port": port.port, "protocol": "TCP"}));
-    json!({"apiVersion": SERVICE.0, "kind": SERVICE.1, "metadata": {"name": name},
-        "spec": {"type": "ClusterIP", "selector": {NOWHERE: "true"}, "ports": Value::from_iter(ports)}})
+    let mut spec = json!({"type": "ClusterIP", "selector": {NOWHERE: "true"}, "ports": Value::from_iter(ports)});
+    if mirror.is_headless {
+        spec["clusterIP"] = "None".into();
+    }
+    json!({"apiVersion": SERVICE.0, "kind": SERVICE.1, "metadata": {"name": name}, "spec": spec})
+}
+
+/// The place of the door of a headless Service.
+fn door_of((namespace, name): &Place) -> Place {
+    let hash = digest(&name.as_str().into());
+    (namespace.clone(), format!("{name:.50}-via-{hash:.6}"))
+}
+
+/// A mirror as it is written at `place`: a headless one leads to its door.
+fn leading(place: &Place, mirror: &Mirror, written: &BTreeMap<Place, Written>) -> Mirror {
+    let mut mirror = mirror.clone();
+    if mirror.is_headless {
+        let door = written.get(&door_of(place)).and_then(|door| door.address);
+        for port in &mut mirror.ports {
+            port.gateway = port
+                .gateway
+                .and(door)
+                .map(|door| SocketAddr::new(door, port.port));
+        }
+    }
+    mirror
 }
 
 /// The EndpointSlice of a mirror, if the gateway has ports for it.
@@ -125,17 +164,18 @@ impl Inner {
         Ok(self.api(&self.cluster.resource(version, kind).await?.0, namespace))
     }
 
-    /// Applies an object of a mirror, unless `written` says that the cluster has it.
+    /// Applies an object of a mirror, unless `written` says that the cluster has it. Returns the
+    /// object if it was applied.
     async fn put(
         &self,
         kind: (&str, &str),
         namespace: &str,
         mut object: Value,
         written: &mut Option<String>,
-    ) -> Result<(), BackendError> {
+    ) -> Result<Option<DynamicObject>, BackendError> {
         let content = digest(&object);
         if written.as_ref() == Some(&content) {
-            return Ok(());
+            return Ok(None);
         }
         for (key, value) in self
             .marks()
@@ -149,7 +189,7 @@ impl Inner {
             self.api_of(kind, Some(namespace)).await?,
             format!("{} `{name}` in {namespace}", kind.1),
         );
-        write(
+        let applied = write(
             &what,
             api.patch(
                 name,
@@ -159,7 +199,37 @@ impl Inner {
         )
         .await?;
         *written = Some(content);
-        Ok(())
+        Ok(Some(applied))
+    }
+
+    /// Writes the Service of a mirror. Returns whether it did, which it cannot if another client
+    /// has created one of that name.
+    async fn put_service(
+        &self,
+        (namespace, name): &Place,
+        mirror: &Mirror,
+        written: &mut Written,
+    ) -> Result<bool, BackendError> {
+        let service = service_of(name, mirror);
+        if written.service == Some(digest(&service)) {
+            return Ok(true);
+        }
+        let api = self.api_of(SERVICE, Some(namespace)).await?;
+        match call("looking for a Service", api.get_opt(name)).await? {
+            Some(found) if !self.is_mirror(&found) => return Ok(false),
+            // A cluster IP can be neither added nor removed.
+            Some(found) if is_headless(&found.data) != mirror.is_headless => {
+                written.service.get_or_insert_default();
+                self.remove(SERVICE, namespace, name, &mut written.service)
+                    .await?;
+            }
+            _ => {}
+        }
+        let applied = self
+            .put(SERVICE, namespace, service, &mut written.service)
+            .await?;
+        written.address = applied.and_then(|applied| address_of(&applied.data));
+        Ok(true)
     }
 
     async fn remove(
@@ -203,20 +273,20 @@ impl Inner {
                     .into_iter()
                     .filter(|found| self.is_mirror(found)),
             };
-            for found in found.map(|found| found.metadata) {
+            for found in found {
+                let (address, found) = (address_of(&found.data), found.metadata);
                 let (namespace, name) = (
                     found.namespace.unwrap_or_default(),
                     found.name.unwrap_or_default(),
                 );
                 let service = name.strip_suffix(SLICE_SUFFIX).filter(|_| kind == SLICE);
                 let place = (namespace, service.unwrap_or(&name).to_owned());
-                let needed_at = mirroring
-                    .written
-                    .get(&place)
-                    .and_then(|before| before.needed_at);
+                let before = mirroring.written.get(&place).cloned().unwrap_or_default();
                 let entry = written.entry(place).or_insert(Written {
-                    needed_at,
-                    ..Written::default()
+                    service: None,
+                    slice: None,
+                    address,
+                    ..before
                 });
                 *(if kind == SLICE {
                     &mut entry.slice
@@ -243,7 +313,7 @@ impl Inner {
     /// See [`krake_driver::Backend::mirror`].
     pub(super) async fn mirror(&self, wished: Mirrors) -> Result<bool, BackendError> {
         self.load().await?;
-        let mut places = BTreeMap::<Place, Option<&Mirror>>::new();
+        let mut places = BTreeMap::<Place, Option<Mirror>>::new();
         let (mut namespaces, mut here) = (BTreeSet::new(), BTreeMap::new());
         for known in self.known.lock().values().filter(|_| !wished.is_empty()) {
             namespaces.insert((
@@ -256,9 +326,19 @@ impl Inner {
             let found = namespaces
                 .range((own.clone(), String::new())..)
                 .take_while(|(of, _)| of == own);
-            places.extend(
-                found.map(|(_, namespace)| ((namespace.clone(), name.clone()), Some(mirror))),
-            );
+            for (_, namespace) in found {
+                let place = (namespace.clone(), name.clone());
+                if mirror.is_headless {
+                    // It belongs to no application, so it stays when that comes and goes.
+                    let door = Mirror {
+                        app: AppUid::new(uuid::Uuid::nil()),
+                        is_headless: false,
+                        ..mirror.clone()
+                    };
+                    places.insert(door_of(&place), Some(door));
+                }
+                places.insert(place, Some(mirror.clone()));
+            }
         }
         let elsewhere = wished
             .values()
@@ -285,6 +365,8 @@ impl Inner {
         }
         let (mut outcome, mut wiring) = (Ok(false), None);
         for (place, mirror) in places {
+            let mirror = mirror.map(|mirror| leading(&place, &mirror, &written));
+            let mirror = mirror.as_ref();
             // Nearly all of them are at rest, and need neither the lock nor a search.
             let is_settled =
                 mirror.is_some_and(
@@ -346,27 +428,25 @@ impl Inner {
                 if let Some(known) = self.known.lock().get_mut(&mirror.app) {
                     known.applied.remove(&object);
                 }
-                let api = self.api_of(SERVICE, Some(namespace)).await?;
-                let is_free = written.service.is_some()
-                    || call("looking for a Service", api.get_opt(name))
-                        .await?
-                        .is_none_or(|found| self.is_mirror(&found));
-                if is_free {
-                    self.put(
-                        SERVICE,
-                        namespace,
-                        service_of(name, mirror),
-                        &mut written.service,
-                    )
-                    .await?;
-                }
+                let before = written.address;
+                let is_free = self.put_service(place, mirror, written).await?;
+                // A headless mirror may be waiting for this address.
+                waits = written.address != before;
                 is_free
             }
-            // Its clients would get the gateway's address and the port of the pods.
-            (Some(_), Some(_)) if own.as_deref().is_some_and(is_headless) => false,
+            // The copy here is of a revision in which the Service was of the other type.
+            (Some(mirror), Some(_))
+                if own
+                    .as_deref()
+                    .is_some_and(|own| is_headless(own) != mirror.is_headless) =>
+            {
+                false
+            }
             (Some(_), None | Some((_, true))) => true,
             (Some(mirror), Some((uid, false))) => {
                 diverts = mirror.is_elsewhere && !mirror.is_outward;
+                written.diverted_at =
+                    diverts.then(|| written.diverted_at.unwrap_or_else(Instant::now));
                 if wiring.is_none() {
                     *wiring = Some(self.wiring().await?);
                 }
@@ -393,7 +473,10 @@ impl Inner {
             .filter(|_| leads_away)
             .and_then(|mirror| slice_of(name, mirror));
         let put = match slice {
-            Some(slice) => self.put(SLICE, namespace, slice, &mut written.slice).await,
+            Some(slice) => self
+                .put(SLICE, namespace, slice, &mut written.slice)
+                .await
+                .map(drop),
             None => {
                 self.remove(
                     SLICE,
@@ -432,11 +515,7 @@ impl Inner {
     pub(super) fn divert(&self, object: &ObjectRef, namespace: &str, manifest: &mut Value) {
         let place = (namespace.to_owned(), object.name.clone());
         let has_selector = manifest["spec"]["selector"].is_object();
-        if is_service(object)
-            && has_selector
-            && !is_headless(manifest)
-            && self.diversions.lock().diverted.contains(&place)
-        {
+        if is_service(object) && has_selector && self.diversions.lock().diverted.contains(&place) {
             let own =
                 std::mem::replace(&mut manifest["spec"]["selector"], json!({NOWHERE: "true"}));
             manifest["metadata"]["annotations"][SELECTOR] = own.to_string().into();
@@ -466,7 +545,7 @@ impl Inner {
         // An exported manifest has the address that another cluster gave it, which is dropped.
         let is_chosen = spec["clusterIP"].as_str().is_some_and(|ip| !ip.is_empty())
             && spec.get("clusterIPs").is_none();
-        if is_headless(manifest)
+        if is_headless(manifest) != is_headless(&mirror.data)
             || spec["type"] == "ExternalName"
             || is_chosen && spec["clusterIP"] != *has
         {
@@ -487,24 +566,22 @@ impl Inner {
             {
                 return Ok(false);
             }
-            let Some(own) = self
-                .cache
-                .get(ledger.uid, object, namespace)
-                .filter(|own| !is_headless(own))
-            else {
+            let Some(own) = self.cache.get(ledger.uid, object, namespace) else {
                 continue;
             };
             let mut mirroring = self.mirroring.lock().await;
             let wished = mirroring
                 .wished
                 .get(&(ledger.app.namespace.clone(), name.clone()));
-            let Some(mirror) = wished.filter(|mirror| mirror.app == ledger.uid).cloned() else {
+            let is_meant = |mirror: &&Mirror| {
+                mirror.app == ledger.uid && mirror.is_headless == is_headless(&own)
+            };
+            let Some(mirror) = wished.filter(is_meant) else {
                 continue;
             };
-            let written = mirroring
-                .written
-                .entry((namespace.clone(), name.clone()))
-                .or_default();
+            let place = (namespace.clone(), name.clone());
+            let mirror = leading(&place, mirror, &mirroring.written);
+            let written = mirroring.written.entry(place).or_default();
             if let Some(slice) = slice_of(name, &mirror) {
                 // Without it the Service leads nowhere, which must not hold up the deletion.
                 let _ = self.put(SLICE, namespace, slice, &mut written.slice).await;
@@ -520,21 +597,22 @@ impl Inner {
             {
                 // The cluster admits no mirror, so the Service is deleted like the other objects.
                 Err(error) if !error.code.is_temporary() => continue,
-                put => put?,
+                put => drop(put?),
             }
             if let Some(known) = self.known.lock().get_mut(&ledger.uid) {
                 // If the application is wanted again, the Service is taken over like a new one.
                 known.applied.remove(object);
-                if own["spec"]["selector"].get(NOWHERE).is_none() && mirror.is_elsewhere {
-                    known.handed_over_at.get_or_insert_with(Instant::now);
-                }
+                let time = if mirror.is_headless {
+                    NAME_TIME
+                } else {
+                    SPREAD_TIME
+                };
+                let until = written.diverted_at.take().unwrap_or_else(Instant::now) + time;
+                known.called_until = known.called_until.max(mirror.is_elsewhere.then_some(until));
             }
         }
-        let handed_over_at = self
-            .known
-            .lock()
-            .get(&ledger.uid)
-            .and_then(|known| known.handed_over_at);
-        Ok(handed_over_at.is_none_or(|at| at.elapsed() >= SPREAD_TIME))
+        let known = self.known.lock();
+        let called_until = known.get(&ledger.uid).and_then(|known| known.called_until);
+        Ok(called_until.is_none_or(|until| Instant::now() >= until))
     }
 }

@@ -73,7 +73,7 @@ pub const KEYS: [(&str, &str); 18] = [
     ("gateway.token_file", "File with a token for gateway.node"),
     (
         "gateway.ca_file",
-        "The certificate that gateway.node is checked against: its ca.crt",
+        "The certificate that gateway.node is checked against: the CA in its Node object",
     ),
 ];
 

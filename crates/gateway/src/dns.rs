@@ -9,7 +9,7 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use krake_model::traffic::Protocol;
-use krake_traffic::routes::{Announcement, Routes, Way};
+use krake_traffic::routes::{Announcement, PROOF_LABEL, Routes, Way};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 
@@ -160,7 +160,10 @@ impl Zone<'_> {
                 servers.map(|data| Record::from_rdata(asked.clone(), TTL_OF_SERVERS, data));
             return Some(servers.chain([self.start_of_authority(zone)]).collect());
         };
-        if let Some(gateway) = routes.gateways.get(below) {
+        if let Some(gateway) = routes
+            .gateways
+            .get(below.strip_prefix(PROOF_LABEL).unwrap_or(below))
+        {
             return Some(address_records(
                 asked,
                 TTL_OF_SERVERS,

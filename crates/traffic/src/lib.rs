@@ -4,6 +4,7 @@
 //! catalog. From it follow the [`Reach`] of each application, which its owner writes into the
 //! status, and the [`routes::Routes`] and mirrors of the node's own backends.
 
+pub mod arrivals;
 pub mod claims;
 mod directory;
 mod namespace;

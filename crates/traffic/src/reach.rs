@@ -199,6 +199,12 @@ impl Directory {
                 problems.push(format!("{name} has no host name: give it `hosts`, or let an operator set `gateway.zone`"));
             }
         }
+        let cut_off = app.active.as_ref().filter(|at| self.working(at).is_none());
+        if let Some(at) = cut_off.filter(|_| problems.is_empty() && !hosts.is_empty()) {
+            problems.push(format!(
+                "it runs at {at}, which has no working gateway: see `krakectl doctor`"
+            ));
+        }
         for Published { host, port, .. } in hosts {
             let address = match port {
                 Ok(Some(port)) => format!("{host}:{port}"),

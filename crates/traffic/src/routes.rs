@@ -12,6 +12,10 @@ use serde::{Deserialize, Serialize};
 /// The path at which a node lists gateways. Each gateway polls at `PATH/BACKEND`.
 pub const PATH: &str = "/v1/gateways";
 
+/// Before the name of a gateway, it makes a name that only gateways resolve. The name itself is in
+/// the parent zone, too.
+pub const PROOF_LABEL: &str = "_delegated.";
+
 /// What a gateway offers. It changes rarely, and is in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

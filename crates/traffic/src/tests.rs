@@ -303,6 +303,13 @@ fn each_tcp_service_keeps_a_port_of_its_own_while_there_are_some() {
 }
 
 #[test]
+fn an_exposed_application_says_that_its_site_has_no_gateway() {
+    let mut directory = federation();
+    run(&mut directory, "web", &exposed("web", json!({})), "rome");
+    assert!(problems(&directory, "web").contains("rome, which has no working gateway"));
+}
+
+#[test]
 fn an_ingress_gets_traffic_while_pods_are_ready_and_only_for_services_at_its_site() {
     let mut directory = federation();
     let paris = Arc::make_mut(&mut directory.gateways)

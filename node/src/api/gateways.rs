@@ -11,7 +11,7 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use http::{StatusCode, header};
-use krake_traffic::routes::Routes;
+use krake_traffic::routes::{PROOF_LABEL, Routes};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -208,7 +208,7 @@ pub(super) async fn findings(parts: &ApiParts) -> Vec<(String, String)> {
     findings
 }
 
-/// Checks that this machine's resolver finds a zone's DNS server under its name.
+/// Checks that this machine's resolver gets an answer from a zone's DNS servers.
 async fn delegation(zone: &str, server: Option<(&str, &[SocketAddr])>) -> Option<(String, String)> {
     let Some((name, addresses)) = server else {
         return Some((
@@ -221,7 +221,8 @@ async fn delegation(zone: &str, server: Option<(&str, &[SocketAddr])>) -> Option
         return None;
     }
     let host = format!("{name}.{zone}.");
-    let found = tokio::time::timeout(CHECK_TIME, tokio::net::lookup_host((&*host, 0))).await;
+    let proof = format!("{PROOF_LABEL}{host}");
+    let found = tokio::time::timeout(CHECK_TIME, tokio::net::lookup_host((&*proof, 0))).await;
     let found: Vec<IpAddr> = found
         .into_iter()
         .flatten()
@@ -230,7 +231,7 @@ async fn delegation(zone: &str, server: Option<(&str, &[SocketAddr])>) -> Option
         .collect();
     let expected = addresses.first()?.ip();
     addresses.iter().all(|at| !found.contains(&at.ip())).then(|| {
-        let problem = format!("the zone {zone} is not delegated to the gateways: {host} does not resolve to {expected}");
+        let problem = format!("the zone {zone} is not delegated to the gateways: {proof} does not resolve to {expected}");
         (problem, format!("add to the parent zone, for each gateway with `gateway.dns` at port 53: `{zone}. NS {host}` and `{host} A {expected}`"))
     })
 }

@@ -7,32 +7,25 @@ use std::time::Duration;
 use krake_testnet::containers::IMAGE;
 use krake_testnet::packages::{Prefix, debian};
 use krake_testnet::progress::Progress;
-use krake_tests::apps::{ctl, ctl_with, node, runs_only_at};
+use krake_tests::apps::{ctl, ctl_with, node, runs_only_at, serving_at};
 use krake_tests::{Testnet, curl, run_within, succeeded, wait_for, while_asking};
 use serde_json::{Value, json};
 
+use crate::ingress;
 use crate::pods::app;
 
-const SOON: Duration = Duration::from_secs(120);
+pub(crate) const SOON: Duration = Duration::from_secs(120);
 const FRONT: &str = "front.default.localhost";
 
 /// A web server at `site` whose page `/cgi-bin/page` is its machine and the output of `script`.
-fn server(name: &str, site: &str, script: &str) -> Value {
+pub(crate) fn server(name: &str, site: &str, script: &str) -> Value {
     let start = format!(
         "mkdir -p /www/cgi-bin; printf '#!/bin/sh\\necho; echo {name} at %s; {script}\\n' $NODE >/www/cgi-bin/page; chmod +x /www/cgi-bin/page; trap exit TERM; httpd -f -p 8080 -h /www & wait"
     );
     let container = json!({"name": "main", "image": IMAGE, "command": ["sh", "-c", start],
         "env": [{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}],
         "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}});
-    let mut app = app(name, "Deployment", &container);
-    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
-        "spec": {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]}});
-    app["spec"]["source"]["manifests"]
-        .as_array_mut()
-        .unwrap()
-        .push(service);
-    app["spec"]["placement"] = json!({"pin": {"site": site}});
-    app
+    serving_at(app(name, "Deployment", &container), site)
 }
 
 /// The output of a program in the network between the sites.
@@ -64,15 +57,10 @@ fn strangers_are_refused(net: &Testnet, page: impl Fn() -> String) {
 #[test]
 fn clients_and_neighbours_lose_no_request_while_applications_move() {
     let dig = debian("dig", &["bind9-dnsutils"], &Progress::default()).unwrap();
-    let net = &Testnet::up(&[
-        "--kube",
-        "containers",
-        "--sites",
-        "3",
-        "--gateways",
-        "--dial-out",
-        "paris",
-    ]);
+    let options = "--kube containers --sites 3 --gateways --dial-out paris --set";
+    let net = &Testnet::up(&Vec::from_iter(
+        options.split(' ').chain([ingress::SETTING]),
+    ));
     let curl = &curl().display().to_string();
     let resolve = || {
         outside(
@@ -104,10 +92,12 @@ fn clients_and_neighbours_lose_no_request_while_applications_move() {
     let mut front = server(
         "front",
         "stockholm",
-        "wget -qO- http://store/cgi-bin/page 2>&1",
+        "wget -qO- http://store/cgi-bin/page http://cache:8080/cgi-bin/page 2>&1",
     );
     front["spec"]["expose"] = json!([{"service": "front", "port": 80}]);
-    for app in [server("store", "paris", "true"), front] {
+    let mut cache = server("cache", "paris", "true");
+    cache["spec"]["source"]["manifests"][1]["spec"]["clusterIP"] = "None".into();
+    for app in [server("store", "paris", "true"), cache, front] {
         succeeded(&ctl_with(net, "apply --wait", &app));
     }
     let addresses = wait_for("the name resolves", SOON, || {
@@ -115,13 +105,15 @@ fn clients_and_neighbours_lose_no_request_while_applications_move() {
     });
     // The client keeps this answer, although the application leaves that site.
     let first = addresses.lines().next().unwrap();
-    let shows =
-        |expected: &str| wait_for(expected, SOON, || (page(first) == expected).then_some(()));
-    shows("front at stockholm\nstore at paris\n");
+    let shows = |front: &str, others: &str| {
+        let expected = format!("front at {front}\nstore at {others}\ncache at {others}\n");
+        wait_for(&expected, SOON, || (page(first) == expected).then_some(()));
+    };
+    shows("stockholm", "paris");
 
     let ask = || {
         let page = page(first);
-        if page.contains("store at") {
+        if page.contains("store at") && page.contains("cache at") {
             Ok(())
         } else {
             Err(page)
@@ -135,27 +127,27 @@ fn clients_and_neighbours_lose_no_request_while_applications_move() {
                 .take()
         };
         let before = address();
-        for (app, site, expected) in [
-            (
-                "store",
-                "stockholm",
-                "front at stockholm\nstore at stockholm\n",
-            ),
-            ("store", "dresden", "front at stockholm\nstore at dresden\n"),
-            ("front", "paris", "front at paris\nstore at dresden\n"),
-        ] {
+        for site in ["stockholm", "dresden"] {
+            for app in ["store", "cache"] {
+                succeeded(&ctl(net, &format!("move {app} --to {site}")));
+            }
+            for app in ["store", "cache"] {
+                runs_only_at(net, app, site);
+            }
+            shows("stockholm", site);
             assert_eq!(address(), before);
-            succeeded(&ctl(net, &format!("move {app} --to {site}")));
-            runs_only_at(net, app, site);
-            shows(expected);
         }
+        succeeded(&ctl(net, "move front --to paris"));
+        runs_only_at(net, "front", "paris");
+        shows("paris", "dresden");
         net.run(&["chaos", "kill", "paris", "--node-only"]);
-        shows("front at paris\nstore at dresden\n");
+        shows("paris", "dresden");
         net.run(&["chaos", "restart", "paris"]);
         runs_only_at(net, "front", "paris");
     });
 
     strangers_are_refused(net, || page_of("stranger.other.localhost", first));
+    ingress::an_ingress_loses_no_request_in_a_move(net, |host| page_of(host, first));
     let checks = succeeded(&node(net).raw("/v1/checks"));
     assert!(!checks.contains("gateway"), "{checks}");
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use krake_consensus::{Command, Expect, Operation};
 use krake_model::GroupId;
 use krake_model::traffic::Mirrors;
+use krake_traffic::arrivals::Arrivals;
 use krake_traffic::gateway_name;
 use krake_traffic::routes::Poll;
 use parking_lot::Mutex;
@@ -19,8 +20,8 @@ use tracing::{debug, info};
 
 use super::{Agent, SiteBackend};
 use crate::catalog::{PATIENCE, put};
-use crate::level;
 use crate::records::{self, GatewayRecord};
+use crate::{clock, level};
 
 /// How long a poll waits for new routes.
 const POLL_TIME: Duration = Duration::from_secs(2);
@@ -219,6 +220,7 @@ impl Agent {
             gateway_name(&federation.site, &backend.name),
             federation.traffic.directory.subscribe(),
         );
+        let mut arrivals = Arrivals::default();
         loop {
             let directory = directories.borrow_and_update().clone();
             let gateway = directory
@@ -234,10 +236,11 @@ impl Agent {
                     .await
                     .ok()
                     .and_then(Result::ok);
-                if wiring.is_none() {
+                let mut routes = directory.routes(&own, wiring.as_ref());
+                let local = routes.local.as_mut();
+                if local.is_none_or(|local| arrivals.hold_back(local, clock::steady_now())) {
                     again = RETRY_PAUSE;
                 }
-                let mut routes = directory.routes(&own, wiring.as_ref());
                 routes.version = blake3::hash(&serde_json::to_vec(&routes).unwrap_or_default())
                     .to_hex()[..16]
                     .to_owned();

@@ -1,0 +1,68 @@
+//! Keeps clients from an ingress controller until it knows a new copy.
+//!
+//! A controller reads Ingresses and endpoints with a delay, and answers 404 or 503 meanwhile. No
+//! object says when it has caught up.
+
+use std::collections::BTreeMap;
+
+use krake_model::Steady;
+
+use crate::routes::Local;
+
+/// How long a controller gets. Traefik applies changes every two seconds.
+const CONTROLLER_TIME_MS: i64 = 4000;
+
+/// From when the controller here gets the clients of each destination.
+#[derive(Debug, Default)]
+pub struct Arrivals(Option<BTreeMap<String, Steady>>);
+
+/// The id of a Service's destination ends in its port, and that of an Ingress in a protocol.
+fn is_ingress(id: &str) -> bool {
+    !id.ends_with(|last: char| last.is_ascii_digit())
+}
+
+impl Arrivals {
+    /// Removes the controller from the destinations that are new here, so that gateways use another
+    /// copy or wait. Returns whether it has removed any. At the first call nothing is new.
+    pub fn hold_back(&mut self, local: &mut Local, now: Steady) -> bool {
+        let from = |id: &String| match &self.0 {
+            Some(known) => *known
+                .get(id)
+                .unwrap_or(&now.plus_millis(CONTROLLER_TIME_MS)),
+            None => now,
+        };
+        let ingresses = local.endpoints.keys().filter(|id| is_ingress(id));
+        let all: BTreeMap<String, Steady> = ingresses.map(|id| (id.clone(), from(id))).collect();
+        let before = local.endpoints.len();
+        local
+            .endpoints
+            .retain(|id, _| all.get(id).is_none_or(|from| *from <= now));
+        self.0 = Some(all);
+        local.endpoints.len() < before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_ingress_that_has_just_arrived_waits() {
+        let mut arrivals = Arrivals::default();
+        let mut served = |millis, ids: &[&str]| {
+            let mut local = Local::default();
+            local
+                .endpoints
+                .extend(ids.iter().map(|id| ((*id).to_owned(), Vec::new())));
+            arrivals.hold_back(&mut local, Steady::default().plus_millis(millis));
+            Vec::from_iter(local.endpoints.into_keys()).join(" ")
+        };
+        assert_eq!(served(0, &["a:http"]), "a:http");
+        let all = ["a:http", "b:80", "b:tls"];
+        assert_eq!(served(1000, &all), "a:http b:80");
+        assert_eq!(served(4999, &all), "a:http b:80");
+        assert_eq!(served(5000, &all), "a:http b:80 b:tls");
+        assert_eq!(served(6000, &[]), "");
+        assert_eq!(served(7000, &all), "b:80");
+    }
+}

@@ -13,20 +13,26 @@ use serde_json::{Value, json};
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/machine.yaml");
 const LATER: Duration = Duration::from_secs(180);
 
-/// The servers, stacks and security groups of the project, without the group that it always has.
-async fn in_cloud(directory: &Path) -> anyhow::Result<Value> {
+const TEMPLATE: &str = "heat_template_version: 2018-08-31
+resources:
+  server:
+    type: OS::Nova::Server
+    properties:
+      flavor: small
+      image: debian-12
+      user_data_format: RAW
+      networks: [{network: private}]
+";
+
+/// A client with the token of the project, and the catalog of its services.
+async fn log_in(directory: &Path) -> anyhow::Result<(reqwest::Client, Value)> {
     let clouds: Value = serde_json::from_slice(&std::fs::read(directory.join("clouds.yaml"))?)?;
-    let (auth, http) = (
-        &clouds["clouds"]["krake"]["auth"],
-        reqwest::Client::builder()
-            .tls_certs_only([])
-            .no_proxy()
-            .build()?,
-    );
+    let auth = &clouds["clouds"]["krake"]["auth"];
+    let client = || reqwest::Client::builder().tls_certs_only([]).no_proxy();
     let own = json!({"name": "krake", "domain": {"id": "default"}, "password": auth["password"]});
     let identity = json!({"methods": ["password"], "password": {"user": own}});
     let scope = json!({"project": {"name": "krake", "domain": {"id": "default"}}});
-    let login = http.post(format!(
+    let login = client().build()?.post(format!(
         "{}/auth/tokens",
         auth["auth_url"].as_str().unwrap()
     ));
@@ -36,6 +42,13 @@ async fn in_cloud(directory: &Path) -> anyhow::Result<Value> {
         .await?;
     let token = login.headers()["X-Subject-Token"].clone();
     let catalog = login.json::<Value>().await?["token"]["catalog"].take();
+    let headers = [("X-Auth-Token".parse()?, token)].into_iter().collect();
+    Ok((client().default_headers(headers).build()?, catalog))
+}
+
+/// The servers, stacks and security groups of the project, without the group that it always has.
+async fn in_cloud(directory: &Path) -> anyhow::Result<Value> {
+    let (http, catalog) = log_in(directory).await?;
     let mut found = json!({});
     for (service, path, key) in [
         ("nova", "servers/detail", "servers"),
@@ -45,7 +58,7 @@ async fn in_cloud(directory: &Path) -> anyhow::Result<Value> {
         let mut entries = catalog.as_array().unwrap().iter();
         let url = &entries.find(|one| one["name"] == service).unwrap()["endpoints"][0]["url"];
         let request = http.get(format!("{}/{path}", url.as_str().unwrap()));
-        let answer = request.header("X-Auth-Token", &token).send().await?;
+        let answer = request.send().await?;
         found[key] = answer.json::<Value>().await?[key].take();
         found[key]
             .as_array_mut()
@@ -108,6 +121,62 @@ fn it_goes_to_the_greener_site_and_is_explained(net: &Testnet) {
     refused(&ctl_with(net, "apply", &other), &["moves only by"]);
 }
 
+fn with_manifest(name: &str, manifest: &Value) -> Value {
+    json!({"apiVersion": "krake.dev/v1", "kind": "Application", "metadata": {"name": name},
+        "spec": {"source": {"manifests": [manifest]}}})
+}
+
+fn a_route_goes_to_openshift(net: &Testnet) {
+    let route = json!({"apiVersion": "route.openshift.io/v1", "kind": "Route", "metadata": {"name": "web"},
+        "spec": {"to": {"kind": "Service", "name": "web"}}});
+    succeeded(&ctl_with(
+        net,
+        "apply --wait",
+        &with_manifest("web", &route),
+    ));
+    runs_only_at(net, "web", "lisbon");
+    says(net, "web", ".apps.openshift.test:80");
+    succeeded(&ctl(net, "delete app web"));
+}
+
+fn a_quota_counts_machines(net: &Testnet) {
+    let metadata = json!({"name": "most", "namespace": "small"});
+    let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": metadata,
+        "spec": {"hard": {"requests.cpu": "3"}}});
+    succeeded(&node(net).apply(&quota));
+    let mut db = changed(net, "/source/manifests/0/spec/cpu", 4.into());
+    db["metadata"]["namespace"] = "small".into();
+    refused(&ctl_with(net, "apply", &db), &["quota", "requests.cpu"]);
+}
+
+fn a_stack_that_was_deleted_by_hand_is_reported(net: &Testnet) {
+    let stack = json!({"apiVersion": "krake.dev/v1", "kind": "HeatStack", "metadata": {"name": "legacy"},
+        "spec": {"needs": {"cpu": 1, "memory": "2Gi", "machines": 1}, "template": TEMPLATE}});
+    succeeded(&ctl_with(
+        net,
+        "apply --wait",
+        &with_manifest("legacy", &stack),
+    ));
+    runs_only_at(net, "legacy", "paris");
+    assert!(succeeded(&ctl(net, "get pods")).contains("legacy"));
+    let [cloud, _] = at_backends(net);
+    let mut stacks = cloud["stacks"].as_array().unwrap().iter();
+    let own = stacks.find(|one| one["stack_name"].as_str().unwrap().contains("legacy"));
+    let url = own.unwrap()["links"][0]["href"].as_str().unwrap();
+    let directory = Directory::new(net.directory()).unwrap().cluster("paris");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let (http, _) = log_in(&directory).await.unwrap();
+        http.delete(url)
+            .send()
+            .await
+            .unwrap()
+            .error_for_status()
+            .unwrap();
+    });
+    says(net, "legacy", "its machines are missing at the backend");
+    succeeded(&ctl(net, "delete app legacy --yes"));
+}
+
 fn it_waits_for_its_site_and_moves_at_its_users_word(net: &Testnet) {
     net.run(&["chaos", "kill", "paris"]);
     let waiting = says(net, "db", "the application waits for it: `krakectl move db");
@@ -145,6 +214,9 @@ fn nothing_is_left(net: &Testnet) {
 fn a_machine_with_data_changes_technology_only_at_its_users_word() {
     let net = Testnet::up(&["--mixed", "--openstack", "--gateways"]);
     it_goes_to_the_greener_site_and_is_explained(&net);
+    a_route_goes_to_openshift(&net);
+    a_quota_counts_machines(&net);
+    a_stack_that_was_deleted_by_hand_is_reported(&net);
     it_waits_for_its_site_and_moves_at_its_users_word(&net);
     nothing_is_left(&net);
 }

@@ -7,6 +7,7 @@ use krake_model::assignment::{Assigned, AssignedCopy, Lease, Tombstone};
 use krake_model::volume::KeptReason;
 use krake_model::{AppUid, Epoch, NodeId};
 use krake_placement::spec::failover_mode;
+use krake_workload::data::Claims;
 use krake_workload::digest;
 use krake_workload::history::{History, digest_of};
 use krake_workload::needs::needs_of;
@@ -266,9 +267,23 @@ fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> R
         .placement
         .as_ref()
         .and_then(|placement| placement.pin.as_ref());
-    let word = pin
-        .filter(|pin| pin.site == copy.target.site)
-        .and_then(|pin| pin.volumes);
+    let pin = pin.filter(|pin| pin.site == copy.target.site);
+    let word = pin.and_then(|pin| pin.volumes);
+    let has_disks = || {
+        !Claims::of(&application.spec.source.manifests)
+            .machines
+            .is_empty()
+    };
+    if assign.legacy.data_at.is_none() && application.has_claims && has_disks() {
+        // The machines were here. A word that has brought them here says nothing about their loss.
+        let is_new =
+            pin.is_some_and(|pin| assign.legacy.pinned.as_ref() != Some(&pin.requested_at));
+        return match word.filter(|_| is_new) {
+            Some(PinVolumes::Kept) => Reuse::Any,
+            Some(PinVolumes::Empty) => Reuse::Nothing,
+            None => Reuse::Undecided,
+        };
+    }
     match (&assign.legacy.data_at, word) {
         (Some(at), Some(PinVolumes::Kept)) if *at == copy.target => Reuse::Any,
         (Some(at), _) if *at == copy.target => Reuse::Last,
@@ -294,6 +309,27 @@ mod tests {
         {
             (_, Order::Remove(removal)) => removal,
             other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn only_a_new_word_replaces_machines_that_had_data() {
+        let machine = json!({"apiVersion": "krake.dev/v1", "kind": "VirtualMachine", "metadata": {"name": "db"},
+            "spec": {"cpu": 1, "memory": "1Gi", "disk": "1Gi", "image": "debian"}});
+        let mut records = records(CopyRole::Active, &[machine]);
+        assert_eq!(run(&records, None).reuse, Reuse::Inherited);
+        records.application.as_mut().unwrap().has_claims = true;
+        assert_eq!(run(&records, None).reuse, Reuse::Undecided);
+        records.assign.as_mut().unwrap().0.legacy.pinned = Some("then".to_owned());
+        for (word, at, reuse) in [
+            ("empty", "then", Reuse::Undecided),
+            ("empty", "now", Reuse::Nothing),
+            ("kept", "now", Reuse::Any),
+        ] {
+            let placement = json!({"pin": {"site": "oslo", "volumes": word, "requestedAt": at}});
+            let spec = &mut records.application.as_mut().unwrap().spec;
+            spec.placement = serde_json::from_value(placement).unwrap();
+            assert_eq!(run(&records, None).reuse, reuse, "{word} {at}");
         }
     }
 

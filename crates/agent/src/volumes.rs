@@ -38,6 +38,9 @@ pub enum Reuse {
     Last,
     /// The newest ones, even if they were set aside, because its user has asked for them.
     Any,
+    /// None, and it does not start with new ones either. Its machines have had data at this site,
+    /// and its user has not said what replaces that.
+    Undecided,
 }
 
 /// The volumes of a backend, as far as they concern one copy.
@@ -122,6 +125,15 @@ impl Volumes<'_> {
         site: &str,
     ) -> Result<Vec<VolumeChange>, BackendError> {
         let Assignment { app, uid, .. } = self.assignment;
+        if is_new && reuse == Reuse::Undecided {
+            let name = &app.name;
+            return Err(BackendError::new(
+                Code::Invalid,
+                format!(
+                    "its machines had data at {site}, and are missing or kept there: `krakectl move {name} --to SITE --abandon-data` starts new ones, and `--use-kept-volumes` kept ones (`krakectl get volumes`)"
+                ),
+            ));
+        }
         let dropped = self
             .claims
             .iter()
@@ -139,7 +151,7 @@ impl Volumes<'_> {
         let mut has_reused = false;
         for volume in namesakes.clone().filter(|volume| is_in_place(volume)) {
             let is_allowed = match reuse {
-                Reuse::Nothing => false,
+                Reuse::Nothing | Reuse::Undecided => false,
                 Reuse::Inherited => {
                     volume.keeping.reason == KeptReason::Deleted && volume.keeping.uid != *uid
                 }
@@ -408,6 +420,14 @@ mod tests {
             start(&older, Reuse::Inherited),
             Ok(vec![VolumeChange::Reuse(older[0].clone(), UID)])
         );
+    }
+
+    #[test]
+    fn machines_that_had_data_are_not_replaced_by_empty_ones() {
+        for kept in [&[][..], &[kept(KeptReason::Moved)]] {
+            let why = start(kept, Reuse::Undecided).unwrap_err().message;
+            assert!(why.contains("had data at oslo"), "{why}");
+        }
     }
 
     #[test]

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use krake_conformance::{delete, drive, machine, ready, workload};
+use anyhow::{Context as _, Result, ensure};
+use krake_conformance::{delete, drive, keep_claim, machine, ready, workload};
 use krake_driver::{Backend, Code, Observed, VolumeChange, Workload};
 use krake_k8s_driver::UID_LABEL;
-use krake_model::volume::{Keeping, KeptReason, KeptVolume};
+use krake_model::volume::{KeptReason, KeptVolume};
 use krake_workload::list;
 use serde_json::{Value, json};
 
@@ -148,23 +148,12 @@ async fn room(driver: &dyn Backend) -> Result<()> {
 
 /// Keeps the disk of an application, and deletes the application.
 async fn keep(driver: &dyn Backend, app: &Workload) -> Result<KeptVolume> {
-    let [claim] = &driver.claims(app.uid).await?[..] else {
-        bail!("it has not one claim")
-    };
-    ensure!(claim.source == "VirtualMachine/db-0", "{claim:?}");
-    let keeping = Keeping {
-        app: app.app.clone(),
-        uid: app.uid,
-        epoch: app.epoch,
-        claim: claim.name.clone(),
-        source: claim.source.clone(),
-        reason: KeptReason::Moved,
-        since: krake_model::Timestamp::default(),
-        until: None,
-    };
-    driver
-        .change_volume(&VolumeChange::Keep(claim.location.clone(), keeping))
-        .await?;
+    let keeping = keep_claim(driver, app, KeptReason::Moved).await?;
+    ensure!(
+        matches!(&keeping, VolumeChange::Keep(_, kept) if kept.source == "VirtualMachine/db-0"),
+        "{keeping:?}"
+    );
+    driver.change_volume(&keeping).await?;
     delete(driver, app).await?;
     driver
         .kept_volumes()
@@ -274,10 +263,7 @@ async fn lost_and_kept(cluster: &Cluster, kubeconfig: &Path, mut app: Workload) 
         says(seen, "VirtualMachine `db-0`: it is missing")
     })
     .await?;
-    ensure!(
-        uid(db).await.is_err(),
-        "the machine with data was built anew"
-    );
+    ensure!(uid(db).await.is_err(), "the machine with data was rebuilt");
 
     change(own, VolumeChange::Reuse(keep(own, &app).await?, app.uid)).await?;
     ready(own, &app)
@@ -305,7 +291,7 @@ async fn lost_and_kept(cluster: &Cluster, kubeconfig: &Path, mut app: Workload) 
     })
     .await?;
     restarted().await?.apply(&app).await?;
-    ensure!(uid(DISK).await.is_err(), "the disk was created anew");
+    ensure!(uid(DISK).await.is_err(), "the disk was created again");
     delete(own, &app).await?;
     app.has_started = true;
     ensure!(

@@ -97,7 +97,7 @@ fn outdated(newest: Epoch, asked: Epoch) -> Result<(), BackendError> {
     }
 }
 
-/// The pieces that a new version builds anew.
+/// The pieces that a new version rebuilds.
 ///
 /// # Errors
 /// When it would cost a piece its data.
@@ -392,7 +392,7 @@ impl Backend for Machines {
             && workload.has_started
             && machines.iter().any(|machine| machine.keeps_disk)
         {
-            let text = "its machines are missing at the backend. They had data, so they are not built anew: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
+            let text = "its machines are missing at the backend. They had data, so they are not rebuilt: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
             return Err(BackendError::new(Code::Conflict, text));
         }
         let mark = Mark {

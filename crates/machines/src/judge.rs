@@ -121,7 +121,7 @@ impl<'a> Marked<'a> {
             .map(|piece| piece.part)
     }
 
-    /// The pieces without data that have to be built anew now.
+    /// The pieces without data that have to be rebuilt now.
     pub(crate) fn to_rebuild(self) -> BTreeSet<String> {
         let has_failed = self.failure().is_some();
         let is_due = if has_failed {
@@ -182,7 +182,7 @@ impl<'a> Marked<'a> {
                 .find(|state| **state != State::Running);
             let why = match (&piece.fault, state) {
                 (Some(fault), _) if piece.has_data => {
-                    format!("{fault}; it has data, so it is not built anew")
+                    format!("{fault}; it has data, so it is not rebuilt")
                 }
                 (Some(fault), _) => fault.clone(),
                 (None, Some(State::Stopped)) => "is powered off".to_owned(),

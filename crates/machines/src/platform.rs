@@ -98,7 +98,7 @@ pub struct Order<'a> {
     /// Its manifests.
     pub machines: &'a [Machine],
     /// The names of instances, and of stacks, that are broken, missing or of an earlier version.
-    /// They have no data, and are built anew.
+    /// They have no data, and are rebuilt.
     pub rebuild: &'a BTreeSet<String>,
     /// The names of instances, and of stacks, that have data. They must be neither changed, nor
     /// replaced, nor created again if they are missing. Only their ports may change.

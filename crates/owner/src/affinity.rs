@@ -133,7 +133,8 @@ pub(crate) fn note_move(
     {
         // A copy at a lost site may have started, and written newer data, without a report.
         let is_lost = classify(app, memory, world, old).is_lost() && !has_outgoing;
-        if is_lost || (legacy.data_at.is_none() && may_have_data(app, memory, old)) {
+        let has_data = may_have_data(app, memory, old) || machines_at(app, memory) == Some(old);
+        if is_lost || (legacy.data_at.is_none() && has_data) {
             legacy.data_at = Some(old.clone());
         }
     }

@@ -68,7 +68,23 @@ pub(crate) fn recall(app: &StoredApp, memory: &Memory, world: &dyn World) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Play;
+    use crate::testing::{Play, abandon_for, running_machine};
+
+    #[test]
+    fn a_restored_pin_does_not_abandon_a_newer_machine() {
+        let mut play = running_machine();
+        play.report(2, ReportedState::Ready).has_data = true;
+        abandon_for(&mut play, "site1");
+        play.incarnation = 7;
+        play.app.assign.as_mut().unwrap().1.incarnation = 7;
+        play.report(1, ReportedState::Failed).ready = 0;
+        play.settle();
+        play.report(1, ReportedState::Gone);
+        play.report(2, ReportedState::Ready).has_data = true;
+        play.pass(120_000);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+    }
 
     #[test]
     fn a_copy_of_after_the_backup_takes_its_place_unless_the_app_is_up_where_the_catalog_says() {

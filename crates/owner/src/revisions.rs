@@ -175,3 +175,24 @@ pub(crate) fn same_failure<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'
         .is_none()
         .then_some(&same.target)
 }
+
+#[cfg(test)]
+mod tests {
+    use krake_model::application::LastReady;
+
+    use super::*;
+    use crate::testing::{Play, running_machine};
+
+    #[test]
+    fn machines_with_data_never_fall_back_to_an_earlier_revision() {
+        for (mut play, falls_back) in [(Play::new(&[20.0]), true), (running_machine(), false)] {
+            let earlier = Revision::of(1, &[]);
+            play.app.status.last_ready = Some(LastReady {
+                revision: earlier.outline.digest.clone(),
+                site: "site1".to_owned(),
+            });
+            play.app.earlier = Some(earlier.into());
+            assert_eq!(last_good(&play.app, &play.memory).is_some(), falls_back);
+        }
+    }
+}

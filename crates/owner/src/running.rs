@@ -209,7 +209,7 @@ mod tests {
 
     use super::*;
     use crate::testing::node;
-    use crate::testing::{HOLD, Play, volume};
+    use crate::testing::{HOLD, Play, abandon_for, running_machine, volume};
 
     #[test]
     fn an_idle_app_backs_off_until_a_site_changes() {
@@ -325,11 +325,7 @@ mod tests {
 
     #[test]
     fn a_machine_with_data_leaves_a_removed_site_only_at_its_users_word() {
-        let machine = json!({"apiVersion": "krake.dev/v1", "kind": "VirtualMachine", "metadata": {"name": "db"},
-            "spec": {"cpu": 1, "memory": "1Gi", "disk": "1Gi", "image": "debian"}});
-        let mut play = Play::with(&[20.0, 300.0], json!({"source": {"manifests": [machine]}}));
-        play.settle();
-        play.report(1, ReportedState::Ready).has_data = true;
+        let mut play = running_machine();
         play.world.sites[0].leaving = true;
         play.pass(60_000);
         play.settle();
@@ -339,15 +335,33 @@ mod tests {
         play.pass(60_000);
         play.settle();
         assert_eq!(play.copies(), "");
-        let pin = json!({"site": "site2", "volumes": "empty", "requestedAt": "now"});
-        play.app.policy.pin = serde_json::from_value(pin).unwrap();
-        play.app.generation += 1;
-        play.pass(60_000);
+        abandon_for(&mut play, "site2");
         play.settle();
         assert_eq!(play.copies(), "site2:active");
         play.report(2, ReportedState::Ready).has_data = true;
         play.settle();
         assert_eq!(play.app.legacy().unwrap().data_at, None);
+    }
+
+    #[test]
+    fn a_machine_that_its_site_cannot_see_still_has_data() {
+        let mut play = running_machine();
+        play.app.status.claims = ["db".to_owned()].into();
+        play.report(1, ReportedState::Failed).ready = 0;
+        for leaving in [false, true] {
+            play.world.sites[0].leaving = leaving;
+            play.pass(120_000);
+            play.settle();
+            assert_eq!(play.copies(), "site1:active");
+        }
+        abandon_for(&mut play, "site2");
+        play.settle();
+        play.report(1, ReportedState::Gone);
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+        // This tells the new site that it may build empty machines.
+        let data_at = play.app.legacy().unwrap().data_at.as_ref();
+        assert_eq!(data_at.unwrap().site, "site1");
     }
 
     #[test]

@@ -137,6 +137,24 @@ pub(crate) fn volume() -> serde_json::Value {
     json!({"manifests": [{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}}]})
 }
 
+/// An application with a machine whose disk is data. It runs at the first of two sites.
+pub(crate) fn running_machine() -> Play {
+    let machine = json!({"apiVersion": "krake.dev/v1", "kind": "VirtualMachine", "metadata": {"name": "db"},
+        "spec": {"cpu": 1, "memory": "1Gi", "disk": "1Gi", "image": "debian"}});
+    let mut play = Play::with(&[20.0, 300.0], json!({"source": {"manifests": [machine]}}));
+    play.settle();
+    play.report(1, ReportedState::Ready).has_data = true;
+    play
+}
+
+/// The user moves the application with `--abandon-data`.
+pub(crate) fn abandon_for(play: &mut Play, site: &str) {
+    let pin = json!({"site": site, "volumes": "empty", "requestedAt": "now"});
+    play.app.policy.pin = serde_json::from_value(pin).unwrap();
+    play.app.generation += 1;
+    play.pass(60_000);
+}
+
 /// An application, and everything that its owner knows.
 pub(crate) struct Play {
     pub(crate) app: StoredApp,

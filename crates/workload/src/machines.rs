@@ -362,7 +362,7 @@ impl Machine {
         }
     }
 
-    /// The fields that cannot change without building its machines anew, with their values.
+    /// The fields that cannot change without rebuilding its machines, with their values.
     fn fixed(&self) -> Value {
         match &self.shape {
             Shape::Machine { image, user_data } => {
@@ -375,7 +375,7 @@ impl Machine {
         }
     }
 
-    /// A digest that differs if its machines have to be built anew.
+    /// A digest that differs if its machines have to be rebuilt.
     pub fn build(&self) -> String {
         digest(&self.fixed())
     }
@@ -394,7 +394,7 @@ pub fn loss(before: &[Value], after: &[Value]) -> Option<String> {
                 let fields = old.as_object().into_iter().flatten();
                 let changed: BTreeSet<&str> = fields.filter(|(field, value)| new[field] != **value).map(|(field, _)| &**field).collect();
                 changed.first()?;
-                format!("would be built anew for another {}", Vec::from_iter(changed).join(", "))
+                format!("would be rebuilt for another {}", Vec::from_iter(changed).join(", "))
             }
         };
         Some(format!("{} has data, and {change}. Leave it as it is and add another machine, or delete the application with its data", old.title()))

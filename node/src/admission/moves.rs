@@ -109,6 +109,7 @@ pub(crate) fn check(
     let has_kept = volumes::usable(catalog, app)
         .iter()
         .any(|kept| kept.target.site == *site);
+    let lacks_machines = is_refused && !Claims::of(manifests_of(object)).machines.is_empty();
     let message = match (pin.volumes, left) {
         (None, Some(left)) if is_at_stake => format!(
             "{name} has data at {left}, and volumes do not move. `krakectl move {name} --to {site} --abandon-data` starts it with empty volumes, and `--use-kept-volumes` with older ones that {site} has kept. Either way, {left} keeps the present ones"
@@ -118,9 +119,11 @@ pub(crate) fn check(
                 "{site} keeps no volume of {name} (`krakectl get volumes`); `--abandon-data` starts it with empty ones"
             )
         }
-        (Some(PinVolumes::Kept), None) if has_kept && active.is_some() => format!(
-            "{name} runs at {site} with newer volumes. To go back to the kept ones, move it to another site, delete the volumes that it leaves at {site}, and repeat this"
-        ),
+        (Some(PinVolumes::Kept), None) if has_kept && active.is_some() && !lacks_machines => {
+            format!(
+                "{name} runs at {site} with newer volumes. To go back to the kept ones, move it to another site, delete the volumes that it leaves at {site}, and repeat this"
+            )
+        }
         _ => return Ok(()),
     };
     Err(Cause::new("spec.placement.pin.volumes", message))

@@ -332,14 +332,15 @@ pub async fn machines(bench: &dyn Bench) -> Result<()> {
     kept_machines(bench, driver, app, db).await
 }
 
-/// Keeps the machine with the id `db`, uses it again, and loses it.
-async fn kept_machines(
-    bench: &dyn Bench,
+/// The change that keeps the only claim of an application.
+///
+/// # Errors
+/// When it has none, or several.
+pub async fn keep_claim(
     driver: &dyn Backend,
-    app: Workload,
-    db: Option<Value>,
-) -> Result<()> {
-    let id = async |name: &str| id_of(driver, name).await;
+    app: &Workload,
+    reason: KeptReason,
+) -> Result<VolumeChange> {
     let [claim] = &driver.claims(app.uid).await?[..] else {
         bail!("it has not one claim")
     };
@@ -349,10 +350,24 @@ async fn kept_machines(
         epoch: app.epoch,
         claim: claim.name.clone(),
         source: claim.source.clone(),
-        reason: KeptReason::Moved,
+        reason,
         since: Timestamp::default(),
         until: None,
     };
+    Ok(VolumeChange::Keep(claim.location.clone(), keeping))
+}
+
+/// Keeps the machine with the id `db`, uses it again, and loses it.
+async fn kept_machines(
+    bench: &dyn Bench,
+    driver: &dyn Backend,
+    app: Workload,
+    db: Option<Value>,
+) -> Result<()> {
+    let id = async |name: &str| id_of(driver, name).await;
+    let removal = keep_claim(driver, &app, KeptReason::Removed).await?;
+    has_code(driver.change_volume(&removal).await, Code::Invalid)?;
+    let keeping = keep_claim(driver, &app, KeptReason::Moved).await?;
     let change = async |change: VolumeChange| {
         until("a volume changes", async || {
             driver.change_volume(&change).await.map(Some)
@@ -360,7 +375,7 @@ async fn kept_machines(
         .await
     };
     let keep = async |app: &Workload| {
-        change(VolumeChange::Keep(claim.location.clone(), keeping.clone())).await?;
+        change(keeping.clone()).await?;
         delete(driver, app).await?;
         ensure!(driver.observe().await?.is_empty() && driver.wiring().await?.endpoints.is_empty());
         bench
@@ -404,7 +419,7 @@ async fn kept_machines(
     .await?;
     ensure!(
         id("db-0").await?.is_none(),
-        "the machine with data was built anew"
+        "the machine with data was rebuilt"
     );
     change(VolumeChange::Delete(keep(&app).await?)).await?;
     has_code(driver.apply(&app).await, Code::Conflict)?;

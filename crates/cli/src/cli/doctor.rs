@@ -159,7 +159,7 @@ fn of_backends(site: &Value) -> Option<Finding> {
     Some(Finding::new(
         format!("{name} has no healthy backend ({})", reasons.join("; ")),
         format!(
-            "check that its cluster runs, and that the kubeconfig of the node at {name} gives access to it"
+            "check that its cluster or cloud runs, and that [[backends]] at {name} gives access to it"
         ),
     ))
 }

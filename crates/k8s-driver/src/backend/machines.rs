@@ -18,7 +18,7 @@ use crate::kubevirt::{self, SOURCE, build_of, data_of};
 use crate::ledger::{Ledger, ObjectRef};
 
 /// Why an object that has had data is not ready when it does not exist.
-pub(super) const MISSING: &str = "it is missing. It had data, so it is not built anew: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
+pub(super) const MISSING: &str = "it is missing. It had data, so it is not rebuilt: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
 
 async fn read(api: &Api<DynamicObject>, object: &ObjectRef) -> Result<Option<Value>, BackendError> {
     let found = call(&object.to_string(), api.get_opt(&object.name)).await?;
@@ -49,7 +49,7 @@ pub(super) async fn keep_built(
             }
         }
         MACHINE if data_of(&found).is_some() && build_of(&found) != build_of(manifest) => {
-            let message = format!("{object} has data, and this version would build it anew");
+            let message = format!("{object} has data, and this version would rebuild it");
             return Err(BackendError::new(Code::Invalid, message));
         }
         _ => {}

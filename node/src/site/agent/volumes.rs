@@ -88,6 +88,8 @@ impl Agent {
         let reuse = match run.reuse {
             // An owner of version 0.4 does not say where the newest data is.
             Reuse::Inherited if !federation.not_reading(formats::VOLUMES).is_empty() => Reuse::Last,
+            // The site remembers the machines, so the driver knows whether they are missing.
+            Reuse::Undecided if assignment.cluster.is_some() => Reuse::Inherited,
             reuse => reuse,
         };
         if is_new && reuse == Reuse::Nothing {

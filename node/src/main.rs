@@ -16,6 +16,7 @@ use krake_node::commands::restore::{Restored, restore};
 use krake_node::commands::{admin_token, backup, gateway, rejoin, site_metrics};
 use krake_node::config::sources::{SYSTEM_FILE, file_of, keys};
 use krake_node::config::{Config, ConfigError, LogFormat};
+use krake_node::datadir::DataDir;
 use krake_node::membership::joining;
 use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::format::debug_fn;
@@ -44,6 +45,9 @@ struct Arguments {
 enum Command {
     /// Create a new federation with this site as its first member
     Init {
+        /// Do nothing if the data directory belongs to a federation, or has left one
+        #[arg(long)]
+        once: bool,
         /// Any configuration key, as --KEY VALUE
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,
@@ -61,6 +65,9 @@ enum Command {
     Join {
         /// The token, or @FILE to read it from a file
         token: String,
+        /// Do nothing if the data directory belongs to a federation
+        #[arg(long)]
+        once: bool,
         /// Any configuration key, as --KEY VALUE
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,
@@ -467,6 +474,50 @@ async fn run_gateway(file: Option<PathBuf>, flags: &[String], remove: bool) -> a
     gateway::run(&config).await
 }
 
+/// Whether the data directory belongs to a federation. If it does, this says so.
+fn is_member(config: &Config) -> anyhow::Result<bool> {
+    let membership = DataDir::open(&config.node.data_dir)?.membership()?;
+    if let Some((_, genesis)) = &membership {
+        say(format_args!(
+            "already a member of federation {}",
+            genesis.name
+        ));
+    }
+    Ok(membership.is_some())
+}
+
+async fn init(config: &Config, once: bool) -> anyhow::Result<()> {
+    if once && is_member(config)? {
+        return Ok(());
+    }
+    if once && let Some(at) = DataDir::left_at(&config.node.data_dir)? {
+        say(format_args!("this site left its federation at {at}"));
+        return Ok(());
+    }
+    let founded = joining::init(config).await?;
+    say(format_args!("federation {} created", founded.federation));
+    say(format_args!(
+        "admin token: {}",
+        founded.token_file.display()
+    ));
+    say(format_args!("{START}"));
+    Ok(())
+}
+
+async fn join(config: &Config, token: &str, once: bool) -> anyhow::Result<()> {
+    // A member may no longer have the file with its token.
+    if once && is_member(config)? {
+        return Ok(());
+    }
+    let name = joining::join(config, token_of(token)?.trim()).await?;
+    say(format_args!(
+        "joined federation {name} as site {}",
+        config.site.name
+    ));
+    say(format_args!("{START}"));
+    Ok(())
+}
+
 fn execute(arguments: Arguments) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(
@@ -477,25 +528,11 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     match arguments.command {
-        Command::Init { flags } => {
-            let config = load(arguments.config, &flags)?;
-            let founded = runtime.block_on(joining::init(&config))?;
-            say(format_args!("federation {} created", founded.federation));
-            say(format_args!(
-                "admin token: {}",
-                founded.token_file.display()
-            ));
-            say(format_args!("{START}"));
+        Command::Init { once, flags } => {
+            runtime.block_on(init(&load(arguments.config, &flags)?, once))?;
         }
-        Command::Join { token, flags } => {
-            let config = load(arguments.config, &flags)?;
-            let token = token_of(&token)?;
-            let name = runtime.block_on(joining::join(&config, token.trim()))?;
-            say(format_args!(
-                "joined federation {name} as site {}",
-                config.site.name
-            ));
-            say(format_args!("{START}"));
+        Command::Join { token, once, flags } => {
+            runtime.block_on(join(&load(arguments.config, &flags)?, &token, once))?;
         }
         Command::Leave(given) => runtime.block_on(take_out(arguments.config, &given))?,
         Command::AdminToken { flags } => {

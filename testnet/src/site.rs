@@ -342,6 +342,7 @@ impl Starter {
             host,
             port,
             directory: self.directory.cluster(name),
+            has_guard: true,
         };
         let first = cluster.start(tools, &self.programs.node)?;
         self.note_cluster(name, &[("cluster".to_owned(), first)])?;

@@ -56,17 +56,36 @@ impl Lab {
     /// Starts Kubernetes with containers on a machine. Its kubeconfig is `cluster/kubeconfig` in
     /// the home directory.
     pub fn start_cluster(&mut self, machine: &Machine) {
-        let cluster = Cluster {
-            name: machine.name.clone(),
-            host: machine.host,
-            port: 6443,
-            directory: machine.home.join("cluster"),
-        };
-        let first = cluster.start(&self.tools, &program("krake-node"));
-        let first = first.expect("the cluster starts");
-        self.clusters.push(first);
+        self.start_clusters(&[machine], true);
+    }
+
+    /// Starts a cluster on each machine at the same time, with the guard or without it.
+    pub fn start_clusters(&mut self, machines: &[&Machine], has_guard: bool) {
+        let mut started = Vec::new();
+        for machine in machines {
+            let cluster = Cluster {
+                name: machine.name.clone(),
+                host: machine.host,
+                port: 6443,
+                directory: machine.home.join("cluster"),
+                has_guard,
+            };
+            let first = cluster.start(&self.tools, &program("krake-node"));
+            let first = first.expect("the cluster starts");
+            self.clusters.push(first);
+            started.push((cluster, first));
+        }
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-        runtime.block_on(cluster.ready(first)).expect("the cluster");
+        for (cluster, first) in started {
+            runtime.block_on(cluster.ready(first)).expect("the cluster");
+        }
+    }
+
+    /// Imports the images of an archive into all clusters.
+    pub fn import_image(&self, archive: &Path) {
+        for first in &self.clusters {
+            containers::import_image(*first, archive).expect("the image can be imported");
+        }
     }
 }
 

@@ -29,6 +29,8 @@ pub struct Cluster {
     pub port: u16,
     /// The directory for its data, its `logs` and its `kubeconfig`, which works on the host.
     pub directory: PathBuf,
+    /// Whether it starts with the guard installed.
+    pub has_guard: bool,
 }
 
 impl Cluster {
@@ -54,6 +56,7 @@ impl Cluster {
             .envs([("PATH", PATH), ("SITE", &self.name), ("IMAGE", IMAGE)])
             .env("HOLDER", self.host.holder.pid.to_string())
             .env("ADDRESS", self.host.address().to_string())
+            .env("HAS_GUARD", self.has_guard.to_string())
             .env("PORT", self.port.to_string())
             .env("PODS", files::pod_addresses(self.host))
             .stdin(Stdio::null())

@@ -104,7 +104,7 @@ start coredns -conf Corefile
 await kubectl apply --server-side --force-conflicts --filename objects.json
 await busybox nslookup -type=a kubernetes.default.svc.cluster.local "$ADDRESS"
 # After a restart the API still has the old state of the pod, so ask the guard's container itself.
-await kubectl exec --namespace krake-guard deployment/krake-guard -- true
+! "$HAS_GUARD" || await kubectl exec --namespace krake-guard deployment/krake-guard -- true
 await kubectl get serviceaccount default
 touch ready
 

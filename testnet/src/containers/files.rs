@@ -26,7 +26,7 @@ pub(super) fn write(cluster: &Cluster) -> anyhow::Result<()> {
         ("pods.conflist", pod_network(cluster.host).to_string()),
         ("kubelet.json", kubelet(cluster.host).to_string()),
         ("Corefile", dns(cluster)),
-        ("objects.json", objects()?.to_string()),
+        ("objects.json", objects(cluster)?.to_string()),
     ];
     if !directory.join("kubeconfig").exists() {
         files.extend(credentials(cluster)?);
@@ -132,9 +132,17 @@ fn dns(cluster: &Cluster) -> String {
     )
 }
 
-/// The storage class, and the guard as operators install it. Its pod gets the program and its
-/// libraries from the machine, so that it always runs the current build.
-fn objects() -> anyhow::Result<Value> {
+fn objects(cluster: &Cluster) -> anyhow::Result<Value> {
+    let mut items = vec![crate::kube::storage_class()];
+    if cluster.has_guard {
+        items.extend(guard()?);
+    }
+    Ok(json!({"apiVersion": "v1", "kind": "List", "items": items}))
+}
+
+/// The guard as operators install it. Its pod gets the program and its libraries from the machine,
+/// so that it always runs the current build.
+fn guard() -> anyhow::Result<Vec<Value>> {
     let mounts = [
         ("program", "/run/krake", "/krake"),
         ("lib", "/lib", "/lib"),
@@ -159,6 +167,5 @@ fn objects() -> anyhow::Result<Value> {
     container["volumeMounts"] = mounts
         .map(|(name, _, to)| json!({"name": name, "mountPath": to, "readOnly": true}))
         .collect();
-    items.push(crate::kube::storage_class());
-    Ok(json!({"apiVersion": "v1", "kind": "List", "items": items}))
+    Ok(items)
 }

@@ -1,10 +1,8 @@
 # The guard stops applications with `failover.mode: exclusive` when their site's node is silent, so
 # that another site can start them. Each cluster needs one.
 #
-# It is the program krake-node in a container. Build an image for your registry from this file, and
-# name it below:
-#   FROM debian:trixie-slim
-#   COPY krake-node /usr/bin/krake-node
+# Its image is target/dist/krake-image-*.tar of packaging/build.sh. Load that into the cluster, or
+# push it to your registry and name it below. The Helm chart has the guard already.
 # Or run it on another machine than the node's: krake-node guard --kubeconfig FILE
 apiVersion: v1
 kind: Namespace
@@ -98,7 +96,7 @@ spec:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 15}
       containers:
         - name: guard
-          image: registry.example.org/krake-node:VERSION
+          image: localhost/krake-node:0.5.0
           command: [krake-node, guard, --listen=0.0.0.0:8080]
           readinessProbe:
             httpGet: {path: /readyz, port: 8080}

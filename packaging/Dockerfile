@@ -1,0 +1,16 @@
+# The same image as packaging/build.sh writes. In the root of the repository:
+#   docker build --file packaging/Dockerfile --tag localhost/krake-node:VERSION .
+FROM rust:1.95-bookworm AS build
+WORKDIR /source
+COPY . .
+RUN cargo build --locked --profile production --bin krake-node --bin krakectl \
+    && strip target/production/krake-node target/production/krakectl \
+    && packaging/image-root.sh target/production /image \
+    && chown 65532:65532 /image/var/lib/krake /image/run/krake
+
+FROM scratch
+COPY --from=build /image /
+USER 65532:65532
+ENV PATH=/usr/bin
+ENTRYPOINT ["krake-node"]
+CMD ["run"]

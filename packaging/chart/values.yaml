@@ -1,0 +1,69 @@
+# The keys of [site] in the node's configuration.
+site:
+  # Permanent, and unique in the federation.
+  name: ""
+  # operator: example.org
+  # location: {place: Oslo, country: "NO", grid_zone: NO1}
+
+# Set one of these three. They only matter until the site is a member.
+# Create a new federation:
+init: false
+# Join one, with the output of `krakectl token create`:
+invitation: ""
+# The same, from the key `invitation` of this Secret:
+invitationSecret: ""
+
+# The IPv4 address at which other sites and users reach the ports. Default: that of the pod's
+# machine.
+address: ""
+service:
+  # NodePort, or LoadBalancer, which needs `address`.
+  type: NodePort
+  annotations: {}
+# Each port has the same number in the pod, in the Service and outside.
+ports:
+  api: 30443
+  peers: 30444
+  gateway: 30445
+  # Only with gateway.zone:
+  http: 30480
+  tls: 30481
+  dns: 30453
+
+node:
+  # false stops the node, for commands such as `krake-node rejoin` in the gateway's container.
+  enabled: true
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+gateway:
+  enabled: true
+  # With a DNS zone, the gateway takes public traffic.
+  zone: ""
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+guard:
+  # Without a guard, the site takes no exclusive applications.
+  enabled: true
+
+# The keys of [[backends]] for this cluster, such as pod_security or namespaces.
+backend: {}
+# All other sections of the node's configuration, such as metrics: {carbon: 28, price: 0.09}.
+config: {}
+# A Secret whose keys appear as files in /etc/krake-secrets, such as tokens of metric sources.
+filesSecret: ""
+# More rules for the node's ClusterRole, for the kinds of your operators.
+extraRules: []
+
+persistence:
+  size: 4Gi
+  # Default: the cluster's default class.
+  storageClass: ""
+image:
+  repository: localhost/krake-node
+  # Default: the version of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+# For the pod of the node and the gateway.
+nodeSelector: {}
+tolerations: []

@@ -1,0 +1,34 @@
+#!/bin/sh
+# Creates the user and its directories, and restarts the services that run. It starts no others.
+set -e
+[ "$1" = configure ] || exit 0
+
+getent passwd krake >/dev/null ||
+  useradd --system --user-group --home-dir /var/lib/krake --shell /usr/sbin/nologin krake
+[ -e /var/lib/krake ] || install -d -o krake -g "$(id -g krake)" -m 700 /var/lib/krake
+[ -e /etc/krake ] || install -d /etc/krake
+# It is not a conffile: dpkg would ask at upgrades about the file that `krake-node setup` wrote.
+if [ ! -e /etc/krake/node.toml ] && [ ! -L /etc/krake/node.toml ]; then
+  install -m 644 /usr/share/krake/node.toml /etc/krake/node.toml
+  echo "next: sudo krake-node setup"
+fi
+
+for unit in krake-node.service krake-gateway.service; do
+  # The operator's unit stays, because it may allow something that the package's unit forbids.
+  if [ -f /etc/systemd/system/$unit ] && [ ! -L /etc/systemd/system/$unit ]; then
+    echo "/etc/systemd/system/$unit overrides the hardened unit of this package. To use that one:"
+    echo "  sudo mv /etc/systemd/system/$unit /etc/krake/$unit.old"
+    echo "  sudo systemctl reenable $unit && sudo systemctl restart $unit"
+  fi
+done
+
+if [ ! -d /run/systemd/system ]; then
+  echo "systemd is not running: start or restart 'krake-node run' yourself, as the user krake"
+  exit 0
+fi
+systemctl daemon-reload || true
+# One after the other, so that the new gateway gets its routes at once.
+for unit in krake-node.service krake-gateway.service; do
+  deb-systemd-invoke try-restart $unit ||
+    echo "$unit did not start again; 'journalctl -u $unit' says why" >&2
+done

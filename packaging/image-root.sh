@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Fills the directory $2 with the files of the container image: the programs in the directory $1,
+# and this machine's libraries and root certificates. The image has no shell.
+set -euo pipefail
+umask 022
+programs=$1 root=$2
+
+certificates=/etc/ssl/certs/ca-certificates.crt
+if [ ! -s $certificates ]; then
+  echo "error: $certificates is missing: install the package ca-certificates" >&2
+  exit 1
+fi
+install -D -m 644 $certificates "$root$certificates"
+install -D -t "$root/usr/bin" "$programs"/{krake-node,krakectl}
+for library in $(ldd "$root"/usr/bin/* | grep -o '/[^ ]* (0x' | cut -d' ' -f1 | sort -u); do
+  install -D "$library" "$root$library"
+done
+install -D -m 644 "$(dirname "$0")/../LICENSE" "$root/usr/share/doc/krake/copyright"
+for licence in /usr/share/doc/{libc6,libgcc-s1,ca-certificates}/copyright; do
+  [ ! -e "$licence" ] || install -D -m 644 "$licence" "$root$licence"
+done
+
+install -d "$root/etc/krake"
+install -d -m 700 "$root"/{var/lib,run}/krake
+echo 'krake:x:65532:65532::/var/lib/krake:/sbin/nologin' >"$root/etc/passwd"
+echo 'krake:x:65532:' >"$root/etc/group"
+cat >"$root/etc/krake/node.toml" <<'END'
+node.data_dir = "/var/lib/krake"
+api.socket = "/run/krake/api.sock"
+END

@@ -1,0 +1,84 @@
+//! System tests of everything that is released, packed from the programs of this build.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+mod chart;
+mod debian;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use krake_tests::{program, refused, run_within, succeeded};
+
+const SOON: Duration = Duration::from_secs(180);
+const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+fn build(programs: &Path, output: &Path) -> Command {
+    let mut build = Command::new(Path::new(REPOSITORY).join("packaging/build.sh"));
+    build.args(["--fast", "--programs"]).arg(programs);
+    build.arg("--output").arg(output);
+    build
+}
+
+/// The directory with the released files.
+fn dist() -> &'static Path {
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    BUILT.get_or_init(|| {
+        let output = Path::new(env!("CARGO_TARGET_TMPDIR")).join("dist");
+        let node = program("krake-node");
+        succeeded(&run_within(
+            &mut build(node.parent().unwrap(), &output),
+            SOON,
+        ));
+        output
+    })
+}
+
+/// The released file whose name begins like this.
+fn released(beginning: &str) -> PathBuf {
+    let mut files = std::fs::read_dir(dist()).unwrap().flatten();
+    let file = files.find(|file| file.file_name().to_string_lossy().starts_with(beginning));
+    file.unwrap_or_else(|| panic!("no file is named {beginning}…"))
+        .path()
+}
+
+/// The standard output of a command, which must succeed.
+fn stdout(command: &mut Command) -> String {
+    let output = run_within(command, SOON);
+    succeeded(&output);
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn every_file_has_a_checksum() {
+    let mut check = Command::new("sha256sum");
+    let checked = stdout(check.args(["--check", "SHA256SUMS"]).current_dir(dist()));
+    assert_eq!(checked.lines().count(), 5, "{checked}");
+    assert_eq!(std::fs::read_dir(dist()).unwrap().count(), 6);
+}
+
+#[test]
+fn the_archive_has_all_three_programs() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mut tar = Command::new("tar");
+    tar.args(["--strip-components=1", "-xf"])
+        .current_dir(&scratch);
+    stdout(tar.arg(released(&format!("krake-{VERSION}-linux-"))));
+    for name in ["krake-node", "krakectl", "krake-testnet"] {
+        let version = stdout(Command::new(scratch.path().join(name)).arg("--version"));
+        assert_eq!(version, format!("{name} {VERSION}\n"));
+    }
+}
+
+#[test]
+fn without_programs_nothing_is_written() {
+    let scratch = tempfile::tempdir().unwrap();
+    let output = scratch.path().join("dist");
+    refused(
+        &run_within(&mut build(scratch.path(), &output), SOON),
+        &["has no krake-node"],
+    );
+    assert!(!output.exists());
+}

@@ -1,16 +1,18 @@
 #!/usr/bin/env bash
 # Fills the directory $2 with the files of the container image: the programs in the directory $1,
-# and this machine's libraries and root certificates. The image has no shell.
+# this machine's libraries, and Mozilla's root certificates. The image has no shell.
 set -euo pipefail
 umask 022
 programs=$1 root=$2
 
-certificates=/etc/ssl/certs/ca-certificates.crt
-if [ ! -s $certificates ]; then
+# The machine's own bundle may also have certificates that its administrator has added.
+certificates=/usr/share/ca-certificates/mozilla
+if [ ! -d $certificates ]; then
   echo "error: $certificates is missing: install the package ca-certificates" >&2
   exit 1
 fi
-install -D -m 644 $certificates "$root$certificates"
+install -d "$root/etc/ssl/certs"
+awk 1 $certificates/*.crt >"$root/etc/ssl/certs/ca-certificates.crt"
 install -D -t "$root/usr/bin" "$programs"/{krake-node,krakectl}
 for library in $(ldd "$root"/usr/bin/* | grep -o '/[^ ]* (0x' | cut -d' ' -f1 | sort -u); do
   install -D "$library" "$root$library"

@@ -24,6 +24,8 @@ use crate::clock::{now, steady_now};
 use crate::formats;
 use crate::kinds::{is_cordoned, is_draining, spec_of};
 use crate::records::{self, GatewayRecord, NO_REPLICA};
+use crate::restart;
+use krake_owner::restart::RESTART_TIME;
 use krake_owner::world::{Liveness, World};
 
 /// What a node reports about a cluster that it has not asked yet.
@@ -174,6 +176,11 @@ impl World for Moment {
         liveness(&self.opinions, node, detect_after)
     }
 
+    fn is_restarting(&self, node: &NodeId) -> bool {
+        let stopped = self.committed.stopped.get(node);
+        stopped.is_some_and(|stopped| self.boot(node) <= *stopped)
+    }
+
     fn lost_after(&self, target: &Target) -> Duration {
         let mut sites = self.committed.sites.iter();
         let site = sites.find(|site| site.node == target.node);
@@ -245,6 +252,8 @@ pub struct Committed {
     formats: BTreeSet<String>,
     /// The nodes that read [`formats::EXCLUSIVE`].
     knows_leases: BTreeSet<NodeId>,
+    /// The last start that each node has ended in order.
+    stopped: BTreeMap<NodeId, u64>,
     definitions: Arc<Definitions>,
     /// How clients reach the node of each site.
     apis: Vec<(String, NodeApi)>,
@@ -333,6 +342,7 @@ impl Federation {
                 apis: nodes.iter().filter_map(api_of).collect(),
                 formats: formats::common(members.iter().map(|member| member.node), &nodes),
                 knows_leases: formats::readers(formats::EXCLUSIVE, &nodes),
+                stopped: nodes.iter().filter_map(restart::announced).collect(),
                 definitions: {
                     let new = metrics::definitions(&self.catalog, &self.genesis);
                     // The meta group changes for many reasons. What was computed with equal
@@ -453,6 +463,13 @@ impl Federation {
     pub fn is_unheard(&self, node: &NodeId) -> bool {
         let silence = self.network.opinions().silence.get(node).copied();
         silence.is_some_and(|silence| silence >= self.lost_after)
+    }
+
+    /// Whether a node has announced a restart, and its time for that is not over.
+    pub fn awaits_restart(&self, node: &NodeId) -> bool {
+        let moment = self.moment();
+        let silence = moment.opinions.silence.get(node);
+        moment.is_restarting(node) && silence.is_some_and(|silence| *silence < RESTART_TIME)
     }
 
     /// Which members this node hears, and which ones the others say that they hear.

@@ -418,7 +418,7 @@ fn site() -> Kind {
             Column::new(
                 "State",
                 ".status.state",
-                "The state of the site: Alive, Draining, Leaving, ReadOnly, Suspect, Lost, or Unknown until it is heard.",
+                "The state of the site: Alive, Draining, Leaving, ReadOnly, Restarting, Suspect, Lost, or Unknown until it is heard.",
             ),
             Column::new("Cordoned", ".spec.cordoned", CORDONED),
             Column::new(
@@ -562,7 +562,7 @@ fn node() -> Kind {
             Column::new(
                 "State",
                 ".status.state",
-                "The state of the node: Alive, ReadOnly, Suspect, Lost, or Unknown until it is heard.",
+                "The state of the node: Alive, ReadOnly, Restarting, Suspect, Lost, or Unknown until it is heard.",
             ),
             Column::new(
                 "Leads",

@@ -25,6 +25,7 @@ pub mod pods;
 pub mod quota;
 pub mod records;
 pub mod reload;
+mod restart;
 pub mod rpc;
 pub mod rpc_server;
 pub mod run;

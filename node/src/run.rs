@@ -10,6 +10,7 @@ use krake_consensus::DiskError;
 use krake_gossip::{Network, NetworkConfig};
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
 use krake_model::{AppKey, FederationId};
+use krake_owner::world::World as _;
 use krake_placement::spec::Defaults;
 use serde_json::json;
 use tokio::runtime::{Handle, Runtime};
@@ -38,6 +39,7 @@ use crate::owner::controller::Owner;
 use crate::pods::Pods;
 use crate::records::Departure;
 use crate::reload;
+use crate::restart;
 use crate::rpc::client::NetworkTransport;
 use crate::rpc_server::{NodeHandler, Services};
 use crate::site::agent::{Agent, SiteBackend};
@@ -52,6 +54,9 @@ use crate::traffic;
 
 /// How long a stopping node waits until other nodes lead its groups.
 const HAND_OVER_TIME: Duration = Duration::from_secs(3);
+
+/// How long a stopping node tries to announce its restart. Without a majority it cannot.
+const ANNOUNCE_TIME: Duration = Duration::from_secs(2);
 
 /// How long a stopping node waits for its catalog. A disk that hangs takes longer.
 const STOP_TIME: Duration = Duration::from_secs(5);
@@ -233,6 +238,9 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
     if let Ok(Some(departure)) = &result {
         node.store.tell_departed(&departure.site);
         tokio::time::sleep(FAREWELL_TIME).await;
+    }
+    if is_member {
+        announce_restart(&node.federation, boot).await;
     }
     let has_stopped = stop(&node, &config, is_member).await;
     if let Some(departure) = result? {
@@ -516,6 +524,18 @@ async fn wait(node: &mut Node, directory: &Path) -> anyhow::Result<Option<Depart
         }
     }
     Ok(None)
+}
+
+/// Tells the owners that this node stops in order, so that its applications wait for it.
+async fn announce_restart(federation: &Federation, boot: u64) {
+    // The reports have a higher number if this node's files were rolled back.
+    let boot = boot.max(federation.moment().boot(&federation.own));
+    let told = restart::announce(&federation.catalog, &federation.site, boot, ANNOUNCE_TIME);
+    if told.await.is_err() {
+        warn!(
+            "the restart could not be announced: this site's applications may fail over after failover.detectAfter"
+        );
+    }
 }
 
 /// Stops the API and the catalog. Returns `false` when the catalog has not stopped, and may still

@@ -11,6 +11,7 @@ use krake_placement::constraint::Constraint;
 use krake_placement::decide::SiteState;
 use krake_placement::near::set_latency;
 
+use crate::restart::liveness_of;
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp};
 
@@ -77,7 +78,7 @@ fn unreachable(
     world: &dyn World,
     target: &Target,
 ) -> Option<State> {
-    let liveness = world.liveness(&target.node, app.policy.detect_after);
+    let liveness = liveness_of(&app.policy, world, target);
     if liveness == Liveness::Lost {
         return Some(State::NodeLost);
     }

@@ -24,6 +24,7 @@ mod migration;
 mod phase;
 mod placement;
 mod plan;
+pub mod restart;
 mod restored;
 mod revisions;
 mod running;

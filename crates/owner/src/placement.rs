@@ -18,6 +18,7 @@ use crate::classify::classify;
 use crate::exchange::{self, must_wait};
 use crate::memory::HOLD_MS;
 use crate::migration::moved;
+use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
 use crate::{Memory, Step, StoredApp, affinity, leases, revisions};
@@ -139,9 +140,7 @@ fn sites_for(
         .copies()
         .filter(|copy| copy.role == CopyRole::Deleting)
         .map(|copy| &copy.target)
-        .filter(|target| {
-            waits || world.liveness(&target.node, app.policy.detect_after) != Liveness::Lost
-        })
+        .filter(|target| waits || liveness_of(&app.policy, world, target) != Liveness::Lost)
         .collect();
     let complete = |site: &SiteState| {
         let mut site = site.clone();
@@ -163,7 +162,7 @@ fn sites_for(
             site.refusals
                 .extend(leases::refusal(app, world, &site.target));
         }
-        let liveness = world.liveness(&site.target.node, app.policy.detect_after);
+        let liveness = liveness_of(&app.policy, world, &site.target);
         // An application that must not run twice may still run at a silent site, so it cannot leave
         // it.
         let may_go = prompt || !is_current || liveness == Liveness::Alive;

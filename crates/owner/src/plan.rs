@@ -13,6 +13,7 @@ use crate::deletion::plan_deletion;
 use crate::migration::{advance, next_check};
 use crate::phase::Phase;
 use crate::placement::plan_placement;
+use crate::restart::liveness_of;
 use crate::restored::recall;
 use crate::running::{needs_decision, plan_running};
 use crate::world::{Liveness, World};
@@ -63,13 +64,13 @@ pub fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
 /// When to check the silent sites of its copies again. Whether a site is lost follows from time and
 /// from what other members report, so no event at this node triggers the check.
 fn next_verdict(app: &StoredApp, world: &dyn World) -> Steady {
-    let waits = app.copies().filter_map(|copy| {
-        match world.liveness(&copy.target.node, app.policy.detect_after) {
-            Liveness::Alive => None,
-            Liveness::Suspect => Some(SUSPECT_CHECK_MS),
-            Liveness::Lost => Some(LOST_CHECK_MS),
-        }
-    });
+    let waits =
+        app.copies()
+            .filter_map(|copy| match liveness_of(&app.policy, world, &copy.target) {
+                Liveness::Alive => None,
+                Liveness::Suspect => Some(SUSPECT_CHECK_MS),
+                Liveness::Lost => Some(LOST_CHECK_MS),
+            });
     waits
         .min()
         .map_or(Steady::NEVER, |wait| world.steady().plus_millis(wait))

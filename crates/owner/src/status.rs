@@ -18,10 +18,13 @@ use krake_workload::jobs::runs_once;
 
 pub use self::events::{EventDraft, assign_event, status_events};
 use crate::migration::{Handover, handover};
+use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp, revisions};
 
+/// The message of a copy whose site would count as lost without the announcement of its node.
+const RESTARTING: &str = "its node is restarting, and has up to 2 minutes to come back";
 /// The reason of `Ready` and `Synced` while an earlier revision runs instead of the newest one.
 pub const ROLLED_BACK: &str = "RolledBack";
 /// The reason of `Ready` when all jobs of an application have ended.
@@ -418,7 +421,7 @@ fn copy_status(
         .copies
         .newest(inputs.app, &copy.target)
         .filter(|report| report.epoch == epoch || copy.role == CopyRole::Outgoing);
-    let lost = world.liveness(&copy.target.node, lost_after) == Liveness::Lost;
+    let lost = liveness_of(&inputs.app.policy, world, &copy.target) == Liveness::Lost;
     let old = inputs
         .before
         .copies
@@ -457,9 +460,12 @@ fn copy_status(
             String::new()
         };
         Some(format!("{}{waits}", if lost { LOST } else { SILENT }))
+    } else if is_awaited(&inputs.app.policy, world, &copy.target) {
+        Some(RESTARTING.to_owned())
     } else {
         let reported = reported.and_then(|report| report.message.clone());
-        reported.or_else(|| said.and_then(|said| said.message.clone()))
+        let said = said.and_then(|said| said.message.clone());
+        reported.or(said.filter(|said| said != RESTARTING))
     };
     let ready = match (unknown, reported, said) {
         (false, Some(report), _) => format!("{}/{}", report.ready, report.wanted),
@@ -569,7 +575,13 @@ fn phase_of_active(copy: &CopyStatus, unplaceable: Option<&DecisionRecord>) -> (
         None => format!("{text} at {}", copy.site),
     };
     match copy.state {
-        CopyState::Ready => (AppPhase::Running, format!("ready at {}", copy.site)),
+        CopyState::Ready => {
+            let text = match copy.message.as_deref() {
+                Some(RESTARTING) => detail("ready"),
+                _ => format!("ready at {}", copy.site),
+            };
+            (AppPhase::Running, text)
+        }
         CopyState::Pending | CopyState::Progressing => {
             (AppPhase::Progressing, detail("is starting"))
         }

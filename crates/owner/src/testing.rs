@@ -30,6 +30,8 @@ pub(crate) struct FakeWorld {
     pub(crate) sites: Vec<SiteState>,
     pub(crate) lost: BTreeSet<NodeId>,
     pub(crate) suspect: BTreeSet<NodeId>,
+    /// Nodes that have announced a restart, and how long they have been silent.
+    pub(crate) restarting: BTreeMap<NodeId, Duration>,
     pub(crate) left: BTreeSet<NodeId>,
     /// Nodes that do not know leases.
     pub(crate) old: BTreeSet<NodeId>,
@@ -53,14 +55,18 @@ impl World for FakeWorld {
     fn sites(&self) -> &[SiteState] {
         &self.sites
     }
-    fn liveness(&self, node: &NodeId, _: Duration) -> Liveness {
-        if self.lost.contains(node) {
+    fn liveness(&self, node: &NodeId, limit: Duration) -> Liveness {
+        let silence = self.restarting.get(node);
+        if self.lost.contains(node) || silence.is_some_and(|silence| *silence >= limit) {
             Liveness::Lost
-        } else if self.suspect.contains(node) {
+        } else if self.suspect.contains(node) || silence.is_some() {
             Liveness::Suspect
         } else {
             Liveness::Alive
         }
+    }
+    fn is_restarting(&self, node: &NodeId) -> bool {
+        self.restarting.contains_key(node)
     }
     fn lost_after(&self, _: &Target) -> Duration {
         self.lost_after
@@ -202,6 +208,7 @@ impl Play {
                     .collect(),
                 lost: BTreeSet::new(),
                 suspect: BTreeSet::new(),
+                restarting: BTreeMap::new(),
                 left: BTreeSet::new(),
                 old: BTreeSet::new(),
                 isolated: false,

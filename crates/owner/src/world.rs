@@ -39,6 +39,10 @@ pub trait World {
     fn sites(&self) -> &[SiteState];
     /// How the site of a node appears to an application that waits `detect_after`.
     fn liveness(&self, node: &NodeId, detect_after: Duration) -> Liveness;
+    /// Whether a node has announced that it stops in order, and has not reported since.
+    fn is_restarting(&self, _node: &NodeId) -> bool {
+        false
+    }
     /// How long the cluster of a backend may be silent before it counts as lost, by the wish of its
     /// operator. Applications may give it more time.
     fn lost_after(&self, target: &Target) -> Duration;

@@ -47,6 +47,8 @@ pub(super) fn shown_state(
 ) -> &'static str {
     if liveness == Liveness::Alive && !federation.network.has_heard(node) {
         UNKNOWN
+    } else if liveness != Liveness::Alive && federation.awaits_restart(node) {
+        "Restarting"
     } else {
         member_state(liveness, read_only)
     }

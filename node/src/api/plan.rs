@@ -13,6 +13,7 @@ use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
+use krake_owner::restart::liveness_of;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_placement::expose::entrances;
 use krake_placement::near::set_latency;
@@ -292,7 +293,7 @@ fn question(
         .iter()
         .cloned()
         .map(|mut site| {
-            let liveness = moment.liveness(&site.target.node, policy.detect_after);
+            let liveness = liveness_of(&policy, moment, &site.target);
             let is_current = current.as_ref() == Some(&site.target);
             site.lost = counts_as_lost(&policy, liveness, is_current);
             site

@@ -18,6 +18,7 @@ mod moves;
 mod open_files;
 mod operators;
 mod recovery;
+mod restart;
 mod stored;
 mod volumes;
 mod watch;

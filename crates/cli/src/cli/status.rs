@@ -69,6 +69,10 @@ fn site_finding(site: &SiteStatus) -> Finding {
             format!("{name} has not been heard yet"),
             "wait a moment; if it stays silent, start its node, or fix its network",
         ),
+        "Restarting" => Finding::new(
+            format!("{name} is restarting: its node was stopped in order"),
+            "start its node; most of its applications wait up to 2 minutes before they fail over",
+        ),
         "ReadOnly" => Finding::new(
             format!("{name} is read-only: its disk is full or hangs (see its log)"),
             "free space on the disk of its data directory; it then recovers by itself",

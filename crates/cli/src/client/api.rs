@@ -247,7 +247,7 @@ pub struct SiteStatus {
     pub name: String,
     /// Id of its node.
     pub node: String,
-    /// `Alive`, `Suspect` or `Lost`.
+    /// `Alive`, `Restarting`, `Suspect` or `Lost`.
     pub state: String,
     /// Addresses where other nodes reach it.
     #[serde(default)]

@@ -40,7 +40,10 @@ impl Site {
 
     /// Installs or upgrades the chart.
     fn helm(&self, flags: &str) {
-        let mut helm = self.command(helm(), "upgrade --install --reuse-values -n krake krake");
+        let mut helm = self.command(
+            helm(),
+            "upgrade --install --reset-then-reuse-values -n krake krake",
+        );
         helm.arg(released("krake-chart-"))
             .args(flags.split_whitespace());
         stdout(helm.env_remove("XDG_CACHE_HOME"));
@@ -253,6 +256,7 @@ fn three_clusters_federate_and_neither_an_upgrade_nor_a_deleted_pod_moves_anythi
             .then_some(())
     });
     stdout(&mut bodo.kubectl("delete secret welcome"));
+    // A pod that has joined and one that has founded the federation start differently.
     for site in [bodo, oslo] {
         let old = site.ready_after(&Value::Null);
         stdout(&mut site.kubectl("delete pod krake-0"));

@@ -9,6 +9,7 @@ pub mod guard;
 pub mod leave;
 pub mod rejoin;
 pub mod restore;
+pub mod setup;
 pub mod site_metrics;
 
 use std::time::Duration;

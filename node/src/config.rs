@@ -435,6 +435,11 @@ impl Config {
         for (key, value) in flags {
             set(&mut tree, key, value, &format!("flag --{key}"))?;
         }
+        Self::of(tree)
+    }
+
+    /// Reads and checks a tree of known keys.
+    pub(crate) fn of(tree: Table) -> Result<Self, ConfigError> {
         let config: Self = Value::Table(tree.clone())
             .try_into()
             .map_err(|e| ConfigError::Value(Box::new(e)))?;
@@ -625,7 +630,7 @@ mod tests {
                 .unwrap_err()
                 .to_string()
         };
-        assert!(error(&[]).contains("`site.name` is not set: name the configuration file"));
+        assert!(error(&[]).contains("`site.name` is not set: run `krake-node setup`"));
         assert!(error(&[("site.nmae", "x")]).contains("did you mean `site.name`?"));
         assert!(error(&[("site.name", "Bad_Name")]).contains("a-z"));
         let api = |key, value| error(&[("site.name", "a"), (key, value)]);

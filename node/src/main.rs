@@ -13,10 +13,11 @@ use krake_node::commands::backup::STREAM;
 use krake_node::commands::guard::guard;
 use krake_node::commands::leave::{Ask, Left, leave};
 use krake_node::commands::restore::{Restored, restore};
+use krake_node::commands::setup::{SetupArguments, setup};
 use krake_node::commands::{admin_token, backup, gateway, rejoin, site_metrics};
 use krake_node::config::sources::{SYSTEM_FILE, file_of, keys};
 use krake_node::config::{Config, ConfigError, LogFormat};
-use krake_node::membership::joining;
+use krake_node::membership::joining::{self, token_of};
 use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::format::debug_fn;
 
@@ -42,6 +43,15 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Ask a few questions, then found or join a federation and start the node
+    ///
+    /// Run it as root. It writes /etc/krake/node.toml, gives the files to the user krake, and starts
+    /// krake-node.service. With an administrator's kubeconfig, it creates the node's service account
+    /// and the guard in the cluster. With another --config, it sets up a node of the calling user,
+    /// and starts nothing.
+    ///
+    /// Each question has a flag. If the command fails or is interrupted, run it again.
+    Setup(Box<SetupArguments>),
     /// Create a new federation with this site as its first member
     Init {
         /// Any configuration key, as --KEY VALUE
@@ -217,25 +227,6 @@ enum ConfigCommand {
     Keys,
 }
 
-/// Size limit of a token file. A token has less than 1 KiB, but a wrong path may name any file.
-const TOKEN_BYTES_MAX: u64 = 64 * 1024;
-
-/// Reads a token argument: the token itself, or @FILE.
-fn token_of(given: &str) -> anyhow::Result<String> {
-    match given.strip_prefix('@') {
-        Some(path) => read_token(path)
-            .map_err(|error| anyhow::anyhow!("cannot read the token from {path}: {error}")),
-        None => Ok(given.to_owned()),
-    }
-}
-
-fn read_token(path: &str) -> std::io::Result<String> {
-    let mut text = String::new();
-    let file = std::fs::File::open(path)?;
-    std::io::Read::read_to_string(&mut std::io::Read::take(file, TOKEN_BYTES_MAX), &mut text)?;
-    Ok(text)
-}
-
 /// A configuration file, and keys with their values.
 type Given = (Option<PathBuf>, Vec<(String, String)>);
 
@@ -328,6 +319,10 @@ fn say(text: std::fmt::Arguments<'_>) {
     let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{text}\n"));
 }
 
+fn say_line(text: &str) {
+    say(format_args!("{text}"));
+}
+
 /// Prints a message to stderr.
 fn note(text: std::fmt::Arguments<'_>) {
     let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{text}\n"));
@@ -365,8 +360,7 @@ fn confirm(effect: &str) -> anyhow::Result<()> {
 async fn take_out(file: Option<PathBuf>, given: &LeaveArguments) -> anyhow::Result<()> {
     let config = load(file, &given.flags)?;
     let ask = (!given.yes).then_some(confirm as Ask);
-    let told = |text: &str| say(format_args!("{text}"));
-    let left = leave(&config, given.force, !given.no_wait, ask, told).await?;
+    let left = leave(&config, given.force, !given.no_wait, ask, say_line).await?;
     say_left(&config.site.name, &left);
     Ok(())
 }
@@ -449,6 +443,27 @@ async fn tell_metrics(file: Option<PathBuf>, given: &[String]) -> anyhow::Result
     Ok(())
 }
 
+async fn back_up(config: &Config, file: &Path) -> anyhow::Result<()> {
+    let saved = backup::save(config, file).await?;
+    let tell = if file == Path::new(STREAM) { note } else { say };
+    tell(format_args!(
+        "federation {}: {} records in {} groups, the newest of {}, {} KiB, to {}",
+        saved.federation,
+        saved.records,
+        saved.groups,
+        saved.newest,
+        saved.bytes.div_ceil(1024),
+        saved.path.display()
+    ));
+    if !saved.missing.is_empty() {
+        note(format_args!(
+            "the backup lacks {} groups that this node had not received yet: it can only be restored together with another backup that has them",
+            saved.missing.len()
+        ));
+    }
+    Ok(())
+}
+
 async fn restore_from(file: Option<PathBuf>, given: &[String]) -> anyhow::Result<()> {
     let (backups, flags) = split(given);
     let backups: Vec<PathBuf> = backups.iter().map(PathBuf::from).collect();
@@ -477,6 +492,7 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     match arguments.command {
+        Command::Setup(given) => runtime.block_on(setup(arguments.config, &given, say_line))?,
         Command::Init { flags } => {
             let config = load(arguments.config, &flags)?;
             let founded = runtime.block_on(joining::init(&config))?;
@@ -505,24 +521,7 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
         }
         Command::Metrics { given } => runtime.block_on(tell_metrics(arguments.config, &given))?,
         Command::Backup { file, flags } => {
-            let config = load(arguments.config, &flags)?;
-            let saved = runtime.block_on(backup::save(&config, &file))?;
-            let tell = if file == Path::new(STREAM) { note } else { say };
-            tell(format_args!(
-                "federation {}: {} records in {} groups, the newest of {}, {} KiB, to {}",
-                saved.federation,
-                saved.records,
-                saved.groups,
-                saved.newest,
-                saved.bytes.div_ceil(1024),
-                saved.path.display()
-            ));
-            if !saved.missing.is_empty() {
-                note(format_args!(
-                    "the backup lacks {} groups that this node had not received yet: it can only be restored together with another backup that has them",
-                    saved.missing.len()
-                ));
-            }
+            runtime.block_on(back_up(&load(arguments.config, &flags)?, &file))?;
         }
         Command::Restore { given } => runtime.block_on(restore_from(arguments.config, &given))?,
         Command::Rejoin { token, flags } => {

@@ -147,7 +147,7 @@ impl Config {
         if self.site.name.is_empty() {
             return invalid(
                 "site.name",
-                "is not set: name the configuration file (--config FILE or KRAKE_NODE_CONFIG), and give the site a name there, such as `dresden`".into(),
+                "is not set: run `krake-node setup`, or name the configuration file (--config FILE or KRAKE_NODE_CONFIG), and give the site a name there, such as `dresden`".into(),
             );
         }
         if !is_dns_label(&self.site.name) {

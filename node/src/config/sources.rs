@@ -158,7 +158,7 @@ pub fn file_of(named: Option<PathBuf>, system: &Path) -> Option<PathBuf> {
     named.or_else(|| is_there().then(|| system.to_owned()))
 }
 
-pub(super) fn read_file(path: &Path) -> Result<Table, ConfigError> {
+pub(crate) fn read_file(path: &Path) -> Result<Table, ConfigError> {
     let read = |source| ConfigError::Read {
         path: path.to_owned(),
         source,
@@ -268,7 +268,7 @@ fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
 }
 
 /// The value of a key such as `site.name`.
-pub(super) fn value_at<'a>(tree: &'a Table, key: &str) -> Option<&'a Value> {
+pub(crate) fn value_at<'a>(tree: &'a Table, key: &str) -> Option<&'a Value> {
     let (first, rest) = key
         .split_once('.')
         .map_or((key, None), |(first, rest)| (first, Some(rest)));
@@ -310,7 +310,7 @@ pub(super) fn key_of_variable(name: &str) -> Option<String> {
     (rest.contains("__") || is_section).then_some(key)
 }
 
-pub(super) fn set(
+pub(crate) fn set(
     tree: &mut Table,
     key: &str,
     text: &str,

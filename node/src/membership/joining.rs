@@ -217,12 +217,30 @@ fn request_of(
     }))
 }
 
-/// Joins the federation that an invitation is for; returns its name.
+/// Size limit of a token file. A token has less than 1 KiB, but a wrong path may name any file.
+const TOKEN_BYTES_MAX: u64 = 64 * 1024;
+
+/// Reads a token argument: the token itself, or @FILE.
 ///
 /// # Errors
-/// When the token is damaged, expired, used or revoked, when no contact answers, or when the data
-/// directory is in use or belongs to a federation.
-pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
+/// When the file cannot be read.
+pub fn token_of(given: &str) -> anyhow::Result<String> {
+    match given.strip_prefix('@') {
+        Some(path) => read_token(path)
+            .map_err(|error| anyhow::anyhow!("cannot read the token from {path}: {error}")),
+        None => Ok(given.to_owned()),
+    }
+}
+
+fn read_token(path: &str) -> std::io::Result<String> {
+    let mut text = String::new();
+    let file = std::fs::File::open(path)?;
+    std::io::Read::read_to_string(&mut std::io::Read::take(file, TOKEN_BYTES_MAX), &mut text)?;
+    Ok(text)
+}
+
+/// Opens a token, unless it is damaged or has expired long ago.
+pub(crate) fn invitation_of(token: &str) -> anyhow::Result<(SignedInvitation, Invitation)> {
     let signed: SignedInvitation = token.parse()?;
     let invitation = signed.open()?;
     if invitation.expires_at.plus_millis(CLOCK_WRONG_MS) < now() {
@@ -232,6 +250,16 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
             now()
         );
     }
+    Ok((signed, invitation))
+}
+
+/// Joins the federation that an invitation is for; returns its name.
+///
+/// # Errors
+/// When the token is damaged, expired, used or revoked, when no contact answers, or when the data
+/// directory is in use or belongs to a federation.
+pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
+    let (signed, invitation) = invitation_of(token)?;
     let data = DataDir::open(&config.node.data_dir)?;
     data.require_fresh()?;
     data.forget_departure()?;

@@ -7,3 +7,4 @@ mod federation;
 mod placement;
 mod restart;
 mod scheduler;
+mod setup;

@@ -1,0 +1,288 @@
+//! Prepares a cluster for a site: the node's service account with its kubeconfig, and the guard.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview};
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::rbac::v1::ClusterRole;
+use krake_driver::{BackendError, Code};
+use kube::Api;
+use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
+use kube::config::Kubeconfig;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::backend::client_of;
+use crate::cluster::{Cluster, call, write};
+
+const ROLES: &str = include_str!("../../../examples/cluster-role.yaml");
+const GUARD: &str = include_str!("../../../examples/guard.yaml");
+const NAMESPACE: &str = "krake";
+/// The name of the service account, and of the Secret with its token.
+const ACCOUNT: &str = "krake-node";
+/// The role without which a site does not work. The other one is for logs and shells.
+const NEEDED_ROLE: &str = "krake";
+/// How long the cluster's controller may take to issue the token.
+const TOKEN_TIME: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(100);
+const REVIEWS_AT_ONCE: usize = 8;
+
+/// Access to one cluster of a kubeconfig.
+pub struct Installer {
+    cluster: Cluster,
+    /// The context's entries of the kubeconfig, with the contents of the files that they name.
+    server: Value,
+    user: Value,
+}
+
+impl std::fmt::Debug for Installer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Installer").finish_non_exhaustive()
+    }
+}
+
+fn unusable(path: &Path, why: impl std::fmt::Display) -> BackendError {
+    let text = format!("{} cannot be used: {why}", path.display());
+    BackendError::new(Code::Invalid, text)
+}
+
+fn documents<T: DeserializeOwned>(text: &str) -> Vec<T> {
+    serde_saphyr::from_multiple(text).expect("a test reads the manifests of this program")
+}
+
+/// The node's roles, its service account, and the bindings between them.
+fn account() -> Vec<Value> {
+    let metadata = json!({"name": ACCOUNT, "namespace": NAMESPACE});
+    let mut token = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata,
+        "type": "kubernetes.io/service-account-token"});
+    token["metadata"]["annotations"] = json!({"kubernetes.io/service-account.name": ACCOUNT});
+    let mut objects = vec![
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}}),
+        json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata}),
+        token,
+    ];
+    for role in documents::<Value>(ROLES) {
+        let name = &role["metadata"]["name"];
+        let binding = json!({
+            "apiVersion": role["apiVersion"], "kind": "ClusterRoleBinding", "metadata": {"name": name},
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name},
+            "subjects": [{"kind": "ServiceAccount", "name": ACCOUNT, "namespace": NAMESPACE}],
+        });
+        objects.extend([role, binding]);
+    }
+    objects
+}
+
+fn guard(image: &str) -> Vec<Value> {
+    let mut objects = documents::<Value>(GUARD);
+    for object in &mut objects {
+        if let Some(named) = object.pointer_mut("/spec/template/spec/containers/0/image") {
+            *named = image.into();
+        }
+    }
+    objects
+}
+
+fn right(verb: &str, group: &str, resource: &str) -> ResourceAttributes {
+    let (resource, part) = resource.split_once('/').unwrap_or((resource, ""));
+    ResourceAttributes {
+        verb: Some(verb.to_owned()),
+        group: Some(group.to_owned()),
+        resource: Some(resource.to_owned()),
+        subresource: Some(part.to_owned()),
+        ..ResourceAttributes::default()
+    }
+}
+
+/// Each right that the node needs, with its name for people.
+fn needed_rights() -> Vec<(String, ResourceAttributes)> {
+    let roles = documents::<ClusterRole>(ROLES).into_iter();
+    let roles = roles.filter(|role| role.metadata.name.as_deref() == Some(NEEDED_ROLE));
+    let mut rights = Vec::new();
+    for rule in roles.flat_map(|role| role.rules).flatten() {
+        for group in rule.api_groups.iter().flatten() {
+            for resource in rule.resources.iter().flatten() {
+                let name = format!("{resource}.{group}");
+                let name = name.trim_end_matches('.');
+                let verbs = rule.verbs.iter();
+                rights.extend(
+                    verbs.map(|verb| (format!("{verb} {name}"), right(verb, group, resource))),
+                );
+            }
+        }
+    }
+    rights
+}
+
+/// The `field` of the entry with this name in a list of a kubeconfig. The contents of files replace
+/// their paths, because the node's user may not be able to read them.
+fn entry(list: &Value, name: &Value, field: &str) -> Result<Value, String> {
+    let mut entries = list.as_array().into_iter().flatten();
+    let found = entries.find(|entry| entry["name"] == *name);
+    let found = found.and_then(|entry| entry[field].as_object());
+    let mut entry = found.cloned().unwrap_or_default();
+    for key in ["certificate-authority", "client-certificate", "client-key"] {
+        let data = format!("{key}-data");
+        if let Some(Value::String(path)) = entry.remove(key)
+            && !entry.contains_key(&data)
+        {
+            let bytes = std::fs::read(&path).map_err(|error| format!("{path}: {error}"))?;
+            entry.insert(data, STANDARD.encode(bytes).into());
+        }
+    }
+    Ok(entry.into())
+}
+
+impl Installer {
+    /// The names of the contexts in a kubeconfig, and the current one.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn contexts(path: &Path) -> Result<(Vec<String>, Option<String>), BackendError> {
+        let file = Kubeconfig::read_from(path).map_err(|error| unusable(path, error))?;
+        let names = file.contexts.into_iter().map(|context| context.name);
+        Ok((names.collect(), file.current_context))
+    }
+
+    /// Reads a kubeconfig. The cluster need not answer yet.
+    ///
+    /// # Errors
+    /// When the kubeconfig cannot be read or used.
+    pub async fn new(path: &Path, context: &str) -> Result<Self, BackendError> {
+        let (client, _) = client_of(Some(path), Some(context.to_owned()), None).await?;
+        let file = json!(Kubeconfig::read_from(path).map_err(|error| unusable(path, error))?);
+        let read = |list: &str, name: &Value, field: &str| {
+            entry(&file[list], name, field).map_err(|error| unusable(path, error))
+        };
+        let context = read("contexts", &context.into(), "context")?;
+        Ok(Self {
+            cluster: Cluster::new(client),
+            server: read("clusters", &context["cluster"], "cluster")?,
+            user: read("users", &context["user"], "user")?,
+        })
+    }
+
+    /// The URL of the cluster's API.
+    pub fn url(&self) -> &str {
+        self.server["server"].as_str().unwrap_or_default()
+    }
+
+    async fn may(&self, right: ResourceAttributes) -> Result<bool, BackendError> {
+        let mut review = SelfSubjectAccessReview::default();
+        review.spec.resource_attributes = Some(right);
+        let api = Api::<SelfSubjectAccessReview>::all(self.cluster.client.clone());
+        let what = format!("asking {} for the user's rights", self.url());
+        let answer = call(&what, api.create(&PostParams::default(), &review)).await?;
+        Ok(answer.status.is_some_and(|status| status.allowed))
+    }
+
+    /// Whether the kubeconfig's user may do everything.
+    ///
+    /// # Errors
+    /// When the cluster does not answer, or refuses the credentials.
+    pub async fn is_administrator(&self) -> Result<bool, BackendError> {
+        self.may(right("*", "*", "*")).await
+    }
+
+    /// The rights that the node needs and the kubeconfig's user lacks.
+    ///
+    /// # Errors
+    /// When the cluster does not answer, or refuses the credentials.
+    pub async fn missing_rights(&self) -> Result<Vec<String>, BackendError> {
+        let reviews = stream::iter(needed_rights()).map(async |(name, right)| {
+            Ok::<_, BackendError>((!self.may(right).await?).then_some(name))
+        });
+        let missing: Vec<_> = reviews.buffered(REVIEWS_AT_ONCE).try_collect().await?;
+        Ok(missing.into_iter().flatten().collect())
+    }
+
+    /// A kubeconfig with only this cluster and this user.
+    pub fn kubeconfig(&self) -> String {
+        self.kubeconfig_of(&self.user)
+    }
+
+    fn kubeconfig_of(&self, user: &Value) -> String {
+        let file = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "site",
+            "clusters": [{"name": "site", "cluster": self.server}],
+            "users": [{"name": ACCOUNT, "user": user}],
+            "contexts": [{"name": "site", "context": {"cluster": "site", "user": ACCOUNT}}],
+        });
+        serde_saphyr::to_string(&file).unwrap_or_else(|_| file.to_string())
+    }
+
+    /// Creates the node's service account, and the guard if it has an image. Returns the account's
+    /// kubeconfig. It may be called again, and overwrites no field that others have set.
+    ///
+    /// # Errors
+    /// When the cluster refuses an object, or issues no token.
+    pub async fn install(&self, guard_image: Option<&str>) -> Result<String, BackendError> {
+        let mut objects = account();
+        objects.extend(guard_image.map(guard).unwrap_or_default());
+        let params = PatchParams::apply("krake-setup");
+        // This finds conflicts before anything changes. A dry run of the other objects would need
+        // their namespaces.
+        let is_global = |object: &&Value| object["metadata"]["namespace"].is_null();
+        for object in objects.iter().filter(is_global) {
+            self.apply(object, &params.clone().dry_run()).await?;
+        }
+        for object in &objects {
+            self.apply(object, &params).await?;
+        }
+        Ok(self.kubeconfig_of(&json!({"token": self.token().await?})))
+    }
+
+    async fn apply(&self, object: &Value, params: &PatchParams) -> Result<(), BackendError> {
+        let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str);
+        let [version, kind, name] =
+            ["/apiVersion", "/kind", "/metadata/name"].map(|at| text(at).unwrap_or_default());
+        let (resource, _) = self.cluster.resource(version, kind).await?;
+        let client = self.cluster.client.clone();
+        let api: Api<DynamicObject> = match text("/metadata/namespace") {
+            Some(namespace) => Api::namespaced_with(client, namespace, &resource),
+            None => Api::all_with(client, &resource),
+        };
+        let what = format!("applying the {kind} {name}");
+        let applied = write(&what, api.patch(name, params, &Patch::Apply(object))).await;
+        applied.map(drop).map_err(|mut error| {
+            if error.message.contains("conflict") {
+                error.message += ". The cluster has another version of it: delete that, or give a kubeconfig of the account that uses it";
+            }
+            error
+        })
+    }
+
+    async fn token(&self) -> Result<String, BackendError> {
+        let api = Api::<Secret>::namespaced(self.cluster.client.clone(), NAMESPACE);
+        let begun = Instant::now();
+        while begun.elapsed() < TOKEN_TIME {
+            let secret = call("reading the account's token", api.get(ACCOUNT)).await?;
+            if let Some(token) = secret.data.unwrap_or_default().get("token") {
+                return Ok(String::from_utf8_lossy(&token.0).into_owned());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        let text = format!(
+            "the cluster has put no token into the Secret {NAMESPACE}/{ACCOUNT}: check that its controller manager runs"
+        );
+        Err(BackendError::new(Code::Busy, text))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_manifests_of_the_examples_are_understood() {
+        let is_binding = |object: &&Value| object["kind"] == "ClusterRoleBinding";
+        assert_eq!(account().iter().filter(is_binding).count(), 2);
+        assert!(json!(guard("mine:1")).to_string().contains("\"mine:1\""));
+        let rights = needed_rights();
+        assert!(rights.iter().any(|(name, _)| name == "list nodes"));
+    }
+}

@@ -1,0 +1,94 @@
+//! The flags of `setup`: one for each question. The doc comments are the help texts.
+
+use std::path::PathBuf;
+
+/// Arguments of `setup`.
+#[derive(Debug, clap::Args)]
+pub struct SetupArguments {
+    /// Join a federation with this token from `krakectl token create`, or @FILE
+    #[arg(long, value_name = "TOKEN", conflicts_with = "found")]
+    pub(super) join: Option<String>,
+    /// Found a new federation with this name
+    #[arg(long, value_name = "NAME")]
+    pub(super) found: Option<String>,
+    /// Name of the site: permanent, and unique in the federation
+    #[arg(long)]
+    pub(super) name: Option<String>,
+    /// Organisation that operates the site
+    #[arg(long)]
+    pub(super) operator: Option<String>,
+    /// City of the site
+    #[arg(long)]
+    pub(super) place: Option<String>,
+    /// Country of the site, such as NO
+    #[arg(long)]
+    pub(super) country: Option<String>,
+    /// Zone of the electricity grid, such as NO1
+    #[arg(long, value_name = "ZONE")]
+    pub(super) grid_zone: Option<String>,
+    /// Where other sites reach this node, over TCP and UDP
+    #[arg(long, value_name = "IP[:PORT]")]
+    pub(super) address: Option<String>,
+    /// What runs the applications: kubernetes, openstack, vsphere, or none
+    #[arg(long, value_name = "KIND")]
+    pub(super) backend: Option<String>,
+    /// Accept the proposal for each question that has no flag, and skip the confirmation
+    #[arg(long, short)]
+    pub(super) yes: bool,
+    /// Data directory, with --config [default: krake-data beside the configuration]
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(super) data_dir: Option<PathBuf>,
+    /// Write another key to the configuration, such as metrics.carbon=28; repeatable
+    #[arg(long, value_name = "KEY=VALUE")]
+    pub(super) set: Vec<String>,
+
+    /// Kubeconfig of an administrator, or of an account that has the node's rights
+    #[arg(long, value_name = "FILE", help_heading = "Kubernetes")]
+    pub(super) kubeconfig: Option<String>,
+    /// Context in the kubeconfig, if it has several
+    #[arg(long, help_heading = "Kubernetes")]
+    pub(super) context: Option<String>,
+    /// Image of the guard, which the cluster must have or be able to pull, or `none`
+    #[arg(long, value_name = "IMAGE", help_heading = "Kubernetes")]
+    pub(super) guard_image: Option<String>,
+
+    /// The clouds.yaml with the node's credentials
+    #[arg(long, value_name = "FILE", help_heading = "OpenStack")]
+    pub(super) clouds_file: Option<String>,
+    /// Entry of that file; empty if it has only one
+    #[arg(long, help_heading = "OpenStack")]
+    pub(super) cloud: Option<String>,
+    /// Network of the machines
+    #[arg(long, help_heading = "OpenStack")]
+    pub(super) network: Option<String>,
+
+    /// URL of the vCenter
+    #[arg(long, help_heading = "vSphere")]
+    pub(super) url: Option<String>,
+    /// Account of the node
+    #[arg(long, help_heading = "vSphere")]
+    pub(super) username: Option<String>,
+    /// File with its password
+    #[arg(long, value_name = "FILE", help_heading = "vSphere")]
+    pub(super) password_file: Option<String>,
+    /// File with the CA of the vCenter; empty for those of the system
+    #[arg(long, value_name = "FILE", help_heading = "vSphere")]
+    pub(super) ca_file: Option<String>,
+    /// Inventory path of the folder for machines
+    #[arg(long, value_name = "PATH", help_heading = "vSphere")]
+    pub(super) folder: Option<String>,
+    /// Inventory path of the resource pool
+    #[arg(long, value_name = "PATH", help_heading = "vSphere")]
+    pub(super) resource_pool: Option<String>,
+    /// Inventory path of the datastore
+    #[arg(long, value_name = "PATH", help_heading = "vSphere")]
+    pub(super) datastore: Option<String>,
+
+    /// Images or templates by the names that manifests use, separated by commas
+    #[arg(
+        long,
+        value_name = "NAME=IMAGE",
+        help_heading = "OpenStack and vSphere"
+    )]
+    pub(super) images: Option<String>,
+}

@@ -1,0 +1,135 @@
+//! The questions about a Kubernetes cluster, and its preparation.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{bail, ensure};
+use krake_k8s_driver::Installer;
+
+use super::arguments::SetupArguments;
+use super::dialogue::{Dialogue, Question};
+use super::files::Files;
+use super::guesses;
+
+const IMAGE: &str = concat!("localhost/krake-node:", env!("CARGO_PKG_VERSION"));
+/// How many missing rights an error names.
+const RIGHTS_SHOWN: usize = 5;
+
+/// A cluster that has answered.
+pub(super) struct Cluster {
+    installer: Installer,
+    access: Access,
+}
+
+enum Access {
+    /// The node gets an account of its own.
+    Administrator { guard_image: Option<String> },
+    /// The node gets a copy of the kubeconfig.
+    Sufficient,
+}
+
+/// Returns the cluster, and whether the kubeconfig is an administrator's.
+async fn connect(path: &Path, context: &str) -> anyhow::Result<(Installer, bool)> {
+    let installer = Installer::new(path, context).await?;
+    if installer.is_administrator().await? {
+        return Ok((installer, true));
+    }
+    let missing = installer.missing_rights().await?;
+    if !missing.is_empty() {
+        bail!(
+            "the user of {} is no administrator of {}, and lacks {} rights that the node needs, such as: {}. Give an administrator's kubeconfig, or have the roles of cluster-role.yaml bound to this user",
+            path.display(),
+            installer.url(),
+            missing.len(),
+            missing[..missing.len().min(RIGHTS_SHOWN)].join(", ")
+        );
+    }
+    Ok((installer, false))
+}
+
+fn ask_kubeconfig(
+    dialogue: &mut Dialogue,
+    given: &SetupArguments,
+) -> anyhow::Result<(PathBuf, String)> {
+    let text = "Kubeconfig of the cluster's administrator";
+    let question = Question::new(text, "--kubeconfig", given.kubeconfig.as_deref());
+    let (path, names, current) =
+        dialogue.ask(&question.proposing(guesses::kubeconfig()), |path| {
+            let (names, current) = Installer::contexts(Path::new(path))?;
+            ensure!(
+                !names.is_empty(),
+                "{path} has no context: is it a kubeconfig?"
+            );
+            Ok((PathBuf::from(path), names, current))
+        })?;
+    let only = Some(names[0].as_str()).filter(|_| names.len() == 1);
+    let listed = names.join(", ");
+    let text = format!("Context ({listed})");
+    let question = Question::new(&text, "--context", given.context.as_deref().or(only));
+    let context = dialogue.ask(&question.proposing(current), |name| {
+        let is_known = names.iter().any(|known| known == name);
+        ensure!(is_known, "the kubeconfig has these contexts: {listed}");
+        Ok(name.to_owned())
+    })?;
+    Ok((path, context))
+}
+
+impl Cluster {
+    pub(super) async fn ask(
+        dialogue: &mut Dialogue,
+        given: &SetupArguments,
+        files: &Files<'_>,
+    ) -> anyhow::Result<Self> {
+        files.require_no_kubeconfig()?;
+        let questions = async |dialogue: &mut Dialogue| {
+            let (path, context) = ask_kubeconfig(dialogue, given)?;
+            Ok(connect(&path, &context).await)
+        };
+        let (installer, is_administrator) = dialogue.repeat(questions).await?;
+        let image = given.guard_image.as_deref();
+        let access = if is_administrator {
+            let text = "Image of the guard for exclusive applications, or `none`";
+            let question = Question::new(text, "--guard-image", image).proposing(Some(IMAGE));
+            let guard_image = dialogue.ask(&question, |image| {
+                let is_name = !image.is_empty() && !image.contains(char::is_whitespace);
+                ensure!(is_name, "write an image, such as {IMAGE}, or `none`");
+                Ok((image != "none").then(|| image.to_owned()))
+            })?;
+            Access::Administrator { guard_image }
+        } else {
+            ensure!(
+                image.is_none_or(|image| image == "none"),
+                "--guard-image: only an administrator of the cluster can install the guard"
+            );
+            Access::Sufficient
+        };
+        Ok(Self { installer, access })
+    }
+
+    /// What [`Self::prepare`] will change in the cluster.
+    pub(super) fn changes(&self) -> Option<String> {
+        let Access::Administrator { guard_image } = &self.access else {
+            return None;
+        };
+        let guard = guard_image.as_ref().map_or("", |_| " and the guard");
+        let url = self.installer.url();
+        Some(format!(
+            "create the node's service account{guard} in the cluster at {url}"
+        ))
+    }
+
+    /// Returns the node's kubeconfig.
+    pub(super) async fn prepare(&self, say: fn(&str)) -> anyhow::Result<String> {
+        let Access::Administrator { guard_image } = &self.access else {
+            say("the node uses the given credentials; only an administrator can install the guard");
+            return Ok(self.installer.kubeconfig());
+        };
+        let kubeconfig = self.installer.install(guard_image.as_deref()).await?;
+        say("the cluster has the service account krake/krake-node");
+        if let Some(image) = guard_image {
+            say(&format!(
+                "the cluster has the guard, which starts when the image {image} is loaded or pulled"
+            ));
+        }
+        Ok(kubeconfig)
+    }
+}

@@ -1,0 +1,223 @@
+//! The questions about the site and its federation, and the configuration that the answers make.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use krake_gateway::config::outward;
+use krake_model::ids::{LABEL_FORM, is_dns_label};
+use toml::{Table, Value};
+
+use super::arguments::SetupArguments;
+use super::dialogue::{Dialogue, Question};
+use super::guesses;
+use super::machine::{Machine, SYSTEM_SOCKET, check_api, check_peer_ports};
+use crate::config::Config;
+use crate::config::sources::{set, value_at};
+use crate::membership::joining::{invitation_of, token_of};
+
+const PEER_PORT: u16 = 7444;
+const HEADER: &str = "# Written by krake-node setup. `krake-node config keys` lists all keys.\n\n";
+
+/// How the site becomes a member.
+pub(super) enum Entry {
+    /// It founds a federation with this name.
+    Found(String),
+    Join {
+        token: String,
+        /// The only site that the invitation admits.
+        site: Option<String>,
+    },
+}
+
+/// The configuration so far.
+#[derive(Clone)]
+pub(super) struct Draft(Table);
+
+impl Draft {
+    pub(super) fn new(machine: &Machine, given: &SetupArguments) -> anyhow::Result<Self> {
+        let mut draft = Self(Table::new());
+        let data = given.data_dir.as_ref();
+        let data = data.unwrap_or(&machine.default_data_directory);
+        draft.put("node.data_dir", data.display().to_string())?;
+        if machine.is_system() {
+            draft.put("api.socket", SYSTEM_SOCKET)?;
+        }
+        for pair in &given.set {
+            let (key, value) = pair
+                .split_once('=')
+                .with_context(|| format!("--set {pair}: write KEY=VALUE"))?;
+            set(&mut draft.0, key, value, "flag --set")?;
+        }
+        let data = std::path::absolute(draft.data_directory())?;
+        draft.put("node.data_dir", data.display().to_string())?;
+        // Errors in these keys must not look like those of an answer.
+        let mut named = draft.clone();
+        named.put("site.name", "site")?;
+        check_api(&named.config()?)?;
+        Ok(draft)
+    }
+
+    pub(super) fn put(&mut self, key: &str, value: impl Into<Value>) -> anyhow::Result<()> {
+        Ok(set(&mut self.0, key, &value.into().to_string(), "setup")?)
+    }
+
+    /// Takes a value if the configuration is valid with it. An empty one is left out.
+    fn try_put(&mut self, key: &str, value: &str) -> anyhow::Result<()> {
+        if !value.is_empty() {
+            let mut changed = self.clone();
+            changed.put(key, value)?;
+            changed.config()?;
+            *self = changed;
+        }
+        Ok(())
+    }
+
+    pub(super) fn data_directory(&self) -> PathBuf {
+        let path = value_at(&self.0, "node.data_dir").and_then(Value::as_str);
+        path.unwrap_or_default().into()
+    }
+
+    pub(super) fn config(&self) -> anyhow::Result<Config> {
+        Ok(Config::of(self.0.clone())?)
+    }
+
+    pub(super) fn text(&self) -> anyhow::Result<String> {
+        Ok(format!("{HEADER}{}", toml::to_string(&self.0)?))
+    }
+}
+
+fn join_with(answer: &str) -> anyhow::Result<Entry> {
+    let token = token_of(answer)?.trim().to_owned();
+    let (_, invitation) = invitation_of(&token)?;
+    let site = invitation.site;
+    Ok(Entry::Join { token, site })
+}
+
+pub(super) fn ask_entry(dialogue: &mut Dialogue, given: &SetupArguments) -> anyhow::Result<Entry> {
+    if given.found.is_none() {
+        if given.join.is_none() && !dialogue.is_interactive() {
+            bail!("give --join TOKEN to join a federation, or --found NAME to found one");
+        }
+        let text = "Invitation (token or @FILE), or `new` to found a federation";
+        let question = Question::new(text, "--join", given.join.as_deref());
+        let joins = dialogue.ask(&question, |answer| match answer {
+            "new" if given.join.is_none() => Ok(None),
+            token => join_with(token).map(Some),
+        })?;
+        if let Some(entry) = joins {
+            return Ok(entry);
+        }
+    }
+    let question = Question::new("Name of the federation", "--found", given.found.as_deref());
+    dialogue.ask(&question.proposing(Some("krake")), |name| {
+        ensure!(!name.is_empty(), "the federation needs a name");
+        Ok(Entry::Found(name.to_owned()))
+    })
+}
+
+pub(super) fn ask_site(
+    dialogue: &mut Dialogue,
+    given: &SetupArguments,
+    entry: &Entry,
+    draft: &mut Draft,
+) -> anyhow::Result<()> {
+    let invited = match entry {
+        Entry::Join { site, .. } => site.clone(),
+        Entry::Found(_) => None,
+    };
+    let (host, domain) = guesses::host();
+    let question = Question::new("Name of this site", "--name", given.name.as_deref());
+    let name = dialogue.ask(&question.proposing(invited.clone().or(host)), |name| {
+        ensure!(is_dns_label(name), "`{name}` is not a site name: {LABEL_FORM}");
+        if let Some(invited) = invited.as_ref().filter(|invited| *invited != name) {
+            bail!(
+                "the invitation is for the site `{invited}`: use that name, or get another one with `krakectl token create --site {name}`"
+            );
+        }
+        draft.try_put("site.name", name)?;
+        Ok(name.to_owned())
+    })?;
+    if let Entry::Found(federation) = entry {
+        draft.try_put("federation.name", federation)?;
+    }
+    let text = "Organisation that operates it";
+    let question = Question::new(text, "--operator", given.operator.as_deref());
+    dialogue.ask(&question.proposing(domain.or(Some(name))), |operator| {
+        draft.try_put("site.operator", operator)
+    })?;
+    let (city, country) = guesses::place().unwrap_or_default();
+    let question = Question::new("City", "--place", given.place.as_deref());
+    dialogue.ask(&question.proposing(Some(city)), |place| {
+        draft.try_put("site.location.place", place)
+    })?;
+    let question = Question::new("Country, such as NO", "--country", given.country.as_deref());
+    dialogue.ask(&question.proposing(Some(country)), |code| {
+        let is_code = code.len() == 2 && code.chars().all(|c| c.is_ascii_alphabetic());
+        ensure!(
+            is_code || code.is_empty(),
+            "write the two letters of ISO 3166, such as NO"
+        );
+        draft.try_put("site.location.country", &code.to_uppercase())
+    })?;
+    let text = "Zone of the electricity grid, such as NO1";
+    let question = Question::new(text, "--grid-zone", given.grid_zone.as_deref());
+    dialogue.ask(&question.proposing(Some("")), |zone| {
+        draft.try_put("site.location.grid_zone", zone)
+    })
+}
+
+/// The address for other sites, and that at which the node listens. The first may be a router's.
+fn addresses(answer: &str) -> anyhow::Result<(SocketAddr, SocketAddr)> {
+    let with_port = |ip| SocketAddr::new(ip, PEER_PORT);
+    let told = answer.parse().or_else(|_| answer.parse().map(with_port));
+    let told = told.map_err(|_| {
+        anyhow!("write IP or IP:PORT, such as 203.0.113.7:{PEER_PORT}; names are not looked up")
+    })?;
+    let own = match told.ip() {
+        ip if ip.is_loopback() => ip,
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    Ok((told, SocketAddr::new(own, told.port())))
+}
+
+pub(super) fn ask_address(
+    dialogue: &mut Dialogue,
+    given: &SetupArguments,
+    draft: &mut Draft,
+) -> anyhow::Result<()> {
+    let own = outward((Ipv4Addr::UNSPECIFIED, PEER_PORT).into());
+    let proposal = (!own.ip().is_loopback()).then(|| own.to_string());
+    let text = "Address at which other sites reach this node";
+    let question = Question::new(text, "--address", given.address.as_deref());
+    *draft = dialogue.ask(&question.proposing(proposal), |answer| {
+        let (told, listen) = addresses(answer)?;
+        let mut changed = draft.clone();
+        changed.put("peers.advertise", vec![told.to_string()])?;
+        if value_at(&changed.0, "peers.listen").is_none() {
+            changed.put("peers.listen", vec![listen.to_string()])?;
+        }
+        check_peer_ports(&changed.config()?)?;
+        Ok(changed)
+    })?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_node_listens_at_the_port_that_others_are_told() {
+        for (answer, expected) in [
+            ("203.0.113.7", "203.0.113.7:7444 0.0.0.0:7444"),
+            ("[2001:db8::1]:8000", "[2001:db8::1]:8000 [::]:8000"),
+            ("127.0.0.1:8000", "127.0.0.1:8000 127.0.0.1:8000"),
+        ] {
+            let (told, listen) = addresses(answer).unwrap();
+            assert_eq!(format!("{told} {listen}"), expected);
+        }
+        assert!(addresses("oslo.example.org").is_err());
+    }
+}

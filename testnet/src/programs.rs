@@ -75,6 +75,10 @@ fn built_by_cargo(executable: &Path) -> Option<Built> {
     if !directory.join(".cargo-lock").exists() && !target.join("CACHEDIR.TAG").exists() {
         return None;
     }
+    // `cargo install --root` may put programs below a directory with such a tag.
+    if !directory.join("deps").is_dir() {
+        return None;
+    }
     let name = directory.file_name()?.to_str()?;
     let profile = if name == "debug" { "dev" } else { name }.to_owned();
     Some(Built {
@@ -227,6 +231,8 @@ mod tests {
             profile: "release".to_owned(),
         };
         assert_eq!(built_by_cargo(&program), Some(expected));
+        assert_eq!(built_by_cargo(&target.join("bin/krake-testnet")), None);
+        std::fs::create_dir_all(target.join("debug/deps")).unwrap();
         let test = built_by_cargo(&target.join("debug/deps/up-0123")).unwrap();
         assert_eq!(
             (test.profile.as_str(), test.directory),

@@ -357,6 +357,31 @@ impl Drop for Down<'_> {
 }
 
 #[test]
+fn installed_programs_suggest_commands_that_work_without_the_checkout() {
+    let _shared = MACHINE.blocking_read();
+    build_programs();
+    let scratch = tempfile::tempdir().unwrap();
+    let built = Path::new(env!("CARGO_BIN_EXE_krake-testnet"));
+    // Links are quicker than copies, and need the same file system.
+    let bin = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    for name in ["krake-testnet", "krake-node", "krakectl"] {
+        std::fs::hard_link(built.with_file_name(name), bin.path().join(name)).unwrap();
+    }
+    let shell = |line: &str| {
+        let mut command = Command::new("/bin/sh");
+        command.current_dir(&scratch).env("PATH", bin.path());
+        let output = command.args(["-c", line]).output().unwrap();
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+        text(&output.stdout)
+    };
+    let dir = scratch.path().join(".krake-testnet");
+    let _down = Down(&dir);
+    let screen = shell("krake-testnet up --sites 1 --shards 1 --detach");
+    let apply = screen.lines().find(|line| line.contains(" apply -f ./"));
+    shell(apply.expect(&screen));
+}
+
+#[test]
 fn the_program_says_one_json_object_and_cleans_up() {
     let _shared = MACHINE.blocking_read();
     build_programs();

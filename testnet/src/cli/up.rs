@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use krake_testnet::containers::IMAGE;
+use krake_testnet::containers::{IMAGE, WEB_SERVER};
 use krake_testnet::day::{Table, WINTER};
 use krake_testnet::state::{Directory, KubeKind, State, Technology, Wish};
-use krake_testnet::{GatewayAddresses, Testnet, UpOptions, demo_host};
+use krake_testnet::{DEMO, GatewayAddresses, Testnet, UpOptions, demo_host};
 use serde_json::{Value, json};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -17,6 +17,7 @@ use super::arguments::UpArguments;
 use super::output::{self, Output, notice, print, print_json};
 use super::status::{View, plain_table, site_table};
 
+const MACHINE: &str = include_str!("../../../examples/machine.yaml");
 /// How often the processes are checked.
 const LOOK: Duration = Duration::from_millis(300);
 /// Exit code after Ctrl-C during the start, as in shells (128 + SIGINT).
@@ -264,7 +265,13 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
     }
     lines.extend(reach(directory, state, &words));
     lines.push(String::new());
-    lines.extend(try_next(state, &words, runs_at.as_deref(), url.as_deref()));
+    lines.extend(try_next(
+        directory,
+        state,
+        &words,
+        runs_at.as_deref(),
+        url.as_deref(),
+    ));
     lines.push(String::new());
     lines.push(if detach {
         format!(
@@ -402,28 +409,37 @@ fn demo_url(state: &State, runs_at: Option<&str>) -> Option<String> {
     Some(format!("http://{}:{port}", demo_host(state)))
 }
 
+/// Writes an example that suits the testnet into its directory, because an installed program has no
+/// checkout. Returns the arguments that follow `-f`.
+fn example(directory: &Directory, state: &State) -> String {
+    let mut sites = state.sites.iter();
+    let has_machines = sites.any(|site| !site.technology.is_kubernetes());
+    let (text, flags) = match state.kube {
+        _ if has_machines => (MACHINE, ""),
+        KubeKind::Containers => (WEB_SERVER, " --name web"),
+        KubeKind::Embedded | KubeKind::Real => (DEMO, ""),
+    };
+    let path = directory.path().join("example.yaml");
+    // The user may have edited it.
+    if !path.exists()
+        && let Err(error) = std::fs::write(&path, text)
+    {
+        notice(&format!("cannot write {}: {error}", path.display()));
+    }
+    short(&path) + flags
+}
+
 /// Three commands to try, which work when pasted as they are.
-fn try_next(state: &State, words: &Words, runs_at: Option<&str>, url: Option<&str>) -> Vec<String> {
+fn try_next(
+    directory: &Directory,
+    state: &State,
+    words: &Words,
+    runs_at: Option<&str>,
+    url: Option<&str>,
+) -> Vec<String> {
     let Words { testnet, krakectl } = words;
     let Some(site) = runs_at else {
-        let (file, flags) = match state.kube {
-            _ if state
-                .sites
-                .iter()
-                .any(|site| !site.technology.is_kubernetes()) =>
-            {
-                ("machine.yaml", "")
-            }
-            KubeKind::Containers => ("busybox-web.yaml", " --name web"),
-            KubeKind::Embedded | KubeKind::Real => ("shop.yaml", ""),
-        };
-        let example = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../examples")
-            .join(file);
-        let example = example
-            .canonicalize()
-            .map_or_else(|_| file.to_owned(), |path| short(&path))
-            + flags;
+        let example = example(directory, state);
         let first = state
             .sites
             .first()

@@ -23,7 +23,7 @@ for unit in krake-node.service krake-gateway.service; do
 done
 
 if [ ! -d /run/systemd/system ]; then
-  echo "systemd is not running: start or restart 'krake-node run' yourself, as the user krake"
+  echo "systemd is not running: if a node or a gateway runs here, restart it yourself"
   exit 0
 fi
 systemctl daemon-reload || true

@@ -162,6 +162,16 @@ fn packages_are_installed_upgraded_removed_and_purged() {
     assert_eq!(root.run("find /etc /usr /var -name '*krake*'"), "");
 }
 
+#[test]
+fn setup_replaces_the_configuration_of_the_package() {
+    let root = Root::new();
+    root.run(INSTALL);
+    let said = root.run("krake-node setup --found test --name oslo --backend none --yes");
+    let start = said.lines().find(|line| line.ends_with("krake-node run"));
+    let _node = Running::start(&mut root.command(start.expect(&said)));
+    root.soon("krakectl get site oslo");
+}
+
 /// Steps 1 to 5 of the manual of version 0.4.0, with the data of that version's site `dresden`.
 /// Scripts take the place of its programs. The site `paris` is there for a majority.
 const BY_HAND: &str = r#"

@@ -24,6 +24,7 @@ mod prometheus;
 mod request_metrics;
 mod revisions;
 pub mod server;
+mod simulate;
 pub(crate) mod site_metrics;
 mod status;
 #[cfg(test)]
@@ -176,6 +177,7 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/whoami", get(users::whoami)),
         ("/v1/audit", get(users::audit)),
         ("/v1/plan", post(plan::plan)),
+        ("/v1/simulate", post(simulate::simulate)),
         (WHY, get(plan::why)),
         (REVISIONS, get(revisions::list)),
         ("/v1/upgrade/finish", post(status::finish_upgrade)),

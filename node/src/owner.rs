@@ -12,3 +12,5 @@ mod exchange;
 mod kept;
 mod loaded;
 mod news;
+
+pub(crate) use self::loaded::stored;

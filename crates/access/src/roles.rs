@@ -145,8 +145,8 @@ fn basic() -> Vec<Rule> {
         ),
         paths("get", &discovery),
         paths("get", &["/v1/status", "/v1/whoami"]),
-        // Each application of a plan is checked by itself.
-        paths("post", &["/v1/plan"]),
+        // Each application of a plan or a simulation is checked by itself.
+        paths("post", &["/v1/plan", "/v1/simulate"]),
     ];
     [of_kinds(Holder::Basic), others].concat()
 }

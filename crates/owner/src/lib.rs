@@ -32,6 +32,7 @@ pub mod status;
 #[cfg(test)]
 mod testing;
 mod unplaceable;
+pub mod what_if;
 pub mod world;
 
 pub use self::affinity::{explain, restrict};

@@ -204,3 +204,10 @@ pub(super) fn load(
     }
     .read_rest(federation, group)
 }
+
+/// An application as its owner sees it, and its manifests.
+pub(crate) fn stored(federation: &Federation, defaults: &Defaults, app: &AppKey) -> Option<(StoredApp, Vec<Value>)> {
+    let loaded = load(federation, defaults, app, None)?;
+    let manifests = loaded.manifests(&federation.catalog, None);
+    Some((loaded.app, manifests))
+}

@@ -19,6 +19,7 @@ mod open_files;
 mod operators;
 mod recovery;
 mod restart;
+mod simulate;
 mod stored;
 mod volumes;
 mod watch;

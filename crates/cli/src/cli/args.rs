@@ -130,6 +130,8 @@ pub enum Command {
     Doctor(TableOutput),
     /// Show where applications would run and why, without changing anything
     Plan(PlanArgs),
+    /// Show what would move if sites failed or their metrics changed, without changing anything
+    Simulate(super::simulate::SimulateArgs),
     /// Apply manifests to the federation (server-side apply)
     ///
     /// All objects are checked first, and then applied in their order. More than 50 applications in

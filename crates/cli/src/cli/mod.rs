@@ -23,6 +23,7 @@ mod pods;
 pub(crate) mod report;
 mod rollout;
 mod session;
+mod simulate;
 mod status;
 mod submit;
 mod terminal;
@@ -163,6 +164,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Status(arguments) => status::run(session, arguments).await,
         Command::Doctor(arguments) => doctor::run(session, arguments).await,
         Command::Plan(arguments) => decision::plan(session, arguments).await,
+        Command::Simulate(arguments) => simulate::run(session, arguments).await,
         Command::Apply(arguments) => apply::run(session, arguments).await,
         Command::Why(arguments) => decision::why(session, arguments).await,
         Command::Get(arguments) => get::run(session, arguments).await,

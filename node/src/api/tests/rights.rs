@@ -32,6 +32,7 @@ const ROUTES: [(&str, &str, &str); 26] = [
     ("/v1/status", "GET", ALL),
     ("/v1/whoami", "GET", ALL),
     ("/v1/plan", "POST", ALL),
+    ("/v1/simulate", "POST", ALL),
     (WHY, "GET", "veaf"),
     (REVISIONS, "GET", "veaf"),
     ("/v1/upgrade/finish", "POST", "f"),

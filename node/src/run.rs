@@ -239,10 +239,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
         node.store.tell_departed(&departure.site);
         tokio::time::sleep(FAREWELL_TIME).await;
     }
-    if is_member {
-        announce_restart(&node.federation, boot).await;
-    }
-    let has_stopped = stop(&node, &config, is_member).await;
+    let has_stopped = stop(&node, &config, boot, is_member).await;
     if let Some(departure) = result? {
         anyhow::ensure!(
             has_stopped,
@@ -541,14 +538,18 @@ async fn announce_restart(federation: &Federation, boot: u64) {
 /// Stops the API and the catalog. Returns `false` when the catalog has not stopped, and may still
 /// write to its files.
 ///
-/// A node that `is_member` first waits for the answers to its requests. Requests that still wait
-/// when the catalog stops get an error, so that clients can ask another node.
-async fn stop(node: &Node, config: &Config, is_member: bool) -> bool {
+/// A node that `is_member` first announces its restart, and waits for the answers to its requests.
+/// Requests that still wait when the catalog stops get an error, so that clients can ask another
+/// node.
+async fn stop(node: &Node, config: &Config, boot: u64, is_member: bool) -> bool {
     systemd::notify("STOPPING=1");
     let (api, host) = (&node.api, &node.federation.catalog.host);
     api.stop();
     if is_member {
-        api.answered(ANSWER_TIME).await;
+        tokio::join!(
+            announce_restart(&node.federation, boot),
+            api.answered(ANSWER_TIME)
+        );
     }
     if !host.hand_over(HAND_OVER_TIME).await {
         warn!(

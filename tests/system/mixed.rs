@@ -2,12 +2,14 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
+use krake_testnet::progress::Progress;
 use krake_testnet::state::Directory;
-use krake_testnet::vsphere;
+use krake_testnet::{ports, process, vsphere};
 use krake_tests::apps::{ctl, ctl_with, node, runs_at, runs_only_at, says};
-use krake_tests::{Testnet, refused, succeeded, wait_for};
+use krake_tests::{Testnet, program, refused, run_within, succeeded, wait_for};
 use serde_json::{Value, json};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/machine.yaml");
@@ -147,4 +149,29 @@ fn a_machine_with_data_changes_technology_only_at_its_users_word() {
     it_goes_to_the_greener_site_and_is_explained(&net);
     it_waits_for_its_site_and_moves_at_its_users_word(&net);
     nothing_is_left(&net);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn setup_checks_its_answers_at_the_vcenter() {
+    let scratch = tempfile::tempdir().unwrap();
+    let dir = scratch.path();
+    let port = ports::allocate(dir, 1).unwrap()[0];
+    let started = vsphere::start(dir, port, &Progress::quiet()).await.unwrap();
+    let backend = vsphere::backend(dir, port);
+    let setup = |template: &str| {
+        let mut command = Command::new(program("krake-node"));
+        let line = "setup --config node.toml --found test --name oslo --backend vsphere --yes \
+            --address 127.0.0.1 --set api.listen=[] --set peers.listen=['127.0.0.1:0']";
+        command.current_dir(dir).args(line.split_whitespace());
+        for key in "url username password_file ca_file folder resource_pool datastore".split(' ') {
+            command.arg(format!("--{}", key.replace('_', "-")));
+            command.arg(backend[key].as_str().unwrap());
+        }
+        run_within(command.arg(format!("--images=debian-12={template}")), LATER)
+    };
+    let outputs = ["/DC0/vm/missing", "/DC0/vm/debian-12"].map(setup);
+    let simulator: Vec<_> = started.into_iter().map(|(_, process)| process).collect();
+    process::kill_now(&simulator).await;
+    refused(&outputs[0], &["no VirtualMachine at /DC0/vm/missing"]);
+    succeeded(&outputs[1]);
 }

@@ -1,0 +1,69 @@
+//! Estimates the power of an application from its requests.
+
+use krake_model::Resources;
+use krake_workload::pods::pods_of;
+use krake_workload::requests::Requests;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// What an application requests, in the units for which a site states its watts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Size {
+    /// CPU cores.
+    pub cores: f64,
+    /// Memory in GiB.
+    pub gib: f64,
+    /// GPUs.
+    pub gpus: f64,
+}
+
+impl Size {
+    /// The size of an application that needs `needs`. Its GPUs are counted in its manifests.
+    pub fn of(needs: &Resources, manifests: &[Value]) -> Self {
+        Self {
+            cores: needs.cpu_millis as f64 / 1000.0,
+            gib: needs.memory_bytes as f64 / f64::from(1 << 30),
+            gpus: manifests.iter().map(gpus_of).fold(0.0, |all, one| all + one),
+        }
+    }
+}
+
+fn gpus_of(manifest: &Value) -> f64 {
+    let Ok(Some(pods)) = pods_of(manifest) else {
+        return 0.0;
+    };
+    let requests = Requests::of(&pods.template["spec"], &Value::Null);
+    let gpus = requests.amounts.iter();
+    let gpus = gpus.filter(|(name, _)| name.ends_with("/gpu"));
+    gpus.map(|(_, count)| *count as f64).sum::<f64>() * pods.count as f64
+}
+
+/// The power that a site's computers draw for what applications request, without cooling.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Watts {
+    /// For one core.
+    pub core: f64,
+    /// For one GiB of memory.
+    pub gib: f64,
+    /// For one GPU.
+    pub gpu: f64,
+}
+
+impl Default for Watts {
+    fn default() -> Self {
+        Self {
+            core: 5.0,
+            gib: 0.4,
+            gpu: 250.0,
+        }
+    }
+}
+
+impl Watts {
+    /// The power of an application of this size. The site draws this times its PUE.
+    pub fn watts(&self, size: &Size) -> f64 {
+        self.core * size.cores + self.gib * size.gib + self.gpu * size.gpus
+    }
+}

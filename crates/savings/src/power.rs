@@ -24,7 +24,10 @@ impl Size {
         Self {
             cores: needs.cpu_millis as f64 / 1000.0,
             gib: needs.memory_bytes as f64 / f64::from(1 << 30),
-            gpus: manifests.iter().map(gpus_of).fold(0.0, |all, one| all + one),
+            gpus: manifests
+                .iter()
+                .map(gpus_of)
+                .fold(0.0, |all, one| all + one),
         }
     }
 }

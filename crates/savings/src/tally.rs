@@ -1,0 +1,107 @@
+//! Adds up energy, carbon and cost, and keeps what is unknown apart from zero.
+
+use serde::{Deserialize, Serialize};
+
+use crate::rates::QUANTITIES;
+
+/// Estimates. A value is `None` if there is no data for it.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Amounts {
+    /// Energy in kWh, with the data center's overhead.
+    pub energy_kwh: Option<f64>,
+    /// Grams of CO2.
+    pub carbon_grams: Option<f64>,
+    /// The cost of the energy, in the currency of the metric `price`.
+    pub cost: Option<f64>,
+}
+
+/// What the same applications would have used elsewhere.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Baselines {
+    /// On average, at the sites that each application may use.
+    pub average: Amounts,
+    /// At the site where each application first ran.
+    pub first: Amounts,
+    /// At the best single site for each application and quantity, in hindsight.
+    pub best: Amounts,
+}
+
+/// The figures of some applications over some time.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Figures {
+    /// What they used.
+    pub actual: Amounts,
+    /// What they would have used.
+    pub baselines: Baselines,
+    /// Application-hours that were accounted.
+    pub hours: f64,
+    /// Application-hours at sites that did not account.
+    pub hours_without_data: f64,
+    /// Accounted hours for which the site had no carbon intensity.
+    pub hours_without_carbon: f64,
+    /// Accounted hours for which the site had no price.
+    pub hours_without_price: f64,
+    /// The number of moves.
+    pub moves: usize,
+}
+
+/// The actual amount and the three baselines of one quantity.
+pub(crate) type Compared = [f64; 4];
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) amounts: [Option<Compared>; QUANTITIES],
+    /// Accounted hours without a value for each quantity.
+    pub(crate) unknown: [f64; QUANTITIES],
+    pub(crate) hours: f64,
+    pub(crate) missing: f64,
+    pub(crate) moves: usize,
+}
+
+impl Tally {
+    pub(crate) fn add(&mut self, other: &Self) {
+        for of in 0..QUANTITIES {
+            if let Some(more) = other.amounts[of] {
+                let sums = self.amounts[of].get_or_insert_default();
+                *sums = std::array::from_fn(|at| sums[at] + more[at]);
+            }
+            self.unknown[of] += other.unknown[of];
+        }
+        self.hours += other.hours;
+        self.missing += other.missing;
+        self.moves += other.moves;
+    }
+
+    /// `is_accounted` says whether any site accounted in this time. Only then is it known that no
+    /// application ran.
+    pub(crate) fn figures(&self, is_accounted: bool) -> Figures {
+        let is_idle = is_accounted && self.hours == 0.0 && self.missing == 0.0;
+        let amounts = |at: usize| {
+            let of = |of: usize| {
+                self.amounts[of]
+                    .map(|all| all[at])
+                    .or(is_idle.then_some(0.0))
+            };
+            Amounts {
+                energy_kwh: of(0),
+                carbon_grams: of(1),
+                cost: of(2),
+            }
+        };
+        Figures {
+            actual: amounts(0),
+            baselines: Baselines {
+                average: amounts(1),
+                first: amounts(2),
+                best: amounts(3),
+            },
+            hours: self.hours,
+            hours_without_data: self.missing,
+            hours_without_carbon: self.unknown[1],
+            hours_without_price: self.unknown[2],
+            moves: self.moves,
+        }
+    }
+}

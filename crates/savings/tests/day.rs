@@ -1,0 +1,295 @@
+//! Plays days through the books of sites, and compares reports with calculations of its own.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::collections::BTreeMap;
+
+use krake_model::{AppKey, AppUid, Timestamp};
+use krake_savings::{
+    Amounts, Book, By, Day, History, Hour, Period, Question, Report, Resident, Run, Size, Watts,
+};
+
+const HOUR: i64 = 3_600_000;
+/// The played day starts in the afternoon, so that it has two records at each site.
+const START: i64 = 20_000 * 24 * HOUR + 15 * HOUR;
+/// The grid zone of each site, its PUE, and the watts of a core.
+const SITES: [(&str, f64, f64); 4] = [
+    ("DE", 1.2, 5.0),
+    ("FR", 1.3, 8.0),
+    ("PT", 1.4, 4.0),
+    ("SE-SE3", 1.1, 6.0),
+];
+
+/// Carbon and price by site and hour.
+fn values() -> BTreeMap<(&'static str, i64), [f64; 2]> {
+    let lines = include_str!("../../../examples/day.csv").lines();
+    let rows = lines.filter_map(|line| {
+        let [hour, site, carbon, price] = line.split(',').collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        let values = [carbon.parse().ok()?, price.parse().ok()?];
+        Some(((site, hour.parse().ok()?), values))
+    });
+    rows.collect()
+}
+
+/// What happens on a day. Times are seconds since its start.
+struct Script {
+    /// The cores of the application at a site, if it runs there.
+    cores: fn(&str, i64) -> Option<f64>,
+    is_down: fn(&str, i64) -> bool,
+    lacks_carbon: fn(&str, i64) -> bool,
+    allowed: Option<&'static [&'static str]>,
+}
+
+const STEADY: Script = Script {
+    cores: |site, _| (site == "DE").then_some(2.0),
+    is_down: |_, _| false,
+    lacks_carbon: |_, _| false,
+    allowed: None,
+};
+
+#[derive(Default)]
+struct Stored {
+    days: BTreeMap<(String, i64), Day>,
+    runs: BTreeMap<(String, i64), Run>,
+}
+
+impl Stored {
+    /// A node that starts continues from the stored records.
+    fn open(&self, site: &str, core: f64, now: i64) -> Book {
+        let day = self
+            .days
+            .get(&(site.to_owned(), Hour::default().day_of(now)));
+        let open = self.runs.values();
+        let open = open.filter(|run| run.place == site && run.to.is_none());
+        let watts = Watts {
+            core,
+            ..Watts::default()
+        };
+        Book::new(
+            site,
+            Hour::default(),
+            watts,
+            day.cloned(),
+            open.cloned().collect(),
+        )
+    }
+
+    fn report(&self, by: By) -> Report {
+        let now = Timestamp::from_millis(START + 24 * HOUR);
+        let period = Period {
+            since: Timestamp::default(),
+            until: now,
+            now,
+        };
+        let present = SITES.map(|site| site.0.to_owned()).into();
+        let history = History::new(self.days.values().cloned().collect(), present, period);
+        let question = Question {
+            by,
+            site: None,
+            lists_stays: true,
+        };
+        Report::new(&history, self.runs.values().cloned().collect(), question)
+    }
+}
+
+fn play(script: &Script) -> Stored {
+    let (values, mut stored) = (values(), Stored::default());
+    let uid = AppUid::new(uuid::Uuid::from_u128(1));
+    for (site, pue, core) in SITES {
+        let mut book = None;
+        for second in (0..=24 * 3600).step_by(15) {
+            let now = START + second * 1000;
+            if (script.is_down)(site, second) {
+                book = None;
+                continue;
+            }
+            let book = book.get_or_insert_with(|| stored.open(site, core, now));
+            let [carbon, price] = values[&(site, second / 3600 % 24)];
+            let metrics = [("carbon", carbon), ("price", price), ("pue", pue)];
+            let mut metrics = BTreeMap::from(metrics.map(|(name, value)| (name.to_owned(), value)));
+            metrics.retain(|name, _| name != "carbon" || !(script.lacks_carbon)(site, second));
+            let cores = (script.cores)(site, second);
+            let stamps = cores.map(|cores| (uid, cores.to_bits()));
+            book.sample(now, &metrics, &stamps.into_iter().collect(), |_| {
+                let allowed = script
+                    .allowed
+                    .map(|all| all.iter().map(ToString::to_string));
+                Some(Resident {
+                    app: AppKey::new("default", "shop"),
+                    size: Size {
+                        cores: cores?,
+                        gib: 4.0,
+                        gpus: 0.0,
+                    },
+                    allowed: allowed.map(Iterator::collect),
+                    first: None,
+                    failover: false,
+                })
+            });
+            if second % 300 == 0 {
+                let changes = book.take_changes();
+                let days = changes.days.into_iter();
+                stored
+                    .days
+                    .extend(days.map(|day| ((site.to_owned(), day.start), day)));
+                let runs = changes.runs.into_iter();
+                stored
+                    .runs
+                    .extend(runs.map(|run| ((site.to_owned(), run.from), run)));
+            }
+        }
+    }
+    stored
+}
+
+/// Energy, carbon and cost of a day, second by second.
+fn calculate(cores: impl Fn(&str, i64) -> Option<f64>) -> [f64; 3] {
+    let (values, mut sums) = (values(), [0.0; 3]);
+    for (site, pue, core) in SITES {
+        for second in 0..24 * 3600 {
+            let Some(cores) = cores(site, second) else {
+                continue;
+            };
+            let kwh = (cores * core + 4.0 * 0.4) * pue / 1000.0 / 3600.0;
+            let [carbon, price] = values[&(site, second / 3600)];
+            sums = [sums[0] + kwh, sums[1] + kwh * carbon, sums[2] + kwh * price];
+        }
+    }
+    sums
+}
+
+#[track_caller]
+fn agrees(reported: Amounts, calculated: [f64; 3]) {
+    let reported = [reported.energy_kwh, reported.carbon_grams, reported.cost].map(Option::unwrap);
+    let mut pairs = reported.iter().zip(calculated);
+    assert!(
+        pairs.all(|(one, other)| (one / other - 1.0).abs() < 0.01),
+        "{reported:?} is not {calculated:?}"
+    );
+}
+
+/// An autoscaler adds pods every few minutes in the afternoon.
+fn scaled(second: i64) -> f64 {
+    match second {
+        50_000..70_000 => 2.0 + (second / 400 % 5) as f64,
+        _ => 2.0,
+    }
+}
+
+#[test]
+fn a_played_day_agrees_within_one_percent_with_a_calculation_by_the_second() {
+    let cores = |site: &str, second: i64| {
+        let is_here = match site {
+            "DE" => second < 9_007,
+            "FR" => (8_411..40_333).contains(&second) || second >= 61_001,
+            "PT" => (39_950..61_500).contains(&second),
+            _ => false,
+        };
+        is_here.then(|| scaled(second))
+    };
+    let allowed: &[&str] = &["DE", "FR", "PT"];
+    let stored = play(&Script {
+        cores,
+        allowed: Some(allowed),
+        ..STEADY
+    });
+    let report = stored.report(By::Site);
+    agrees(report.total.actual, calculate(cores));
+    let only = |one: &str| calculate(|site, second| (site == one).then(|| scaled(second)));
+    let each: Vec<[f64; 3]> = allowed.iter().map(|site| only(site)).collect();
+    let of = |at: usize| each.iter().map(move |sums| sums[at]);
+    let baselines = report.total.baselines;
+    agrees(baselines.first, only("DE"));
+    agrees(
+        baselines.average,
+        [0, 1, 2].map(|at| of(at).sum::<f64>() / 3.0),
+    );
+    agrees(
+        baselines.best,
+        [0, 1, 2].map(|at| of(at).fold(f64::MAX, f64::min)),
+    );
+    for group in &report.groups {
+        let here = |site: &str, second| cores(site, second).filter(|_| site == group.name);
+        agrees(group.figures.actual, calculate(here));
+    }
+    let moves = report.moves.iter().map(|one| (&*one.from, &*one.to));
+    assert!(moves.eq([("DE", "FR"), ("FR", "PT"), ("PT", "FR")]));
+    let stays = report.stays.iter().map(|stay| &*stay.site);
+    assert!(stays.eq(["DE", "FR", "PT", "FR"]));
+    assert!((report.total.hours - 24.0).abs() < 1e-6);
+    assert!(report.total.hours_without_data == 0.0 && report.failures.is_empty());
+    assert_eq!(report.series.len(), 24);
+    assert!(stored.runs.len() < 16, "{} runs", stored.runs.len());
+    assert_eq!(report.to_csv().lines().count(), 4);
+}
+
+#[test]
+fn an_application_that_stays_saves_nothing_against_its_first_site_and_may_lose_against_the_best() {
+    let stored = play(&STEADY);
+    let total = stored.report(By::App).total;
+    assert_eq!(total.actual, total.baselines.first);
+    assert!(total.baselines.best.carbon_grams < total.actual.carbon_grams);
+    assert_eq!((total.moves, stored.runs.len()), (0, 1));
+}
+
+#[test]
+fn hours_in_which_a_node_was_down_have_no_data() {
+    let is_down = |site: &str, second| site == "DE" && (3601..3 * 3600).contains(&second);
+    let report = play(&Script { is_down, ..STEADY }).report(By::App);
+    let hours = report
+        .series
+        .iter()
+        .map(|one| one.figures.actual.energy_kwh.is_some());
+    assert!(hours.take(4).eq([true, false, false, true]));
+    assert_eq!(
+        (report.total.hours, report.total.hours_without_data),
+        (22.0, 2.0)
+    );
+    assert_eq!((report.failures.len(), report.total.moves), (1, 0));
+    let known =
+        |site: &str, second| (STEADY.cores)(site, second).filter(|_| !is_down(site, second));
+    agrees(report.total.actual, calculate(known));
+}
+
+#[test]
+fn a_lost_site_keeps_its_history_and_its_gap_ends_with_the_failover() {
+    let report = play(&Script {
+        cores: |site, second| (site == "DE" || site == "FR" && second >= 5400).then_some(2.0),
+        is_down: |site, second| site == "DE" && second > 3600,
+        ..STEADY
+    })
+    .report(By::App);
+    assert_eq!(
+        (report.total.hours, report.total.hours_without_data),
+        (23.5, 0.5)
+    );
+    assert_eq!((report.failures[0].to, report.total.moves), (None, 1));
+    // The first site has no values any more, so nothing counts as saved against it.
+    assert_eq!(report.total.actual, report.total.baselines.first);
+}
+
+#[test]
+fn a_missing_value_is_not_zero_and_a_site_with_few_values_is_not_the_best() {
+    let report = play(&Script {
+        lacks_carbon: |site, second| match site {
+            "DE" => second <= 3600,
+            "SE-SE3" => second > 7200,
+            _ => false,
+        },
+        ..STEADY
+    })
+    .report(By::App);
+    let first = report.series[0].figures.actual;
+    assert!(first.carbon_grams.is_none() && first.cost.is_some());
+    assert_eq!(report.total.hours_without_carbon, 1.0);
+    let in_france = calculate(|site, second| (site == "FR" && second >= 3600).then_some(2.0));
+    let best = report.total.baselines.best.carbon_grams.unwrap();
+    assert!((best / in_france[1] - 1.0).abs() < 0.01, "{best}");
+}
+
+#[test]
+fn without_records_nothing_is_known() {
+    let report = Stored::default().report(By::App);
+    assert!(report.series.is_empty() && report.total.actual.energy_kwh.is_none());
+}

@@ -23,6 +23,7 @@ mod problems;
 mod prometheus;
 mod request_metrics;
 mod revisions;
+mod savings;
 pub mod server;
 pub(crate) mod site_metrics;
 mod status;
@@ -178,6 +179,8 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/plan", post(plan::plan)),
         (WHY, get(plan::why)),
         (REVISIONS, get(revisions::list)),
+        (savings::PATH, get(savings::report)),
+        (savings::OF_SITE, get(savings::site)),
         ("/v1/upgrade/finish", post(status::finish_upgrade)),
         (
             "/v1/tokens",

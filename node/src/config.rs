@@ -119,6 +119,8 @@ pub struct Config {
     pub metric_sources: Vec<MetricSource>,
     /// Upper limits of the capacity that the site offers of each backend.
     pub capacity: CapacityConfig,
+    /// The power of a core, a GiB and a GPU, for estimates of energy.
+    pub watts: krake_savings::Watts,
     /// For a new federation. Only `init` reads it.
     pub federation: FederationConfig,
     /// Waits that applications may override. An application gets those of its owner's node.
@@ -404,6 +406,9 @@ impl Default for LimitsConfig {
 pub struct TestnetConfig {
     /// Accept faults through the Unix socket.
     pub fault_injection: bool,
+    /// The time that the accounts of energy count as an hour.
+    #[serde(deserialize_with = "some_duration")]
+    pub hour: Option<Duration>,
 }
 
 impl Config {

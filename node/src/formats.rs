@@ -34,8 +34,11 @@ pub const MORE_METRICS: &str = "report/66-metrics";
 pub const REPORT_7: &str = "report/7";
 /// Kept volumes, and the question which site has a claim. Nodes that read this know level 2.
 pub const VOLUMES: &str = "volumes";
+/// The history of energy, carbon and cost. Nodes that read this remove its old records.
+pub const SAVINGS: &str = "savings";
 /// The formats that this version reads.
-pub const READS: [&str; 11] = [
+pub const READS: [&str; 12] = [
+    SAVINGS,
     VOLUMES,
     REPORT_4,
     ASK_ROOM,

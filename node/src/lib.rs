@@ -29,6 +29,7 @@ mod restart;
 pub mod rpc;
 pub mod rpc_server;
 pub mod run;
+pub mod savings;
 pub mod site;
 pub mod store;
 mod systemd;

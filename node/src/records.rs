@@ -16,6 +16,7 @@
 //! - `issuer-keys/ISSUER`, in the meta group: the signing keys of an OpenID provider.
 //! - `gateways/NODE/BACKEND`, in the meta group: the gateway of a backend.
 //! - `claims/…`, in the meta group: the holders of public host names and ports.
+//! - `savings/…`: the history of energy, carbon and cost.
 
 pub use krake_model::assignment::{
     Assigned, AssignedCopy, CopyReport, Lease, ReportedState, Tombstone,
@@ -94,6 +95,12 @@ pub const ISSUER_KEYS: &str = "issuer-keys/";
 pub const GATEWAYS: &str = "gateways/";
 /// Prefix of the claims to public host names and ports. The value of each is its holder.
 pub const CLAIMS: &str = "claims/";
+/// Prefix of the hourly values of sites, followed by `PLACE/DAY`.
+pub const SAVINGS_DAYS: &str = "savings/days/";
+/// Prefix of the times in which applications ran, followed by `NAMESPACE/NAME/START/PLACE`.
+pub const SAVINGS_RUNS: &str = "savings/runs/";
+/// Prefix of the watts of sites that have set any, followed by the site's name.
+pub const SAVINGS_WATTS: &str = "savings/watts/";
 
 /// Key of a backend's gateway.
 pub fn gateway_key(node: &NodeId, backend: &str) -> String {

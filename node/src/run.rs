@@ -42,6 +42,7 @@ use crate::reload;
 use crate::restart;
 use crate::rpc::client::NetworkTransport;
 use crate::rpc_server::{NodeHandler, Services};
+use crate::savings;
 use crate::site::agent::{Agent, SiteBackend};
 use crate::site::ledger::Ledger;
 use crate::site::pods::SitePods;
@@ -476,6 +477,7 @@ async fn compose(
     agent.start(&tasks);
     owner.start(&tasks, owner_reports);
     traffic::start(&tasks, &federation, &owner);
+    savings::start(&tasks, &federation, &agent, self::defaults(config), config);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
     tasks.spawn("reporter", reporter.run());

@@ -145,6 +145,8 @@ fn basic() -> Vec<Rule> {
         ),
         paths("get", &discovery),
         paths("get", &["/v1/status", "/v1/whoami"]),
+        // A report has only the namespaces in which the user may list applications.
+        paths("get", &["/v1/report", "/v1/report/sites/*"]),
         // Each application of a plan is checked by itself.
         paths("post", &["/v1/plan"]),
     ];

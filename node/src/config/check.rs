@@ -14,6 +14,8 @@ use super::{Config, ConfigError};
 const TEXT_BYTES_MAX: usize = 253;
 /// The largest number of namespaces in `site.home_for`. Every node has them in memory.
 const HOME_FOR_MAX: usize = 200;
+/// The most watts of a core, a GiB or a GPU. A larger number has the wrong unit.
+const WATTS_MAX: f64 = 10_000.0;
 /// The longest wait that can be configured.
 const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -88,6 +90,27 @@ impl Config {
             }
         }
         Ok(())
+    }
+
+    fn check_accounting(&self) -> Result<(), ConfigError> {
+        for (key, watts) in [
+            ("watts.core", self.watts.core),
+            ("watts.gib", self.watts.gib),
+            ("watts.gpu", self.watts.gpu),
+        ] {
+            if !(0.0..=WATTS_MAX).contains(&watts) {
+                let problem = format!("is {watts}: it must be between 0 and {WATTS_MAX}");
+                return Err(ConfigError::Invalid { key, problem });
+            }
+        }
+        let hours = Duration::from_millis(100)..=Duration::from_secs(3600);
+        match self.testnet.hour {
+            Some(hour) if !hours.contains(&hour) => Err(ConfigError::Invalid {
+                key: "testnet.hour",
+                problem: "must be between 100ms and 1h".to_owned(),
+            }),
+            _ => Ok(()),
+        }
     }
 
     /// Checks what the whole federation sees of the site. Texts must be printable.
@@ -240,6 +263,7 @@ impl Config {
         }
         self.check_backends()?;
         self.check_metric_sources()?;
+        self.check_accounting()?;
         self.check_waits()?;
         self.check_texts()?;
         self.capacity_limit().map(|_| ())

@@ -106,6 +106,18 @@ const OF_NODE: &[(&str, &str)] = &[
         "Offer at most this many pods at each backend",
     ),
     (
+        "watts.core",
+        "Estimated watts of one requested core, without PUE (default: 5)",
+    ),
+    (
+        "watts.gib",
+        "Estimated watts of one requested GiB of memory (default: 0.4)",
+    ),
+    (
+        "watts.gpu",
+        "Estimated watts of one requested GPU (default: 250)",
+    ),
+    (
         "federation.name",
         "Name of a new federation (krake-node init)",
     ),
@@ -148,6 +160,10 @@ const OF_NODE: &[(&str, &str)] = &[
     (
         "testnet.fault_injection",
         "Accept faults through the Unix socket: for krake-testnet only",
+    ),
+    (
+        "testnet.hour",
+        "Time that reports of energy count as an hour: for krake-testnet only",
     ),
 ];
 

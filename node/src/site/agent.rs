@@ -15,6 +15,7 @@ mod reconcile;
 mod removal;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};

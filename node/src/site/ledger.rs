@@ -313,6 +313,15 @@ impl Ledger {
         assigned.cloned().collect()
     }
 
+    /// The identity, generation and epoch of each application that is assigned to a backend.
+    pub fn generations_at(&self, backend: &str) -> Vec<(AppUid, i64, Epoch)> {
+        let state = self.state.lock();
+        let entries = state.book.entries.values();
+        let assigned = entries.filter(|known| !known.delete && known.backend == backend);
+        let generations = assigned.map(|known| (known.uid, known.generation, known.epoch));
+        generations.collect()
+    }
+
     /// The names of all applications that are assigned here.
     pub fn apps(&self) -> Vec<AppKey> {
         let state = self.state.lock();

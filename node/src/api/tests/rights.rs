@@ -23,7 +23,7 @@ const USERS: [(char, &str, bool); 6] = [
 const ALL: &str = "nveasf";
 
 /// Each route, a method, and who may use it for what is named `own`. For other names, only `f` may.
-const ROUTES: [(&str, &str, &str); 26] = [
+const ROUTES: [(&str, &str, &str); 28] = [
     ("/livez", "GET", ALL),
     ("/healthz", "GET", ALL),
     ("/readyz", "GET", ALL),
@@ -34,6 +34,8 @@ const ROUTES: [(&str, &str, &str); 26] = [
     ("/v1/plan", "POST", ALL),
     (WHY, "GET", "veaf"),
     (REVISIONS, "GET", "veaf"),
+    (savings::PATH, "GET", ALL),
+    (savings::OF_SITE, "GET", ALL),
     ("/v1/upgrade/finish", "POST", "f"),
     (LEAVING, "DELETE", "sf"),
     ("/v1/checks", "GET", "sf"),
@@ -312,6 +314,40 @@ async fn secrets_need_their_own_right_and_the_audit_says_who_wrote() {
         let told = ["user", "verb", "resource", "site"].map(|field| record[field].clone());
         assert_eq!(told, [user, "create", "applications", "oslo"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_report_has_only_the_namespaces_that_its_user_may_list() {
+    let node = Node::with_users().await;
+    let from = crate::clock::now().as_millis() - 600_000;
+    let day = json!({"place": "oslo", "start": from - from % 86_400_000, "hour": 3_600_000,
+        "watts": {}, "spans": [[from, from + 1000]], "metrics": {}});
+    let run = |namespace: &str, number| {
+        let run = json!({"uid": uuid::Uuid::from_u128(number), "place": "oslo", "first": "oslo",
+            "app": {"namespace": namespace, "name": "shop"}, "from": from, "size": {}});
+        (
+            format!("{}{namespace}/shop/0/oslo", records::SAVINGS_RUNS),
+            run,
+        )
+    };
+    let day = (format!("{}oslo/0", records::SAVINGS_DAYS), day);
+    let writes = [day, run("own", 1), run("other", 2)];
+    let writes = writes.map(|(key, value)| put(key, records::write(&value), Expect::Any));
+    let host = &node.shared.parts.federation.catalog.host;
+    let written = host.propose(GroupId::of_shard(0), Command::new(writes.into()), LIMIT);
+    written.await.unwrap();
+    for (user, sees) in [('n', [false; 2]), ('v', [true, false]), ('f', [true; 2])] {
+        for path in ["/v1/report", "/v1/report?format=csv"] {
+            let text = node.ask_as(user, "GET", path, &Value::Null).await.text;
+            let seen = ["own/shop", "other/shop"].map(|app| text.contains(app));
+            assert_eq!(seen, sees, "{user}: {text}");
+        }
+    }
+    assert_eq!(
+        node.who_may("GET", "/v1/report?namespace=own").await,
+        "veaf"
+    );
+    assert_eq!(node.who_may("GET", "/v1/report?namespace=other").await, "f");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -78,17 +78,35 @@ impl Agent {
             .collect()
     }
 
-    /// What an application needs, by its manifests and reports. Jobs that have ended need nothing.
-    fn share(&self, assignment: &Assignment) -> Resources {
-        let work = self.inner.work.lock();
+    /// The manifests of an application without its Jobs, if these have ended.
+    pub(super) fn running_manifests(&self, assignment: &Assignment) -> Vec<Value> {
         let key = (assignment.uid, assignment.backend.clone());
-        let report = work.reports.get(&key);
-        let has_ended = report.is_some_and(|report| report.state == ReportedState::Ready);
-        let pods = report.map_or(0, |report| u64::from(report.wanted));
-        drop(work);
+        let state = self
+            .inner
+            .work
+            .lock()
+            .reports
+            .get(&key)
+            .map(|one| one.state);
+        let has_ended = state == Some(ReportedState::Ready);
         let runs = |manifest: &&Value| !has_ended || kind_of(manifest) != JOB;
-        let running: Vec<Value> = assignment.manifests.iter().filter(runs).cloned().collect();
-        needs_of(&running).map_or(Resources::ZERO, |needs| needs.with_pods(pods))
+        assignment.manifests.iter().filter(runs).cloned().collect()
+    }
+
+    /// What an application needs, by its manifests and reports. Jobs that have ended need nothing.
+    pub(super) fn share(&self, assignment: &Assignment) -> Resources {
+        let key = (assignment.uid, assignment.backend.clone());
+        let pods = self
+            .inner
+            .work
+            .lock()
+            .reports
+            .get(&key)
+            .map(|one| one.wanted);
+        let needs = needs_of(&self.running_manifests(assignment));
+        needs.map_or(Resources::ZERO, |needs| {
+            needs.with_pods(pods.map_or(0, u64::from))
+        })
     }
 
     /// The room that an application's own pods take now. They make way for a new version.

@@ -1,0 +1,175 @@
+//! `/v1/report`: the energy, carbon and cost of applications, and the hourly values of sites.
+//!
+//! The node answers from its own replica, so it also answers while it is cut off.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::{RawQuery, State};
+use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
+use http::{StatusCode, header};
+use krake_access::rbac::Wanted;
+use krake_kube_api::ApiError;
+use krake_model::Timestamp;
+use krake_owner::world::World as _;
+use krake_savings::{By, History, Period, Question, Report};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::Semaphore;
+
+use super::ApiState;
+use super::guard::Admitted;
+use super::json::{Path, ProblemJson};
+use crate::clock::now;
+use crate::federation::Federation;
+use crate::kinds::GROUP;
+use crate::{formats, savings};
+
+pub(super) const PATH: &str = "/v1/report";
+pub(super) const OF_SITE: &str = "/v1/report/sites/{site}";
+
+/// Each computation holds the whole history in memory. Other requests wait in their slots.
+static COMPUTING: Semaphore = Semaphore::const_new(2);
+
+#[derive(Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+enum Format {
+    Json,
+    Csv,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Selection {
+    since: Option<String>,
+    until: Option<Timestamp>,
+    #[serde(default)]
+    by: By,
+    namespace: Option<String>,
+    app: Option<String>,
+    site: Option<String>,
+    format: Option<Format>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SiteSelection {
+    since: Option<String>,
+    until: Option<Timestamp>,
+    backend: Option<String>,
+}
+
+fn read<T: DeserializeOwned>(query: Option<String>) -> Result<T, ApiError> {
+    serde_urlencoded::from_str(&query.unwrap_or_default())
+        .map_err(|error| ApiError::bad_request(format!("the query cannot be read: {error}")))
+}
+
+fn period(since: Option<&str>, until: Option<Timestamp>) -> Result<Period, ApiError> {
+    let (now, text) = (now(), since.unwrap_or("7d"));
+    let since = match humantime::parse_duration(text) {
+        Ok(age) => now.plus_millis(-i64::try_from(age.as_millis()).unwrap_or(i64::MAX)),
+        Err(_) => serde_json::from_value(text.into()).map_err(|_| {
+            ApiError::bad_request(
+                "`since` must be a duration such as 7d, or a time such as 2026-03-01T00:00:00Z",
+            )
+        })?,
+    };
+    let until = until.unwrap_or(now);
+    if until < since {
+        let text = format!(
+            "the period ends at {until}, before its start at {since}: correct `since` or `until`"
+        );
+        return Err(ApiError::bad_request(text));
+    }
+    Ok(Period { since, until, now })
+}
+
+/// Runs `work` with the history, outside the threads that serve requests.
+async fn compute<T: Send + 'static>(
+    shared: &ApiState,
+    period: Period,
+    work: impl FnOnce(&Federation, &History) -> T + Send + 'static,
+) -> Result<T, ApiError> {
+    let federation = shared.parts.federation.clone();
+    let turn = COMPUTING.acquire().await;
+    let computed = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        let moment = federation.moment();
+        let present = moment.sites().iter().map(|site| site.target.to_string());
+        let days = savings::days(&federation.catalog);
+        work(&federation, &History::new(days, present.collect(), period))
+    });
+    let failed = |error| ApiError::internal(format!("the report was not computed: {error}"));
+    computed.await.map_err(failed)
+}
+
+pub(super) async fn report(
+    State(shared): State<ApiState>,
+    Extension(admitted): Extension<Arc<Admitted>>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, ProblemJson> {
+    let wanted: Selection = read(query)?;
+    let period = period(wanted.since.as_deref(), wanted.until)?;
+    let listing = |namespace: &str| Wanted::new("list", GROUP, "applications").of(namespace, "");
+    match &wanted.namespace {
+        Some(namespace) => admitted.caller.require(&listing(namespace))?,
+        None if wanted.app.is_some() => {
+            return Err(ApiError::bad_request("`app` needs `namespace`, too").into());
+        }
+        None => {}
+    }
+    let answer = compute(&shared, period, move |federation, history| {
+        let mut rights = BTreeMap::<String, bool>::new();
+        let runs = savings::runs(&federation.catalog, |namespace, name, _| {
+            let may_list = || admitted.caller.may(&listing(namespace));
+            wanted.namespace.as_ref().is_none_or(|one| one == namespace)
+                && wanted.app.as_ref().is_none_or(|one| one == name)
+                && *rights.entry(namespace.to_owned()).or_insert_with(may_list)
+        });
+        let question = Question {
+            by: wanted.by,
+            site: wanted.site.as_deref(),
+            lists_stays: wanted.app.is_some(),
+        };
+        let report = Report {
+            waits_for: federation.not_reading(formats::SAVINGS),
+            ..Report::new(history, runs, question)
+        };
+        if wanted.format != Some(Format::Csv) {
+            return Json(report).into_response();
+        }
+        let headers = [
+            (header::CONTENT_TYPE, "text/csv; charset=utf-8"),
+            (
+                header::CONTENT_DISPOSITION,
+                "attachment; filename=\"krake-report.csv\"",
+            ),
+        ];
+        (headers, report.to_csv()).into_response()
+    });
+    Ok(answer.await?)
+}
+
+pub(super) async fn site(
+    State(shared): State<ApiState>,
+    Path(site): Path<String>,
+    RawQuery(query): RawQuery,
+) -> Result<Response, ProblemJson> {
+    let wanted: SiteSelection = read(query)?;
+    let period = period(wanted.since.as_deref(), wanted.until)?;
+    let place = match wanted.backend.filter(|backend| backend != "default") {
+        Some(backend) => format!("{site}/{backend}"),
+        None => site.clone(),
+    };
+    let answer = compute(&shared, period, move |federation, history| {
+        let values = history.of_place(&place, savings::watts_of(&federation.catalog, &site));
+        values
+            .map(|values| Json(values).into_response())
+            .ok_or_else(|| {
+                let detail = format!("there is no site or backend `{place}`");
+                ProblemJson::new(StatusCode::NOT_FOUND, "krake::unknown-site", detail)
+            })
+    });
+    answer.await?
+}

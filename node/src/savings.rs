@@ -1,0 +1,40 @@
+//! The history of energy, carbon and cost: each site writes its own part, and every node has all.
+
+mod accountant;
+mod outbox;
+mod residents;
+mod retention;
+mod stored;
+
+use krake_placement::spec::Defaults;
+use krake_savings::Hour;
+
+use self::accountant::Accountant;
+pub use self::stored::{days, runs, watts_of};
+use crate::config::Config;
+use crate::federation::Federation;
+use crate::site::agent::Agent;
+use crate::tasks::Tasks;
+
+/// Starts the tasks, which run until the program ends.
+pub fn start(
+    tasks: &Tasks,
+    federation: &Federation,
+    agent: &Agent,
+    defaults: Defaults,
+    config: &Config,
+) {
+    let hour = config.testnet.hour.map(Hour::of).unwrap_or_default();
+    let accountant = Accountant {
+        federation: federation.clone(),
+        agent: agent.clone(),
+        defaults,
+        watts: config.watts,
+        hour,
+    };
+    tasks.spawn("savings::accountant", accountant.run());
+    tasks.spawn(
+        "savings::retention",
+        retention::keep(federation.clone(), hour),
+    );
+}

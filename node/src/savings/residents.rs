@@ -1,0 +1,80 @@
+//! Describes an application of this site for its accounts.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use krake_model::decision::Trigger;
+use krake_model::{AppKey, AppUid};
+use krake_placement::constraint::Constraint;
+use krake_placement::decide::SiteState;
+use krake_placement::spec::{Defaults, resolve};
+use krake_savings::{Resident, Run, Size};
+use serde_json::Value;
+
+use super::stored::runs_prefix;
+use crate::federation::Federation;
+use crate::kinds::spec_of;
+use crate::records::{self, Assigned};
+
+/// A number that changes when applications may be allowed at other places than before.
+pub(super) fn stamp_of(sites: &[SiteState]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for site in sites {
+        (&site.target.backend, &site.labels, site.kinds.len()).hash(&mut hasher);
+        (site.gateway as u8, site.runs_nothing).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+/// What describing needs to know.
+pub(super) struct Surroundings<'a> {
+    pub(super) federation: &'a Federation,
+    pub(super) defaults: &'a Defaults,
+    pub(super) sites: &'a [SiteState],
+}
+
+impl Surroundings<'_> {
+    /// `None` if the catalog does not assign the application to this site. A site that was lost
+    /// still has such copies for a moment, and they must not count as moves back.
+    pub(super) fn describe(&self, uid: &AppUid, app: AppKey, size: Size) -> Option<Resident> {
+        let (catalog, own) = (&self.federation.catalog, self.federation.own);
+        let group = catalog.group_of(&app);
+        let (assigned, _) = catalog.read::<Assigned>(group, &records::assign_key(&app))?;
+        let copy = assigned.copy_at(own).filter(|_| assigned.uid == *uid)?;
+        let (object, _) = catalog.read::<Value>(group, &records::app_key(&app))?;
+        let key = records::object_key("placements", &app.namespace, &app.name);
+        let placement = catalog.read::<Value>(group, &key).map(|(object, _)| object);
+        let decision = &placement.unwrap_or_default()["status"]["decision"];
+        let trigger = serde_json::from_value(decision["trigger"].clone());
+        let (earlier, _) = catalog.host.list(group, &runs_prefix(&app));
+        let newest = earlier.last();
+        let newest = newest.and_then(|(key, entry)| crate::catalog::parse::<Run>(key, entry));
+        Some(Resident {
+            allowed: self.allowed(&object, &app, &copy.target.to_string()),
+            first: newest.filter(|run| run.uid == *uid).map(|run| run.first),
+            failover: matches!(trigger, Ok(Trigger::SiteLost | Trigger::SiteFailed)),
+            app,
+            size,
+        })
+    }
+
+    /// The places whose labels, kinds and gateway suit an application, unless all do. Room, cordons
+    /// and constraints on metrics change all the time, and are left out.
+    fn allowed(&self, object: &Value, app: &AppKey, here: &str) -> Option<Vec<String>> {
+        let (spec, definitions) = (spec_of(object).0, self.federation.definitions());
+        let (policy, needs, _) = resolve(&spec, &app.namespace, &definitions, self.defaults);
+        let suits = |site: &SiteState| {
+            let holds = |constraint: &Constraint| {
+                matches!(constraint, Constraint::Metric { .. })
+                    || constraint.check(&site.labels, &site.metrics).is_ok()
+            };
+            policy.require.iter().all(holds)
+                && needs.kinds.is_subset(&site.kinds)
+                && site.gateway >= policy.gateway
+        };
+        let all = self.sites.iter().filter(|site| !site.runs_nothing);
+        let named = all.clone().map(|site| (site, site.target.to_string()));
+        let allowed = named.filter(|(site, place)| place == here || suits(site));
+        let allowed: Vec<String> = allowed.map(|(_, place)| place).collect();
+        (allowed.len() < all.count()).then_some(allowed)
+    }
+}

@@ -161,6 +161,8 @@ pub enum Command {
     User(UserCommand),
     /// Show who wrote what, opened a shell, or was refused
     Audit(AuditArgs),
+    /// Estimate the energy, carbon and cost of applications, and what placement has saved
+    Report(super::savings::ReportArgs),
     /// Cordon, drain and uncordon sites
     #[command(subcommand)]
     Site(SiteCommand),

@@ -22,6 +22,7 @@ mod output;
 mod pods;
 pub(crate) mod report;
 mod rollout;
+mod savings;
 mod session;
 mod status;
 mod submit;
@@ -157,6 +158,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::PortForward(arguments) => pods::forward::run(session, arguments).await,
         Command::User(command) => user::run(session, command).await,
         Command::Audit(arguments) => audit::run(session, arguments).await,
+        Command::Report(arguments) => savings::run(session, arguments).await,
         Command::Config(ConfigCommand::Kubeconfig { shared_name }) => {
             login::kubeconfig(session, shared_name.as_deref()).await
         }

@@ -22,6 +22,8 @@ use crate::state::Directory;
 /// The day that the testnet brings. Its first lines say how it was made.
 pub const WINTER: &str = include_str!("../../examples/day.csv");
 const MINUTES: u32 = 24 * 60;
+/// The shortest hour that nodes accept.
+const HOUR_MIN: Duration = Duration::from_millis(100);
 /// The most applications that a line of the log names.
 const NAMED_MAX: usize = 5;
 
@@ -40,6 +42,9 @@ pub struct Day {
 pub struct Playing {
     /// The metrics that each site reads from its file.
     pub metrics: BTreeMap<String, BTreeSet<String>>,
+    /// The time in which an hour is played.
+    #[serde(default)]
+    pub hour: Option<Duration>,
     /// The process that writes the files.
     pub player: Option<ProcessId>,
 }
@@ -86,6 +91,7 @@ impl Day {
         let metrics = first.map(|(site, values)| (site.clone(), values.keys().cloned().collect()));
         Playing {
             metrics: metrics.collect(),
+            hour: Some((self.length / 24).clamp(HOUR_MIN, Duration::from_secs(3600))),
             player: None,
         }
     }
@@ -145,10 +151,13 @@ async fn applications(directory: &Directory, step: &BTreeMap<String, Values>) ->
     asked.unwrap_or_default()
 }
 
-/// The time, and where each application runs, with the values of that site.
+/// The time, and where each application runs, with the values of its site if it is the only one.
 fn line(minute: u32, step: &BTreeMap<String, Values>, applications: &Value) -> String {
     let mut line = format!("{:02}:{:02}", minute / 60, minute % 60);
-    for app in applications["items"].as_array().into_iter().flatten() {
+    let apps = applications["items"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    for app in apps {
         let mut copies = app["status"]["copies"].as_array().into_iter().flatten();
         let active = copies.find(|copy| copy["role"] == "active");
         let site = active.and_then(|copy| copy["site"].as_str());
@@ -156,7 +165,7 @@ fn line(minute: u32, step: &BTreeMap<String, Values>, applications: &Value) -> S
             continue;
         };
         let _ = write!(line, "  {name} at {site}");
-        if let Some(values) = step.get(site) {
+        if let Some(values) = step.get(site).filter(|_| apps.len() == 1) {
             let values = values.iter().map(|(name, value)| format!("{name} {value}"));
             let _ = write!(line, " ({})", values.collect::<Vec<_>>().join(", "));
         }

@@ -150,6 +150,9 @@ pub fn node_config(
     set("federation.name", "testnet".into())?;
     set("federation.shards", i64::from(state.shards).into())?;
     set("testnet.fault_injection", true.into())?;
+    if let Some(hour) = state.day.as_ref().and_then(|day| day.hour) {
+        set("testnet.hour", format!("{}ms", hour.as_millis()).into())?;
+    }
     for (key, value) in WAITS {
         set(key, value.into())?;
     }

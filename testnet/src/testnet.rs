@@ -1,5 +1,6 @@
 //! A running testnet, and how it is started and stopped.
 
+mod companions;
 mod containers;
 mod faults;
 mod form;
@@ -60,6 +61,8 @@ pub struct UpOptions {
     pub dial_out: Vec<String>,
     /// Deploy the demo application, and wait until it is ready.
     pub demo: bool,
+    /// With `demo`, also deploy applications with other wishes.
+    pub companions: bool,
     /// Values of metrics over a day, and the time in which they are played.
     pub day: Option<(Table, Duration)>,
     /// Receives progress reports.
@@ -79,6 +82,7 @@ impl UpOptions {
             gateways: None,
             dial_out: Vec::new(),
             demo: false,
+            companions: false,
             day: None,
             progress: Progress::default(),
         }

@@ -14,7 +14,7 @@ use super::output::Output;
 const AFTER_HELP: &str = "\
 Examples:
   krake-testnet up --demo                       five sites and an app; Ctrl-C stops all
-  krake-testnet up --demo --day                 the app follows a day of carbon and prices
+  krake-testnet up --demo --day                 five apps follow a day of carbon and prices
   krake-testnet up --sites 3 --detach           three sites in the background
   krake-testnet up --kube containers --demo     sites that run real containers
   krake-testnet exec -- curl 10.77.0.2:30080    a client between those sites

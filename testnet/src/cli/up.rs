@@ -77,6 +77,7 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         shards: arguments.shards,
         settings: arguments.settings.into_iter().collect(),
         demo: arguments.demo,
+        companions: day.is_some() && !is_own_day,
         progress: output::progress(),
         ..UpOptions::new(directory.path())
     };
@@ -122,8 +123,9 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         if state.day.is_some() {
             let length = humantime::format_duration(arguments.day_length);
             let log = short(&directory.day_log());
+            let krakectl = Words::new(&testnet, &directory).krakectl;
             print(&format!(
-                "\nThe day begins, and takes {length}. Its log is {log}."
+                "\nThe day begins, and takes {length}. Its log is {log}.\nTo see what it saves: {krakectl} report"
             ));
         }
     }

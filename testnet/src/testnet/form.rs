@@ -82,7 +82,7 @@ impl Testnet {
             self.until_linked(state).await?;
         }
         if options.demo {
-            self.deploy_demo(has_gateways).await?;
+            self.deploy_demo(has_gateways, options.companions).await?;
             if has_gateways {
                 self.until_demo_answers(state).await?;
             }
@@ -280,7 +280,7 @@ impl Testnet {
         }
     }
 
-    async fn deploy_demo(&self, is_exposed: bool) -> anyhow::Result<()> {
+    async fn deploy_demo(&self, is_exposed: bool, has_companions: bool) -> anyhow::Result<()> {
         let step = self.progress.step("demo app `shop`", 1);
         let state = self.directory.require()?;
         let founder = state.sites.first().context("no sites")?;
@@ -296,6 +296,10 @@ impl Testnet {
             .apply(DEMO_PATH, &demo.to_string())
             .await
             .context("the demo app was not accepted")?;
+        // Sites with real containers do not have their image.
+        if has_companions && state.kube != KubeKind::Containers {
+            super::companions::deploy(&client).await?;
+        }
         let end = tokio::time::Instant::now() + DEMO_WITHIN;
         let mut last = Value::Null;
         while tokio::time::Instant::now() < end {

@@ -19,6 +19,7 @@ mod open_files;
 mod operators;
 mod recovery;
 mod restart;
+mod savings;
 mod stored;
 mod volumes;
 mod watch;

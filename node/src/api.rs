@@ -23,6 +23,7 @@ mod problems;
 mod prometheus;
 mod request_metrics;
 mod revisions;
+mod savings;
 pub mod server;
 mod simulate;
 pub(crate) mod site_metrics;
@@ -180,6 +181,8 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/simulate", post(simulate::simulate)),
         (WHY, get(plan::why)),
         (REVISIONS, get(revisions::list)),
+        (savings::PATH, get(savings::report)),
+        (savings::OF_SITE, get(savings::site)),
         ("/v1/upgrade/finish", post(status::finish_upgrade)),
         (
             "/v1/tokens",

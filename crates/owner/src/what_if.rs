@@ -48,13 +48,20 @@ impl std::fmt::Debug for Supposed<'_> {
 impl<'a> Supposed<'a> {
     /// Begins with the federation as it is.
     pub fn new(real: &'a dyn World) -> Self {
-        Self { real, sites: real.sites().to_vec(), failed: BTreeSet::new() }
+        Self {
+            real,
+            sites: real.sites().to_vec(),
+            failed: BTreeSet::new(),
+        }
     }
 
     fn node_of(&self, site: &str) -> Result<NodeId, String> {
         let found = self.sites.iter().find(|one| one.target.site == site);
         found.map(|one| one.target.node).ok_or_else(|| {
-            format!("there is no site `{}`: `krakectl get sites` lists them", site.escape_debug())
+            format!(
+                "there is no site `{}`: `krakectl get sites` lists them",
+                site.escape_debug()
+            )
         })
     }
 
@@ -75,10 +82,14 @@ impl<'a> Supposed<'a> {
         let (node, definitions) = (self.node_of(site)?, self.real.definitions());
         let spec = definitions.specs.get(metric);
         if let Some(expression) = spec.and_then(|spec| spec.expression.as_ref()) {
-            return Err(format!("{metric} is computed as `{expression}`: set one of those metrics"));
+            return Err(format!(
+                "{metric} is computed as `{expression}`: set one of those metrics"
+            ));
         } else if !definitions.contains_key(metric) {
             let metric = metric.escape_debug();
-            return Err(format!("there is no metric `{metric}`: `krakectl get metrics` lists them"));
+            return Err(format!(
+                "there is no metric `{metric}`: `krakectl get metrics` lists them"
+            ));
         }
         for site in self.sites.iter_mut().filter(|one| one.target.node == node) {
             site.old_metrics.remove(metric);
@@ -90,7 +101,8 @@ impl<'a> Supposed<'a> {
 
     /// Whether an application runs at a site that is supposed to fail. Those move first.
     pub fn is_hit(&self, app: &StoredApp) -> bool {
-        app.active().is_some_and(|copy| self.failed.contains(&copy.target.node))
+        app.active()
+            .is_some_and(|copy| self.failed.contains(&copy.target.node))
     }
 
     /// Decides about an application as its owner would, once the change has lasted long enough.
@@ -240,7 +252,9 @@ mod tests {
                     supposed.fail("site1").unwrap();
                 }
                 let foretold = told(supposed.decide(&play.app));
-                play.world.sites[0].metrics.insert("carbon".to_owned(), carbon);
+                play.world.sites[0]
+                    .metrics
+                    .insert("carbon".to_owned(), carbon);
                 play.world.lost.extend(fails.then(|| node(1)));
                 for _ in 0..2 {
                     play.pass(HOLD + 1);
@@ -271,7 +285,17 @@ mod tests {
         let mut supposed = Supposed::new(&play.world);
         supposed.fail("site1").unwrap();
         assert!(told(supposed.decide(&play.app)).starts_with("it waits for site1"));
-        assert!(supposed.fail("sight").unwrap_err().contains("no site `sight`"));
-        assert!(supposed.set("site1", "carbn", 1.0).unwrap_err().contains("no metric `carbn`"));
+        assert!(
+            supposed
+                .fail("sight")
+                .unwrap_err()
+                .contains("no site `sight`")
+        );
+        assert!(
+            supposed
+                .set("site1", "carbn", 1.0)
+                .unwrap_err()
+                .contains("no metric `carbn`")
+        );
     }
 }

@@ -7,13 +7,13 @@ use axum::extract::{Request, State};
 use http::StatusCode;
 use krake_access::rbac::Wanted;
 use krake_model::decision::Target;
-use krake_savings::simulation::{Change, Rates, Scenario, Simulation};
 use krake_model::{AppKey, GroupId};
 use krake_owner::StoredApp;
 use krake_owner::status::has_completed;
 use krake_owner::what_if::{Fate, Supposed};
 use krake_owner::world::{Liveness, World};
 use krake_savings::Size;
+use krake_savings::simulation::{Change, Rates, Scenario, Simulation};
 use serde_json::json;
 use tokio::sync::Mutex;
 
@@ -25,7 +25,8 @@ use crate::kinds::GROUP;
 use crate::{owner, records, savings};
 
 /// Why an application stays at a failed site although another one could run it.
-const NO_MAJORITY: &str = "most of the nodes that vote on it would be down, so nothing would be decided";
+const NO_MAJORITY: &str =
+    "most of the nodes that vote on it would be down, so nothing would be decided";
 
 /// Simulations run one after the other, because each can take a core for seconds.
 static TURN: Mutex<()> = Mutex::const_new(());
@@ -41,7 +42,10 @@ pub(super) async fn simulate(State(shared): State<ApiState>, request: Request) -
     match work.await {
         Ok(Ok(simulation)) => Ok(Json(json!(simulation))),
         Ok(Err(why)) => Err(problem(StatusCode::UNPROCESSABLE_ENTITY, why)),
-        Err(error) => Err(problem(StatusCode::INTERNAL_SERVER_ERROR, error.to_string())),
+        Err(error) => Err(problem(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            error.to_string(),
+        )),
     }
 }
 
@@ -75,13 +79,19 @@ fn without_majority(parts: &ApiParts, world: &dyn World) -> BTreeSet<GroupId> {
         .map(|member| member.replica)
         .collect();
     let groups = catalog.host.status().borrow().clone();
-    let lacking = groups.iter().filter(|(_, group)| group.voters.intersection(&alive).count() * 2 <= group.voters.len());
+    let lacking = groups
+        .iter()
+        .filter(|(_, group)| group.voters.intersection(&alive).count() * 2 <= group.voters.len());
     lacking.map(|(id, _)| *id).collect()
 }
 
 /// What an application of this size emits and costs at a backend.
 fn rates(catalog: &Catalog, world: &dyn World, at: &Target, size: &Size) -> Option<Rates> {
-    let metrics = world.sites().iter().find(|site| site.target == *at)?.own_metrics();
+    let metrics = world
+        .sites()
+        .iter()
+        .find(|site| site.target == *at)?
+        .own_metrics();
     let assumed = || world.definitions().specs.get("pue")?.assumed;
     let pue = metrics.get("pue").copied().or_else(assumed).unwrap_or(1.0);
     let kilowatts = savings::watts_of(catalog, &at.site).watts(size) / 1000.0 * pue;
@@ -91,7 +101,11 @@ fn rates(catalog: &Catalog, world: &dyn World, at: &Target, size: &Size) -> Opti
     })
 }
 
-fn run(parts: &ApiParts, caller: Option<&Caller>, scenario: &Scenario) -> Result<Simulation, String> {
+fn run(
+    parts: &ApiParts,
+    caller: Option<&Caller>,
+    scenario: &Scenario,
+) -> Result<Simulation, String> {
     let (catalog, real) = (&parts.federation.catalog, parts.federation.moment());
     let mut supposed = Supposed::new(&real);
     for site in &scenario.fail {
@@ -102,10 +116,16 @@ fn run(parts: &ApiParts, caller: Option<&Caller>, scenario: &Scenario) -> Result
     }
     let (mut apps, stuck) = (visible(parts, caller), without_majority(parts, &supposed));
     apps.sort_by_key(|(app, _)| !supposed.is_hit(app));
-    let mut simulation = Simulation { applications: apps.len(), ..Simulation::default() };
+    let mut simulation = Simulation {
+        applications: apps.len(),
+        ..Simulation::default()
+    };
     for (app, size) in &apps {
         let from = app.active().map(|copy| &copy.target);
-        let fate = match (stuck.contains(&catalog.group_of(&app.app)), supposed.is_hit(app)) {
+        let fate = match (
+            stuck.contains(&catalog.group_of(&app.app)),
+            supposed.is_hit(app),
+        ) {
             (true, true) => Fate::Stops(NO_MAJORITY.to_owned()),
             (true, false) => Fate::Stays,
             (false, _) => supposed.decide(app),
@@ -129,7 +149,8 @@ fn run(parts: &ApiParts, caller: Option<&Caller>, scenario: &Scenario) -> Result
             }
         };
         if let Some((from, to)) = from.zip(to).filter(|_| !has_completed(&app.status)) {
-            simulation.count(rates(catalog, &real, from, size).zip(rates(catalog, &supposed, to, size)));
+            simulation
+                .count(rates(catalog, &real, from, size).zip(rates(catalog, &supposed, to, size)));
         }
     }
     Ok(simulation)

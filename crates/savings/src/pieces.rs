@@ -66,18 +66,23 @@ impl<'a> Pieces<'a> {
 
 /// The moves among the runs of an application, which are ordered by their starts. Each is the run
 /// that was left, and the new one.
-pub(crate) fn moves(runs: &[Run]) -> Vec<(&Run, &Run)> {
+pub(crate) fn moves<'a>(history: &History, runs: &'a [Run]) -> Vec<(&'a Run, &'a Run)> {
     let mut moves = Vec::new();
-    // The runs that have not ended, and the one that ended last.
+    // The runs that have not ended, and the newest one.
     let mut candidates: Vec<&Run> = Vec::new();
     for run in runs {
-        let end = |earlier: &&Run| earlier.to.unwrap_or(i64::MAX).min(run.from);
-        // Of several that last, the newest counts: a lost site cannot end its run.
+        // A lost site ends its run late or never, so only accounted time counts.
+        let end = |earlier: &&Run| {
+            let span = (earlier.from, earlier.to.unwrap_or(i64::MAX).min(run.from));
+            let place = history.places.get(&earlier.place);
+            let last = place.and_then(|place| within(&place.spans, span).last());
+            last.map_or(earlier.from, |(_, to)| to)
+        };
         let before = candidates.iter().copied().max_by_key(end);
         if let Some(before) = before.filter(|before| !run.continues && before.place != run.place) {
             moves.push((before, run));
         }
-        candidates.retain(|earlier| earlier.to.is_some_and(|to| to > run.from));
+        candidates.retain(|earlier| earlier.to.is_none_or(|to| to > run.from));
         candidates.push(run);
     }
     moves

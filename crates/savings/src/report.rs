@@ -250,7 +250,7 @@ impl<'a> Sums<'a> {
 
     fn add_moves(&mut self, runs: &[Run]) {
         let (since, until) = self.history.window;
-        for (before, run) in moves(runs) {
+        for (before, run) in moves(self.history, runs) {
             if !(since..until).contains(&run.from) || !self.selects(&run.place) {
                 continue;
             }

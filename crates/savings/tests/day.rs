@@ -270,6 +270,27 @@ fn a_lost_site_keeps_its_history_and_its_gap_ends_with_the_failover() {
 }
 
 #[test]
+fn a_move_starts_where_the_application_last_ran() {
+    let report = play(&Script {
+        // The move to PT is called off. DE fails later, and still has its run when FR is left.
+        cores: |site, second| {
+            let is_here = match site {
+                "DE" => second < 9000,
+                "PT" => (600..900).contains(&second),
+                "FR" => (4000..6000).contains(&second),
+                _ => second >= 6100,
+            };
+            is_here.then_some(2.0)
+        },
+        is_down: |site, second| site == "DE" && (3601..9000).contains(&second),
+        ..STEADY
+    })
+    .report(By::App);
+    let moves = report.moves.iter().map(|one| (&*one.from, &*one.to));
+    assert!(moves.eq([("DE", "PT"), ("DE", "FR"), ("FR", "SE-SE3")]));
+}
+
+#[test]
 fn a_missing_value_is_not_zero_and_a_site_with_few_values_is_not_the_best() {
     let report = play(&Script {
         lacks_carbon: |site, second| match site {

@@ -186,7 +186,9 @@ fn it_waits_for_its_site_and_moves_at_its_users_word(net: &Testnet) {
     refused(&ctl(net, "move db --to warsaw"), &["--abandon-data"]);
     let moved = ctl(net, "move db --to warsaw --abandon-data");
     succeeded(&moved);
-    assert!(String::from_utf8_lossy(&moved.stderr).contains("if paris is only cut off"));
+    let warnings = String::from_utf8_lossy(&moved.stderr);
+    assert!(warnings.contains("if paris is only cut off"));
+    assert!(!warnings.contains("cannot take"), "{warnings}");
     runs_at(net, "db", "warsaw");
     net.run(&["chaos", "restart", "paris"]);
     runs_only_at(net, "db", "warsaw");

@@ -115,9 +115,15 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
         .client
         .why(&AppKey::new(&target.namespace, name))
         .await?;
+    // A move that has begun has used up the user's word, so a new decision would refuse it.
+    let has_begun = why.decision.as_ref().is_some_and(|decision| {
+        let is_there = decision.chosen.as_ref().is_some_and(|at| at.site == *site);
+        is_there && app["metadata"]["generation"] == decision.generation
+    });
     let obstacles = why
         .now
         .as_ref()
+        .filter(|_| !has_begun)
         .map(|now| obstacles(now, site))
         .unwrap_or_default();
     if !obstacles.is_empty() {

@@ -1,9 +1,9 @@
 //! `/v1/revisions`: the versions that the manifests of an application have had.
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use http::StatusCode;
-use krake_kube_api::Freshness;
+use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
 use krake_workload::secrets;
 use serde_json::{Value, json};
@@ -20,6 +20,7 @@ use crate::store::history::history_of;
 pub(super) async fn list(
     State(shared): State<ApiState>,
     Path((namespace, name)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
 ) -> Answer {
     let (catalog, app) = (
         &shared.parts.federation.catalog,
@@ -29,7 +30,7 @@ pub(super) async fn list(
     shared
         .parts
         .store
-        .read(&[group], Freshness::Latest)
+        .read(&[group], freshness(query.as_deref())?)
         .await
         .map_err(unread)?;
     let Some((object, _)) = catalog.read::<Value>(group, &records::app_key(&app)) else {

@@ -1,0 +1,80 @@
+<!-- @component Applies a manifest of Applications, by server-side apply. -->
+<script lang="ts">
+  import { appPath, ask } from '../lib/api.svelte';
+  import { word } from '../lib/format';
+  import { live, mayEdit } from '../lib/live.svelte';
+  import type { AppObject } from '../lib/types';
+  import Dialog from './Dialog.svelte';
+  import { planFor } from './plan';
+  import PlanView from './PlanView.svelte';
+
+  let { onclose }: { onclose: () => void } = $props();
+  let text = $state('');
+  let file = $state('app.yaml');
+  let namespace = $state(mayEdit('default') ? 'default' : (live.user?.edit[0] ?? ''));
+  let force = $state(false);
+  let plan = $state.raw<ReturnType<typeof makePlan>>();
+
+  async function apply(objects: AppObject[], more = '') {
+    const query = `fieldManager=krakectl&fieldValidation=Strict${force ? '&force=true' : ''}${more}`;
+    const headers = { 'content-type': 'application/apply-patch+yaml' };
+    for (const body of objects) {
+      await ask(`${appPath(body.metadata)}?${query}`, { method: 'PATCH', body, headers });
+    }
+  }
+
+  async function makePlan() {
+    const body = { text, namespace };
+    const { applications } = await ask<{ applications: AppObject[] }>('/v1/manifests', { body });
+    await apply(applications, '&dryRun=All');
+    return { applications, ...(await planFor(applications)) };
+  }
+
+  async function open(chosen?: File) {
+    if (chosen) [text, file, plan] = [await chosen.text(), chosen.name, undefined];
+  }
+</script>
+
+<Dialog
+  title="Apply a manifest"
+  verb="Apply"
+  {plan}
+  {onclose}
+  run={({ applications }) => apply(applications)}
+  command="krakectl apply -f {word(file)} -n {word(namespace)}{force ? ' --force-conflicts' : ''}"
+>
+  {#snippet form()}
+    <!-- A plan holds only for the input that it was made from. -->
+    <div class="stack" oninput={() => (plan = undefined)}>
+      <label>
+        Manifest
+        <textarea
+          rows={plan ? 4 : 12}
+          spellcheck="false"
+          bind:value={text}
+          placeholder="Paste Applications as YAML or JSON. krakectl init writes one to start from."
+        ></textarea>
+      </label>
+      <div class="row fields">
+        <label>
+          Or open a file
+          <input
+            type="file"
+            accept=".yaml,.yml,.json"
+            onchange={(event) => open(event.currentTarget.files?.[0])}
+          />
+        </label>
+        <label>Default namespace <input size="14" bind:value={namespace} /></label>
+      </div>
+      <div class="row apart">
+        <label class="inline">
+          <input type="checkbox" bind:checked={force} />Take over fields that other tools manage
+        </label>
+        <button class:primary={!plan} disabled={!text.trim()} onclick={() => (plan = makePlan())}>
+          Show the plan
+        </button>
+      </div>
+    </div>
+  {/snippet}
+  {#snippet children(plan)}<PlanView {plan} />{/snippet}
+</Dialog>

@@ -1,0 +1,51 @@
+<!-- @component Pins an application to a site, or lets the federation choose again. -->
+<script lang="ts">
+  import { appPath, keyOf, merge } from '../lib/api.svelte';
+  import { live } from '../lib/live.svelte';
+  import type { AppKey } from '../lib/types';
+  import Dialog from './Dialog.svelte';
+  import { planPatch } from './plan';
+  import PlanView from './PlanView.svelte';
+
+  let { app, onclose }: { app: AppKey; onclose: () => void } = $props();
+  const AUTOMATIC = '*';
+  let site = $state('');
+
+  function patch() {
+    // A merge patch would keep the `volumes` of an earlier request.
+    const pin = { site, requestedAt: new Date().toISOString(), volumes: null };
+    return { spec: { placement: { pin: site === AUTOMATIC ? null : pin } } };
+  }
+  const plan = $derived(site ? planPatch(app, patch()) : undefined);
+</script>
+
+<Dialog
+  title="Move {keyOf(app)}"
+  verb="Move"
+  {plan}
+  {onclose}
+  run={() => merge(appPath(app), patch())}
+  command="krakectl move {keyOf(app)} {site === AUTOMATIC ? '--auto' : `--to ${site || 'SITE'}`}"
+>
+  {#snippet form()}
+    <label>
+      To site
+      <select bind:value={site}>
+        <option value="" disabled>Choose a site</option>
+        <option value={AUTOMATIC}>Let the federation choose</option>
+        {#each live.sites as { name } (name)}<option>{name}</option>{/each}
+      </select>
+    </label>
+  {/snippet}
+  {#snippet children(plan)}
+    {#if site !== AUTOMATIC}
+      <p class="muted">
+        {#if plan.decisions[0]?.chosen?.site !== site}
+          <b>{site} cannot take the application now.</b> It moves as soon as that changes.
+        {/if}
+        It stays pinned to {site} until you let the federation choose again.
+      </p>
+    {/if}
+    <PlanView {plan} />
+  {/snippet}
+</Dialog>

@@ -1,0 +1,20 @@
+// The difference between two revisions, field by field.
+
+type Manifest = { kind?: string; metadata?: { name?: string } };
+
+function flatten(value: unknown, path: string): [string, string][] {
+  if (typeof value !== 'object' || value === null) return [[path, JSON.stringify(value)]];
+  return Object.entries(value).flatMap(([key, inner]) => flatten(inner, `${path}.${key}`));
+}
+
+const fields = (manifests: unknown[]) =>
+  new Map(
+    (manifests as Manifest[]).flatMap((one) => flatten(one, `${one.kind}/${one.metadata?.name} `)),
+  );
+
+export function changes(before: unknown[], after: unknown[]) {
+  const [from, to] = [fields(before), fields(after)];
+  return [...new Set([...from.keys(), ...to.keys()])]
+    .map((path) => ({ path, from: from.get(path), to: to.get(path) }))
+    .filter((change) => change.from !== change.to);
+}

@@ -1,0 +1,35 @@
+<!-- @component One quantity of a report over time, with baselines, moves and failures. -->
+<script lang="ts">
+  import { series } from '../lib/colors';
+  import { BASELINES, marksOf, timesOf, type Quantity } from '../lib/report';
+  import type { Baseline, Report } from '../lib/types';
+  import TimeChart from './TimeChart.svelte';
+
+  interface Props {
+    report: Report;
+    quantity: Quantity;
+    baselines: Baseline[];
+    height?: number;
+  }
+  let { report, quantity, baselines, height }: Props = $props();
+  const { key, name, format } = $derived(quantity);
+  const lines = $derived([
+    { name: 'actual', color: series(0), values: report.series.map((hour) => hour.actual[key]) },
+    ...baselines.map((baseline, index) => ({
+      name: BASELINES[baseline],
+      color: series(index + 1),
+      values: report.series.map((hour) => hour.baselines[baseline][key]),
+    })),
+  ]);
+  const times = $derived(
+    timesOf(
+      report.series.map((hour) => hour.time),
+      report.until,
+    ),
+  );
+</script>
+
+<div class="stack tight">
+  <h3>{name} in each hour</h3>
+  <TimeChart label="{name} over time" {times} {lines} {format} {height} marks={marksOf(report)} />
+</div>

@@ -1,0 +1,70 @@
+// Requests to the node. Each carries the secret of the session, and no cookie.
+import type { AppKey } from './types';
+
+const KEY = 'krake.session';
+let secret = $state(localStorage.getItem(KEY));
+
+export const session = {
+  get secret() {
+    return secret;
+  },
+  set secret(value) {
+    if (value) localStorage.setItem(KEY, value);
+    else localStorage.removeItem(KEY);
+    secret = value;
+  },
+};
+
+// All tabs share one session.
+addEventListener('storage', () => (secret = localStorage.getItem(KEY)));
+
+export interface Options {
+  method?: string;
+  body?: unknown;
+  headers?: Record<string, string>;
+  signal?: AbortSignal;
+}
+
+export async function send(path: string, options: Options = {}): Promise<Response> {
+  const used = secret;
+  const response = await fetch(path, {
+    ...options,
+    method: options.method ?? (options.body ? 'POST' : 'GET'),
+    body: options.body ? JSON.stringify(options.body) : undefined,
+    headers: {
+      'content-type': 'application/json',
+      ...(used && { authorization: `Bearer ${used}` }),
+      ...options.headers,
+    },
+  }).catch(() => Promise.reject(new Error('The node does not answer.')));
+  if (response.ok) return response;
+  // A refused login says nothing about the session that exists.
+  if (response.status === 401 && used === secret && path !== '/v1/session') session.secret = null;
+  const problem = await response.json().catch(() => ({}));
+  const text = problem.detail ?? problem.message ?? `The node answered ${response.status}.`;
+  throw new Error(text);
+}
+
+export const ask = async <T>(path: string, options?: Options): Promise<T> =>
+  (await send(path, options)).json();
+
+export const merge = <T>(path: string, body: unknown, isDryRun = false) =>
+  ask<T>(`${path}?fieldManager=krakectl${isDryRun ? '&dryRun=All' : ''}`, {
+    method: 'PATCH',
+    body,
+    headers: { 'content-type': 'application/merge-patch+json' },
+  });
+
+/** The text of a response, piece by piece as it arrives. */
+export async function* pieces(response: Response) {
+  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
+  for (let next = await reader.read(); !next.done; next = await reader.read()) yield next.value;
+}
+
+export const messageOf = (error: unknown) => (error instanceof Error ? error.message : `${error}`);
+
+export const keyOf = (app: AppKey) => `${app.namespace}/${app.name}`;
+
+export const appPath = ({ namespace, name }: AppKey) =>
+  `/apis/krake.dev/v1/namespaces/${encodeURIComponent(namespace)}` +
+  `/applications/${encodeURIComponent(name)}`;

@@ -1,0 +1,72 @@
+// Numbers, times and names as people read them.
+
+const formats = [0, 1, 2, 3].map(
+  (digits) => new Intl.NumberFormat('en', { maximumFractionDigits: digits }),
+);
+const tiny = new Intl.NumberFormat('en', { maximumSignificantDigits: 2 });
+
+/** A number with about three significant digits. */
+export function number(value: number): string {
+  const size = Math.abs(value);
+  const format = size < 0.01 ? tiny : formats[size >= 100 ? 0 : size >= 10 ? 1 : size >= 1 ? 2 : 3];
+  return format.format(size < 1e-9 ? 0 : value).replace('-', '−');
+}
+
+/** Formats an amount. An unknown amount is never shown as zero. */
+export type Amount = (value: number | null | undefined) => string;
+
+const amount =
+  (known: (value: number) => string): Amount =>
+  (value) =>
+    value == null ? 'no data' : known(value);
+
+const scaled = (units: string[], factor = 1) =>
+  amount((value) => {
+    let [rest, step] = [value * factor, 0];
+    while (Math.abs(rest) >= 1000 && step < units.length - 1)
+      [rest, step] = [rest / 1000, step + 1];
+    return `${number(rest)} ${units[step]}`;
+  });
+
+export const grams = scaled(['g', 'kg', 't']);
+export const kilowattHours = scaled(['Wh', 'kWh', 'MWh', 'GWh'], 1000);
+export const euros = amount((value) =>
+  value !== 0 && Math.abs(value) < 1 ? `${number(value * 100)} ct` : `${number(value)} €`,
+);
+
+/** A metric's value with its unit. */
+export function measure(value: number | null | undefined, unit = ''): string {
+  if (value == null) return 'no data';
+  return unit === 'ratio' ? number(value) : `${number(value)} ${unit.replace('EUR', '€')}`.trim();
+}
+
+export const count = (size: number, noun: string) =>
+  `${number(size)} ${noun}${size === 1 ? '' : 's'}`;
+
+export const sentence = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** A length of time, in its largest unit. */
+export function duration(millis: number): string {
+  const seconds = Math.max(0, Math.floor(millis / 1000));
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 172_800
+    ? `${Math.floor(seconds / 3600)} h`
+    : `${Math.floor(seconds / 86_400)} d`;
+}
+
+const dates = (options: Intl.DateTimeFormatOptions) => new Intl.DateTimeFormat('en-GB', options);
+const day = dates({ day: 'numeric', month: 'short' });
+const minute = dates({ timeStyle: 'short' });
+const second = dates({ timeStyle: 'medium' });
+
+/** A local date and time. */
+export const moment = (time: number) => `${day.format(time)}, ${second.format(time)}`;
+
+/** A label on a time axis that is `span` milliseconds long. */
+export const tick = (time: number, span: number) =>
+  (span > 3 * 86_400_000 ? day : span > 600_000 ? minute : second).format(time);
+
+/** A word of a shell command, quoted if necessary. */
+export const word = (text: string) =>
+  /^[\w./:=@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;

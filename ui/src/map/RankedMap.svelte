@@ -1,0 +1,60 @@
+<!-- @component The map of ranked sites, with its legend. -->
+<script lang="ts">
+  import { GRADIENT } from '../lib/colors';
+  import { hasPlace, pinsOf, type Ranked } from '../lib/sites';
+  import SiteMap, { type Flow } from './Map.svelte';
+
+  interface Props {
+    ranked: Ranked[];
+    flows: Flow[];
+    /** What the arcs stand for. */
+    arcs: string;
+    /** The number of applications at each site, if it is not the present one. */
+    apps?: Map<string | null, number>;
+  }
+  let { ranked, flows, arcs, apps }: Props = $props();
+  const pins = $derived(pinsOf(ranked, apps));
+  const placeless = $derived(ranked.map(({ site }) => site).filter((site) => !hasPlace(site)));
+</script>
+
+<div class="stack tight">
+  {#if pins.length}
+    <SiteMap {pins} {flows} />
+    <ul class="row small muted">
+      <li>best <span class="meter" style:background={GRADIENT}></span> worst</li>
+      <li><span class="ring">2</span> applications</li>
+      <li><b class="arrow">→</b> {arcs}</li>
+    </ul>
+  {/if}
+  {#if placeless.length}
+    <p class={pins.length ? 'small muted' : 'empty'}>
+      Not on the map: {placeless.map((site) => site.name).join(', ')}. Set the latitude and the
+      longitude in the configuration of each node.
+    </p>
+  {/if}
+</div>
+
+<style>
+  ul {
+    column-gap: 1.25rem;
+  }
+  li {
+    display: flex;
+    align-items: center;
+    gap: 0.4rem;
+  }
+  .meter {
+    width: 5rem;
+  }
+  .ring {
+    width: 1.3rem;
+    font-size: 0.7rem;
+    line-height: calc(1.3rem - 4px);
+    text-align: center;
+    border: 2px solid var(--edge);
+    border-radius: 50%;
+  }
+  .arrow {
+    color: var(--busy);
+  }
+</style>

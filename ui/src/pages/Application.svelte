@@ -1,0 +1,52 @@
+<script lang="ts">
+  import Delete from '../actions/Delete.svelte';
+  import Move from '../actions/Move.svelte';
+  import { keyOf } from '../lib/api.svelte';
+  import { ago, live, mayEdit } from '../lib/live.svelte';
+  import { links } from '../lib/route.svelte';
+  import Prose from '../parts/Prose.svelte';
+  import State from '../parts/State.svelte';
+  import Title from '../parts/Title.svelte';
+  import Events from './application/Events.svelte';
+  import History from './application/History.svelte';
+  import Placement from './application/Placement.svelte';
+  import Pods from './application/Pods.svelte';
+  import Revisions from './application/Revisions.svelte';
+
+  let { namespace, name }: { namespace: string; name: string } = $props();
+  const key = $derived({ namespace, name });
+  const app = $derived(live.appByKey.get(keyOf(key)));
+  let action = $state<'move' | 'delete'>();
+  const onclose = () => (action = undefined);
+</script>
+
+{#if app}
+  <Title text={keyOf(key)}>
+    {#snippet below()}
+      <State state={app.phase} />
+      {#if app.site}<span>at <a href={links.site(app.site)}>{app.site}</a></span>{/if}
+      {#if app.pin}<span class="chip">pinned to {app.pin}</span>{/if}
+      <span>created {ago(app.createdAt)}</span>
+    {/snippet}
+    {#if mayEdit(namespace)}
+      <button onclick={() => (action = 'move')}>Move…</button>
+      <button class="danger" onclick={() => (action = 'delete')}>Delete…</button>
+    {/if}
+  </Title>
+  {#if app.message}<p class="note">{name}: <Prose text={app.message} /></p>{/if}
+  <Placement {app}><Revisions {app} /></Placement>
+  <History {app} />
+  <div class="columns">
+    <Pods {app} />
+    <Events {app} />
+  </div>
+{:else}
+  <Title text={keyOf(key)} />
+  <p class="empty">
+    This application does not exist, or you may not see it. <a href={links.apps}>
+      Show all applications.
+    </a>
+  </p>
+{/if}
+{#if action === 'move'}<Move app={key} {onclose} />{/if}
+{#if action === 'delete'}<Delete app={key} {onclose} />{/if}

@@ -1,0 +1,83 @@
+<!-- @component Where an application runs, and why. -->
+<script lang="ts">
+  import type { Snippet } from 'svelte';
+  import ScoreBars from '../../charts/ScoreBars.svelte';
+  import { keyOf } from '../../lib/api.svelte';
+  import { moment } from '../../lib/format';
+  import { ago, live } from '../../lib/live.svelte';
+  import { remote } from '../../lib/remote.svelte';
+  import { links, route } from '../../lib/route.svelte';
+  import { isCutOff, lastHeard } from '../../lib/sites';
+  import type { App, Why } from '../../lib/types';
+  import Card from '../../parts/Card.svelte';
+  import Choice from '../../parts/Choice.svelte';
+  import Loaded from '../../parts/Loaded.svelte';
+  import State from '../../parts/State.svelte';
+
+  let { app, children: more }: { app: App; children: Snippet } = $props();
+  const VIEWS = { '': 'as stored with the decision', now: 'as they are now' };
+  const answer = remote<Why>(
+    () => ({ path: `/v1/why/${keyOf(app)}?consistency=local`, version: app.version }),
+    5,
+  );
+  const isNow = $derived(route.get('why') === 'now' && !!answer.value?.now);
+</script>
+
+<div class="sides">
+  <Card title="Why here, and why not there">
+    {#snippet controls()}
+      {#if answer.value?.now}<Choice label="Numbers" name="why" options={VIEWS} />{/if}
+    {/snippet}
+    <Loaded from={answer}>
+      {#snippet children(why)}
+        {@const decision = isNow ? why.now : why.decision}
+        {#if decision}
+          <ScoreBars {decision} />
+          <p class="small muted">
+            {isNow ? 'Computed' : 'Decided'} by {decision.decidedBy} on {moment(
+              Date.parse(decision.decidedAt),
+            )}.
+          </p>
+        {:else}
+          <p class="empty">No decision is stored yet. It appears here as soon as it is made.</p>
+        {/if}
+      {/snippet}
+    </Loaded>
+  </Card>
+  <div class="stack">
+    <Card title="Copies">
+      <Loaded from={answer}>
+        {#snippet children({ copies })}
+          <ul class="lines">
+            {#each copies as copy, index (index)}
+              {@const site = live.siteByName.get(copy.site)}
+              <li class:stale={isCutOff(site)}>
+                <div class="row apart">
+                  <a class="name" href={links.site(copy.site)}>{copy.site}</a>
+                  <State state={copy.state} />
+                </div>
+                <p class="small muted">
+                  {copy.role}, {copy.ready} ready, changed {ago(copy.since)}
+                  {#if site && isCutOff(site)}(site {lastHeard(site)}){/if}
+                </p>
+                {#if copy.message}<p class="small">{copy.message}</p>{/if}
+              </li>
+            {:else}
+              <li class="empty">No site has a copy. The decision says why.</li>
+            {/each}
+          </ul>
+        {/snippet}
+      </Loaded>
+    </Card>
+    <Card title="Address">
+      {#each app.addresses as address (address)}
+        <p><code class="chip">{address}</code></p>
+      {:else}
+        <p class="muted">
+          It has no public address. Add <code>spec.expose</code> to publish a Service.
+        </p>
+      {/each}
+    </Card>
+    {@render more()}
+  </div>
+</div>

@@ -1,0 +1,53 @@
+<script lang="ts">
+  import Undo from '../../actions/Undo.svelte';
+  import { keyOf } from '../../lib/api.svelte';
+  import { ago, mayEdit } from '../../lib/live.svelte';
+  import { remote } from '../../lib/remote.svelte';
+  import type { App, AppKey, Revision } from '../../lib/types';
+  import Card from '../../parts/Card.svelte';
+  import Loaded from '../../parts/Loaded.svelte';
+  import Paged from '../../parts/Paged.svelte';
+
+  let { app }: { app: App } = $props();
+  const answer = remote<{ revisions: Revision[] }>(
+    () => ({ path: `/v1/revisions/${keyOf(app)}?consistency=local`, version: app.version }),
+    60,
+  );
+  let undo = $state.raw<{ app: AppKey; from: Revision; to: Revision }>();
+</script>
+
+<Card title="Revisions">
+  <Loaded from={answer}>
+    {#snippet children({ revisions })}
+      {@const from = revisions.at(-1)!}
+      <Paged items={revisions.toReversed()} size={4}>
+        {#snippet children(rows)}
+          <ol class="lines">
+            {#each rows as to (to.number)}
+              <li>
+                <div class="row apart">
+                  <span>
+                    <b>Revision {to.number}</b>
+                    {to.lastReady ? '(the last that was ready)' : ''}
+                  </span>
+                  {#if to === from}
+                    <span class="chip">current</span>
+                  {:else if mayEdit(app.namespace) && !to.hidden}
+                    <button class="small" onclick={() => (undo = { app, from, to })}>
+                      Undo…<span class="unseen"> to revision {to.number}</span>
+                    </button>
+                  {/if}
+                </div>
+                <p class="small muted">
+                  {ago(to.createdAt)} by {to.changedBy || 'an unknown user'}
+                </p>
+                {#if to.changeCause}<p class="small">{to.changeCause}</p>{/if}
+              </li>
+            {/each}
+          </ol>
+        {/snippet}
+      </Paged>
+    {/snippet}
+  </Loaded>
+</Card>
+{#if undo}<Undo {...undo} onclose={() => (undo = undefined)} />{/if}

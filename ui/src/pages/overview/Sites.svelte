@@ -1,0 +1,82 @@
+<!-- @component The map, and the ranking beside it. -->
+<script lang="ts">
+  import { count } from '../../lib/format';
+  import { live } from '../../lib/live.svelte';
+  import { links, route } from '../../lib/route.svelte';
+  import { flowsOf, lastHeard, metricOr, rank, stateOf } from '../../lib/sites';
+  import RankedMap from '../../map/RankedMap.svelte';
+  import Card from '../../parts/Card.svelte';
+  import Choice from '../../parts/Choice.svelte';
+  import Paged from '../../parts/Paged.svelte';
+  import State from '../../parts/State.svelte';
+
+  /** More arcs than this hide the sites. */
+  const RECENT_MOVES = 8;
+  const metric = $derived(metricOr(route.get('metric')));
+  const ranked = $derived(rank(metric));
+  const underWay = $derived(
+    live.apps.flatMap(({ copies, site }) => {
+      const left = copies.find((copy) => copy.role === 'outgoing');
+      return left && site ? [{ from: left.site, to: site, isActive: true }] : [];
+    }),
+  );
+  const recent = $derived(
+    (live.summary?.moves ?? [])
+      .slice(0, RECENT_MOVES)
+      .filter((move) => live.now - Date.parse(move.at) < 3_600_000)
+      .filter((move) => !underWay.some(({ from, to }) => from === move.from && to === move.to))
+      .map((move) => ({ ...move, isActive: false })),
+  );
+</script>
+
+<Card title="Sites">
+  {#snippet controls()}
+    <Choice label="Colour by" name="metric" options={Object.keys(live.metrics)} value={metric} />
+  {/snippet}
+  <div class="split">
+    <RankedMap
+      {ranked}
+      flows={flowsOf([...underWay, ...recent])}
+      arcs="latest moves, dashed while under way"
+    />
+    <div class="stack">
+      <Paged items={ranked} size={7}>
+        {#snippet children(rows)}
+          <ol class="lines" aria-label="Sites by {metric}, best first">
+            {#each rows as { site, text, color, share, isDown } (site.name)}
+              <li>
+                <div class="row apart" class:stale={isDown}>
+                  <a class="name" href={links.site(site.name)}>{site.name}</a>
+                  <span class="number">{text}</span>
+                </div>
+                <div class="meter">
+                  <span style:width="{Math.max(share * 100, 1)}%" style:background={color}></span>
+                </div>
+                <div class="row apart small muted">
+                  {isDown ? lastHeard(site) : count(live.appsAt.get(site.name) ?? 0, 'application')}
+                  {#if stateOf(site) !== 'Alive'}<State state={stateOf(site)} />{/if}
+                </div>
+              </li>
+            {/each}
+          </ol>
+        {/snippet}
+      </Paged>
+    </div>
+  </div>
+</Card>
+
+<style>
+  .split {
+    display: grid;
+    grid-template-columns: minmax(0, 1fr);
+    gap: 1rem 1.5rem;
+  }
+  @media (min-width: 900px) {
+    .split {
+      grid-template-columns: minmax(0, 1fr) 19rem;
+    }
+  }
+  .meter {
+    margin: 0.2rem 0;
+  }
+</style>

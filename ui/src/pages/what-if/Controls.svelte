@@ -1,0 +1,69 @@
+<!-- @component For each site: a switch that fails it, and a slider for a metric. -->
+<script lang="ts">
+  import { measure } from '../../lib/format';
+  import { live } from '../../lib/live.svelte';
+  import { valueOf } from '../../lib/sites';
+  import Card from '../../parts/Card.svelte';
+  import Choice from '../../parts/Choice.svelte';
+  import Paged from '../../parts/Paged.svelte';
+  import { setFailed, setMetric, settingOf, type Scenario } from './scenario';
+
+  let { scenario, metric }: { scenario: Scenario; metric: string } = $props();
+  const { min = 0, max = 1, unit = '' } = $derived(live.metrics[metric] ?? {});
+  const step = $derived(10 ** Math.floor(Math.log10((max - min) / 100)));
+</script>
+
+<Card title="Scenario">
+  {#snippet controls()}
+    <Choice label="Metric" name="metric" options={Object.keys(live.metrics)} value={metric} />
+  {/snippet}
+  <Paged items={live.sites} size={6}>
+    {#snippet children(sites)}
+      <ul class="lines">
+        {#each sites as site (site.name)}
+          {@const { name } = site}
+          {@const [real, set] = [valueOf(site, metric), settingOf(scenario, name, metric)?.value]}
+          {@const isFailed = scenario.fail.includes(name)}
+          <li>
+            <div class="row apart">
+              <span>
+                <b>{name}</b>
+                <span class="small muted">{measure(real, set === undefined ? unit : '')}</span>
+                {#if set !== undefined}<b class="small">→ {measure(set, unit)}</b>{/if}
+              </span>
+              <label class="inline">
+                <input
+                  type="checkbox"
+                  aria-label="Fail {name}"
+                  checked={isFailed}
+                  onchange={(event) => setFailed(name, event.currentTarget.checked)}
+                />
+                Fail
+              </label>
+            </div>
+            <input
+              type="range"
+              aria-label="{metric} at {name}"
+              {min}
+              {max}
+              {step}
+              value={set ?? real ?? min}
+              aria-valuetext={measure(set ?? real, unit)}
+              disabled={isFailed}
+              oninput={(event) => setMetric(name, metric, event.currentTarget.valueAsNumber)}
+            />
+          </li>
+        {/each}
+      </ul>
+    {/snippet}
+  </Paged>
+</Card>
+
+<style>
+  input[type='range'] {
+    display: block;
+    width: 100%;
+    border: 0;
+    background: none;
+  }
+</style>

@@ -1,0 +1,62 @@
+<!-- @component The result of a simulation, in numbers and application by application. -->
+<script lang="ts">
+  import { keyOf } from '../../lib/api.svelte';
+  import { count, euros, grams, number, type Amount } from '../../lib/format';
+  import type { Simulation } from '../../lib/types';
+  import AppLink from '../../parts/AppLink.svelte';
+  import Paged from '../../parts/Paged.svelte';
+  import State from '../../parts/State.svelte';
+  import Tile from '../../parts/Tile.svelte';
+
+  let { result }: { result: Simulation } = $props();
+  const { moves, unplaced } = $derived(result);
+
+  function change(key: keyof Simulation['before'], format: Amount) {
+    const [before, after] = [result.before[key], result.after[key]];
+    if (result.unknown && !before && !after) return { value: 'no data', detail: '' };
+    return {
+      value: `${after > before ? '+' : ''}${format(after - before)}`,
+      detail: `from ${format(before)} to ${format(after)}`,
+      tone: after > before ? ('bad' as const) : after < before ? ('good' as const) : undefined,
+    };
+  }
+</script>
+
+<div class="columns tiles" role="status">
+  <Tile
+    label="Would move"
+    value={number(moves.length)}
+    detail="of {count(result.applications, 'application')}"
+  />
+  <Tile
+    label="Would find no place"
+    value={number(unplaced.length)}
+    tone={unplaced.length ? 'bad' : undefined}
+    detail="or would wait for their site"
+  />
+  <Tile label="Carbon an hour, estimated" {...change('carbonGramsPerHour', grams)} />
+  <Tile label="Cost an hour, estimated" {...change('costPerHour', euros)} />
+</div>
+{#if result.unknown}
+  <p class="note small">
+    The estimates leave out {count(result.unknown, 'application')}, because a site lacks a value.
+  </p>
+{/if}
+<Paged items={[...unplaced.map((app) => ({ ...app, to: '' })), ...moves]} size={10}>
+  {#snippet children(rows)}
+    <ul class="lines">
+      {#each rows as app (keyOf(app))}
+        <li>
+          <AppLink {app} />
+          {app.from ?? 'no site'} →
+          {#if app.to}<b>{app.to}</b>{:else}<State state="Unplaceable" />{/if}
+          <p class="small muted">{app.reason}</p>
+        </li>
+      {:else}
+        <li class="empty">
+          Nothing would move. Fail a site that runs applications, or drag its slider.
+        </li>
+      {/each}
+    </ul>
+  {/snippet}
+</Paged>

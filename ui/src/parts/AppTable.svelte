@@ -1,0 +1,51 @@
+<!-- @component Applications, a page at a time. -->
+<script lang="ts">
+  import { keyOf } from '../lib/api.svelte';
+  import { ago, live } from '../lib/live.svelte';
+  import { links } from '../lib/route.svelte';
+  import { isCutOff, lastHeard } from '../lib/sites';
+  import type { App } from '../lib/types';
+  import AppLink from './AppLink.svelte';
+  import Paged from './Paged.svelte';
+  import State from './State.svelte';
+
+  let { apps, size }: { apps: App[]; size?: number } = $props();
+</script>
+
+<Paged items={apps} {size} name="page">
+  {#snippet children(rows)}
+    <div class="scroll">
+      <table>
+        <thead>
+          <tr>
+            <th>Application</th><th>State</th><th>Site</th>
+            <th class="wide-only">Ready</th><th class="wide-only">Address</th>
+            <th class="wide-only number">Created</th>
+          </tr>
+        </thead>
+        <tbody>
+          {#each rows as app (keyOf(app))}
+            {@const site = live.siteByName.get(app.site ?? '')}
+            {@const left = app.copies.find((copy) => copy.role === 'outgoing')}
+            <tr class:stale={isCutOff(site)}>
+              <td>
+                <AppLink {app} />
+                {#if app.message}<p class="small muted">{app.message}</p>{/if}
+              </td>
+              <td><State state={app.phase} /></td>
+              <td>
+                {#if left}<span class="muted">{left.site} →</span>{/if}
+                {#if app.site}<a href={links.site(app.site)}>{app.site}</a>{:else}none{/if}
+                {#if app.pin}<span class="chip">pinned</span>{/if}
+                {#if site && isCutOff(site)}<p class="small">{lastHeard(site)}</p>{/if}
+              </td>
+              <td class="wide-only">{app.ready ?? '–'}</td>
+              <td class="wide-only muted">{app.addresses.join(', ') || '–'}</td>
+              <td class="wide-only number muted">{ago(app.createdAt)}</td>
+            </tr>
+          {/each}
+        </tbody>
+      </table>
+    </div>
+  {/snippet}
+</Paged>

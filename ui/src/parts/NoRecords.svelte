@@ -1,0 +1,13 @@
+<!-- @component Why a report is empty. -->
+<script lang="ts">
+  let { waitsFor = [] }: { waitsFor?: string[] } = $props();
+</script>
+
+<p class="empty">
+  {#if waitsFor.length}
+    Nothing is recorded until these sites are upgraded: {waitsFor.join(', ')}.
+  {:else}
+    Nothing is recorded for this period yet. Sites write their records every five minutes, and this
+    page then shows them.
+  {/if}
+</p>

@@ -55,7 +55,7 @@
       </p>
     {/if}
     {#key route.path}
-      <div class="stack" class:frozen={live.problem}>
+      <div class={['stack', { frozen: live.problem }]}>
         {#if page === '' || page === 'login'}<Overview />
         {:else if page === 'apps' && second}<Application namespace={first} name={second} />
         {:else if page === 'apps'}<Applications />

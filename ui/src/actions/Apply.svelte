@@ -70,7 +70,11 @@
         <label class="inline">
           <input type="checkbox" bind:checked={force} />Take over fields that other tools manage
         </label>
-        <button class:primary={!plan} disabled={!text.trim()} onclick={() => (plan = makePlan())}>
+        <button
+          class={{ primary: !plan }}
+          disabled={!text.trim()}
+          onclick={() => (plan = makePlan())}
+        >
           Show the plan
         </button>
       </div>

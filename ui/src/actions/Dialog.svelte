@@ -63,8 +63,7 @@
       <div class="row">
         <button onclick={() => dialog.close()}>Cancel</button>
         <button
-          class="primary"
-          class:danger={isDangerous}
+          class={['primary', { danger: isDangerous }]}
           disabled={!ready || isRunning}
           onclick={confirm}
         >

@@ -35,8 +35,8 @@
   {#snippet children(rows)}
     <ol class="lines">
       {#each rows as candidate (`${candidate.target.site}/${candidate.target.backend}`)}
-        {@const { target, score, verdict, home, roomPrice } = candidate}
-        {@const parts = partsOf(candidate)}
+        {const { target, score, verdict, home, roomPrice } = $derived(candidate)}
+        {const parts = $derived(partsOf(candidate))}
         <li class="candidate">
           <div>
             <b>{target.site}{target.backend === 'default' ? '' : `/${target.backend}`}</b>

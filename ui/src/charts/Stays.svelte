@@ -16,7 +16,10 @@
       <dt>{site}</dt>
       <dd>
         {#each report.stays.filter((stay) => stay.site === site) as stay, index (index)}
-          {@const [from, to] = [Date.parse(stay.from), stay.to ? Date.parse(stay.to) : end]}
+          {const [from, to] = $derived([
+            Date.parse(stay.from),
+            stay.to ? Date.parse(stay.to) : end,
+          ])}
           <span
             role="img"
             title="{moment(from)} to {stay.to ? moment(to) : 'now'}"

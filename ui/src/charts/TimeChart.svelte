@@ -133,7 +133,7 @@
     </svg>
   {/if}
   {#if pointed !== undefined}
-    <div class="tip small" class:left={left(at) > width / 2}>
+    <div class={['tip small', { left: left(at) > width / 2 }]}>
       <b>{moment(times[at])}</b>
       {#each reading as text (text)}<div>{text}</div>{/each}
       {#each within.slice(0, 3) as mark, index (index)}<div class="muted">{mark.text}</div>{/each}

@@ -83,11 +83,10 @@
     <path class="land" d={land[0]} />
     <path class="borders" d={land[1]} />
     {#each flows as flow (`${flow.from} ${flow.to}`)}
-      {@const [from, to] = [byName.get(flow.from), byName.get(flow.to)]}
+      {const [from, to] = $derived([byName.get(flow.from), byName.get(flow.to)])}
       {#if from && to && from !== to}
         <path
-          class="arc"
-          class:active={flow.isActive}
+          class={['arc', { active: flow.isActive }]}
           d={arc(from, to)}
           marker-end="url(#tip)"
           stroke-width={1.8 + Math.min(Math.log2(flow.size) / 2, 2)}
@@ -97,11 +96,11 @@
       {/if}
     {/each}
     {#each marks as mark, index (mark.name)}
-      {@const { x, y, radius } = mark}
-      {@const label = labels[index]}
+      {const { x, y, radius } = $derived(mark)}
+      {const label = $derived(labels[index])}
       <a
         href={links.site(mark.name)}
-        class:down={mark.isDown}
+        class={{ down: mark.isDown }}
         data-site={mark.name}
         data-state={mark.state}
       >

@@ -57,7 +57,7 @@
 {#if error}<p class="note bad" role="alert">{sentence(error)}</p>{/if}
 <Loaded from={answer}>
   {#snippet children(report)}
-    {@const { total } = report}
+    {const { total } = $derived(report)}
     {#if report.groups.length}
       <Card title="Used since {moment(Date.parse(report.since))}">
         <div class="columns tiles">

@@ -18,7 +18,7 @@
 </script>
 
 {#if site}
-  {@const { place, country } = site.location}
+  {const { place, country } = $derived(site.location)}
   <Title text={name}>
     {#snippet below()}
       <State state={stateOf(site)} />
@@ -40,7 +40,7 @@
       <b>{name} does not answer</b> ({lastHeard(site)}). The grey values are the last that arrived.
     </p>
   {/if}
-  <div class="stack" class:stale={isCutOff(site)}>
+  <div class={['stack', { stale: isCutOff(site) }]}>
     <Metrics {site} />
     <div class="columns">
       <Backends {site} />

@@ -25,9 +25,9 @@
         </thead>
         <tbody>
           {#each rows as app (keyOf(app))}
-            {@const site = live.siteByName.get(app.site ?? '')}
-            {@const left = app.copies.find((copy) => copy.role === 'outgoing')}
-            <tr class:stale={isCutOff(site)}>
+            {const site = $derived(live.siteByName.get(app.site ?? ''))}
+            {const left = $derived(app.copies.find((copy) => copy.role === 'outgoing'))}
+            <tr class={{ stale: isCutOff(site) }}>
               <td>
                 <AppLink {app} />
                 {#if app.message}<p class="small muted">{app.message}</p>{/if}

@@ -14,7 +14,7 @@
   </p>
 {/if}
 {#if from.value}
-  <div class="stack" class:stale={from.error} aria-busy={from.isOutdated && !from.error}>
+  <div class={['stack', { stale: from.error }]} aria-busy={from.isOutdated && !from.error}>
     {@render children(from.value)}
   </div>
 {:else if !from.error}

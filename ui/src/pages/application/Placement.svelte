@@ -30,7 +30,7 @@
     {/snippet}
     <Loaded from={answer}>
       {#snippet children(why)}
-        {@const decision = isNow ? why.now : why.decision}
+        {const decision = $derived(isNow ? why.now : why.decision)}
         {#if decision}
           <ScoreBars {decision} />
           <p class="small muted">
@@ -50,8 +50,8 @@
         {#snippet children({ copies })}
           <ul class="lines">
             {#each copies as copy, index (index)}
-              {@const site = live.siteByName.get(copy.site)}
-              <li class:stale={isCutOff(site)}>
+              {const site = $derived(live.siteByName.get(copy.site))}
+              <li class={{ stale: isCutOff(site) }}>
                 <div class="row apart">
                   <a class="name" href={links.site(copy.site)}>{copy.site}</a>
                   <State state={copy.state} />

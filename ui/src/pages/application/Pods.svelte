@@ -41,7 +41,7 @@
       {#snippet children(rows)}
         <ul class="lines">
           {#each rows as pod, index (index)}
-            {@const { name } = pod.metadata}
+            {const { name } = $derived(pod.metadata)}
             <li class="row apart">
               <div>
                 <b>{name}</b>
@@ -50,8 +50,7 @@
               <div class="row">
                 <State state={pod.status.phase} />
                 <button
-                  class="small"
-                  class:primary={pod === shown}
+                  class={['small', { primary: pod === shown }]}
                   aria-pressed={pod === shown}
                   aria-label="Log of {name}"
                   onclick={() => route.set({ pod: name })}

@@ -19,7 +19,7 @@
 <Card title="Revisions">
   <Loaded from={answer}>
     {#snippet children({ revisions })}
-      {@const from = revisions.at(-1)!}
+      {const from = $derived(revisions.at(-1)!)}
       <Paged items={revisions.toReversed()} size={4}>
         {#snippet children(rows)}
           <ol class="lines">

@@ -45,7 +45,7 @@
           <ol class="lines" aria-label="Sites by {metric}, best first">
             {#each rows as { site, text, color, share, isDown } (site.name)}
               <li>
-                <div class="row apart" class:stale={isDown}>
+                <div class={['row apart', { stale: isDown }]}>
                   <a class="name" href={links.site(site.name)}>{site.name}</a>
                   <span class="number">{text}</span>
                 </div>

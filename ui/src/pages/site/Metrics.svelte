@@ -46,7 +46,7 @@
     </p>{/if}
   <div class="columns">
     {#each names as name (name)}
-      {@const now = site.metrics[name]}
+      {const now = $derived(site.metrics[name])}
       <div class="stack tight">
         <Tile
           label={name}

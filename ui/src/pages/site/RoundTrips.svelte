@@ -21,7 +21,7 @@
   <Paged items={trips} size={6}>
     {#snippet children(rows)}
       {#each rows as { site, millis } (site.name)}
-        <div class="stack tight" class:stale={isCutOff(site)}>
+        <div class={['stack tight', { stale: isCutOff(site) }]}>
           <p class="row apart small">
             <a href={links.site(site.name)}>{site.name}</a>
             <span class="muted">{measure(millis, 'ms')}</span>

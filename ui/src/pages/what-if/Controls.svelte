@@ -21,9 +21,12 @@
     {#snippet children(sites)}
       <ul class="lines">
         {#each sites as site (site.name)}
-          {@const { name } = site}
-          {@const [real, set] = [valueOf(site, metric), settingOf(scenario, name, metric)?.value]}
-          {@const isFailed = scenario.fail.includes(name)}
+          {const { name } = $derived(site)}
+          {const [real, set] = $derived([
+            valueOf(site, metric),
+            settingOf(scenario, name, metric)?.value,
+          ])}
+          {const isFailed = $derived(scenario.fail.includes(name))}
           <li>
             <div class="row apart">
               <span>

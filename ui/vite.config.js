@@ -11,6 +11,7 @@ export default defineConfig({
     cssCodeSplit: false,
     modulePreload: false,
     rollupOptions: {
+      checks: { pluginTimings: false },
       output: {
         entryFileNames: 'app.js',
         chunkFileNames: '[name].js',

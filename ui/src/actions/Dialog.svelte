@@ -2,7 +2,7 @@
 <script lang="ts" generics="Plan">
   import type { Snippet } from 'svelte';
   import { messageOf } from '../lib/api.svelte';
-  import { sentence } from '../lib/format';
+
   import Command from '../parts/Command.svelte';
   import Prose from '../parts/Prose.svelte';
 
@@ -59,7 +59,7 @@
       <Command text={command} />
     </div>
     <div class="stack tight foot">
-      {#if error}<p class="note bad" role="alert"><Prose text={sentence(error)} /></p>{/if}
+      {#if error}<p class="note bad" role="alert"><Prose text={error} /></p>{/if}
       <div class="row">
         <button onclick={() => dialog.close()}>Cancel</button>
         <button

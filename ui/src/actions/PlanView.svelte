@@ -2,7 +2,7 @@
 <script lang="ts">
   import ScoreBars from '../charts/ScoreBars.svelte';
   import { keyOf } from '../lib/api.svelte';
-  import { sentence } from '../lib/format';
+
   import { live } from '../lib/live.svelte';
   import Paged from '../parts/Paged.svelte';
   import Prose from '../parts/Prose.svelte';
@@ -22,7 +22,7 @@
 </script>
 
 {#each plan.warnings ?? [] as text, index (index)}
-  <p class="note"><Prose text={sentence(text)} /></p>
+  <p class="note"><Prose {text} /></p>
 {/each}
 <Paged items={plan.decisions} size={5}>
   {#snippet children(decisions)}

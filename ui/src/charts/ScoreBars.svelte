@@ -1,7 +1,7 @@
 <!-- @component Why here and why not there: each site's score, as the sum of its parts. -->
 <script lang="ts">
   import { GREY, series } from '../lib/colors';
-  import { measure, number, sentence } from '../lib/format';
+  import { measure, number } from '../lib/format';
   import { live } from '../lib/live.svelte';
   import type { Candidate, Decision } from '../lib/types';
   import Paged from '../parts/Paged.svelte';
@@ -21,7 +21,7 @@
   }
 </script>
 
-<p>{sentence(decision.reason)}.</p>
+<p>{decision.reason}</p>
 <ul class="row small muted" aria-label="Weights">
   {#each metrics as metric, index (metric)}
     <li>
@@ -57,9 +57,9 @@
               </p>
             {/if}
             {#each candidate.rejections as { message }, index (index)}<p>
-                {sentence(message)}.
+                {message}
               </p>{/each}
-            {#each candidate.warnings ?? [] as text, index (index)}<p>{sentence(text)}.</p>{/each}
+            {#each candidate.warnings ?? [] as text, index (index)}<p>{text}</p>{/each}
             {#if roomPrice != null}<p>The site is full. Room costs {roomPrice.toFixed(3)}.</p>{/if}
           </div>
           {#if score === null}<span class="small muted number">ruled out</span>

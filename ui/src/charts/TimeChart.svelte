@@ -15,7 +15,7 @@
 
 <script lang="ts">
   import { moment, tick, type Amount } from '../lib/format';
-  import { timeTicks, valueTicks } from './scale';
+  import { means, timeTicks, valueTicks } from './scale';
 
   interface Props {
     label: string;
@@ -26,13 +26,26 @@
     marks?: Mark[];
     height?: number;
   }
-  let { label, times, lines, format, marks = [], height = 190 }: Props = $props();
+  let {
+    label,
+    times: allTimes,
+    lines: allLines,
+    format,
+    marks = [],
+    height = 190,
+  }: Props = $props();
   const id = $props.id();
   const DASHES = ['', '6 4', '2 4', '9 3 2 3'];
-  const [LEFT, TOP] = [62, 18];
+  const [LEFT, TOP] = [62, 26];
   let width = $state(0);
   let pointed = $state<number>();
 
+  // Steps narrower than a few pixels are noise, so neighbouring hours are shown as their mean.
+  const merged = $derived(Math.ceil((allTimes.length * 4) / Math.max(width - LEFT, 200)));
+  const times = $derived(
+    allTimes.filter((_, at) => at % merged === 0 || at === allTimes.length - 1),
+  );
+  const lines = $derived(allLines.map((line) => ({ ...line, values: means(line.values, merged) })));
   const periods = $derived(times.length - 1);
   const [from, to] = $derived([times[0], times[periods]]);
   const known = $derived(lines.flatMap((line) => line.values).filter((value) => value != null));
@@ -54,11 +67,19 @@
   const block = (at: number, a: number, b: number) =>
     `M${left(at)},${a}H${right(at)}V${b}H${left(at)}z`;
   const area = $derived(lines[0].values.map((v, at) => (v == null ? '' : block(at, y(v), y(0)))));
-  const gaps = $derived(lines[0].values.map((v, at) => (v == null ? block(at, TOP, bottom) : '')));
+  const gaps = $derived(
+    allLines[0].values.map((value, at) =>
+      value == null
+        ? `M${x(allTimes[at])},${TOP}H${x(allTimes[at + 1])}V${bottom}H${x(allTimes[at])}z`
+        : '',
+    ),
+  );
   const shown = $derived(marks.filter((mark) => mark.time >= from && mark.time <= to));
   const symbols = (isFailure: boolean, shape: string) => {
     const places = shown.filter((mark) => mark.isFailure === isFailure).map((mark) => x(mark.time));
-    return [...new Set(places.map(Math.round))].map((at) => `M${at},3${shape}`).join('');
+    return [...new Set(places.map((at) => Math.round(at / 4) * 4))]
+      .map((at) => `M${at},1${shape}`)
+      .join('');
   };
 
   const at = $derived(Math.min(pointed ?? periods, periods - 1));
@@ -127,7 +148,7 @@
           stroke-dasharray={DASHES[index % DASHES.length]}
         />
       {/each}
-      <path class="move" d={symbols(false, 'l4,5l-4,5l-4,-5z')} />
+      <path class="move" d={symbols(false, 'm0,11l4,5l-4,5l-4,-5z')} />
       <path class="failure" d={symbols(true, 'm-4,1l8,8m0,-8l-8,8')} />
       {#if pointed !== undefined}<path class="cursor" d={block(at, TOP, bottom)} />{/if}
     </svg>
@@ -141,7 +162,7 @@
     </div>
   {/if}
 </div>
-{#if lines.length > 1 || shown.length || gaps.some(Boolean)}
+{#if lines.length > 1 || merged > 1 || shown.length || gaps.some(Boolean)}
   <ul class="row small muted">
     {#each lines.length > 1 ? lines : [] as line, index (line.name)}
       <li>
@@ -159,6 +180,7 @@
     {#if shown.some((mark) => !mark.isFailure)}<li><span class="move">◆</span> move</li>{/if}
     {#if shown.some((mark) => mark.isFailure)}<li><span class="failure">✕</span> failure</li>{/if}
     {#if gaps.some(Boolean)}<li>▨ no data</li>{/if}
+    {#if merged > 1}<li>means of {merged} hours</li>{/if}
   </ul>
 {/if}
 
@@ -183,6 +205,7 @@
   }
   .move {
     fill: var(--busy);
+    stroke: var(--card);
     color: var(--busy);
   }
   .failure {

@@ -23,3 +23,10 @@ export function timeTicks(from: number, to: number, most: number): number[] {
   }
   return ticks;
 }
+
+/** The mean of each `size` neighbours. Unknown values do not count, and are not zero. */
+export const means = (values: (number | null | undefined)[], size: number) =>
+  Array.from({ length: Math.ceil(values.length / size) }, (_, index) => {
+    const known = values.slice(index * size, (index + 1) * size).filter((value) => value != null);
+    return known.length ? known.reduce((sum, value) => sum + value) / known.length : null;
+  });

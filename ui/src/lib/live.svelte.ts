@@ -67,6 +67,8 @@ async function listen(lastId: string, stop: AbortSignal, take: (id: string, data
   const silence = new AbortController();
   const watch = () => setTimeout(() => silence.abort(), SILENCE_MILLIS);
   let timer = watch();
+  // A browser has six connections to a node. Tabs in the background give theirs back.
+  document.addEventListener('visibilitychange', () => silence.abort(), { signal: silence.signal });
   try {
     const response = await send('/v1/dashboard/events', {
       headers: lastId ? { 'last-event-id': lastId } : {},
@@ -95,11 +97,15 @@ export async function follow(stop: AbortSignal) {
   // The previous session may have been that of another user.
   [live.summary, live.problem] = [undefined, ''];
   while (!stop.aborted) {
+    if (document.hidden) {
+      await new Promise((resolve) => addEventListener('visibilitychange', resolve, { once: true }));
+      continue;
+    }
     const problem = await listen(lastId, stop, (id, data) => {
       live.take(JSON.parse(data));
       [lastId, received] = [id, Date.now()];
     }).then(() => 'The node has closed the connection.', messageOf);
-    if (stop.aborted) return;
+    if (stop.aborted || document.hidden) continue;
     live.problem = problem;
     live.now = live.heardAt + Date.now() - received;
     await new Promise((resolve) => setTimeout(resolve, RETRY_MILLIS));

@@ -67,6 +67,10 @@
 </script>
 
 <div class="map" bind:clientWidth={width} bind:clientHeight={height}>
+  <!-- The land is a layer of its own, so that an animated arc does not paint it again. -->
+  <svg class="ground" {width} {height} aria-hidden="true">
+    <path class="land" d={land[0]} /><path class="borders" d={land[1]} />
+  </svg>
   <svg {width} {height} role="group" aria-label="Map of the sites">
     <marker
       id="tip"
@@ -80,8 +84,6 @@
     >
       <path class="tip" d="M0 0L10 5L0 10L2 5z" />
     </marker>
-    <path class="land" d={land[0]} />
-    <path class="borders" d={land[1]} />
     {#each flows as flow (`${flow.from} ${flow.to}`)}
       {const [from, to] = $derived([byName.get(flow.from), byName.get(flow.to)])}
       {#if from && to && from !== to}
@@ -105,6 +107,10 @@
         data-state={mark.state}
       >
         <title>{mark.name}: {mark.text}, {count(mark.apps, 'application')}</title>
+        {#if label && isCrowded}<path
+            class="leader"
+            d="M{x},{y}L{label.x + label.width / 2},{label.y + 18}"
+          />{/if}
         <circle
           class="halo"
           cx={x}
@@ -134,7 +140,7 @@
 <style>
   .map {
     position: relative;
-    height: clamp(22rem, min(56vh, 100vw), 50rem);
+    height: clamp(22rem, min(54vh, 100vw), 50rem);
     overflow: hidden;
     border-radius: 10px;
     background: var(--sea);
@@ -142,6 +148,12 @@
   svg {
     position: absolute;
     font-size: 12px;
+  }
+  .ground {
+    will-change: transform;
+  }
+  .leader {
+    stroke: var(--edge);
   }
   .land {
     fill: var(--land);
@@ -204,7 +216,7 @@
   }
   rect {
     fill: var(--card);
-    fill-opacity: 0.92;
+
     stroke: var(--line);
   }
   .strong {

@@ -13,17 +13,25 @@
     apps?: Map<string | null, number>;
   }
   let { ranked, flows, arcs, apps }: Props = $props();
+  /** More arcs than this hide the sites. */
+  const ARCS = 12;
   const pins = $derived(pinsOf(ranked, apps));
   const placeless = $derived(ranked.map(({ site }) => site).filter((site) => !hasPlace(site)));
 </script>
 
 <div class="stack tight">
   {#if pins.length}
-    <SiteMap {pins} {flows} />
+    <SiteMap
+      {pins}
+      flows={flows.toSorted((a, b) => +b.isActive - +a.isActive || b.size - a.size).slice(0, ARCS)}
+    />
     <ul class="row small muted">
       <li>best <span class="meter" style:background={GRADIENT}></span> worst</li>
-      <li><span class="ring">2</span> applications</li>
-      <li><b class="arrow">→</b> {arcs}</li>
+      <li><span class="ring">n</span> number of applications</li>
+      <li>
+        <b class="arrow">→</b>
+        {arcs}{flows.length > ARCS ? `; the ${ARCS} largest of ${flows.length} routes` : ''}
+      </li>
     </ul>
   {/if}
   {#if placeless.length}

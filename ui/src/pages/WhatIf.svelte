@@ -44,17 +44,6 @@
 
 <Title text="What if">
   {#snippet below()}Fail a site or drag a metric. The real decisions run, and nothing changes.{/snippet}
-  {#each scenario.fail as site, index (index)}
-    <button class="small" title="Take this back" onclick={() => setFailed(site, false)}>
-      {site} fails ✕
-    </button>
-  {/each}
-  {#each scenario.set as { site, metric, value }, index (index)}
-    <button class="small" title="Take this back" onclick={() => setMetric(site, metric)}>
-      {site}: {metric}
-      {measure(value, live.metrics[metric]?.unit)} ✕
-    </button>
-  {/each}
   <button onclick={() => route.set({ fail: [], set: [] })}>Reset</button>
 </Title>
 <div class="sides">
@@ -62,6 +51,19 @@
   <Controls {scenario} {metric} />
 </div>
 <Card title="What would happen">
+  {#snippet controls()}<div class="row">
+      {#each scenario.fail as site, index (index)}
+        <button class="small" title="Take this back" onclick={() => setFailed(site, false)}>
+          {site} fails ✕
+        </button>
+      {/each}
+      {#each scenario.set as { site, metric, value }, index (index)}
+        <button class="small" title="Take this back" onclick={() => setMetric(site, metric)}>
+          {site}: {metric}
+          {measure(value, live.metrics[metric]?.unit)} ✕
+        </button>
+      {/each}
+    </div>{/snippet}
   <Loaded from={answer}>
     {#snippet children(result)}<Outcome {result} />{/snippet}
   </Loaded>

@@ -10,6 +10,7 @@
   let box = $state<HTMLElement>();
   let text = $state('');
   let ending = $state('');
+  let visibility = $state<DocumentVisibilityState>();
   let attempt = $state(0);
 
   async function read(from: string, signal: AbortSignal) {
@@ -25,6 +26,8 @@
 
   $effect(() => {
     void attempt;
+    // A tab in the background needs no connection.
+    if (visibility === 'hidden') return;
     const stop = new AbortController();
     [text, ending] = ['', ''];
     read(wanted, stop.signal)
@@ -34,6 +37,7 @@
   });
 </script>
 
+<svelte:document bind:visibilityState={visibility} />
 {#if text || !ending}
   <!-- svelte-ignore a11y_no_noninteractive_tabindex (The keyboard must be able to scroll it.) -->
   <pre

@@ -10,7 +10,6 @@
   import Paged from '../../parts/Paged.svelte';
   import State from '../../parts/State.svelte';
 
-  /** More arcs than this hide the sites. */
   const RECENT_MOVES = 8;
   const metric = $derived(metricOr(route.get('metric')));
   const ranked = $derived(rank(metric));

@@ -5,6 +5,7 @@ import { budget, land, licenses } from './build/plugins.js';
 export default defineConfig({
   base: '/ui/',
   plugins: [svelte(), land(), licenses(), budget(150_000)],
+  server: { proxy: { '^/(v1|apis?)/': process.env.KRAKE_SERVER ?? 'http://127.0.0.1:7443' } },
   build: {
     // The content security policy refuses data: URLs.
     assetsInlineLimit: 0,

@@ -185,11 +185,7 @@
   .tip {
     fill: var(--busy);
   }
-  circle {
-    transition:
-      fill 0.6s,
-      r 0.4s;
-  }
+
   .halo {
     opacity: 0.22;
   }

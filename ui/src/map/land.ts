@@ -9,16 +9,20 @@ async function load() {
 }
 
 let shapes: ReturnType<typeof load> | undefined;
-let last = { key: '', paths: [''] };
+const drawn = new Map<string, string[]>();
 
-/** SVG paths of the land and of its borders. Projecting is slow, so the last result is kept. */
+/** SVG paths of the land and of its borders. Projecting is slow, so a few results are kept. */
 export async function outlines(projection: GeoProjection): Promise<string[]> {
   const key = `${[projection.scale(), projection.translate(), projection.clipExtent()]}`;
-  if (key !== last.key) {
+  if (!drawn.has(key)) {
     const loaded = await (shapes ??= load());
     // The marks are painted first.
     await new Promise((resolve) => setTimeout(resolve, 20));
-    last = { key, paths: loaded.map((shape) => geoPath(projection).digits(1)(shape) ?? '') };
+    if (drawn.size > 4) drawn.clear();
+    drawn.set(
+      key,
+      loaded.map((shape) => geoPath(projection).digits(1)(shape) ?? ''),
+    );
   }
-  return last.paths;
+  return drawn.get(key)!;
 }

@@ -27,12 +27,13 @@
 
   $effect(() => dialog.showModal());
   $effect(() => {
-    const asked = plan;
+    let isWanted = true;
     [ready, error] = [undefined, ''];
-    asked?.then(
-      (answer) => asked === plan && (ready = { plan: answer }),
-      (failure) => asked === plan && (error = messageOf(failure)),
+    plan?.then(
+      (answer) => isWanted && (ready = { plan: answer }),
+      (failure) => isWanted && (error = messageOf(failure)),
     );
+    return () => (isWanted = false);
   });
 
   async function confirm() {

@@ -56,13 +56,14 @@
   const byName = $derived(new Map(marks.map((mark) => [mark.name, mark])));
 
   $effect(() => {
-    const wanted = projection;
-    if (!wanted) return;
+    if (!projection) return;
+    let isWanted = true;
     // Without its outlines, the map still shows the sites.
-    outlines(wanted).then(
-      (paths) => wanted === projection && (land = paths),
+    outlines(projection).then(
+      (paths) => isWanted && (land = paths),
       () => {},
     );
+    return () => (isWanted = false);
   });
 </script>
 

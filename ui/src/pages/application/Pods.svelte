@@ -18,10 +18,7 @@
     5,
   );
   const pods = $derived(answer.value?.items ?? []);
-  const shown = $derived(
-    pods.find((pod) => pod.metadata.name === route.get('pod')) ??
-      pods.find((pod) => pod.status.phase !== 'Pending'),
-  );
+  const shown = $derived(pods.find((pod) => pod.metadata.name === route.get('pod')));
   const containers = $derived(shown?.spec.containers.map(({ name }) => name) ?? []);
   const container = $derived(
     containers.find((name) => name === route.get('container')) ?? containers[0],
@@ -53,7 +50,7 @@
                   class={['small', { primary: pod === shown }]}
                   aria-pressed={pod === shown}
                   aria-label="Log of {name}"
-                  onclick={() => route.set({ pod: name })}
+                  onclick={() => route.set({ pod: pod === shown ? '' : name })}
                 >
                   Log
                 </button>

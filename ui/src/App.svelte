@@ -80,10 +80,12 @@
   main,
   footer {
     max-width: 96rem;
-    margin: auto;
+    width: 100%;
+    margin: 0 auto;
     padding: 1.4rem clamp(0.75rem, 3vw, 2rem) 0;
   }
   footer {
+    margin-top: auto;
     padding-bottom: 1.5rem;
   }
   .frozen {

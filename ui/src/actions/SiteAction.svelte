@@ -10,7 +10,7 @@
 
 <script lang="ts">
   import { ask, keyOf, merge } from '../lib/api.svelte';
-  import { count } from '../lib/format';
+  import { number } from '../lib/format';
   import { live } from '../lib/live.svelte';
   import type { Simulation } from '../lib/types';
   import Paged from '../parts/Paged.svelte';
@@ -52,8 +52,9 @@
       <p class="note">{site} takes no new applications. Those that run there keep running.</p>
     {:else}
       <p class="note">
-        {site} takes no new applications, and hands over those that can move. You can see
-        {count(apps.length, 'application')} there.
+        {site} takes no new applications, and hands over those that can move. It runs {apps.length
+          ? number(apps.length)
+          : 'none'} of your applications.
       </p>
       <Paged items={apps} size={10}>
         {#snippet children(rows)}

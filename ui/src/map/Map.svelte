@@ -141,7 +141,7 @@
 <style>
   .map {
     position: relative;
-    height: clamp(22rem, min(54vh, 100vw), 50rem);
+    height: clamp(22rem, min(62vh, 100vw), 50rem);
     overflow: hidden;
     border-radius: 10px;
     background: var(--sea);
@@ -171,7 +171,7 @@
     fill: none;
     stroke: var(--busy);
     stroke-linecap: round;
-    opacity: 0.55;
+    opacity: 0.7;
   }
   .arc.active {
     opacity: 1;

@@ -14,7 +14,7 @@ export function fit(places: Point[], width: number, height: number) {
     : geoNaturalEarth1();
   // Sites that are close to each other still get some of their country around them.
   const around = isRegion ? [-2.5, 2.5].map((by) => [center[0] + by, center[1] + by]) : [];
-  const [x, y] = [Math.min(width * 0.14, 120), 52];
+  const [x, y] = [Math.min(width * 0.14, 120), 62];
   return projection
     .fitExtent(
       [
@@ -82,7 +82,11 @@ export function placeLabels(marks: Mark[], right: number, bottom: number): (Box 
       [west, y - height],
       [west, y],
     ];
-    const box = corners.map(([x, y]) => ({ x, y, width, height })).find(isFree);
+    // Arcs mostly arrive from the middle, so a label prefers the side that faces away from it.
+    const outwards = ([left, top]: number[]) =>
+      Math.hypot(left + width / 2 - right / 2, top + height / 2 - bottom / 2);
+    const sides = corners.splice(0, 4).sort((a, b) => outwards(b) - outwards(a));
+    const box = [...sides, ...corners].map(([x, y]) => ({ x, y, width, height })).find(isFree);
     if (box) taken.push(box);
     return box;
   });

@@ -59,8 +59,16 @@
     </Paged>
   </Card>
 {/if}
-<Sites />
-<div class="columns">
-  <SavedCard />
-  <Moves />
+<div class="stack board">
+  <Sites />
+  <div class="columns"><SavedCard /><Moves /></div>
 </div>
+
+<style>
+  @media (min-width: 1300px) {
+    .board {
+      grid-template-columns: minmax(0, 1fr) 26rem;
+      align-items: start;
+    }
+  }
+</style>

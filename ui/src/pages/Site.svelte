@@ -13,7 +13,11 @@
 
   let { name }: { name: string } = $props();
   const site = $derived(live.siteByName.get(name));
-  const apps = $derived(live.apps.filter((app) => app.copies.some((copy) => copy.site === name)));
+  const apps = $derived(
+    live.apps.filter((app) =>
+      app.copies.some((copy) => copy.site === name && copy.role !== 'deleting'),
+    ),
+  );
   let verb = $state<Verb>();
 </script>
 

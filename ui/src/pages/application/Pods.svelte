@@ -39,7 +39,7 @@
         <ul class="lines">
           {#each rows as pod, index (index)}
             {const { name } = $derived(pod.metadata)}
-            <li class="row apart">
+            <li class={['row apart', { stale: pod.status.phase === 'Unknown' }]}>
               <div>
                 <b>{name}</b>
                 <p class="small muted">{detail(pod)}</p>

@@ -11,7 +11,7 @@
 
 <Card title="Latest moves">
   {#if moves.length}
-    <Paged items={moves} size={4}>
+    <Paged items={moves} size={3}>
       {#snippet children(rows)}
         <ol class="lines">
           {#each rows as move, index (index)}

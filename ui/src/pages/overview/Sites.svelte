@@ -72,7 +72,7 @@
   }
   @media (min-width: 900px) {
     .split {
-      grid-template-columns: minmax(0, 1fr) 19rem;
+      grid-template-columns: minmax(0, 1fr) 14rem;
     }
   }
   .meter {

@@ -15,6 +15,12 @@
   let force = $state(false);
   let plan = $state.raw<ReturnType<typeof makePlan>>();
 
+  // krakectl refuses `-n` for a manifest that names another namespace.
+  let planned = $state.raw<AppObject[]>([]);
+  const option = $derived(
+    planned.every((app) => app.metadata.namespace === namespace) ? ` -n ${word(namespace)}` : '',
+  );
+
   async function apply(objects: AppObject[], more = '') {
     const query = `fieldManager=krakectl&fieldValidation=Strict${force ? '&force=true' : ''}${more}`;
     const headers = { 'content-type': 'application/apply-patch+yaml' };
@@ -26,6 +32,7 @@
   async function makePlan() {
     const body = { text, namespace };
     const { applications } = await ask<{ applications: AppObject[] }>('/v1/manifests', { body });
+    planned = applications;
     await apply(applications, '&dryRun=All');
     return { applications, ...(await planFor(applications)) };
   }
@@ -41,7 +48,7 @@
   {plan}
   {onclose}
   run={({ applications }) => apply(applications)}
-  command="krakectl apply -f {word(file)} -n {word(namespace)}{force ? ' --force-conflicts' : ''}"
+  command="krakectl apply -f {word(file)}{option}{force ? ' --force-conflicts' : ''}"
 >
   {#snippet form()}
     <!-- A plan holds only for the input that it was made from. -->

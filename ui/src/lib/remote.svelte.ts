@@ -2,6 +2,9 @@
 import { untrack } from 'svelte';
 import { ask, messageOf } from './api.svelte';
 
+const TIMEOUT_MILLIS = 30_000;
+const RETRY_MILLIS = 5000;
+
 export interface Remote<T> {
   /** The last answer. It stays while a newer one is loading or has failed. */
   value?: T;
@@ -31,13 +34,14 @@ export function remote<T>(request: () => Request, everySeconds = 10, delayMillis
     const load = async () => {
       const start = Date.now();
       try {
-        const answer = await ask<T>(path, { body, signal: stop.signal });
+        const signal = AbortSignal.any([stop.signal, AbortSignal.timeout(TIMEOUT_MILLIS)]);
+        const answer = await ask<T>(path, { body, signal });
         if (!stop.signal.aborted) [value, error, answered] = [answer, '', text];
       } catch (failure) {
         if (!stop.signal.aborted) error = messageOf(failure);
       }
       // An open page keeps a node busy for a tenth of the time at most.
-      const pause = Math.max(everySeconds * 1000, (Date.now() - start) * 10);
+      const pause = error ? RETRY_MILLIS : Math.max(everySeconds * 1000, (Date.now() - start) * 10);
       if (!stop.signal.aborted) timer = setTimeout(refresh, pause);
     };
     const refresh = () => (document.hidden ? (timer = setTimeout(refresh, 1000)) : load());

@@ -31,7 +31,7 @@
     const stop = new AbortController();
     [text, ending] = ['', ''];
     read(wanted, stop.signal)
-      .catch(messageOf)
+      .catch((error) => `The log cannot be read. ${sentence(messageOf(error))}`)
       .then((why) => stop.signal.aborted || (ending = why));
     return () => stop.abort();
   });
@@ -50,7 +50,7 @@
 {/if}
 {#if ending}
   <p class="row small muted">
-    {sentence(ending)}
+    {ending}
     <button class="small" onclick={() => attempt++}>Read again</button>
   </p>
 {/if}

@@ -13,7 +13,7 @@ export function fit(places: Point[], width: number, height: number) {
     ? geoAzimuthalEqualArea().rotate([-center[0], -center[1]]).clipAngle(90)
     : geoNaturalEarth1();
   // Sites that are close to each other still get some of their country around them.
-  const around = isRegion ? [-2.5, 2.5].map((by) => [center[0] + by, center[1] + by]) : [];
+  const around = isRegion ? [-4.5, 4.5].map((by) => [center[0] + by, center[1] + by]) : [];
   const [x, y] = [Math.min(width * 0.14, 120), 62];
   return projection
     .fitExtent(

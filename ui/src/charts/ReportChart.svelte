@@ -13,12 +13,14 @@
   }
   let { report, quantity, baselines, height }: Props = $props();
   const { key, name, format } = $derived(quantity);
+  // The hour that is still running has used less than a whole one, which would look like a drop.
+  const hours = $derived(report.series.length > 1 ? report.series.slice(0, -1) : report.series);
   const lines = $derived([
-    { name: 'actual', color: series(0), values: report.series.map((hour) => hour.actual[key]) },
+    { name: 'actual', color: series(0), values: hours.map((hour) => hour.actual[key]) },
     ...baselines.map((baseline, index) => ({
       name: BASELINES[baseline],
       color: series(index + 1),
-      values: report.series.map((hour) => hour.baselines[baseline][key]),
+      values: hours.map((hour) => hour.baselines[baseline][key]),
     })),
   ]);
   const times = $derived(
@@ -30,6 +32,6 @@
 </script>
 
 <div class="stack tight">
-  <h3>{name} in each hour</h3>
+  <h3>{name} in {report.series.length > 1 ? 'each completed hour' : 'this hour so far'}</h3>
   <TimeChart label="{name} over time" {times} {lines} {format} {height} marks={marksOf(report)} />
 </div>

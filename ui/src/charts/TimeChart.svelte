@@ -3,7 +3,7 @@
   export interface Line {
     name: string;
     color: string;
-    /** One value for each period. The first line is the subject, the others are comparisons. */
+    /** A value for each period, or all but the last. The first line is the subject of the chart. */
     values: (number | null | undefined)[];
   }
   export interface Mark {
@@ -77,12 +77,13 @@
   const shown = $derived(marks.filter((mark) => mark.time >= from && mark.time <= to));
   const symbols = (isFailure: boolean, shape: string) => {
     const places = shown.filter((mark) => mark.isFailure === isFailure).map((mark) => x(mark.time));
-    return [...new Set(places.map((at) => Math.round(at / 4) * 4))]
+    return [...new Set(places.map((at) => Math.round(at / 8) * 8))]
       .map((at) => `M${at},1${shape}`)
       .join('');
   };
 
-  const at = $derived(Math.min(pointed ?? periods, periods - 1));
+  const last = $derived(lines[0].values.length - 1);
+  const at = $derived(Math.min(pointed ?? last, last));
   const within = $derived(shown.filter(({ time }) => time >= times[at] && time < times[at + 1]));
   const reading = $derived(lines.map((line) => `${line.name}: ${format(line.values[at])}`));
 
@@ -109,7 +110,7 @@
   tabindex="0"
   aria-label={label}
   aria-valuemin={0}
-  aria-valuemax={periods - 1}
+  aria-valuemax={last}
   aria-valuenow={at}
   aria-valuetext="{moment(times[at])}: {reading.join(', ')}"
   onpointermove={point}

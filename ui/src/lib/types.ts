@@ -176,6 +176,7 @@ export interface Figures {
 export interface Report {
   since: string;
   until: string;
+  hourSeconds: number;
   by: 'app' | 'namespace' | 'site';
   total: Figures;
   groups: (Figures & { name: string })[];

@@ -141,7 +141,7 @@
 <style>
   .map {
     position: relative;
-    height: clamp(22rem, min(62vh, 100vw), 50rem);
+    height: clamp(22rem, min(var(--map-height, 62vh), 100vw), 50rem);
     overflow: hidden;
     border-radius: 10px;
     background: var(--sea);

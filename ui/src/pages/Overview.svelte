@@ -68,7 +68,7 @@
   @media (min-width: 1300px) {
     .board {
       grid-template-columns: minmax(0, 1fr) 26rem;
-      align-items: start;
+      --map-height: 72vh;
     }
   }
 </style>

@@ -18,7 +18,7 @@
   const GROUPS = { app: 'application', namespace: 'namespace', site: 'site' };
   const MEANINGS: Record<Baseline, string> = {
     average: 'What choosing the sites was worth.',
-    first: 'What happened after the first choice.',
+    first: 'What the moves after the first choice were worth.',
     best: 'What moving was worth. It can be negative.',
   };
   const baselines = Object.keys(BASELINES) as Baseline[];
@@ -98,6 +98,9 @@
         {/each}
       </div>
       <Card title="Over time">
+        {#if report.hourSeconds < 3600}<p class="small muted">
+            In this testnet, {number(report.hourSeconds)} s count as one hour.
+          </p>{/if}
         <ReportChart {report} quantity={CARBON} {baselines} height={230} />
         <ReportChart {report} quantity={COST} {baselines} />
         <ReportChart {report} quantity={ENERGY} baselines={[]} height={130} />

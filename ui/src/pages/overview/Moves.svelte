@@ -20,7 +20,7 @@
                 <span><AppLink app={move} /> {move.from} → {move.to}</span>
                 <span class="small muted">{ago(move.at)}</span>
               </div>
-              <p class="small muted">{move.reason}</p>
+              <p class="small muted reason" title={move.reason}>{move.reason}</p>
             </li>
           {/each}
         </ol>
@@ -36,3 +36,11 @@
     </p>
   {/if}
 </Card>
+
+<style>
+  .reason {
+    overflow: hidden;
+    text-overflow: ellipsis;
+    white-space: nowrap;
+  }
+</style>

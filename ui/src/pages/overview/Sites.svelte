@@ -26,6 +26,13 @@
       .filter((move) => !underWay.some(({ from, to }) => from === move.from && to === move.to))
       .map((move) => ({ ...move, isActive: false })),
   );
+
+  /** The applications at a site: by name if they are few. */
+  function guests(site: string) {
+    const size = live.appsAt.get(site) ?? 0;
+    if (size === 0 || size > 4) return count(size, 'application');
+    return live.apps.flatMap((app) => (app.site === site ? app.name : [])).join(', ');
+  }
 </script>
 
 <Card title="Sites">
@@ -52,7 +59,7 @@
                   <span style:width="{Math.max(share * 100, 1)}%" style:background={color}></span>
                 </div>
                 <div class="row apart small muted">
-                  {isDown ? lastHeard(site) : count(live.appsAt.get(site.name) ?? 0, 'application')}
+                  {isDown ? lastHeard(site) : guests(site.name)}
                   {#if stateOf(site) !== 'Alive'}<State state={stateOf(site)} />{/if}
                 </div>
               </li>

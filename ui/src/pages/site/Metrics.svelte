@@ -17,6 +17,7 @@
   const SOURCES: Record<string, string> = {
     configuration: 'from the configuration',
     derived: 'derived from other metrics',
+    backend: 'from the backend',
     pushed: 'pushed to the node',
   };
   const answer = remote<SiteHistory>(() => ({
@@ -33,7 +34,9 @@
     if (!site.metrics[name]) return 'not reported now';
     const { source, measuredAt } = site.metrics[name];
     const time = measuredAt ?? site.heardAt;
-    return [SOURCES[source] ?? `from ${source}`, time && ago(time)].filter(Boolean).join(', ');
+    return [SOURCES[source] ?? `from the source “${source}”`, time && ago(time)]
+      .filter(Boolean)
+      .join(', ');
   }
 </script>
 

@@ -29,9 +29,21 @@
       report.until,
     ),
   );
+  const isPartial = (at: number) =>
+    hours[at].hoursWithoutData > 0 ||
+    (key === 'carbonGrams' && hours[at].hoursWithoutCarbon > 0) ||
+    (key === 'cost' && hours[at].hoursWithoutPrice > 0);
 </script>
 
 <div class="stack tight">
   <h3>{name} in {report.series.length > 1 ? 'each completed hour' : 'this hour so far'}</h3>
-  <TimeChart label="{name} over time" {times} {lines} {format} {height} marks={marksOf(report)} />
+  <TimeChart
+    label="{name} over time"
+    {times}
+    {lines}
+    {format}
+    {height}
+    {isPartial}
+    marks={marksOf(report)}
+  />
 </div>

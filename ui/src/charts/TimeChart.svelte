@@ -24,6 +24,8 @@
     lines: Line[];
     format: Amount;
     marks?: Mark[];
+    /** Whether a period has a value, but lacks a part of its data. */
+    isPartial?: (at: number) => boolean;
     height?: number;
   }
   let {
@@ -32,6 +34,7 @@
     lines: allLines,
     format,
     marks = [],
+    isPartial,
     height = 190,
   }: Props = $props();
   const id = $props.id();
@@ -69,7 +72,7 @@
   const area = $derived(lines[0].values.map((v, at) => (v == null ? '' : block(at, y(v), y(0)))));
   const gaps = $derived(
     allLines[0].values.map((value, at) =>
-      value == null
+      value == null || isPartial?.(at)
         ? `M${x(allTimes[at])},${TOP}H${x(allTimes[at + 1])}V${bottom}H${x(allTimes[at])}z`
         : '',
     ),
@@ -134,7 +137,7 @@
         <path class="grid" d="M{LEFT},{y(value)}H{width - 8}" />
         <text x={LEFT - 7} y={y(value) + 4} text-anchor="end">{format(value)}</text>
       {/each}
-      {#each timeTicks(from, to, (width - LEFT) / 85) as time (time)}
+      {#each timeTicks(from, to, (width - LEFT) / 66) as time (time)}
         {#if x(time) < width - 26}
           <text x={x(time)} y={height - 5} text-anchor="middle">{tick(time, to - from)}</text>
         {/if}
@@ -180,7 +183,7 @@
     {/each}
     {#if shown.some((mark) => !mark.isFailure)}<li><span class="move">◆</span> move</li>{/if}
     {#if shown.some((mark) => mark.isFailure)}<li><span class="failure">✕</span> failure</li>{/if}
-    {#if gaps.some(Boolean)}<li>▨ no data</li>{/if}
+    {#if gaps.some(Boolean)}<li>▨ data missing</li>{/if}
     {#if merged > 1}<li>means of {merged} hours</li>{/if}
   </ul>
 {/if}

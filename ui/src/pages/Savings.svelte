@@ -89,7 +89,7 @@
       <div class="columns thirds">
         {#each baselines as baseline (baseline)}
           <Card title="Against the {BASELINES[baseline]}">
-            <div class="columns pair">
+            <div class="columns tiles">
               <Saved figures={total} {baseline} quantity={CARBON} />
               <Saved figures={total} {baseline} quantity={COST} />
             </div>
@@ -112,9 +112,3 @@
   {/snippet}
 </Loaded>
 <Command text="krakectl report --since {since} --by {by}" />
-
-<style>
-  .pair {
-    --column: 8rem;
-  }
-</style>

@@ -29,14 +29,15 @@
       ? `${some(running, apps, 'application')} running`
       : 'ready for applications';
     const isWell = up === sites && !findings.length && !troubled.length;
-    return `${isWell ? 'All is well: ' : ''}${some(up, sites, 'site')} up, and ${ofApps}.`;
+    const facts = `${some(up, sites, 'site')} up, and ${ofApps}.`;
+    const { isolated, servedBy } = live.summary!.federation;
+    if (live.problem) return `Last known: ${facts}`;
+    if (isolated) return `As ${servedBy} sees it, ${facts}`;
+    return isWell ? `All is well: ${facts}` : facts;
   });
 </script>
 
-<Title
-  text={live.problem ? `Last known: ${health.replace('All is well: ', '')}` : health}
-  tab="Overview"
-/>
+<Title text={health} tab="Overview" />
 {#if findings.length || troubled.length}
   <Card title="Needs attention">
     <Paged items={findings} size={4}>

@@ -22,10 +22,10 @@
   );
 
   async function apply(objects: AppObject[], more = '') {
-    const query = `fieldManager=krakectl&fieldValidation=Strict${force ? '&force=true' : ''}${more}`;
+    const query = 'fieldManager=krakectl&fieldValidation=Strict' + (force ? '&force=true' : '');
     const headers = { 'content-type': 'application/apply-patch+yaml' };
     for (const body of objects) {
-      await ask(`${appPath(body.metadata)}?${query}`, { method: 'PATCH', body, headers });
+      await ask(`${appPath(body.metadata)}?${query}${more}`, { method: 'PATCH', body, headers });
     }
   }
 

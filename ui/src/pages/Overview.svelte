@@ -24,7 +24,8 @@
     const up = live.sites.filter((site) => !isCutOff(site)).length;
     const running = inPhase('Running', 'Moving');
     const some = (part: number, all: number, noun: string) =>
-      `${part === all ? '' : `${number(part)} of `}${count(all, noun)} ${part === 1 ? 'is' : 'are'}`;
+      (part === all ? '' : `${number(part)} of `) +
+      `${count(all, noun)} ${part === 1 ? 'is' : 'are'}`;
     const ofApps = apps
       ? `${some(running, apps, 'application')} running`
       : 'ready for applications';

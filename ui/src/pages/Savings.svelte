@@ -48,7 +48,9 @@
 </script>
 
 <Title text="Savings">
-  {#snippet below()}All figures are estimates, from requested resources and each hour's values.{/snippet}
+  {#snippet below()}
+    All figures are estimates, from requests and each hour's values.
+  {/snippet}
   <Choice label="Period" name="since" options={PERIODS} value={since} />
   <button onclick={() => download().catch((failure) => (error = messageOf(failure)))}>
     Download CSV

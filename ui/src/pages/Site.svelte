@@ -56,8 +56,7 @@
       <AppTable {apps} size={20} />
     {:else}
       <p class="empty">
-        None of your applications runs here. The page of each <a href={links.apps}>application</a> says
-        why.
+        None of your applications runs here. <a href={links.apps}>Open one to see why.</a>
       </p>
     {/if}
   </Card>

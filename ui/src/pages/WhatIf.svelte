@@ -43,7 +43,9 @@
 </script>
 
 <Title text="What if">
-  {#snippet below()}Fail a site or drag a metric. The real decisions run, and nothing changes.{/snippet}
+  {#snippet below()}
+    Fail a site or drag a metric. This changes nothing at the sites.
+  {/snippet}
   <button onclick={() => route.set({ fail: [], set: [] })}>Reset</button>
 </Title>
 <div class="sides">

@@ -10,6 +10,7 @@
 
   let { report, groups, by }: { report: Report; groups: Record<string, string>; by: string } =
     $props();
+  const COLUMNS = ['Energy', 'Carbon', 'Cost', 'Carbon saved', 'Cost saved', 'Moves'];
   const baseline = $derived(chosenBaseline());
   const linkTo = (name: string) =>
     ({
@@ -33,7 +34,7 @@
           <thead>
             <tr>
               <th>{sentence(groups[report.by])}</th>
-              {#each ['Energy', 'Carbon', 'Cost', 'Carbon saved', 'Cost saved', 'Moves'] as text (text)}
+              {#each COLUMNS as text (text)}
                 <th class="number">{text}</th>
               {/each}
             </tr>

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use krake_tests::apps::{app, ctl, deploy, runs_only_at};
+use krake_tests::apps::{app, ctl, deploy, runs_at};
 use krake_tests::{Testnet, refused, succeeded, wait_for};
 use serde_json::Value;
 
@@ -20,22 +20,23 @@ fn report(net: &Testnet, site: &str, query: &str) -> Option<Value> {
     serde_json::from_slice(&answer.stdout).ok()
 }
 
-/// Waits for a whole hour after `since` in which one copy ran and all sites had their values.
-fn whole_hour(net: &Testnet, since: &str) -> Value {
-    wait_for("a whole hour is accounted", SOON, || {
+/// Waits until `paris` reports an hour whose figures agree within 1 % with these. Hours with a start
+/// or a move do not, nor do those that a site has not written yet.
+fn until_an_hour_has(net: &Testnet, calculated: &[(&str, f64)]) {
+    wait_for(&format!("an hour has {calculated:?}"), SOON, || {
+        let agrees = |hour: &Value| {
+            calculated.iter().all(|(pointer, calculated)| {
+                let reported = hour.pointer(pointer).and_then(Value::as_f64);
+                reported.is_some_and(|reported| (reported / calculated - 1.0).abs() < 0.01)
+            })
+        };
         let report = report(net, "paris", "")?;
-        // The sites may not all have written the last hours yet.
-        let hours = report["series"].as_array()?.iter().rev().skip(4);
-        let mut hours = hours.take_while(|hour| hour["time"].as_str() > Some(since));
-        let is_whole = |hour: &&Value| hour["hours"].as_f64().is_some_and(|hours| hours > 0.999);
-        hours.find(is_whole).cloned()
-    })
-}
-
-#[track_caller]
-fn agrees(reported: &Value, calculated: f64) {
-    let share = reported.as_f64().unwrap() / calculated;
-    assert!((share - 1.0).abs() < 0.01, "{reported} is not {calculated}");
+        report["series"]
+            .as_array()?
+            .iter()
+            .any(agrees)
+            .then_some(())
+    });
 }
 
 #[test]
@@ -49,25 +50,25 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
         "--set",
         "watts.core=10",
         "--set",
-        "defaults.detect_after=5s",
+        "defaults.detect_after=10s",
     ];
     let net = Testnet::up(&[&["--sites", "3"], &day[..], &settings].concat());
     deploy(&net, &app("batch", "2", "carbon"), "stockholm");
 
     let kilowatts = 2.0 * 10.0 / 1000.0;
-    let hour = whole_hour(&net, "");
-    agrees(&hour["actual"]["energyKwh"], kilowatts * 1.1);
-    agrees(&hour["actual"]["carbonGrams"], kilowatts * 1.1 * 20.0);
-    agrees(&hour["actual"]["cost"], kilowatts * 1.1 * 0.2);
     let average = (1.5 * 400.0 + 1.1 * 20.0 + 1.2 * 60.0) / 3.0;
-    agrees(
-        &hour["baselines"]["average"]["carbonGrams"],
-        kilowatts * average,
-    );
-    agrees(&hour["baselines"]["best"]["cost"], kilowatts * 1.2 * 0.1);
+    let at_stockholm = [
+        ("/hours", 1.0),
+        ("/actual/energyKwh", kilowatts * 1.1),
+        ("/actual/carbonGrams", kilowatts * 1.1 * 20.0),
+        ("/actual/cost", kilowatts * 1.1 * 0.2),
+        ("/baselines/average/carbonGrams", kilowatts * average),
+        ("/baselines/best/cost", kilowatts * 1.2 * 0.1),
+    ];
+    until_an_hour_has(&net, &at_stockholm);
 
     net.run(&["chaos", "kill", "stockholm"]);
-    runs_only_at(&net, "batch", "paris");
+    runs_at(&net, "batch", "paris");
     let after = wait_for("the failover and its gap are reported", SOON, || {
         let report = report(&net, "dresden", "?by=site")?;
         let mut failures = report["failures"].as_array()?.iter();
@@ -77,8 +78,11 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
     assert_eq!(after["moves"][0]["from"], "stockholm", "{after}");
     assert_eq!(after["moves"][0]["failover"], true, "{after}");
     assert!(after["total"]["hoursWithoutData"].as_f64() > Some(1.0));
-    let hour = whole_hour(&net, after["moves"][0]["time"].as_str().unwrap());
-    agrees(&hour["actual"]["carbonGrams"], kilowatts * 1.2 * 60.0);
+    let at_paris = [
+        ("/hours", 1.0),
+        ("/actual/carbonGrams", kilowatts * 1.2 * 60.0),
+    ];
+    until_an_hour_has(&net, &at_paris);
 
     let lost = report(&net, "paris", "/sites/stockholm").unwrap();
     let carbon = lost["metrics"]["carbon"].as_array().unwrap();

@@ -98,7 +98,7 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
     }
     let csv = succeeded(&ctl(&net, "report --by site -o csv"));
     assert!(
-        csv.starts_with("site,since,") && csv.contains("\nstockholm,"),
+        csv.contains("\nsite,since,") && csv.contains("\nstockholm,"),
         "{csv}"
     );
     refused(

@@ -449,6 +449,7 @@ impl Config {
             .try_into()
             .map_err(|e| ConfigError::Value(Box::new(e)))?;
         config.check()?;
+        config.check_accounting()?;
         Ok(Self {
             given: tree,
             ..config

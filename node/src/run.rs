@@ -395,10 +395,8 @@ async fn compose(
     let (owner_sender, owner_reports) = mpsc::channel(4096);
     let id = federation.genesis.federation_id()?.to_string();
     let access = Access::start(federation.catalog.clone(), &id);
-    let closed = config
-        .backends
-        .iter()
-        .filter(|backend| backend.shells == Some(false));
+    let closed = config.backends.iter();
+    let closed = closed.filter(|backend| backend.shells == Some(false));
     let closed = closed.map(|backend| backend.name.clone()).collect();
     let site = Arc::clone(&federation.site);
     let own_pods = SitePods::new(site, backends.clone(), closed, access.clone());

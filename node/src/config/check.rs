@@ -92,7 +92,7 @@ impl Config {
         Ok(())
     }
 
-    fn check_accounting(&self) -> Result<(), ConfigError> {
+    pub(super) fn check_accounting(&self) -> Result<(), ConfigError> {
         for (key, watts) in [
             ("watts.core", self.watts.core),
             ("watts.gib", self.watts.gib),
@@ -263,7 +263,6 @@ impl Config {
         }
         self.check_backends()?;
         self.check_metric_sources()?;
-        self.check_accounting()?;
         self.check_waits()?;
         self.check_texts()?;
         self.capacity_limit().map(|_| ())

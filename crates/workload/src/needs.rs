@@ -135,6 +135,14 @@ pub fn has_data(app: &Value) -> bool {
     !list(&app["status"], "claims").is_empty() || Claims::of(manifests).has_data()
 }
 
+/// Whether an application is meant to stay at its site while that is drained: its data does not
+/// move, or its user does not let it.
+pub fn stays_at_drained_site(app: &Value) -> bool {
+    let allowed = app["spec"]["migration"]["enabled"].as_bool();
+    app["spec"]["placement"].get("pin").is_some()
+        || allowed.map_or_else(|| has_data(app), |allowed| !allowed)
+}
+
 /// The `group/version/Kind` of a manifest.
 pub fn kind_of(manifest: &Value) -> String {
     let text = |key: &str| {

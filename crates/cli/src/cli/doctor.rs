@@ -2,24 +2,23 @@
 
 use std::fmt::Write as _;
 
-use krake_model::application::CONTAINER_TROUBLE;
+use krake_doctor::{
+    APPLICATIONS_MAX, Finding, of_backends, of_containers, of_peers, of_refusal, of_status,
+};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::args::TableOutput;
 use super::exit::Exit;
 use super::report::{Failure, Outcome};
 use super::session::Session;
-use super::status::{self, Finding};
-use crate::client::{ClientError, ConsensusPeers, FederationStatus, Request};
+use crate::client::{ClientError, FederationStatus, Request};
 
 /// The sites as the answering node knows them. A federation that needs `doctor` may have no
 /// majority for a consistent read.
 const SITES: &str = "/apis/krake.dev/v1/sites?consistency=local";
 /// The placements, which have the state of the applications' copies without their manifests.
 const PLACEMENTS: &str = "/apis/krake.dev/v1/placements?consistency=local";
-/// The most applications that are named.
-const APPLICATIONS_MAX: usize = 20;
 
 /// Runs the command.
 ///
@@ -68,18 +67,6 @@ async fn applications(session: &Session) -> Outcome<Vec<Finding>> {
         .collect())
 }
 
-fn of_containers(placement: &Value) -> Option<Finding> {
-    let metadata = &placement["metadata"];
-    let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
-    placement["status"]["copies"].as_array()?.iter().find_map(|copy| {
-        let message = copy["message"].as_str().filter(|text| text.contains(CONTAINER_TROUBLE))?;
-        Some(Finding::new(
-            format!("{namespace}/{name} is not ready at {}: {message}", copy["site"].as_str()?),
-            format!("check its image and its command; krakectl logs {namespace}/{name} shows its output"),
-        ))
-    })
-}
-
 #[derive(Deserialize)]
 struct Checks {
     findings: Vec<Finding>,
@@ -90,14 +77,13 @@ struct Checks {
 /// # Errors
 /// When no node answers.
 pub async fn examine(session: &Session, status: &FederationStatus) -> Outcome<Vec<Finding>> {
-    let mut findings = status::findings(status);
+    let mut findings = of_status(status);
     let peers = Request::get("/v1/consensus/peers");
     match session.client.send(&peers).await {
         Ok(answer) => findings.extend(of_peers(&answer.json()?)),
         // The node's catalog is unavailable; the refusal gives the reason.
         Err(ClientError::Refused(refusal)) => {
-            let help = format!("the log of {} says more", status.served_by);
-            findings.push(Finding::new(refusal.message, help));
+            findings.push(of_refusal(&status.served_by, refusal.message));
         }
         Err(error) => return Err(error.into()),
     }
@@ -106,62 +92,6 @@ pub async fn examine(session: &Session, status: &FederationStatus) -> Outcome<Ve
     let sites = sites["items"].as_array().into_iter().flatten();
     findings.extend(sites.filter_map(of_backends));
     Ok(findings)
-}
-
-/// Problems with members: no connection, an unavailable catalog, or reluctance to lead.
-fn of_peers(peers: &ConsensusPeers) -> Vec<Finding> {
-    let asked = &peers.served_by;
-    let mut findings = Vec::new();
-    for peer in &peers.peers {
-        let site = &peer.site;
-        if !peer.connected {
-            let addresses = match &peer.addresses[..] {
-                [] => "no address".to_owned(),
-                addresses => addresses.join(", "),
-            };
-            findings.push(Finding::new(
-                format!("{asked} is not connected to {site} ({addresses})"),
-                format!("check that its node runs and that {asked} can reach it there; to change the address, set `peers.advertise` at {site} or, if {asked} cannot learn the new address from other nodes, `peers.contacts` at {asked}"),
-            ));
-        } else if peer.state == "Silent" {
-            findings.push(Finding::new(
-                format!("the catalog of {site} does not answer, although its node runs"),
-                "its log says why; restart its node",
-            ));
-        } else if peer.reluctant {
-            findings.push(Finding::new(
-                format!(
-                    "leadership moves away from {site}: its disk is slow, or a replica there failed"
-                ),
-                "its log says which; check what else uses the disk, or report the failure",
-            ));
-        }
-    }
-    findings
-}
-
-/// The finding for a site whose backends all fail. A site without backends only votes, and is
-/// healthy.
-fn of_backends(site: &Value) -> Option<Finding> {
-    let name = site.pointer("/metadata/name")?.as_str()?;
-    let backends: &Map<String, Value> = site.pointer("/status/backends")?.as_object()?;
-    let is_healthy = |backend: &Value| backend["healthy"] == true;
-    if backends.is_empty() || backends.values().any(is_healthy) {
-        return None;
-    }
-    let reasons: Vec<String> = backends
-        .iter()
-        .map(|(backend, state)| {
-            let reason = state["message"].as_str().unwrap_or_default();
-            format!("{backend}: {reason}")
-        })
-        .collect();
-    Some(Finding::new(
-        format!("{name} has no healthy backend ({})", reasons.join("; ")),
-        format!(
-            "check that its cluster or cloud runs, and that [[backends]] at {name} gives access to it"
-        ),
-    ))
 }
 
 fn text(asked: &str, findings: &[Finding]) -> String {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use krake_doctor::{Finding, ranges};
 use tokio::time::Instant;
 
 use super::args::StatusArgs;
@@ -17,140 +17,6 @@ use crate::client::{FederationStatus, GroupStatus, Request, SiteStatus};
 
 /// Time between two reads with `--wait`. A node's own view has no watch.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(500);
-
-/// A problem of the federation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Finding {
-    /// What is wrong.
-    pub problem: String,
-    /// How to fix it.
-    pub help: String,
-}
-
-impl Finding {
-    /// A problem and how to fix it.
-    pub fn new(problem: impl Into<String>, help: impl Into<String>) -> Self {
-        Self {
-            problem: problem.into(),
-            help: help.into(),
-        }
-    }
-}
-
-/// The problems that a node's status shows, and how to fix them.
-pub fn findings(status: &FederationStatus) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let has_leaders = status.groups.iter().all(|group| group.leader.is_some());
-    if status.sites.is_empty() || (has_leaders && status.catalog_age_seconds.is_none()) {
-        let asked = &status.served_by;
-        findings.push(Finding::new(
-            format!("{asked} does not have the whole catalog yet"),
-            format!("it copies the catalog from the other nodes; if that does not end, the log of {asked} says why"),
-        ));
-    }
-    if status.isolated {
-        let problem = format!(
-            "{} has lost contact with most other sites: its applications stay there until it reaches them again",
-            status.served_by
-        );
-        let help = "start their nodes, or fix its network: all nodes must reach each other on TCP or UDP port 7444";
-        findings.push(Finding::new(problem, help));
-    }
-    let wrong = status.sites.iter().filter(|site| site.state != "Alive");
-    findings.extend(wrong.map(site_finding));
-    findings.extend(group_findings(status));
-    findings
-}
-
-fn site_finding(site: &SiteStatus) -> Finding {
-    let name = &site.name;
-    match site.state.as_str() {
-        "Unknown" => Finding::new(
-            format!("{name} has not been heard yet"),
-            "wait a moment; if it stays silent, start its node, or fix its network",
-        ),
-        "Restarting" => Finding::new(
-            format!("{name} is restarting: its node was stopped in order"),
-            "start its node; most of its applications wait up to 2 minutes before they fail over",
-        ),
-        "ReadOnly" => Finding::new(
-            format!("{name} is read-only: its disk is full or hangs (see its log)"),
-            "free space on the disk of its data directory; it then recovers by itself",
-        ),
-        state => Finding::new(
-            format!("{name} is {}", state.to_lowercase()),
-            format!(
-                "start its node, or fix its network; if it is permanently lost: `krakectl delete site {name} --force`"
-            ),
-        ),
-    }
-}
-
-fn group_findings(status: &FederationStatus) -> Vec<Finding> {
-    let help = "`krakectl consensus status` shows which voters are missing: start their nodes; if a majority is permanently lost: `krake-node restore --help`";
-    let mut findings = Vec::new();
-    let alive = |voter: &&String| {
-        let site = status.sites.iter().find(|site| site.name == **voter);
-        site.is_some_and(|site| site.state == "Alive")
-    };
-    let leaderless: Vec<&str> = status
-        .groups
-        .iter()
-        .filter(|group| group.leader.is_none())
-        .map(|group| group.group.as_str())
-        .collect();
-    if !leaderless.is_empty() {
-        let problem = format!(
-            "no leader for {}: their applications cannot be changed now",
-            ranges(&leaderless)
-        );
-        findings.push(Finding::new(problem, help));
-    }
-    let minority: Vec<&str> = status
-        .groups
-        .iter()
-        .filter(|group| {
-            let there = group.voters.iter().filter(alive).count();
-            group.leader.is_some() && !group.voters.is_empty() && there * 2 <= group.voters.len()
-        })
-        .map(|group| group.group.as_str())
-        .collect();
-    if !minority.is_empty() {
-        let problem = format!("no majority of voters is alive for {}", ranges(&minority));
-        findings.push(Finding::new(problem, help));
-    }
-    findings
-}
-
-/// Names of groups with ranges, such as `meta, 0–3, 7`.
-fn ranges(groups: &[&str]) -> String {
-    let number = |group: &str| -> Option<u32> {
-        let digits = group.trim_start_matches(|c: char| !c.is_ascii_digit());
-        digits.parse().ok()
-    };
-    let mut words: Vec<String> = groups
-        .iter()
-        .filter(|group| number(group).is_none())
-        .map(|group| (*group).to_owned())
-        .collect();
-    let mut numbers: Vec<u32> = groups.iter().filter_map(|group| number(group)).collect();
-    numbers.sort_unstable();
-    let mut rest = &numbers[..];
-    while let Some((first, _)) = rest.split_first() {
-        let length = rest
-            .iter()
-            .zip(*first..)
-            .take_while(|(found, wanted)| **found == *wanted)
-            .count();
-        let last = rest[length - 1];
-        words.push(match length {
-            1 => format!("{first}"),
-            _ => format!("{first}-{last}"),
-        });
-        rest = &rest[length..];
-    }
-    words.join(", ")
-}
 
 /// Leader, voters and learners of a group.
 type Makeup<'a> = (Option<&'a str>, &'a [String], &'a [String]);
@@ -312,6 +178,8 @@ async fn look(session: &Session) -> Outcome<(serde_json::Value, FederationStatus
 
 #[cfg(test)]
 mod tests {
+    use krake_doctor::of_status;
+
     use super::*;
 
     fn status() -> FederationStatus {
@@ -334,12 +202,12 @@ mod tests {
 
     #[test]
     fn a_healthy_federation_has_no_problems() {
-        assert_eq!(findings(&status()), []);
+        assert_eq!(of_status(&status()), []);
         insta::assert_snapshot!(text(&status(), &[]));
     }
 
     fn problems(status: &FederationStatus) -> Vec<String> {
-        let findings = findings(status).into_iter();
+        let findings = of_status(status).into_iter();
         findings.map(|finding| finding.problem).collect()
     }
 

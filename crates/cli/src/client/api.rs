@@ -2,6 +2,7 @@
 
 use http::Method;
 use krake_access::rbac;
+use krake_doctor::answers::FederationStatus;
 use krake_model::application::CopyStatus;
 use krake_model::decision::Outcome;
 use krake_model::{AppKey, DecisionRecord, Timestamp};
@@ -199,79 +200,6 @@ pub struct DecisionSummary {
     pub reason: String,
 }
 
-/// The answer of `/v1/status`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct FederationStatus {
-    /// Name and id of the federation.
-    pub federation: FederationName,
-    /// The site of the answering node.
-    pub served_by: String,
-    /// Whether that node has lost contact with most others.
-    #[serde(default)]
-    pub isolated: bool,
-    /// How old that node's state of the catalog may be, in seconds. `None`: it does not have the
-    /// state of all groups yet, or a group has no leader.
-    #[serde(default = "just_now")]
-    pub catalog_age_seconds: Option<f64>,
-    /// The sites of all members.
-    pub sites: Vec<SiteStatus>,
-    /// The groups of the catalog.
-    pub groups: Vec<GroupStatus>,
-}
-
-/// The age that counts where a node does not tell it.
-#[allow(
-    clippy::unnecessary_wraps,
-    reason = "it is the default of an optional field"
-)]
-const fn just_now() -> Option<f64> {
-    Some(0.0)
-}
-
-/// Name and identity of a federation.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct FederationName {
-    /// Its name.
-    pub name: String,
-    /// Its id.
-    pub id: String,
-    /// Number of shards of the catalog.
-    pub shards: u16,
-}
-
-/// A site as the answering node sees it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct SiteStatus {
-    /// Its name.
-    pub name: String,
-    /// Id of its node.
-    pub node: String,
-    /// `Alive`, `Restarting`, `Suspect` or `Lost`.
-    pub state: String,
-    /// Addresses where other nodes reach it.
-    #[serde(default)]
-    pub addresses: Vec<String>,
-}
-
-/// A group of the catalog as the answering node sees it.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct GroupStatus {
-    /// `meta`, or the name of a shard.
-    pub group: String,
-    /// The site that leads it.
-    pub leader: Option<String>,
-    /// Its Raft term.
-    #[serde(default)]
-    pub term: u64,
-    /// Sites whose nodes vote.
-    #[serde(default)]
-    pub voters: Vec<String>,
-    /// Sites whose nodes follow without a vote.
-    #[serde(default)]
-    pub learners: Vec<String>,
-}
-
 /// The answer of `/v1/consensus`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -319,56 +247,6 @@ pub struct ConsensusGroup {
     /// empty or outdated.
     #[serde(default)]
     pub missing: Option<String>,
-}
-
-/// The answer of `/v1/consensus/peers`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ConsensusPeers {
-    /// The site of the answering node.
-    pub served_by: String,
-    /// The members.
-    pub peers: Vec<ConsensusPeer>,
-    /// Why the answering node does not participate, and what to do. The groups of each member are
-    /// then outdated.
-    #[serde(default)]
-    pub missing: Option<String>,
-}
-
-/// A member of the federation as a replica of the catalog.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ConsensusPeer {
-    /// Its site.
-    pub site: String,
-    /// Id of its node.
-    pub node: String,
-    /// Its replica id, the same in every group.
-    pub replica: u64,
-    /// `Alive`, `Suspect` or `Lost`. If the node is alive but its catalog is not: `ReadOnly` when
-    /// it says so itself, else `Silent`.
-    pub state: String,
-    /// Whether the answering node is connected to it.
-    pub connected: bool,
-    /// Addresses where other nodes reach it.
-    #[serde(default)]
-    pub addresses: Vec<String>,
-    /// Number of groups that it leads.
-    pub leads: u64,
-    /// Number of groups that it votes in.
-    pub votes: u64,
-    /// Number of groups that it follows without a vote.
-    pub follows: u64,
-    /// Whether other members take over its groups because its disk is slow or a replica failed, and
-    /// not because its operator wants that.
-    #[serde(default)]
-    pub reluctant: bool,
-    /// The most entries that it lacks in a group which the answering node leads.
-    pub behind: Option<u64>,
-    /// The group in which it lacks the most entries.
-    pub behind_in: Option<String>,
-    /// Round-trip time from the answering node, in milliseconds.
-    pub rtt_millis: Option<f64>,
 }
 
 /// Result of moving the leadership of a group.

@@ -26,11 +26,13 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 pub use api::{
-    Applied, ApplyOptions, ApplyOutcome, ConsensusGroup, ConsensusPeer, ConsensusPeers,
-    ConsensusStatus, CreatedToken, DecisionSummary, Deletion, FIELD_MANAGER, FederationName,
-    FederationStatus, GroupStatus, Resource, SiteStatus, TokenInfo, Transferred, Why, encode,
+    Applied, ApplyOptions, ApplyOutcome, ConsensusGroup, ConsensusStatus, CreatedToken,
+    DecisionSummary, Deletion, FIELD_MANAGER, Resource, TokenInfo, Transferred, Why, encode,
 };
 pub use error::{Attempt, ClientError, FieldCause, Refusal};
+pub use krake_doctor::answers::{
+    ConsensusPeer, ConsensusPeers, FederationName, FederationStatus, GroupStatus, SiteStatus,
+};
 pub use stream::{Socket, Stream};
 pub use tls::Tls;
 pub(crate) use watch::with_query;

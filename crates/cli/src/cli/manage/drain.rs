@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use krake_model::AppKey;
 use krake_model::decision::Outcome as Decided;
-use krake_workload::needs::has_data;
+use krake_workload::needs::stays_at_drained_site;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -37,14 +37,6 @@ fn is_at(app: &Value, site: &str) -> bool {
     let copies = app["status"]["copies"].as_array();
     let mut copies = copies.into_iter().flatten();
     copies.any(|copy| copy["site"] == site && !(has_ended && copy["role"] == "active"))
-}
-
-/// Whether an application is meant to stay at its site while that is drained: its data does not
-/// move, or its user does not let it.
-fn is_to_stay(app: &Value) -> bool {
-    let allowed = app["spec"]["migration"]["enabled"].as_bool();
-    app["spec"]["placement"].get("pin").is_some()
-        || allowed.map_or_else(|| has_data(app), |allowed| !allowed)
 }
 
 /// Records the current state of an application. Returns whether `rest` changed.
@@ -80,7 +72,7 @@ fn line(rest: &Rest, site: &str) -> String {
 /// Whether all applications at the site are meant to stay there.
 fn there_stays(rest: &Rest, site: &str) -> bool {
     let mut there = rest.values().filter(|app| is_at(app, site));
-    there.all(is_to_stay)
+    there.all(stays_at_drained_site)
 }
 
 /// The status of the federation without the drained sites, since any of them may be stopped next.
@@ -135,7 +127,7 @@ async fn follow(
         for (site, shown) in sites.iter().zip(&mut lines) {
             board.show(shown, &line(rest, site));
         }
-        if rest.values().all(is_to_stay) {
+        if rest.values().all(stays_at_drained_site) {
             break;
         }
         loop {

@@ -5,8 +5,10 @@
 
 pub mod admission;
 mod certificates;
+pub mod code_flow;
 mod directory;
 mod oidc;
+pub mod sessions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +27,7 @@ use tokio::sync::watch;
 pub use self::directory::Directory;
 use self::directory::Vouched;
 use self::oidc::Providers;
+use self::sessions::Sessions;
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::records;
@@ -65,6 +68,7 @@ pub struct Access {
     federation: Arc<str>,
     directory: watch::Receiver<Arc<Directory>>,
     providers: Arc<Providers>,
+    sessions: Arc<Sessions>,
     /// The runtime that checks signatures. Requests arrive on a thread that all connections share.
     work: Handle,
 }
@@ -80,6 +84,7 @@ impl Access {
         let (sender, directory) = watch::channel(Arc::new(Directory::read(&catalog)));
         let access = Self {
             providers: Arc::new(Providers::new(catalog.clone())),
+            sessions: Arc::default(),
             catalog: catalog.clone(),
             federation: federation.into(),
             directory,
@@ -134,6 +139,17 @@ impl Access {
     /// # Errors
     /// 401 with the reason, or 503 while the node cannot tell.
     pub async fn authenticate(
+        &self,
+        bearer: &str,
+        chain: &[CertificateDer<'static>],
+    ) -> Result<Caller, ApiError> {
+        match sessions::is_session(bearer) {
+            true => self.of_session(bearer).await,
+            false => self.of_credential(bearer, chain).await,
+        }
+    }
+
+    async fn of_credential(
         &self,
         bearer: &str,
         chain: &[CertificateDer<'static>],

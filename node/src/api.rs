@@ -9,6 +9,7 @@ pub(crate) mod backup;
 mod catalog_protocol;
 mod checks;
 mod consensus;
+mod dashboard;
 mod faults;
 mod gateways;
 mod guard;
@@ -16,6 +17,7 @@ mod headers;
 mod json;
 mod limits;
 mod live_status;
+mod manifests;
 mod offload;
 mod plan;
 mod pods;
@@ -24,6 +26,7 @@ mod prometheus;
 mod request_metrics;
 mod revisions;
 pub mod server;
+mod sessions;
 pub(crate) mod site_metrics;
 mod status;
 #[cfg(test)]
@@ -52,6 +55,7 @@ use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
 use self::catalog_protocol::CatalogServer;
+use self::dashboard::{Dashboard, events, files};
 use self::guard::{Admitted, Failures};
 use self::headers::Coverage;
 use self::json::{Path, ProblemJson, is_ours, refuse, unwritten, written};
@@ -111,6 +115,7 @@ struct Shared {
     coverage: Coverage,
     catalog: CatalogServer,
     pods: PodApi,
+    dashboard: Dashboard,
     failures: Failures,
     /// Members that a testnet has cut off.
     blocked: Mutex<BTreeSet<NodeId>>,
@@ -132,6 +137,7 @@ impl Shared {
                 stop.clone(),
             ),
             pods: PodApi::new(Arc::clone(&parts.pods), &parts.service.registry),
+            dashboard: Dashboard::new(stop.clone()),
             failures: Failures::default(),
             parts,
             faults,
@@ -166,6 +172,11 @@ fn open_routes() -> Routes {
         ("/readyz", get(status::readyz)),
         (problems::PATH, get(problems::page)),
         (ENTRANCE_PATH, get(users::entrance)),
+        ("/ui", get(files::show)),
+        ("/ui/", get(files::show)),
+        ("/ui/{*path}", get(files::show)),
+        ("/v1/session", post(sessions::begin).delete(sessions::end)),
+        ("/v1/session/openid", post(sessions::login_page)),
     ]
 }
 
@@ -183,6 +194,9 @@ fn guarded_routes(way: Way) -> Routes {
             "/v1/tokens",
             get(tokens::list_tokens).post(tokens::create_token),
         ),
+        ("/v1/session/tickets", post(sessions::ticket)),
+        (events::PATH, get(events::stream)),
+        ("/v1/manifests", post(manifests::read)),
         ("/v1/tokens/{id}", delete(tokens::revoke_token)),
         (LEAVING, delete(cancel_leaving)),
         ("/v1/checks", get(checks::show)),
@@ -239,6 +253,7 @@ fn router(shared: &ApiState, work: &Handle, way: Way) -> Router {
         ));
     with(open_routes())
         .merge(guarded)
+        .layer(middleware::from_fn(files::lead_browsers))
         .layer(middleware::from_fn_with_state(
             Arc::clone(shared),
             headers::add,

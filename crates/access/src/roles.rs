@@ -145,6 +145,9 @@ fn basic() -> Vec<Rule> {
         ),
         paths("get", &discovery),
         paths("get", &["/v1/status", "/v1/whoami"]),
+        // The stream has only what its user may list, and a ticket has the rights of its user.
+        paths("get", &["/v1/dashboard/events"]),
+        paths("post", &["/v1/manifests", "/v1/session/tickets"]),
         // Each application of a plan is checked by itself.
         paths("post", &["/v1/plan"]),
     ];

@@ -261,7 +261,8 @@ pub(super) fn is_safe(url: &str) -> bool {
     is_near(url) || reqwest::Url::parse(url).is_ok_and(|url| url.scheme() == "https")
 }
 
-async fn fetch(oidc: &Oidc) -> anyhow::Result<Keys> {
+/// A client for a provider, and the provider's description of itself.
+pub(super) async fn discover(oidc: &Oidc) -> anyhow::Result<(reqwest::Client, Value)> {
     let mut http = reqwest::Client::builder().timeout(ANSWER_TIME);
     http = http.redirect(reqwest::redirect::Policy::none());
     if let Some(pem) = &oidc.certificate_authority {
@@ -276,6 +277,11 @@ async fn fetch(oidc: &Oidc) -> anyhow::Result<Keys> {
         "it calls itself {}, and spec.oidc.url must be exactly that",
         about["issuer"]
     );
+    Ok((http, about))
+}
+
+async fn fetch(oidc: &Oidc) -> anyhow::Result<Keys> {
+    let (http, about) = discover(oidc).await?;
     let place = about["jwks_uri"].as_str().filter(|place| is_safe(place));
     let set = document(
         &http,
@@ -289,7 +295,11 @@ async fn fetch(oidc: &Oidc) -> anyhow::Result<Keys> {
 }
 
 async fn document(http: &reqwest::Client, url: &str) -> anyhow::Result<Value> {
-    let mut answer = http.get(url).send().await?.error_for_status()?;
+    json_of(http.get(url).send().await?.error_for_status()?).await
+}
+
+pub(super) async fn json_of(mut answer: reqwest::Response) -> anyhow::Result<Value> {
+    let url = answer.url().clone();
     let mut bytes = Vec::new();
     while let Some(part) = answer.chunk().await? {
         bytes.extend_from_slice(&part);

@@ -259,7 +259,7 @@ pub(super) fn lags(details: &Details) -> BTreeMap<u64, Lag> {
 ///
 /// # Errors
 /// When the consensus thread does not answer.
-async fn peers(federation: &Federation) -> Result<Value, ProblemJson> {
+pub(super) async fn peers(federation: &Federation) -> Result<Value, ProblemJson> {
     let (details, missing) = details(federation).await?;
     let names = Names::new(federation);
     let states = states(federation, &names, &details);

@@ -68,7 +68,7 @@ impl Failures {
 }
 
 /// The bearer token of a request, or nothing. The scheme has no case (RFC 9110, 11.1).
-fn bearer(headers: &HeaderMap) -> &str {
+pub(super) fn bearer(headers: &HeaderMap) -> &str {
     let value = headers
         .get(header::AUTHORIZATION)
         .and_then(|value| value.to_str().ok());
@@ -172,6 +172,31 @@ fn refusal(record: Record, detail: String) -> Record {
     }
 }
 
+/// Records a failed login, or slows its answer after too many. `why` is `None` if the client has
+/// shown no credentials.
+pub(super) async fn note_failure(shared: &Shared, peer: &Peer, wanted: &Wanted, why: Option<&str>) {
+    let address = peer.remote().or(peer.address.map(|address| address.ip()));
+    // A request without credentials from this machine is a probe, not a login.
+    let address = address.filter(|_| why.is_some() || peer.remote().is_some());
+    if address.is_some_and(|one| shared.failures.is_one_too_many(one, Instant::now())) {
+        tokio::time::sleep(DELAY).await;
+    } else if shared.parts.federation.has_access() {
+        let detail = format!("401 {}", why.unwrap_or("no credentials"));
+        let record = record(shared, peer, None, wanted);
+        shared.parts.trail.note(refusal(record, detail));
+    }
+}
+
+/// Refuses a request that a browser makes for a page of another origin.
+pub(super) fn require_same_origin(headers: &HeaderMap) -> Result<(), ApiError> {
+    match headers.get("sec-fetch-site") {
+        Some(site) if site != "same-origin" && site != "none" => Err(ApiError::forbidden(
+            "a page of another origin has made this request: open /ui/ at this node",
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Lets a request pass if its caller has the right to it. At the socket, the file mode has admitted
 /// the site's operator already.
 pub(super) async fn admit(
@@ -205,22 +230,8 @@ pub(super) async fn admit(
         Ok(caller) => Arc::new(caller),
         Err(error) if error.code != 401 => return refuse(uri.path(), error),
         Err(error) => {
-            let address = peer.remote().or(peer.address.map(|address| address.ip()));
-            // A request without credentials from this machine is a probe, not a login.
-            let address = address.filter(|_| is_attempt || peer.remote().is_some());
-            if address.is_some_and(|one| shared.failures.is_one_too_many(one, Instant::now())) {
-                tokio::time::sleep(DELAY).await;
-            } else if is_audited {
-                let why = if is_attempt {
-                    &error.message
-                } else {
-                    "no credentials"
-                };
-                parts.trail.note(refusal(
-                    record(&shared, &peer, None, &wanted),
-                    format!("401 {why}"),
-                ));
-            }
+            let why = is_attempt.then_some(error.message.as_str());
+            note_failure(&shared, &peer, &wanted, why).await;
             return refuse(uri.path(), error);
         }
     };
@@ -272,6 +283,12 @@ fn allow(admitted: &Arc<Admitted>, request: &mut Request) -> Result<(), ApiError
         return Err(ApiError::forbidden(
             "requests cannot be made as another one: leave --as and --as-group out",
         ));
+    }
+    // A browser shows its client certificate by itself, whichever page makes the request.
+    let headers = request.headers();
+    let acts = !request.method().is_safe() || headers.contains_key(header::UPGRADE);
+    if acts && caller.proof != Proof::Socket && bearer(headers).is_empty() {
+        require_same_origin(headers)?;
     }
     caller.require(wanted)?;
     let extensions = request.extensions_mut();

@@ -25,6 +25,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
 use super::backup;
+use super::dashboard::events;
 use super::json::refuse;
 use crate::open_files;
 
@@ -157,7 +158,8 @@ pub async fn limit(State(limits): State<Limits>, request: Request, next: Next) -
     let operates = is_operating(request.uri().path());
     let saves = request.uri().path() == backup::PATH;
     let query = request.uri().query();
-    let watches = !operates && request.method() == Method::GET && is_watch(query);
+    let watches = !operates && request.method() == Method::GET && is_watch(query)
+        || request.uri().path() == events::PATH;
     let (slots, what) = if saves {
         (limits.saving, "backups")
     } else if operates {

@@ -66,6 +66,7 @@ impl Api {
                 .spawn(tokio::net::TcpListener::bind(address.clone()))
                 .await?
                 .with_context(|| format!("cannot listen at {address} for the API (api.listen); stop what uses it, or set another address"))?;
+            shared.dashboard.listens_at(listener.local_addr()?);
             let app = router(&shared, &work, Way::Tcp);
             let connections = shared.limits.tcp.clone();
             let serving = serve_with(listener, tls.clone(), app, connections, stop.clone());

@@ -14,6 +14,7 @@ use super::ApiState;
 use super::json::{Answer, ProblemJson, unavailable};
 use super::live_status::shown_state;
 use crate::catalog::Catalog;
+use crate::federation::Federation;
 use crate::level;
 use crate::membership::upgrade::{self, Unfinished};
 use krake_owner::world::World as _;
@@ -58,7 +59,10 @@ pub(super) async fn readyz(State(shared): State<ApiState>) -> Response {
 }
 
 pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
-    let federation = &shared.parts.federation;
+    of(&shared.parts.federation)
+}
+
+pub(super) fn of(federation: &Federation) -> Answer {
     let members = federation.catalog.members();
     let names: BTreeMap<u64, String> = members
         .iter()

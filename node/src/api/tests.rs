@@ -1,5 +1,6 @@
 //! Requests to a node that is alone in its federation.
 
+mod dashboard;
 mod rights;
 
 use std::collections::BTreeMap;

@@ -172,7 +172,7 @@ pub fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
         crate::json::parse(text)
             .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))
     } else {
-        yaml(text)
+        yaml(|options| serde_saphyr::from_str_with_options(text, options))
     };
     let mut value = value?;
     if let Some(cause) = crate::schema::overlong_list(&value) {
@@ -185,10 +185,19 @@ pub fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
     Ok(value)
 }
 
-fn yaml(text: &str) -> Result<Value, ApiError> {
+/// Parses YAML with any number of documents, within the limits of [`parse`].
+///
+/// # Errors
+/// 400 with the position of the error.
+pub fn parse_all(text: &str) -> Result<Vec<Value>, ApiError> {
+    yaml(|options| serde_saphyr::from_multiple_with_options(text, options))
+}
+
+fn yaml<T>(
+    read: impl FnOnce(serde_saphyr::Options) -> Result<T, serde_saphyr::Error>,
+) -> Result<T, ApiError> {
     // Kubernetes also reads `defaultMode: 0400` as octal.
-    let options = serde_saphyr::options! { legacy_octal_numbers: true };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| {
+    read(serde_saphyr::options! { legacy_octal_numbers: true }).map_err(|error| {
         let mut inner = error.without_snippet();
         while let serde_saphyr::Error::AliasError { error, .. } = inner {
             inner = error.without_snippet();

@@ -23,12 +23,21 @@ const USERS: [(char, &str, bool); 6] = [
 const ALL: &str = "nveasf";
 
 /// Each route, a method, and who may use it for what is named `own`. For other names, only `f` may.
-const ROUTES: [(&str, &str, &str); 26] = [
+const ROUTES: &[(&str, &str, &str)] = &[
     ("/livez", "GET", ALL),
     ("/healthz", "GET", ALL),
     ("/readyz", "GET", ALL),
     (problems::PATH, "GET", ALL),
     (ENTRANCE_PATH, "GET", ALL),
+    ("/ui", "GET", ALL),
+    ("/ui/", "GET", ALL),
+    ("/ui/{*path}", "GET", ALL),
+    ("/v1/session", "POST", ALL),
+    ("/v1/session", "DELETE", ALL),
+    ("/v1/session/openid", "POST", ALL),
+    ("/v1/session/tickets", "POST", ALL),
+    (events::PATH, "HEAD", ALL),
+    ("/v1/manifests", "POST", ALL),
     ("/v1/status", "GET", ALL),
     ("/v1/whoami", "GET", ALL),
     ("/v1/plan", "POST", ALL),
@@ -73,29 +82,35 @@ const KINDS: [(&str, [&str; 4]); 17] = [
     ("clusterrolebindings", ["f"; 4]),
 ];
 
-fn binding(name: &str, user: &str, role: &str, is_namespaced: bool) -> Value {
+pub(super) fn binding(name: &str, user: &str, role: &str, is_namespaced: bool) -> Value {
     let kind = ["ClusterRoleBinding", "RoleBinding"][usize::from(is_namespaced)];
     json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": name},
         "roleRef": {"kind": "ClusterRole", "name": role},
         "subjects": [{"kind": "User", "name": user}]})
 }
 
-fn object(kind: &str, name: &str, spec: &Value) -> Value {
+pub(super) fn object(kind: &str, name: &str, spec: &Value) -> Value {
     json!({"apiVersion": "krake.dev/v1", "kind": kind, "metadata": {"name": name}, "spec": spec})
 }
 
 impl Node {
-    fn token_of(&self, user: char) -> String {
+    pub(super) fn token_of(&self, user: char) -> String {
         let id = self.shared.parts.federation.genesis.federation_id();
         token::new(&id.unwrap().to_string(), [user as u8; _])
     }
 
-    async fn create(&self, path: &str, object: &Value) {
+    pub(super) async fn create(&self, path: &str, object: &Value) {
         let answer = self.ask(Method::POST, path, object).await;
         assert_eq!(answer.status, 201, "{}", answer.text);
     }
 
-    async fn ask_as(&self, user: char, method: &str, path: &str, body: &Value) -> Answered {
+    pub(super) async fn ask_as(
+        &self,
+        user: char,
+        method: &str,
+        path: &str,
+        body: &Value,
+    ) -> Answered {
         let token = format!("bearer {}", self.token_of(user));
         let request = Request::builder().method(method).uri(path);
         self.send(Way::Tcp, request.header(header::AUTHORIZATION, token), body)
@@ -136,7 +151,7 @@ impl Node {
         node
     }
 
-    async fn with_users() -> Self {
+    pub(super) async fn with_users() -> Self {
         let node = Self::knowing_users().await;
         for (user, role, is_namespaced) in USERS {
             let (name, hash) = (user.to_string(), token::hash(&node.token_of(user)));
@@ -153,7 +168,7 @@ impl Node {
         node
     }
 
-    async fn until_answer(&self, token: &str, path: &str, status: u16) -> Answered {
+    pub(super) async fn until_answer(&self, token: &str, path: &str, status: u16) -> Answered {
         let waited = async {
             loop {
                 match self.get_with(token, path).await {
@@ -193,7 +208,7 @@ async fn every_route_has_a_row_and_lets_pass_whom_it_names() {
         .collect();
     assert_eq!(served, ROUTES.iter().map(|row| row.0).collect());
     let node = Node::with_users().await;
-    for (route, method, allowed) in ROUTES {
+    for (route, method, allowed) in ROUTES.iter().copied() {
         for (name, allowed) in [("own", allowed), ("other", on_others(allowed))] {
             let parts = route.split('/');
             let parts = parts.map(|part| if part.starts_with('{') { name } else { part });

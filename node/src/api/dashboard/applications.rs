@@ -1,0 +1,246 @@
+//! The rows of applications, and their moves. An application is read again only when it changes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use itertools::Itertools as _;
+use krake_consensus::Entry;
+use krake_doctor::{APPLICATIONS_MAX, Finding, of_containers};
+use krake_model::decision::Target;
+use krake_model::{AppKey, GroupId, Revision, Timestamp};
+use krake_workload::needs::stays_at_drained_site;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::scope::Scope;
+use super::table::Table;
+use crate::catalog::{Catalog, parse};
+use crate::records::{self, DecisionSummary};
+
+/// The most moves that a stream has.
+const MOVES_MAX: usize = 100;
+/// The most characters of a message. The application's page reads the whole one.
+const MESSAGE_MAX: usize = 300;
+
+#[derive(PartialEq, Serialize)]
+pub(super) struct Move {
+    namespace: String,
+    name: String,
+    from: String,
+    to: String,
+    at: Timestamp,
+    reason: String,
+}
+
+#[derive(PartialEq)]
+pub(super) struct App {
+    /// The row, as it is sent.
+    pub(super) json: String,
+    group: GroupId,
+    sites: BTreeSet<String>,
+    /// Also the sites where it was before. Their operators must learn that it has left.
+    sites_ever: BTreeSet<String>,
+    moves: Vec<Move>,
+    trouble: Option<Finding>,
+}
+
+/// The revisions of an Application and of its Placement.
+type Revisions = (Revision, Option<Revision>);
+
+#[derive(Default)]
+pub(super) struct Applications {
+    pub(super) table: Table<AppKey, App>,
+    /// What was read of each shard: its revision, and those of its applications by their keys.
+    read: BTreeMap<GroupId, (Option<Revision>, HashMap<String, Revisions>)>,
+}
+
+/// A Placement without its scores, which are most of it.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Placement {
+    status: Decisions,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Decisions {
+    decision: Option<Decision>,
+    history: Vec<DecisionSummary>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Decision {
+    decided_at: Timestamp,
+    chosen: Option<Target>,
+    previous: Option<Target>,
+    reason: String,
+}
+
+fn shortened(text: &str) -> String {
+    match text.char_indices().nth(MESSAGE_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+fn moves(app: &AppKey, Decisions { decision, history }: Decisions) -> Vec<Move> {
+    let site = |target: Option<Target>| target.map(|target| target.site);
+    let newest = decision.map(|one| {
+        (
+            site(one.previous),
+            site(one.chosen),
+            one.decided_at,
+            one.reason,
+        )
+    });
+    let site = |target: Option<String>| Some(target?.split('/').next()?.to_owned());
+    let earlier = history.into_iter();
+    let earlier = earlier.map(|one| {
+        (
+            site(one.previous),
+            site(one.chosen),
+            one.decided_at,
+            one.reason,
+        )
+    });
+    let all = newest
+        .into_iter()
+        .chain(earlier)
+        .filter_map(|(from, to, at, reason)| {
+            Some(Move {
+                namespace: app.namespace.clone(),
+                name: app.name.clone(),
+                from: from?,
+                to: to?,
+                at,
+                reason: shortened(&reason),
+            })
+        });
+    all.filter(|one| one.from != one.to).dedup().collect()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn row(app: &AppKey, object: &Value, version: Revision) -> Value {
+    let (metadata, status) = (&object["metadata"], &object["status"]);
+    let active = items(&status["copies"]).find(|copy| copy["role"] == "active");
+    let ready = items(&status["conditions"]).find(|one| one["type"] == "Ready");
+    let unready = ready.filter(|ready| ready["status"] != "True");
+    let copies = items(&status["copies"])
+        .map(|copy| json!({"site": copy["site"], "role": copy["role"], "state": copy["state"]}));
+    json!({
+        "namespace": app.namespace,
+        "name": app.name,
+        "labels": metadata.get("labels").unwrap_or(&json!({})),
+        "createdAt": metadata["creationTimestamp"],
+        "phase": status["phase"].as_str().unwrap_or("Pending"),
+        "site": active.map(|copy| &copy["site"]),
+        "ready": active.map(|copy| &copy["ready"]),
+        "message": shortened(unready.and_then(|one| one["message"].as_str()).unwrap_or_default()),
+        "copies": copies.collect::<Vec<_>>(),
+        "addresses": items(&status["addresses"]).collect::<Vec<_>>(),
+        "pin": object["spec"]["placement"]["pin"]["site"],
+        "stays": stays_at_drained_site(object),
+        "version": version.number().to_string(),
+    })
+}
+
+impl App {
+    pub(super) fn is_in(&self, scope: &Scope, key: &AppKey) -> bool {
+        scope.namespaces.has(&key.namespace) || self.sites.iter().any(|site| scope.sites.has(site))
+    }
+
+    pub(super) fn was_in(&self, scope: &Scope, key: &AppKey) -> bool {
+        scope.namespaces.has(&key.namespace)
+            || self.sites_ever.iter().any(|site| scope.sites.has(site))
+    }
+}
+
+impl Applications {
+    /// Reads what has changed in this node's replicas. A shard that cannot be read keeps its rows.
+    pub(super) fn update(&mut self, catalog: &Catalog, version: u64) {
+        let mut has_lost_some = false;
+        for group in catalog.shard_groups() {
+            let (read_at, known) = self.read.remove(&group).unwrap_or_default();
+            let revision = Some(catalog.host.revision(group));
+            if revision == read_at || catalog.host.check_here(&[group]).is_err() {
+                self.read.insert(group, (read_at, known));
+                continue;
+            }
+            let mut found = HashMap::with_capacity(known.len());
+            for (key, entry) in catalog.host.list(group, "applications/").0 {
+                let placement = key.replacen("applications/", "placements/", 1);
+                let placement = catalog.host.get(group, &placement);
+                let revisions = (entry.modified, placement.as_ref().map(|one| one.modified));
+                if known.get(&key) != Some(&revisions) {
+                    self.put(group, &key, (&entry, placement.as_ref()), version);
+                }
+                found.insert(key, revisions);
+            }
+            has_lost_some |= known.keys().any(|key| !found.contains_key(key));
+            self.read.insert(group, (revision, found));
+        }
+        if has_lost_some {
+            self.table.retain(version, |key, app| {
+                let read = self.read.get(&app.group);
+                read.is_some_and(|(_, found)| found.contains_key(&records::app_key(key)))
+            });
+        }
+    }
+
+    fn put(&mut self, group: GroupId, key: &str, entries: (&Entry, Option<&Entry>), version: u64) {
+        let (entry, placement) = entries;
+        let Some(object) = parse::<Value>(key, entry) else {
+            return;
+        };
+        let (namespace, name) = records::object_names(key);
+        let app = AppKey::new(namespace, name);
+        let modified = placement.map_or(entry.modified, |one| one.modified.max(entry.modified));
+        let placement: Placement = placement
+            .and_then(|one| parse(key, one))
+            .unwrap_or_default();
+        let sites = items(&object["status"]["copies"]).filter_map(|copy| copy["site"].as_str());
+        let sites: BTreeSet<String> = sites.map(str::to_owned).collect();
+        let before = self
+            .table
+            .last(&app)
+            .into_iter()
+            .flat_map(|last| &last.sites_ever);
+        let new = App {
+            json: row(&app, &object, modified).to_string(),
+            group,
+            sites_ever: before.chain(&sites).cloned().collect(),
+            sites,
+            moves: moves(&app, placement.status),
+            trouble: of_containers(&object),
+        };
+        self.table.put(app, new, version);
+    }
+
+    fn visible(&self, scope: &Scope) -> impl Iterator<Item = (&AppKey, &App)> {
+        let all = self.table.after(None).map(|(key, app, _)| (key, app));
+        all.filter(|(key, app)| app.is_in(scope, key))
+    }
+
+    /// The newest moves, newest first. They are part of decisions, which a site's operator may not
+    /// read.
+    pub(super) fn moves(&self, scope: &Scope) -> Vec<&Move> {
+        let apps = self
+            .visible(scope)
+            .filter(|(key, _)| scope.namespaces.has(&key.namespace));
+        let moves = apps.flat_map(|(_, app)| &app.moves);
+        moves
+            .k_smallest_by_key(MOVES_MAX, |one| Reverse(one.at))
+            .collect()
+    }
+
+    pub(super) fn findings(&self, scope: &Scope) -> Vec<Finding> {
+        let troubles = self
+            .visible(scope)
+            .filter_map(|(_, app)| app.trouble.clone());
+        troubles.take(APPLICATIONS_MAX).collect()
+    }
+}

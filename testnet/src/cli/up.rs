@@ -105,6 +105,7 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
     if arguments.output == Output::Json {
         print_json(&json!({
             "dir": directory.path(),
+            "dashboard": dashboard(&testnet, None).await,
             "sites": krake_testnet::sites(&directory, &state),
         }))?;
     } else {
@@ -263,6 +264,16 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
             url = demo_url(state, runs_at.as_deref());
         }
     }
+    if let Some(link) = dashboard(testnet, runs_at.as_deref()).await {
+        let krakectl = &words.krakectl;
+        lines.extend([
+            format!("The dashboard: {link}"),
+            format!(
+                "  this link works once, and for a few minutes; another one: {krakectl} dashboard"
+            ),
+            String::new(),
+        ]);
+    }
     lines.extend(reach(directory, state, &words));
     lines.push(String::new());
     lines.extend(try_next(
@@ -285,6 +296,16 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
         )
     });
     print(&lines.join("\n"));
+}
+
+/// A link that logs a browser in. If possible, it leads to a site other than `runs_at`, because a
+/// suggested command kills that one. Nodes of earlier versions make none.
+async fn dashboard(testnet: &Testnet, runs_at: Option<&str>) -> Option<String> {
+    let sites = testnet.sites().ok()?.into_iter();
+    let site = sites.min_by_key(|site| runs_at == Some(site.name.as_str()))?;
+    let client = testnet.client(&site.name).ok()?;
+    let ticket = client.post("/v1/session/tickets", &json!({})).await.ok()?;
+    Some(format!("{}{}", site.api, ticket["path"].as_str()?))
 }
 
 /// Explains with the scores of all sites why the demo application runs where it runs.

@@ -10,6 +10,7 @@ use clap::{ArgAction, Args, Parser, Subcommand, ValueEnum, ValueHint};
 use super::audit::AuditArgs;
 use super::compat::GoneFlags;
 use super::core_metrics::CoreCommand;
+use super::dashboard::DashboardArgs;
 use super::format::{Format, nameless};
 use super::login::LoginArgs;
 use super::moves::MoveArgs;
@@ -128,6 +129,8 @@ pub enum Command {
     Status(StatusArgs),
     /// Show what is wrong and how to fix it (exit code 1 if something is)
     Doctor(TableOutput),
+    /// Open the dashboard in a browser, logged in
+    Dashboard(DashboardArgs),
     /// Show where applications would run and why, without changing anything
     Plan(PlanArgs),
     /// Apply manifests to the federation (server-side apply)

@@ -3,9 +3,11 @@
 mod apply;
 mod args;
 mod audit;
+mod browser;
 mod compat;
 mod consensus;
 mod core_metrics;
+mod dashboard;
 mod decision;
 mod delete;
 mod describe;
@@ -162,6 +164,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         }
         Command::Status(arguments) => status::run(session, arguments).await,
         Command::Doctor(arguments) => doctor::run(session, arguments).await,
+        Command::Dashboard(arguments) => dashboard::run(session, arguments).await,
         Command::Plan(arguments) => decision::plan(session, arguments).await,
         Command::Apply(arguments) => apply::run(session, arguments).await,
         Command::Why(arguments) => decision::why(session, arguments).await,

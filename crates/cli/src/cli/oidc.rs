@@ -273,13 +273,7 @@ impl<'a> Provider<'a> {
             "Log in with your browser. If it does not open, go to:\n  {page}\n"
         ));
         if matches!(page.scheme(), "https" | "http") {
-            let browser = std::env::var("BROWSER").unwrap_or_else(|_| "xdg-open".to_owned());
-            let mut browser = std::process::Command::new(browser);
-            browser
-                .stdout(std::process::Stdio::null())
-                .stderr(std::process::Stdio::null());
-            // The user has the address, if there is no browser.
-            let _ = browser.arg(page.as_str()).spawn();
+            super::browser::open(page.as_str());
         }
         let answer =
             tokio::time::timeout(BROWSER_TIME, called_back(&listener, state.secret())).await;

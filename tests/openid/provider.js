@@ -11,7 +11,7 @@ const provider = new Provider(`https://${host}:${port}`, {
       client_id: "krake",
       application_type: "native",
       token_endpoint_auth_method: "none",
-      redirect_uris: ["http://127.0.0.1/callback"],
+      redirect_uris: ["http://127.0.0.1/callback", "http://127.0.0.1/ui/login"],
       grant_types: [
         "authorization_code",
         "refresh_token",
@@ -28,6 +28,9 @@ const provider = new Provider(`https://${host}:${port}`, {
     accountId: sub,
     claims: () => ({ sub, groups: [`team-${sub[0]}`] }),
   }),
+});
+provider.on("grant.success", (context) => {
+  if (context.oidc.params?.grant_type === "refresh_token") console.log("renewed");
 });
 const tls = { cert: readFileSync(certificate), key: readFileSync(key) };
 createServer(tls, provider.callback()).listen(Number(port), host);

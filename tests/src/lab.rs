@@ -147,6 +147,11 @@ impl Running {
         }
     }
 
+    /// The file with its output.
+    pub fn log(&self) -> &Path {
+        self.output.path()
+    }
+
     /// Its output so far.
     pub fn said(&self) -> String {
         std::fs::read_to_string(&self.output).expect("the output")

@@ -12,6 +12,7 @@ pub mod contract;
 pub mod differential;
 mod kubectl;
 pub mod lab;
+pub mod npm;
 pub mod openid;
 pub mod terminal;
 pub mod testnet;

@@ -1,12 +1,9 @@
 //! A real OpenID provider, the package `oidc-provider`, and a person who logs in there.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use krake_testnet::packages::{installed_or_conda, once, output_of};
-use krake_testnet::progress::Progress;
 
 use crate::lab::Machine;
+use crate::npm;
 use crate::testnet::{curl, succeeded};
 
 const FILES: [(&str, &str); 3] = [
@@ -22,34 +19,8 @@ const PAGES_MAX: usize = 8;
 
 /// Gets the provider, and checks the types of its script. Returns Node.js and the script.
 pub fn install() -> [PathBuf; 2] {
-    let progress = Progress::default();
-    let [node, npm] =
-        ["node", "npm"].map(|name| installed_or_conda(name, "nodejs", &progress).expect("Node.js"));
-    let install = |directory: &Path| {
-        for (name, text) in FILES {
-            std::fs::write(directory.join(name), text)?;
-        }
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let path = std::env::split_paths(&path).chain(node.parent().map(Path::to_owned));
-        let path = std::env::join_paths(path)?;
-        for line in ["ci --ignore-scripts --no-audit", "run check"] {
-            let mut command = Command::new(&npm);
-            output_of(
-                command
-                    .args(line.split(' '))
-                    .current_dir(directory)
-                    .env("PATH", &path),
-            )?;
-        }
-        Ok(())
-    };
-    let directory = once(
-        "oidc-provider",
-        &FILES.map(|(_, text)| text),
-        &progress,
-        install,
-    );
-    [node, directory.expect("the provider").join("provider.js")]
+    let directory = npm::install("oidc-provider", &FILES);
+    [npm::node(), directory.join("provider.js")]
 }
 
 fn attribute<'a>(tag: &'a str, name: &str) -> Option<&'a str> {

@@ -1,0 +1,64 @@
+import { type Page, expect } from "@playwright/test";
+import { button, expectAccessible, forgive, logInAsOperator, test } from "./browser.js";
+import { application, krakectl, setup } from "./testnet.js";
+
+const [, other] = setup.sites;
+const stored = (line: string) => JSON.parse(krakectl(`get ${line} -o json`));
+
+/** Checks that the open dialog has a plan and this command, and then makes the change. */
+async function confirm(page: Page, verb: string, command: string) {
+  const dialog = page.getByRole("dialog");
+  await expect(dialog.getByRole("region", { name: "Plan" })).toBeVisible();
+  await expect(dialog).toContainText(command);
+  await dialog.getByRole("button", { name: verb, exact: true }).click();
+  await expect(dialog).toHaveCount(0);
+}
+
+test("an application is applied, moved, undone and deleted", async ({ page, faults }) => {
+  const app = application("default", "diary");
+  const container = (of: typeof app) => of.spec.source.manifests[0].spec.template.spec.containers[0];
+  await logInAsOperator(page);
+  await page.goto("/ui/apps");
+  await button(page, "Apply…").click();
+  await page.getByRole("textbox", { name: "Manifest" }).fill(`---\n${JSON.stringify(app)}`);
+  await button(page, "Show the plan").click();
+  await expect(page.getByRole("region", { name: "Plan" })).toBeVisible();
+  expect(krakectl("get apps")).not.toContain("diary");
+  await expectAccessible(page);
+  await confirm(page, "Apply", "krakectl apply");
+  await expect(page.getByRole("row").filter({ hasText: "diary" })).toContainText("Running");
+
+  await page.getByRole("link", { name: "diary" }).click();
+  await button(page, "Move…").click();
+  await page.getByRole("dialog").getByRole("combobox").selectOption(other.name);
+  await confirm(page, "Move", `krakectl move default/diary --to ${other.name}`);
+  expect(stored("app diary").spec.placement.pin.site).toBe(other.name);
+
+  container(app).image = "httpd";
+  krakectl("apply -f -", app);
+  await button(page, /^Undo/).click();
+  await confirm(page, "Undo", "krakectl rollout undo default/diary --to-revision 1");
+  expect(container(stored("app diary")).image).toBe("nginx");
+
+  await button(page, "Delete…").click();
+  await confirm(page, "Delete", "krakectl delete app diary");
+  await expect(page.getByRole("row").filter({ hasText: "shop" })).toBeVisible();
+  await expect(page.getByRole("row").filter({ hasText: "diary" })).toHaveCount(0);
+  // The page may still be reading the application when it is deleted.
+  forgive(faults, /status of 404.*diary/);
+});
+
+test("a site is cordoned, drained and used again", async ({ page }) => {
+  await logInAsOperator(page);
+  await page.goto(`/ui/sites/${other.name}`);
+  for (const [verb, cordoned, draining] of [
+    ["Cordon", true, false],
+    ["Drain", true, true],
+    ["Uncordon", false, false],
+  ] as const) {
+    await button(page, new RegExp(`^${verb}`)).click();
+    await confirm(page, verb, `krakectl site ${verb.toLowerCase()} ${other.name}`);
+    const { spec } = stored(`site ${other.name}`);
+    expect([!!spec.cordoned, !!spec.draining]).toEqual([cordoned, draining]);
+  }
+});

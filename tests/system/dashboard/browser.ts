@@ -1,0 +1,63 @@
+// A page that fails its test for each error, breach of the security policy, or request elsewhere.
+import { AxeBuilder } from "@axe-core/playwright";
+import { type Page, test as base, expect } from "@playwright/test";
+import { krakectl, setup } from "./testnet.js";
+
+export const test = base.extend<{ faults: string[] }>({
+  faults: [
+    async ({ page }, use) => {
+      const faults: string[] = [];
+      const isOurs = (url: string) => setup.sites.some((site) => url.startsWith(`${site.api}/`));
+      // Chromium also reports breaches of the content security policy on the console.
+      page.on("console", (message) => {
+        const { url } = message.location();
+        if (message.type() === "error" && isOurs(page.url())) faults.push(`${message.text()} ${url}`);
+      });
+      page.on("pageerror", (error) => faults.push(String(error)));
+      page.on("dialog", (dialog) => {
+        faults.push(`a script has opened a dialog: ${dialog.message()}`);
+        void dialog.dismiss();
+      });
+      page.on("request", (request) => {
+        const isOwn = isOurs(request.url()) || /^(data|blob):/.test(request.url());
+        if (!isOwn && !request.isNavigationRequest() && isOurs(page.url())) faults.push(request.url());
+      });
+      await use(faults);
+      expect(faults).toEqual([]);
+    },
+    { auto: true },
+  ],
+});
+
+/** Removes the faults that a test has caused on purpose. */
+export function forgive(faults: string[], expected: RegExp) {
+  faults.splice(0, faults.length, ...faults.filter((fault) => !expected.test(fault)));
+}
+
+export const onMap = (page: Page, site: string) => page.locator(`[data-site="${site}"]`).first();
+export const button = (page: Page, name: RegExp | string) => page.getByRole("button", { name });
+export const session = (page: Page) => page.evaluate(() => localStorage.getItem("krake.session"));
+
+export async function logInAsOperator(page: Page) {
+  await page.goto(krakectl("dashboard --no-browser").trim());
+  await expect(onMap(page, setup.sites[0].name)).toBeVisible();
+}
+
+export async function logInWith(page: Page, token: string) {
+  await page.goto("/");
+  await page.getByLabel("Token").fill(token);
+  await page.getByRole("button", { name: "Log in", exact: true }).click();
+  await expect(onMap(page, setup.sites[0].name)).toBeVisible();
+}
+
+export async function expectAccessible(page: Page) {
+  for (const colorScheme of ["light", "dark"] as const) {
+    await page.emulateMedia({ colorScheme });
+    // The legacy mode needs no second page, and differs only for frames.
+    const { violations } = await new AxeBuilder({ page }).setLegacyMode().analyze();
+    const found = violations.flatMap(({ id, nodes }) =>
+      nodes.slice(0, 3).map((node) => `${id}: ${node.html}: ${node.failureSummary}`),
+    );
+    expect.soft(found, `${page.url()}, ${colorScheme}`).toEqual([]);
+  }
+}

@@ -1,0 +1,126 @@
+//! The dashboard in Chromium, against a testnet and an OpenID provider. The tests themselves are the
+//! files `*.spec.ts`.
+
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use krake_testnet::packages::debian;
+use krake_testnet::progress::Progress;
+use krake_testnet::state::Directory;
+use krake_tests::apps::ctl_with;
+use krake_tests::lab::Running;
+use krake_tests::{Testnet, npm, openid, program, succeeded, wait_for};
+use serde_json::{Value, json};
+
+macro_rules! files {
+    ($($name:literal),*) => { [$(($name, include_str!($name))),*] };
+}
+
+const FILES: &[(&str, &str)] = &files![
+    "package.json",
+    "package-lock.json",
+    "tsconfig.json",
+    "playwright.config.ts",
+    "testnet.ts",
+    "browser.ts",
+    "actions.spec.ts",
+    "login.spec.ts",
+    "pages.spec.ts",
+    "stream.spec.ts"
+];
+
+/// Gets Chromium. Returns its path, and the environment in which it finds libraries and fonts.
+fn chromium(scratch: &Path) -> (Value, Value) {
+    let packages = ["chromium", "chromium-common", "fonts-dejavu-core"];
+    let prefix = debian("chromium", &packages, &Progress::default()).unwrap();
+    // Debian's `chromium` is a script that works only where it is installed.
+    let unpacked = prefix.0.join("usr/lib/chromium/chromium");
+    let path = match unpacked.exists() {
+        true => unpacked,
+        false => prefix.program("chromium").unwrap(),
+    };
+    let environment = prefix.environment();
+    let mut environment =
+        BTreeMap::from(environment.map(|(name, value)| (name, value.into_string().unwrap())));
+    let libraries = environment.get_mut("LD_LIBRARY_PATH").unwrap();
+    let sound: Vec<String> = libraries
+        .split(':')
+        .map(|one| format!(":{one}/pulseaudio"))
+        .collect();
+    libraries.extend(sound);
+    let fonts = format!(
+        "<fontconfig><dir>{}/usr/share/fonts</dir><dir>/usr/share/fonts</dir><cachedir>{}/fonts</cachedir></fontconfig>",
+        prefix.0.display(),
+        scratch.display()
+    );
+    let file = scratch.join("fonts.conf");
+    std::fs::write(&file, fonts).unwrap();
+    environment.insert("FONTCONFIG_FILE", file.display().to_string());
+    (json!(path), json!(environment))
+}
+
+/// Starts the OpenID provider, and makes it the issuer `campus`.
+fn provider(net: &Testnet, scratch: &Path) -> Running {
+    let [node, script] = openid::install();
+    let own = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(scratch.join("tls.crt"), own.cert.pem()).unwrap();
+    std::fs::write(scratch.join("tls.key"), own.key_pair.serialize_pem()).unwrap();
+    let address = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    let mut command = Command::new(node);
+    command.arg(script).current_dir(scratch);
+    let port = address.port().to_string();
+    let running = Running::start(command.args(["127.0.0.1", &port, "tls.crt", "tls.key"]));
+    wait_for("the provider listens", Duration::from_secs(60), || {
+        std::net::TcpStream::connect(address).ok()
+    });
+    let oidc = json!({"url": format!("https://{address}"), "clientId": "krake",
+        "scopes": ["offline_access"], "parameters": {"prompt": "consent"},
+        "certificateAuthority": own.cert.pem()});
+    let issuer = json!({"apiVersion": "krake.dev/v1", "kind": "Issuer",
+        "metadata": {"name": "campus"}, "spec": {"oidc": oidc}});
+    succeeded(&ctl_with(net, "apply", &issuer));
+    running
+}
+
+#[test]
+fn the_dashboard_works_in_a_browser() {
+    let scratch = tempfile::tempdir().unwrap();
+    let specs = npm::install("dashboard-tests", FILES);
+    let (chromium, environment) = chromium(scratch.path());
+    let net = Testnet::up(&["--sites", "3", "--demo"]);
+    let provider = provider(&net, scratch.path());
+    let directory = Directory::new(net.directory()).unwrap();
+    let sites = net.sites().iter().map(
+        |site| json!({"name": site.name, "api": site.api, "socket": directory.socket(&site.name)}),
+    );
+    let setup = json!({
+        "directory": net.directory(),
+        "scratch": scratch.path(),
+        "sites": sites.collect::<Vec<_>>(),
+        "krakectl": program("krakectl"),
+        "testnet": program("krake-testnet"),
+        "providerLog": provider.log(),
+        "chromium": chromium,
+        "environment": environment,
+    });
+    let status = Command::new(npm::node())
+        .args(["node_modules/@playwright/test/cli.js", "test"])
+        .args(
+            std::env::var("KRAKE_SPECS")
+                .iter()
+                .flat_map(|only| ["--grep", only]),
+        )
+        .current_dir(specs)
+        .env("KRAKE_SETUP", setup.to_string())
+        .status();
+    assert!(
+        status.unwrap().success(),
+        "the output above names the tests that failed"
+    );
+}

@@ -1,0 +1,67 @@
+import { expect } from "@playwright/test";
+import { button, expectAccessible, logInAsOperator, onMap, test } from "./browser.js";
+import { application, krakectl, setup } from "./testnet.js";
+
+const [home] = setup.sites;
+const HOSTILE = `<img src=x onerror=alert(1)>`;
+
+test("a browser at / gets the login, which is accessible", async ({ page }) => {
+  await page.goto("/");
+  await expect(button(page, /campus/)).toBeVisible();
+  await expectAccessible(page);
+});
+
+test("each page shows data at its own URL, and is accessible", async ({ page }) => {
+  await logInAsOperator(page);
+  for (const [path, shown] of [
+    ["", home.name],
+    ["apps", "shop"],
+    ["apps/default/shop", "carbon"],
+    [`sites/${home.name}`, "g/kWh"],
+    ["savings", "hindsight"],
+    [`what-if?fail=${home.name}`, home.name],
+  ]) {
+    await page.goto(`/ui/${path}`);
+    await expect(page.getByRole("heading", { level: 1 })).toBeVisible();
+    await expect(page.getByRole("main")).toContainText(shown);
+    await expect(page.locator("[aria-busy=true]")).toHaveCount(0);
+    await expectAccessible(page);
+  }
+});
+
+test("hostile names, labels and messages stay text", async ({ page }) => {
+  const app = application("default", "hostile", { require: [`site is "${HOSTILE}"`] });
+  app.metadata.annotations = { "kubernetes.io/change-cause": HOSTILE };
+  krakectl("apply -f -", app);
+  await logInAsOperator(page);
+  // Nodes refuse such names and labels, but the page must not depend on that.
+  await page.route("/v1/dashboard/events", async (route) => {
+    const stop = new AbortController();
+    const headers = { authorization: route.request().headers().authorization };
+    const answer = await fetch(route.request().url(), { headers, signal: stop.signal });
+    let text = "";
+    for await (const part of answer.body!.pipeThrough(new TextDecoderStream())) {
+      text += part;
+      if (text.includes("\n\n")) break;
+    }
+    stop.abort();
+    const event = JSON.parse(text.split("\n")[1].slice("data: ".length));
+    for (const site of event.sites) {
+      site.operator = site.location.place = HOSTILE;
+      site.labels = { [HOSTILE]: HOSTILE };
+    }
+    event.findings.push({ problem: HOSTILE, help: `run \`${HOSTILE}\`` });
+    event.applications.push({ ...event.applications[0], name: HOSTILE, message: HOSTILE });
+    const body = `id: 0\ndata: ${JSON.stringify(event)}\n\n`;
+    await route.fulfill({ contentType: "text/event-stream", body });
+  });
+  for (const path of ["", "apps", `sites/${home.name}`, "apps/default/hostile"]) {
+    await page.goto(`/ui/${path}`);
+    await expect(page.getByRole("main")).toContainText(HOSTILE);
+    await expect(page.locator("img[src=x]")).toHaveCount(0);
+  }
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  krakectl("delete app hostile --yes");
+  await page.goto("/ui/");
+  await expect(onMap(page, home.name)).toBeVisible();
+});

@@ -1,0 +1,49 @@
+import { once } from "node:events";
+import { type AddressInfo, type Socket, connect, createServer } from "node:net";
+import { expect } from "@playwright/test";
+import { forgive, logInAsOperator, onMap, test } from "./browser.js";
+import { application, chaos, krakectl, setup } from "./testnet.js";
+
+const [home, , last] = setup.sites;
+
+test("the stream resumes with what happened while it was broken", async ({ page }) => {
+  const [open, wire] = [new Set<Socket>(), { isCut: false, answers: "" }];
+  const proxy = createServer((browser) => {
+    if (wire.isCut) return browser.destroy();
+    const node = connect(Number(new URL(home.api).port), "127.0.0.1");
+    node.on("data", (part) => (wire.answers += part));
+    browser.pipe(node).pipe(browser);
+    for (const end of [browser, node]) open.add(end.on("error", () => {}));
+  }).listen(0, "127.0.0.1");
+  await once(proxy, "listening");
+  const address = `http://127.0.0.1:${(proxy.address() as AddressInfo).port}`;
+  await page.goto(krakectl("dashboard --no-browser").trim().replace(home.api, address));
+  await page.getByRole("link", { name: "Applications" }).first().click();
+  const row = (name: string) => page.getByRole("row").filter({ hasText: name });
+  krakectl("apply -f -", application("default", "before"));
+  await expect(row("before")).toContainText("Running");
+
+  Object.assign(wire, { isCut: true, answers: "" });
+  for (const end of open) end.destroy();
+  krakectl("delete app before --yes");
+  krakectl("apply -f - --wait", application("default", "meanwhile"));
+  await expect(row("before")).toBeVisible();
+  wire.isCut = false;
+  await expect(row("meanwhile")).toBeVisible();
+  await expect(row("before")).toHaveCount(0);
+  expect(wire.answers).not.toContain('"reset":true');
+  proxy.close();
+  for (const end of open) end.destroy();
+});
+
+test("a killed site changes the map, and keeps its last values", async ({ page, faults }) => {
+  await logInAsOperator(page);
+  await expect(onMap(page, last.name)).toHaveAttribute("data-state", "Alive");
+  chaos("kill", last.name);
+  await expect(onMap(page, last.name)).toHaveAttribute("data-state", "Lost");
+  await expect(page.getByRole("main")).toContainText(`${last.name} is lost`);
+  await page.goto(`/ui/sites/${last.name}`);
+  await expect(page.getByRole("main")).toContainText(/\d\s*g\/kWh/);
+  // Reads may fail while the groups of the killed site elect their leaders.
+  forgive(faults, /status of 503/);
+});

@@ -25,8 +25,10 @@ mod problems;
 mod prometheus;
 mod request_metrics;
 mod revisions;
+mod savings;
 pub mod server;
 mod sessions;
+mod simulate;
 pub(crate) mod site_metrics;
 mod status;
 #[cfg(test)]
@@ -187,8 +189,11 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/whoami", get(users::whoami)),
         ("/v1/audit", get(users::audit)),
         ("/v1/plan", post(plan::plan)),
+        ("/v1/simulate", post(simulate::simulate)),
         (WHY, get(plan::why)),
         (REVISIONS, get(revisions::list)),
+        (savings::PATH, get(savings::report)),
+        (savings::OF_SITE, get(savings::site)),
         ("/v1/upgrade/finish", post(status::finish_upgrade)),
         (
             "/v1/tokens",

@@ -148,8 +148,10 @@ fn basic() -> Vec<Rule> {
         // The stream has only what its user may list, and a ticket has the rights of its user.
         paths("get", &["/v1/dashboard/events"]),
         paths("post", &["/v1/manifests", "/v1/session/tickets"]),
-        // Each application of a plan is checked by itself.
-        paths("post", &["/v1/plan"]),
+        // A report has only the namespaces in which the user may list applications.
+        paths("get", &["/v1/report", "/v1/report/sites/*"]),
+        // Each application of a plan or a simulation is checked by itself.
+        paths("post", &["/v1/plan", "/v1/simulate"]),
     ];
     [of_kinds(Holder::Basic), others].concat()
 }

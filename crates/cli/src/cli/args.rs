@@ -133,6 +133,8 @@ pub enum Command {
     Dashboard(DashboardArgs),
     /// Show where applications would run and why, without changing anything
     Plan(PlanArgs),
+    /// Show what would move if sites failed or their metrics changed, without changing anything
+    Simulate(super::simulate::SimulateArgs),
     /// Apply manifests to the federation (server-side apply)
     ///
     /// All objects are checked first, and then applied in their order. More than 50 applications in
@@ -164,6 +166,8 @@ pub enum Command {
     User(UserCommand),
     /// Show who wrote what, opened a shell, or was refused
     Audit(AuditArgs),
+    /// Estimate the energy, carbon and cost of applications, and what placement has saved
+    Report(super::savings::ReportArgs),
     /// Cordon, drain and uncordon sites
     #[command(subcommand)]
     Site(SiteCommand),

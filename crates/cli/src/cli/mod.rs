@@ -24,7 +24,9 @@ mod output;
 mod pods;
 pub(crate) mod report;
 mod rollout;
+mod savings;
 mod session;
+mod simulate;
 mod status;
 mod submit;
 mod terminal;
@@ -159,6 +161,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::PortForward(arguments) => pods::forward::run(session, arguments).await,
         Command::User(command) => user::run(session, command).await,
         Command::Audit(arguments) => audit::run(session, arguments).await,
+        Command::Report(arguments) => savings::run(session, arguments).await,
         Command::Config(ConfigCommand::Kubeconfig { shared_name }) => {
             login::kubeconfig(session, shared_name.as_deref()).await
         }
@@ -166,6 +169,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Doctor(arguments) => doctor::run(session, arguments).await,
         Command::Dashboard(arguments) => dashboard::run(session, arguments).await,
         Command::Plan(arguments) => decision::plan(session, arguments).await,
+        Command::Simulate(arguments) => simulate::run(session, arguments).await,
         Command::Apply(arguments) => apply::run(session, arguments).await,
         Command::Why(arguments) => decision::why(session, arguments).await,
         Command::Get(arguments) => get::run(session, arguments).await,

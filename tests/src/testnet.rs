@@ -34,6 +34,7 @@ impl std::ops::Deref for Site {
 
 #[derive(Debug, Deserialize)]
 struct Up {
+    dashboard: Option<String>,
     dir: PathBuf,
     sites: Vec<Site>,
 }
@@ -240,6 +241,11 @@ impl Testnet {
     /// The directory of the testnet.
     pub fn directory(&self) -> &Path {
         &self.up.dir
+    }
+
+    /// The link to the dashboard that `up` has printed.
+    pub fn dashboard(&self) -> Option<&str> {
+        self.up.dashboard.as_deref()
     }
 
     /// The sites of the testnet.

@@ -23,6 +23,8 @@ export const test = base.extend<{ faults: string[] }>({
         if (!isOwn && !request.isNavigationRequest() && isOurs(page.url())) faults.push(request.url());
       });
       await use(faults);
+      // The simulated pods of the testnet have no logs.
+      forgive(faults, /status of 501.*\/log\?/);
       expect(faults).toEqual([]);
     },
     { auto: true },

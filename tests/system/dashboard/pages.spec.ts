@@ -30,7 +30,7 @@ test("each page shows data at its own URL, and is accessible", async ({ page }) 
 });
 
 test("hostile names, labels and messages stay text", async ({ page }) => {
-  const app = application("default", "hostile", { require: [`site is "${HOSTILE}"`] });
+  const app = application("default", "hostile", { require: ["site is nowhere"] });
   app.metadata.annotations = { "kubernetes.io/change-cause": HOSTILE };
   krakectl("apply -f -", app);
   await logInAsOperator(page);

@@ -56,13 +56,14 @@
   const byName = $derived(new Map(marks.map((mark) => [mark.name, mark])));
 
   $effect(() => {
-    const wanted = projection;
-    if (!wanted) return;
+    if (!projection) return;
+    let isWanted = true;
     // Without its outlines, the map still shows the sites.
-    outlines(wanted).then(
-      (paths) => wanted === projection && (land = paths),
+    outlines(projection).then(
+      (paths) => isWanted && (land = paths),
       () => {},
     );
+    return () => (isWanted = false);
   });
 </script>
 
@@ -140,7 +141,7 @@
 <style>
   .map {
     position: relative;
-    height: clamp(22rem, min(54vh, 100vw), 50rem);
+    height: clamp(22rem, min(var(--map-height, 62vh), 100vw), 50rem);
     overflow: hidden;
     border-radius: 10px;
     background: var(--sea);
@@ -170,7 +171,7 @@
     fill: none;
     stroke: var(--busy);
     stroke-linecap: round;
-    opacity: 0.55;
+    opacity: 0.7;
   }
   .arc.active {
     opacity: 1;

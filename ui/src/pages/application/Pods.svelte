@@ -18,10 +18,7 @@
     5,
   );
   const pods = $derived(answer.value?.items ?? []);
-  const shown = $derived(
-    pods.find((pod) => pod.metadata.name === route.get('pod')) ??
-      pods.find((pod) => pod.status.phase !== 'Pending'),
-  );
+  const shown = $derived(pods.find((pod) => pod.metadata.name === route.get('pod')));
   const containers = $derived(shown?.spec.containers.map(({ name }) => name) ?? []);
   const container = $derived(
     containers.find((name) => name === route.get('container')) ?? containers[0],
@@ -42,7 +39,7 @@
         <ul class="lines">
           {#each rows as pod, index (index)}
             {const { name } = $derived(pod.metadata)}
-            <li class="row apart">
+            <li class={['row apart', { stale: pod.status.phase === 'Unknown' }]}>
               <div>
                 <b>{name}</b>
                 <p class="small muted">{detail(pod)}</p>
@@ -53,7 +50,7 @@
                   class={['small', { primary: pod === shown }]}
                   aria-pressed={pod === shown}
                   aria-label="Log of {name}"
-                  onclick={() => route.set({ pod: name })}
+                  onclick={() => route.set({ pod: pod === shown ? '' : name })}
                 >
                   Log
                 </button>

@@ -11,7 +11,7 @@
 
 <Card title="Latest moves">
   {#if moves.length}
-    <Paged items={moves} size={4}>
+    <Paged items={moves} size={3}>
       {#snippet children(rows)}
         <ol class="lines">
           {#each rows as move, index (index)}
@@ -20,7 +20,7 @@
                 <span><AppLink app={move} /> {move.from} → {move.to}</span>
                 <span class="small muted">{ago(move.at)}</span>
               </div>
-              <p class="small muted">{move.reason}</p>
+              <p class="small muted reason" title={move.reason}>{move.reason}</p>
             </li>
           {/each}
         </ol>
@@ -36,3 +36,11 @@
     </p>
   {/if}
 </Card>
+
+<style>
+  .reason {
+    overflow: hidden;
+    text-overflow: ellipsis;
+    white-space: nowrap;
+  }
+</style>

@@ -1,7 +1,8 @@
 //! Sessions of browsers, and the tickets that begin them.
 //!
 //! A session stands for the credential that began it, which is checked again for each request. So a
-//! session has the rights of that credential, and ends with it. Both are only in this node's memory.
+//! session has the rights of that credential, and ends with it. Both are only in this node's
+//! memory.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The dashboard: its files, and the stream of events that keeps its pages current.
 //!
-//! All streams of a node share one [`Model`]. A stream updates it when it needs it, so a node without
-//! an open dashboard does nothing for it.
+//! All streams of a node share one [`Model`]. A stream updates it when it needs it, so a node
+//! without an open dashboard does nothing for it.
 
 mod applications;
 pub(super) mod events;

@@ -1,7 +1,7 @@
 //! `/v1/session`: how a browser logs in and out.
 //!
-//! The page sends its session's secret as a bearer token. Cookies are not used: a browser would send
-//! them for pages of other sites, and to all other ports of the node's machine.
+//! The page sends its session's secret as a bearer token. Cookies are not used: a browser would
+//! send them for pages of other sites, and to all other ports of the node's machine.
 
 use std::sync::Arc;
 

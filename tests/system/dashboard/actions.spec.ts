@@ -16,7 +16,8 @@ async function confirm(page: Page, verb: string, command: string) {
 
 test("an application is applied, moved, undone and deleted", async ({ page, faults }) => {
   const app = application("default", "diary");
-  const container = (of: typeof app) => of.spec.source.manifests[0].spec.template.spec.containers[0];
+  const container = (of: typeof app) =>
+    of.spec.source.manifests[0].spec.template.spec.containers[0];
   await logInAsOperator(page);
   await page.goto("/ui/apps");
   await button(page, "Apply…").click();

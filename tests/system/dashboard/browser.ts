@@ -11,7 +11,8 @@ export const test = base.extend<{ faults: string[] }>({
       // Chromium also reports breaches of the content security policy on the console.
       page.on("console", (message) => {
         const { url } = message.location();
-        if (message.type() === "error" && isOurs(page.url())) faults.push(`${message.text()} ${url}`);
+        if (message.type() === "error" && isOurs(page.url()))
+          faults.push(`${message.text()} ${url}`);
       });
       page.on("pageerror", (error) => faults.push(String(error)));
       page.on("dialog", (dialog) => {
@@ -20,11 +21,10 @@ export const test = base.extend<{ faults: string[] }>({
       });
       page.on("request", (request) => {
         const isOwn = isOurs(request.url()) || /^(data|blob):/.test(request.url());
-        if (!isOwn && !request.isNavigationRequest() && isOurs(page.url())) faults.push(request.url());
+        if (!isOwn && !request.isNavigationRequest() && isOurs(page.url()))
+          faults.push(request.url());
       });
       await use(faults);
-      // The simulated pods of the testnet have no logs.
-      forgive(faults, /status of 501.*\/log\?/);
       expect(faults).toEqual([]);
     },
     { auto: true },

@@ -14,13 +14,18 @@ test("a link logs in once, and logging out ends the session", async ({ page, fau
   expect(page.url()).not.toContain("ticket");
   const headers = { authorization: `Bearer ${await session(page)}` };
   await button(page, "Log out").click();
-  await expect.poll(async () => (await fetch(`${home.api}/v1/whoami`, { headers })).status).toBe(401);
+  await expect
+    .poll(async () => (await fetch(`${home.api}/v1/whoami`, { headers })).status)
+    .toBe(401);
   await page.goto(link);
   await expect(page.getByText("this link was used already")).toBeVisible();
   forgive(faults, /status of 401/);
 });
 
-test("a viewer cannot act, sees no other namespace, and can be revoked", async ({ page, faults }) => {
+test("a viewer cannot act, sees no other namespace, and can be revoked", async ({
+  page,
+  faults,
+}) => {
   krakectl("apply -f - --wait", application("team-v", "visible"));
   await logInWith(page, createUser("vera", "view", "team-v"));
   const actions = page.getByRole("button", {
@@ -29,7 +34,9 @@ test("a viewer cannot act, sees no other namespace, and can be revoked", async (
   });
   for (const path of ["apps", "apps/team-v/visible", `sites/${home.name}`, "savings", ""]) {
     await page.goto(`/ui/${path}`);
-    await expect(page.getByText(path.startsWith("apps") ? "visible" : "vera").first()).toBeVisible();
+    await expect(
+      page.getByText(path.startsWith("apps") ? "visible" : "vera").first(),
+    ).toBeVisible();
     await expect(page.getByRole("heading", { level: 1 })).toBeVisible();
     await expect(actions).toHaveCount(0);
     await expect(page.locator("body")).not.toContainText("shop");
@@ -54,7 +61,10 @@ test("a page of another origin cannot use the session", async ({ page, context }
   await new Promise<void>((listens) => server.listen(0, "127.0.0.1", listens));
   const other = await context.newPage();
   await other.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}/`);
-  for (const [path, status] of [["tokens", 401], ["session", 403]] as const) {
+  for (const [path, status] of [
+    ["tokens", 401],
+    ["session", 403],
+  ] as const) {
     const url = `${home.api}/v1/${path}`;
     const answered = other.waitForResponse(url);
     await other.evaluate((action) => {

@@ -1,5 +1,5 @@
-//! The dashboard in Chromium, against a testnet and an OpenID provider. The tests themselves are the
-//! files `*.spec.ts`.
+//! The dashboard in Chromium, against a testnet and an OpenID provider. The tests themselves are
+//! the files `*.spec.ts`.
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;

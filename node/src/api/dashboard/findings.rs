@@ -1,5 +1,5 @@
-//! The findings of `krakectl doctor` that take time. They are made in the background, and only while
-//! a user who may read them has a stream.
+//! The findings of `krakectl doctor` that take time. They are made in the background, and only
+//! while a user who may read them has a stream.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -10,6 +10,7 @@ use krake_model::member::Location;
 use krake_model::report::SiteReport;
 use krake_model::{GroupId, NodeId, Timestamp};
 use krake_owner::world::World as _;
+use serde::Deserialize as _;
 use serde_json::{Map, Value, json};
 
 use super::table::Table;
@@ -26,8 +27,8 @@ pub(super) struct Sites {
     pub(super) table: Table<String, String>,
     pub(super) round_trips: Table<String, String>,
     pub(super) findings: Vec<Finding>,
-    /// When the newest report of each node arrived, by both clocks. Converting it once keeps the row
-    /// of a silent site the same.
+    /// When the newest report of each node arrived, by both clocks. Converting it once keeps the
+    /// row of a silent site the same.
     arrivals: BTreeMap<NodeId, (Instant, Timestamp)>,
     round_trips_at: Option<Instant>,
 }
@@ -66,7 +67,7 @@ fn row(site: &Value, report: Option<&SiteReport>, heard_at: Option<Timestamp>) -
         "name": site["metadata"]["name"],
         "operator": spec["operator"].as_str().unwrap_or_default(),
         "labels": spec.get("labels").unwrap_or(&json!({})),
-        "location": serde_json::from_value::<Location>(spec["location"].clone()).unwrap_or_default(),
+        "location": Location::deserialize(&spec["location"]).unwrap_or_default(),
         "state": status["state"],
         "cordoned": is_cordoned(site),
         "draining": is_draining(site),

@@ -280,6 +280,37 @@ async fn the_operator_of_a_site_sees_the_applications_while_they_are_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_ten_thousand_applications_only_the_changed_one_is_sent_again() {
+    let node = Node::start(Limits::default()).await;
+    let catalog = &node.shared.parts.federation.catalog;
+    let mut writes: BTreeMap<GroupId, Vec<_>> = BTreeMap::new();
+    for app in (0..10_000).map(|number| AppKey::new("many", format!("app-{number}"))) {
+        let write = put(records::app_key(&app), "{}".into(), Expect::Any);
+        writes
+            .entry(catalog.group_of(&app))
+            .or_default()
+            .push(write);
+    }
+    for (group, writes) in writes {
+        for part in writes.chunks(100) {
+            let command = Command::new(part.to_vec());
+            catalog.host.propose(group, command, LIMIT).await.unwrap();
+        }
+        catalog.host.read_barrier(&[group], LIMIT).await.unwrap();
+    }
+    let mut events = node.events(node.token.trim(), "").await;
+    assert_eq!(
+        names(&events.next().await.unwrap()["applications"]).len(),
+        10_000
+    );
+    node.store("many", "app-7", Some("oslo")).await;
+    assert_eq!(
+        names(&events.with("applications").await["applications"]),
+        ["app-7"]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_user_has_a_limited_number_of_streams() {
     let node = Node::with_users().await;
     let (token, mut open) = (node.token_of('v'), Vec::new());

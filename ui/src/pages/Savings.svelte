@@ -48,7 +48,9 @@
 </script>
 
 <Title text="Savings">
-  {#snippet below()}All figures are estimates, from requested resources and each hour's values.{/snippet}
+  {#snippet below()}
+    All figures are estimates, from requests and each hour's values.
+  {/snippet}
   <Choice label="Period" name="since" options={PERIODS} value={since} />
   <button onclick={() => download().catch((failure) => (error = messageOf(failure)))}>
     Download CSV
@@ -89,7 +91,7 @@
       <div class="columns thirds">
         {#each baselines as baseline (baseline)}
           <Card title="Against the {BASELINES[baseline]}">
-            <div class="columns pair">
+            <div class="columns tiles">
               <Saved figures={total} {baseline} quantity={CARBON} />
               <Saved figures={total} {baseline} quantity={COST} />
             </div>
@@ -112,9 +114,3 @@
   {/snippet}
 </Loaded>
 <Command text="krakectl report --since {since} --by {by}" />
-
-<style>
-  .pair {
-    --column: 8rem;
-  }
-</style>

@@ -145,6 +145,9 @@ fn basic() -> Vec<Rule> {
         ),
         paths("get", &discovery),
         paths("get", &["/v1/status", "/v1/whoami"]),
+        // The stream has only what its user may list, and a ticket has the rights of its user.
+        paths("get", &["/v1/dashboard/events"]),
+        paths("post", &["/v1/manifests", "/v1/session/tickets"]),
         // A report has only the namespaces in which the user may list applications.
         paths("get", &["/v1/report", "/v1/report/sites/*"]),
         // Each application of a plan or a simulation is checked by itself.

@@ -46,10 +46,10 @@ struct Arguments {
 enum Command {
     /// Ask a few questions, then found or join a federation and start the node
     ///
-    /// Run it as root. It writes /etc/krake/node.toml, gives the files to the user krake, and starts
-    /// krake-node.service. With an administrator's kubeconfig, it creates the node's service account
-    /// and the guard in the cluster. With another --config, it sets up a node of the calling user,
-    /// and starts nothing.
+    /// Run it as root. It writes /etc/krake/node.toml, gives the files to the user krake, and
+    /// starts krake-node.service. With an administrator's kubeconfig, it creates the node's service
+    /// account and the guard in the cluster. With another --config, it sets up a node of the
+    /// calling user, and starts nothing.
     ///
     /// Each question has a flag. If the command fails or is interrupted, run it again.
     Setup(Box<SetupArguments>),

@@ -1,8 +1,8 @@
 //! The energy, carbon and cost of applications, and what placement has saved. Pure.
 //!
-//! Each site keeps a [`Book`] for each of its backends. The book yields two kinds of records for the
-//! catalog: the hourly values of a [`Day`], and the [`Run`]s of applications. Any node computes a
-//! [`Report`] from these records. `docs/savings.md` describes the method.
+//! Each site keeps a [`Book`] for each of its backends. The book yields two kinds of records for
+//! the catalog: the hourly values of a [`Day`], and the [`Run`]s of applications. Any node computes
+//! a [`Report`] from these records. `docs/savings.md` describes the method.
 
 mod book;
 mod csv;

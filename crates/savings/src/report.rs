@@ -113,7 +113,8 @@ pub struct Report {
     pub failures: Vec<Failure>,
     /// Where the applications ran, if that was asked.
     pub stays: Vec<Stay>,
-    /// The sites whose nodes are too old for accounting. No site stores records while there are any.
+    /// The sites whose nodes are too old for accounting. No site stores records while there are
+    /// any.
     pub waits_for: Vec<String>,
 }
 

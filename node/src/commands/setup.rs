@@ -1,8 +1,8 @@
 //! `krake-node setup`: from a few answers to a site that is a member of a federation.
 //!
-//! It first asks and checks, and changes nothing meanwhile. Then it prepares the cluster, writes its
-//! files under other names, and founds or joins. The files get their names only after that, so a
-//! configuration exists only for a member.
+//! It first asks and checks, and changes nothing meanwhile. Then it prepares the cluster, writes
+//! its files under other names, and founds or joins. The files get their names only after that, so
+//! a configuration exists only for a member.
 
 mod arguments;
 mod backend;

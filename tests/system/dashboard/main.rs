@@ -1,5 +1,6 @@
 //! The dashboard in Chromium, against a testnet and an OpenID provider. The tests themselves are
 //! the files `*.spec.ts`.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 use std::collections::BTreeMap;
 use std::net::TcpListener;

@@ -20,8 +20,8 @@ fn report(net: &Testnet, site: &str, query: &str) -> Option<Value> {
     serde_json::from_slice(&answer.stdout).ok()
 }
 
-/// Waits until `paris` reports an hour whose figures agree within 1 % with these. Hours with a start
-/// or a move do not, nor do those that a site has not written yet.
+/// Waits until `paris` reports an hour whose figures agree within 1 % with these. Hours with a
+/// start or a move do not, nor do those that a site has not written yet.
 fn until_an_hour_has(net: &Testnet, calculated: &[(&str, f64)]) {
     wait_for(&format!("an hour has {calculated:?}"), SOON, || {
         let agrees = |hour: &Value| {

@@ -112,8 +112,8 @@ impl Dialogue {
         }
     }
 
-    /// Runs several questions with a common check. It repeats them while that fails, if the operator
-    /// can give other answers.
+    /// Runs several questions with a common check. It repeats them while that fails, if the
+    /// operator can give other answers.
     pub(super) async fn repeat<T>(
         &mut self,
         mut questions: impl AsyncFnMut(&mut Self) -> anyhow::Result<anyhow::Result<T>>,

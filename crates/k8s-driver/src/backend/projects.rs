@@ -146,8 +146,10 @@ impl Inner {
             DeleteParams::background(),
         );
         let api = self.core("Namespace", None).await?;
-        if let Err(error) = call(&what, api.delete(name, &params)).await {
-            call(&what, self.projects_after(error)?.delete(name, &params)).await?;
+        // A namespace that is gone already needs no removal.
+        if let Err(error) = call_unless(404, &what, api.delete(name, &params)).await {
+            let projects = self.projects_after(error)?;
+            call_unless(404, &what, projects.delete(name, &params)).await?;
         }
         Ok(())
     }

@@ -121,6 +121,8 @@ pub fn spec_of(application: &Value) -> (ApplicationSpec, Option<FieldError>) {
             migration: part(spec, "migration"),
             failover: part(spec, "failover"),
             expose: part(spec, "expose").unwrap_or_default(),
+            overrides: part(spec, "overrides").unwrap_or_default(),
+            rollout: part(spec, "rollout"),
         }
     });
     let first = wrong.into_iter().next().map(|cause| FieldError {

@@ -596,6 +596,7 @@ mod tests {
                 message: "full".to_owned(),
             }],
             report_age_ms: 12,
+            wishes: Vec::new(),
             room_price: None,
             free: resources,
         };
@@ -603,6 +604,7 @@ mod tests {
             id: "d-1".to_owned(),
             app: app(),
             uid: Some(uid()),
+            slot: None,
             generation: 4,
             decided_at: NOON,
             decided_by: "bergen".to_owned(),
@@ -628,6 +630,7 @@ mod tests {
             services: BTreeMap::new(),
             since: NOON,
             epoch: EPOCH,
+            slot: None,
         };
         let reached = CopyStatus {
             role: CopyRole::Outgoing,

@@ -19,6 +19,10 @@ use serde_json::Value;
 use crate::epoch::Epoch;
 use crate::ids::AppUid;
 use crate::schema::structural_schema;
+use crate::several::{
+    JobsAt, Override, RolloutSpec, RolloutStatus, SlotNumber, Strict, VolumesAt, number_or_word,
+    word_or_map,
+};
 use crate::time::Timestamp;
 use crate::traffic::Expose;
 
@@ -70,6 +74,15 @@ pub struct ApplicationSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub expose: Vec<Expose>,
+    /// Other values for some sites, such as registries, storage classes and host names. The entries
+    /// are applied in their order. Containers then have their site's name in `KRAKE_SITE`. At most
+    /// 100 entries.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    pub overrides: Vec<Override>,
+    /// How a new revision reaches the sites of an application that runs at several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutSpec>,
 }
 
 impl ApplicationSpec {
@@ -155,6 +168,41 @@ pub struct PlacementSpec {
     /// it. The application leaves that site only if the site is lost or leaves the federation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pin: Option<Pin>,
+    /// How many sites run the application: a number up to 100, or `all` for each site that
+    /// `require` allows. Containers then have their site's name in `KRAKE_SITE`. Default: 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "number_or_word")]
+    pub sites: Option<Value>,
+    /// The number of pods at each of several sites. With `each`, every site runs the number in the
+    /// manifests. With `divide`, that number is divided evenly, as far as the sites have room. A
+    /// map divides it by weight, such as `{dresden: 3, "country = FR": 1}`, and prefers those
+    /// sites. Each site gets one pod at least. Default: `each`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "word_or_map")]
+    pub replicas: Option<Value>,
+    /// How many different values of a label the sites should have at least, such as `country: 3`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub spread: BTreeMap<String, u32>,
+    /// Applications of this namespace at whose sites this one should run. It follows them when they
+    /// move. At most 10 entries.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    pub with: Vec<String>,
+    /// Applications of this namespace at whose sites this one should not run. At most 10 entries.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    pub apart: Vec<String>,
+    /// The keys that must hold, or else the application waits. The others are wishes: the condition
+    /// `WishesMet` names those that are not met.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
+    pub strict: Vec<Strict>,
+    /// Required for volumes at several sites. Krake does not copy data between sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<VolumesAt>,
+    /// Required for Jobs and CronJobs at several sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub jobs: Option<JobsAt>,
 }
 
 /// The site where an application has to run: `spec.placement.pin`.
@@ -294,6 +342,8 @@ pub struct ApplicationStatus {
     /// The conditions `Ready`, `Placed`, `Synced` and, if the application is placed, `PolicyMet`.
     /// `VolumesKept` is false if it had to restart elsewhere with empty volumes. `Exposed`,
     /// `ServicesOffered` and `NeighboursReachable` are about its traffic.
+    /// `WishesMet` is about `sites`, `spread`, `with`, `apart` and weights. With several sites,
+    /// `Ready` means all of them, and `Available` at least one.
     pub conditions: Vec<Condition>,
     /// The copies, one for each site that runs or still holds one.
     pub copies: Vec<CopyStatus>,
@@ -316,6 +366,12 @@ pub struct ApplicationStatus {
     /// The number of pods that each DaemonSet has at the application's site.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub daemon_pods: BTreeMap<String, u32>,
+    /// Ready sites and wanted sites, such as `2/3`, if it runs at several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sites: Option<String>,
+    /// The rollout of its newest revision, until that has reached all of several sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<Box<RolloutStatus>>,
 }
 
 /// The last copy of an application that was ready.
@@ -415,6 +471,10 @@ pub struct CopyStatus {
     pub since: Timestamp,
     /// The epoch of the placement.
     pub epoch: Epoch,
+    /// Which of several sites the copy stands for. The old and the new copy of a move have the same
+    /// slot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot: Option<SlotNumber>,
 }
 
 /// The state of a copy at its site.
@@ -479,7 +539,7 @@ mod tests {
         if let Some(words) = schema["enum"].as_array() {
             return words[0].clone();
         }
-        match schema["type"].as_str().unwrap() {
+        match schema["type"].as_str().unwrap_or("string") {
             "string" => json!("text"),
             "boolean" => json!(true),
             "number" => json!(0.5),
@@ -528,8 +588,8 @@ mod tests {
             read(&changed)
         };
         walk(schema, "", &mut |schema, at| {
-            // The type does not restrict the content of manifests.
-            if schema["x-kubernetes-preserve-unknown-fields"] == true {
+            // The type does not restrict the content of manifests, or values of several types.
+            if schema["x-kubernetes-preserve-unknown-fields"] == true || schema["type"].is_null() {
                 return;
             }
             let other = match schema["type"].as_str().unwrap() {
@@ -563,7 +623,7 @@ mod tests {
 
     #[test]
     fn the_schema_is_one_that_kubernetes_takes_and_describes_each_field() {
-        const KEYWORDS: [&str; 13] = [
+        const KEYWORDS: [&str; 14] = [
             "additionalProperties",
             "description",
             "enum",
@@ -575,6 +635,7 @@ mod tests {
             "required",
             "type",
             "x-kubernetes-embedded-resource",
+            "x-kubernetes-int-or-string",
             "x-kubernetes-list-type",
             "x-kubernetes-preserve-unknown-fields",
         ];

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::application::{CopyRole, CopyState};
 use crate::decision::Target;
+use crate::several::Variant;
 use crate::{AppKey, AppUid, Epoch, NodeId, Timestamp};
 
 /// One site's copy in an assignment.
@@ -58,6 +59,9 @@ pub struct Assigned {
     /// What lasts from one copy to the next.
     #[serde(default, skip_serializing_if = "Legacy::is_empty")]
     pub legacy: Box<Legacy>,
+    /// How the manifests of the active copy differ from those in the Application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variant: Option<Box<Variant>>,
 }
 
 impl Assigned {
@@ -74,12 +78,19 @@ impl Assigned {
             replicas: BTreeMap::new(),
             lease: None,
             legacy: Box::default(),
+            variant: None,
         }
     }
 
     /// The copy with `role`, if there is one.
     pub fn copy(&self, role: CopyRole) -> Option<&AssignedCopy> {
         self.copies.iter().find(|copy| copy.role == role)
+    }
+
+    /// All backends that it names: those with a copy, and those that keep room for one.
+    pub fn targets(&self) -> impl Iterator<Item = &Target> {
+        let copies = self.copies.iter().map(|copy| &copy.target);
+        copies.chain(&self.pending).chain(&self.back)
     }
 
     /// The copy at a node, which has one at most.
@@ -108,6 +119,10 @@ pub struct Legacy {
     /// The `requestedAt` of the last pin that was carried out. Its word about volumes counts once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pinned: Option<String>,
+    /// The nodes whose copies are removed because the application has fewer sites. They keep its
+    /// volumes without an end.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub retired: BTreeSet<NodeId>,
 }
 
 impl Legacy {

@@ -84,6 +84,9 @@ pub struct DecisionRecord {
     /// The application's identity. Absent in a plan for an application that does not exist yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<AppUid>,
+    /// Which of several sites of the application it is about.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slot: Option<crate::several::SlotNumber>,
     /// The generation of the spec that was used.
     pub generation: i64,
     /// When the decision was made, by the deciding node's clock.
@@ -141,6 +144,9 @@ pub struct Candidate {
     /// `None` if it is not home.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<u32>,
+    /// The wishes that the application would break at this site. Sites with fewer come first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub wishes: Vec<String>,
     /// What it takes the application to get room at this site although it is full, in points of its
     /// score: the losses of others that leave for it. `None` if the site is not full, or if nothing
     /// leaves it.

@@ -25,6 +25,7 @@ pub mod report;
 pub mod resources;
 pub mod revision;
 pub mod schema;
+pub mod several;
 pub mod time;
 pub mod traffic;
 pub mod volume;

@@ -43,6 +43,7 @@ fn type_of(schema: &Value) -> String {
         Some("object") if schema["additionalProperties"].is_object() => {
             format!("map of {}", type_of(&schema["additionalProperties"]))
         }
+        None if schema["x-kubernetes-int-or-string"] == true => "integer or string".to_owned(),
         other => other.unwrap_or("any value").to_owned(),
     }
 }

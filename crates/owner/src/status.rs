@@ -83,6 +83,8 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         daemon_pods: seen
             .map_or(&app.status.daemon_pods, |report| &report.daemons)
             .clone(),
+        sites: None,
+        rollout: None,
     }
 }
 
@@ -499,6 +501,7 @@ fn copy_status(
             .filter(|c| c.state == state)
             .map_or_else(|| world.now(), |c| c.since),
         epoch,
+        slot: None,
     }
 }
 

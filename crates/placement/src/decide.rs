@@ -245,6 +245,7 @@ pub(crate) fn record_of(
         id: String::new(),
         app: problem.app.clone(),
         uid: problem.uid,
+        slot: None,
         generation: problem.generation,
         decided_at: problem.now,
         decided_by: problem.decided_by.clone(),
@@ -378,6 +379,7 @@ pub(crate) fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
         score: suitable.then_some(mean + stickiness),
         stickiness,
         home: preference::home(problem, site),
+        wishes: Vec::new(),
         room_price: is_only_full.then(price).flatten(),
         terms,
         warnings: site

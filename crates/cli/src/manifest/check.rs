@@ -105,6 +105,10 @@ fn wrong_type(path: &str, wanted: &str) -> Finding {
 /// Compares the fields and types of a value with a schema. The limits in the schema, such as
 /// ranges, are left to [`validate`], which has better messages.
 fn check_shape(schema: &Value, node: &Node, path: &str, findings: &mut Vec<Finding>) {
+    // `validate` reads the fields that take values of several types.
+    if schema["type"].is_null() {
+        return;
+    }
     let wanted = wanted_by(schema);
     let has_type = match (&node.tree, schema["type"].as_str().unwrap_or_default()) {
         (Tree::Scalar(value), "string") => {
@@ -122,6 +126,7 @@ fn check_shape(schema: &Value, node: &Node, path: &str, findings: &mut Vec<Findi
     }
     match &node.tree {
         Tree::Scalar(_) => {}
+        Tree::Map(_) if schema["x-kubernetes-preserve-unknown-fields"] == true => {}
         Tree::List(items) => {
             let schema = &schema["items"];
             // `validate` reports what is missing in a Kubernetes object.

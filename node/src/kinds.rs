@@ -254,7 +254,7 @@ fn application_status() -> Value {
 
 fn application_schema() -> Value {
     let mut schema = object(
-        "An application: Kubernetes objects that run at one site of the federation, and the policy that chooses the site.",
+        "An application: Kubernetes objects that run at one or more sites of the federation, and the policy that chooses them.",
         &json!({"spec": ApplicationSpec::schema(), "status": application_status()}),
     );
     schema["required"] = json!(["spec"]);
@@ -290,9 +290,32 @@ pub fn all() -> Vec<Kind> {
     [kinds, access::all()].concat()
 }
 
+/// The different values of a field in the active copies, such as `dresden,oslo,paris,+2`.
+fn of_several(application: &Value, field: &str) -> Value {
+    const NAMED_MAX: usize = 3;
+    let copies = application["status"]["copies"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let active = copies.filter(|copy| copy["role"] == "active");
+    let mut values: Vec<&str> = active.filter_map(|copy| copy[field].as_str()).collect();
+    values.sort_unstable();
+    values.dedup();
+    match values.len() {
+        0 => Value::Null,
+        1..=NAMED_MAX => values.join(",").into(),
+        count => format!("{},+{}", values[..NAMED_MAX].join(","), count - NAMED_MAX).into(),
+    }
+}
+
 /// A field of the copy that runs. While an application moves, that is the old one until the new one
 /// is ready. Kubernetes has no path with two conditions, so these columns are computed.
 fn running(application: &Value, field: &str) -> Value {
+    match application["status"]["sites"].as_str() {
+        Some(sites) if field == "ready" => return format!("{sites} sites").into(),
+        Some(_) => return of_several(application, field),
+        None => {}
+    }
     let copies = application.pointer("/status/copies");
     let copies = copies.and_then(Value::as_array).into_iter().flatten();
     let is = |copy: &Value, role: &str| copy["role"] == role;

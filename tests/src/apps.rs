@@ -20,12 +20,18 @@ pub fn app(name: &str, cpu: &str, metric: &str) -> Value {
         "spec": {"placement": {"weights": {metric: 1}}, "source": {"manifests": [deployment]}}})
 }
 
-/// Gives an application a Service of its name, from port 80 to 8080, and pins it to a site.
-pub fn serving_at(mut app: Value, site: &str) -> Value {
+/// Gives an application a Service of its name, from port 80 to 8080.
+pub fn serving(mut app: Value) -> Value {
     let name = &app["metadata"]["name"];
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
         "spec": {"selector": {"app": name}, "ports": [{"port": 80, "targetPort": 8080}]}});
     add_manifest(&mut app, service);
+    app
+}
+
+/// Like [`serving`], and pins the application to a site.
+pub fn serving_at(app: Value, site: &str) -> Value {
+    let mut app = serving(app);
     app["spec"]["placement"]["pin"] = json!({"site": site});
     app
 }
@@ -76,6 +82,17 @@ pub fn runs_only_at(net: &Testnet, name: &str, site: &str) -> Value {
         let is_newest = status["observedGeneration"] == app["metadata"]["generation"];
         let is_there = matches!(status["copies"].as_array().map(Vec::as_slice), Some([copy]) if copy["site"] == site);
         is_newest && is_there && status["phase"] == "Running"
+    })
+}
+
+/// Waits until exactly these sites, in the order of the alphabet, have a ready and active copy.
+pub fn ready_at(net: &Testnet, name: &str, sites: &[&str]) -> Value {
+    until(net, name, &format!("is ready at {sites:?}"), |app| {
+        let copies = app["status"]["copies"].as_array().into_iter().flatten();
+        let ready = copies.filter(|copy| copy["role"] == "active" && copy["state"] == "Ready");
+        let mut ready: Vec<&str> = ready.filter_map(|copy| copy["site"].as_str()).collect();
+        ready.sort_unstable();
+        ready == sites
     })
 }
 

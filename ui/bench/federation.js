@@ -36,7 +36,7 @@ export const applications = range(10_000, (index) => ({
   labels: { tier: index % 2 ? 'web' : 'batch' },
   createdAt: ago(index * 60_000),
   phase: index % 499 === 1 ? 'Degraded' : 'Running',
-  site: `site-${index % 100}`,
+  sites: [`site-${index % 100}`],
   ready: '2/2',
   copies: [
     { site: `site-${index % 100}`, role: 'active', state: 'Ready', ready: '2/2', since: ago(HOUR) },
@@ -45,7 +45,7 @@ export const applications = range(10_000, (index) => ({
   version: '1',
 }));
 
-const moves = applications.slice(0, 1000).map(({ namespace, name, site }, index) => ({
+const moves = applications.slice(0, 1000).map(({ namespace, name, sites: [site] }, index) => ({
   namespace,
   name,
   from: site,

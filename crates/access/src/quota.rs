@@ -25,6 +25,52 @@ pub struct Demand {
     pub amounts: Amounts,
     /// `cpu` or `memory`, if a container does not request it and so could take any amount.
     pub unstated: BTreeSet<String>,
+    /// Whether it runs at all sites, so that it takes more when a site joins.
+    #[serde(default)]
+    pub is_everywhere: bool,
+}
+
+/// How often an Application runs its pods.
+struct Copies<'a> {
+    placement: &'a Value,
+    /// The number of its sites. With `sites: all`, that is the number in its status.
+    sites: u64,
+}
+
+impl<'a> Copies<'a> {
+    fn of(application: &'a Value) -> Self {
+        let placement = &application["spec"]["placement"];
+        let shown = || {
+            application["status"]["sites"]
+                .as_str()?
+                .split_once('/')?
+                .1
+                .parse()
+                .ok()
+        };
+        let sites = match &placement["sites"] {
+            Value::String(word) if word == "all" => shown(),
+            number => number.as_u64(),
+        };
+        Self {
+            placement,
+            sites: sites.unwrap_or(1).max(1),
+        }
+    }
+
+    /// The pods at all sites together, of an object that asks for `count`.
+    fn pods(&self, manifest: &Value, count: u64) -> u64 {
+        let replicas = &self.placement["replicas"];
+        let is_divided = replicas == "divide" || replicas.is_object();
+        match manifest["kind"].as_str().unwrap_or_default() {
+            "Job" | "CronJob" if self.placement["jobs"] == "once" => count,
+            // Each site gets one pod at least.
+            "Deployment" | "ReplicaSet" | "ReplicationController" if is_divided && count > 0 => {
+                count.max(self.sites)
+            }
+            _ => count.saturating_mul(self.sites),
+        }
+    }
 }
 
 /// The resource that a key of `spec.hard` limits. `None` if the federation does not count it.
@@ -80,11 +126,15 @@ pub fn combine(all: &mut Amounts, more: &Amounts, with: fn(u64, u64) -> u64) {
 
 /// What an Application takes. An autoscaled object counts with the most pods that it can get, a
 /// DaemonSet with those that it has at its site, a machine as a pod, and a completed Job not at
-/// all.
+/// all. The pods of all its sites count.
 pub fn demand(application: &Value) -> Demand {
     let manifests = application["spec"]["source"]["manifests"].as_array();
     let manifests = manifests.map_or(&[][..], Vec::as_slice);
-    let mut demand = Demand::default();
+    let copies = Copies::of(application);
+    let mut demand = Demand {
+        is_everywhere: copies.placement["sites"] == "all",
+        ..Demand::default()
+    };
     let (status, completed) = (
         &application["status"],
         list(&application["status"], "completedJobs"),
@@ -95,7 +145,7 @@ pub fn demand(application: &Value) -> Demand {
         };
         let scaled = scalers_of(manifest, manifests).map(|scaler| scaler.most);
         let daemons = status["daemonPods"][title(manifest)].as_u64();
-        let count = scaled.chain(daemons).fold(pods.count, u64::max);
+        let count = copies.pods(manifest, scaled.chain(daemons).fold(pods.count, u64::max));
         let lacks = |resource: &&str| count > 0 && !states(&pods.template["spec"], resource);
         let unstated = [CPU, MEMORY].into_iter().filter(lacks);
         demand.unstated.extend(unstated.map(str::to_owned));
@@ -116,7 +166,8 @@ pub fn demand(application: &Value) -> Demand {
             (MEMORY, all.memory_bytes),
             (PODS, all.pods),
         ];
-        let each = each.map(|(name, amount)| (name.to_owned(), amount));
+        let each =
+            each.map(|(name, amount)| (name.to_owned(), amount.saturating_mul(copies.sites)));
         combine(&mut demand.amounts, &each.into(), u64::saturating_add);
     }
     demand.amounts.insert(APPLICATIONS.to_owned(), 1);
@@ -185,12 +236,23 @@ fn of(amounts: &Amounts, resource: &str) -> u64 {
     amounts.get(resource).copied().unwrap_or(0)
 }
 
+/// Whether a change lets an application take more of a resource with each site that joins.
+fn escapes(resource: &str, old: &Demand, new: &Demand) -> bool {
+    let before = if old.is_everywhere {
+        of(&old.amounts, resource)
+    } else {
+        0
+    };
+    new.is_everywhere && resource != APPLICATIONS && of(&new.amounts, resource) > before
+}
+
 /// Whether an application takes more of a limited resource than before. Only then can it be
 /// refused.
 pub fn grows(limits: &[Limit], old: &Demand, new: &Demand) -> bool {
     limits.iter().any(|Limit { resource, .. }| {
         of(&new.amounts, resource) > of(&old.amounts, resource)
             || new.unstated.contains(resource) && new != old
+            || escapes(resource, old, new)
     })
 }
 
@@ -201,6 +263,11 @@ pub fn refusal(limits: &[Limit], others: &Amounts, old: &Demand, new: &Demand) -
         if new.unstated.contains(resource) && new != old {
             return Some(format!(
                 "failed quota: {quota}: it limits {key}, so every container must request {resource}: set resources.requests.{resource}"
+            ));
+        }
+        if escapes(resource, old, new) {
+            return Some(format!(
+                "failed quota: {quota}: it limits {key}, and with `sites: all` each site that joins would take more: set spec.placement.sites to a number"
             ));
         }
         let (wanted, used) = (of(&new.amounts, resource), of(others, resource));
@@ -261,6 +328,43 @@ mod tests {
         assert!(uncounted(&app)[0].starts_with("DaemonSet/x has a pod on each machine"));
         app["status"] = json!({"completedJobs": [digest(&job)], "daemonPods": {"DaemonSet/x": 5}});
         assert_eq!(demand(&app).amounts["cpu"], 500);
+    }
+
+    #[test]
+    fn the_pods_of_all_sites_count_and_their_number_must_be_known() {
+        let pod = json!({"containers": [cpu("1")]});
+        let job =
+            json!({"apiVersion": "batch/v1", "kind": "Job", "spec": {"template": {"spec": pod}}});
+        let at = |replicas, placement: Value| {
+            let source = json!({"manifests": [web(replicas, &pod), job]});
+            demand(
+                &json!({"spec": {"source": source, "placement": placement}, "status": {"sites": "1/5"}}),
+            )
+        };
+        for (replicas, placement, pods) in [
+            (4, json!({"sites": 3, "jobs": "each"}), 12 + 3),
+            (
+                4,
+                json!({"sites": 3, "replicas": "divide", "jobs": "once"}),
+                4 + 1,
+            ),
+            (
+                2,
+                json!({"sites": 3, "replicas": {"oslo": 2}, "jobs": "once"}),
+                3 + 1,
+            ),
+            (2, json!({"sites": "all", "jobs": "once"}), 10 + 1),
+        ] {
+            assert_eq!(at(replicas, placement).amounts["pods"], pods);
+        }
+        let limits = limits(&json!({"metadata": {"name": "team"}, "spec": {"hard": {"cpu": 99}}}));
+        let (nine, all) = (at(1, json!({"sites": 9})), at(1, json!({"sites": "all"})));
+        assert!(grows(&limits, &nine, &all) && !grows(&limits, &all, &all));
+        let why = refusal(&limits, &Amounts::new(), &nine, &all).unwrap();
+        assert!(
+            why.ends_with("set spec.placement.sites to a number"),
+            "{why}"
+        );
     }
 
     #[test]

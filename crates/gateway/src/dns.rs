@@ -1,5 +1,6 @@
 //! The authoritative DNS server of the zone.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -34,8 +35,8 @@ const COUNTERS: usize = 4096;
 /// The zone as one gateway sees it.
 pub(crate) struct Zone<'a> {
     pub(crate) routes: &'a Routes,
-    /// Whether another gateway has a link with this one.
-    pub(crate) is_linked: &'a dyn Fn(&str) -> bool,
+    /// The round-trip time to another gateway, if it has a link with this one.
+    pub(crate) round_trip: &'a dyn Fn(&str) -> Option<Duration>,
 }
 
 fn name_of(text: &str) -> Name {
@@ -73,6 +74,35 @@ fn own_addresses(gateway: &Announcement) -> impl Iterator<Item = &SocketAddr> {
 }
 
 impl Zone<'_> {
+    fn is_alive(&self, name: &str) -> bool {
+        name == self.routes.own || (self.round_trip)(name).is_some()
+    }
+
+    /// Whether this gateway hears too few others to judge them. It must not send all clients to
+    /// itself then.
+    fn is_cut_off(&self) -> bool {
+        let all = &self.routes.gateways;
+        all.keys().filter(|name| self.is_alive(name)).count() * 2 < all.len()
+    }
+
+    /// Leaves only the gateways of ready copies, for an application at several sites. The others
+    /// stay if a client may need them: because those are dead, or lack a version of IP.
+    fn spare_detours(&self, ways: &[Way], gateways: &mut Vec<(u16, &str, &[SocketAddr])>) {
+        let mut destinations = ways
+            .iter()
+            .filter_map(|way| self.routes.destinations.get(&way.to));
+        if !destinations.all(|to| to.several.is_some()) || self.is_cut_off() {
+            return;
+        }
+        let versions = |worst: u16| {
+            let good = gateways.iter().filter(|(rank, ..)| *rank <= worst);
+            BTreeSet::from_iter(good.flat_map(|(.., at)| *at).map(SocketAddr::is_ipv4))
+        };
+        if versions(0) == versions(1) {
+            gateways.retain(|(rank, ..)| *rank == 0);
+        }
+    }
+
     /// The gateways for a way in, each with its addresses and its rank: 0 if it has a copy.
     fn gateways(&self, way: &Way) -> Vec<(u16, &str, &[SocketAddr])> {
         let (routes, mut found) = (self.routes, Vec::new());
@@ -84,7 +114,7 @@ impl Zone<'_> {
             .iter()
             .filter(|(name, _)| !to.excluded.contains(*name))
         {
-            let rank = u16::from(to.copies.first() != Some(name));
+            let rank = u16::from(!to.preferred().contains(name));
             found.extend(
                 gateway
                     .public
@@ -92,13 +122,15 @@ impl Zone<'_> {
                     .map(|at| (rank, &**name, &at[..])),
             );
         }
-        // A gateway that is cut off hears no other one, and must not send all clients to itself.
-        let is_alive = |name: &str| name == routes.own || (self.is_linked)(name);
-        let alive = routes.gateways.keys().filter(|name| is_alive(name)).count();
-        if alive * 2 >= routes.gateways.len() && found.iter().any(|(_, name, _)| is_alive(name)) {
-            found.retain(|(_, name, _)| is_alive(name));
+        if !self.is_cut_off() && found.iter().any(|(_, name, _)| self.is_alive(name)) {
+            found.retain(|(_, name, _)| self.is_alive(name));
         }
-        found.sort_by_key(|(rank, name, _)| (*rank, *name != routes.own));
+        found.sort_by_cached_key(|(rank, name, _)| {
+            let distance = to
+                .several
+                .map(|_| (self.round_trip)(name).unwrap_or(Duration::MAX));
+            (*rank, *name != routes.own, distance)
+        });
         found.truncate(GATEWAYS_MAX);
         found
     }
@@ -181,6 +213,7 @@ impl Zone<'_> {
             if gateways.iter().any(|(_, name, _)| takes_all(name)) {
                 gateways.retain(|(_, name, _)| takes_all(name));
             }
+            self.spare_detours(ways, &mut gateways);
             let addresses = gateways.iter().flat_map(|(_, _, addresses)| *addresses);
             let services = self.services(asked, zone, name, ways.iter());
             return Some([address_records(asked, TTL, addresses), services].concat());
@@ -294,10 +327,10 @@ impl Zone<'_> {
 }
 
 fn answer(gateway: &Gateway, packet: &[u8], room: impl FnOnce(u16) -> usize) -> Option<Vec<u8>> {
-    let is_linked = &|name: &str| gateway.peers.is_linked(name);
+    let round_trip = &|name: &str| gateway.peers.round_trip(name);
     let answer = Zone {
         routes: &gateway.routes(),
-        is_linked,
+        round_trip,
     }
     .answer(packet, room);
     if answer

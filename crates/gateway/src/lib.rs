@@ -2,9 +2,11 @@
 //!
 //! Clients come by `web` (HTTP), `streams` (TLS, TCP and the pods of the backend) and `dns`. Each
 //! way in finds a destination in the routes, and `reach` connects to a copy of it: to a pod here,
-//! or over `links` to the gateway of another backend. The gateway decides nothing else. Its node
-//! computes the routes, and the last ones stay valid without it.
+//! or over `links` to the gateway of another backend. Among copies at several sites, `choice` finds
+//! the nearest one that works. The gateway decides nothing else. Its node computes the routes, and
+//! the last ones stay valid without it.
 
+mod choice;
 pub mod config;
 mod dns;
 mod keys;
@@ -12,6 +14,7 @@ mod links;
 mod meters;
 mod pipe;
 mod ports;
+mod pulse;
 mod reach;
 mod slots;
 mod sockets;
@@ -74,6 +77,7 @@ pub struct Gateway {
     /// Whether the node answers, so that the routes are current.
     is_current: watch::Sender<bool>,
     peers: Peers,
+    avoided: choice::Avoided,
     ports: Mutex<Ports>,
     pool: web::Pool,
     slots: Arc<Slots>,
@@ -116,6 +120,7 @@ impl Gateway {
             routes: watch::Sender::default(),
             is_current: watch::Sender::new(false),
             peers: Peers::default(),
+            avoided: choice::Avoided::default(),
             ports: Mutex::new(Ports::remembering(stored.ports)),
             pool: web::Pool::default(),
             slots: Slots::new(open_files),

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use krake_traffic::routes::Routes;
@@ -26,13 +27,15 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::meters::{Door, Failure, Metered};
+use crate::pulse::{Beat, Pulse, smoothed};
 use crate::reach::{Hop, Scope, Upstream};
 use crate::sockets::{self, Client};
 use crate::{Gateway, keys};
 
 /// The time between two signs of life, with up to [`PEERS_AT_FULL_RATE`] other gateways.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// With more gateways than this, the signs of life become rarer in proportion.
+/// With more gateways than this, the signs of life become rarer in proportion. Those of a gateway
+/// that shares an application's traffic do not, because the others have a copy to turn to.
 const PEERS_AT_FULL_RATE: usize = 10;
 /// A link ends when this many signs of life are missing.
 const PINGS_MISSED: u32 = 5;
@@ -64,8 +67,10 @@ pub(crate) enum Onward {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Message {
-    /// A sign of life. As the first message, it makes a connection the control link.
+    /// As the first message: this is the control link.
     Ping,
+    /// On the control link: a sign of life.
+    Beat(Beat),
     /// On the control link: dial one more connection.
     More,
     /// As the first message: this is such a connection.
@@ -115,6 +120,7 @@ pub(crate) struct Peer {
     key: String,
     addresses: Mutex<Vec<String>>,
     control: watch::Sender<Control>,
+    round_trip: Mutex<Option<Duration>>,
     spares: Mutex<Vec<(Instant, Link)>>,
     has_spare: Notify,
     orders: Semaphore,
@@ -128,22 +134,35 @@ pub(crate) struct Peer {
 
 /// The other gateways by name.
 #[derive(Default)]
-pub(crate) struct Peers(RwLock<BTreeMap<String, Arc<Peer>>>);
+pub(crate) struct Peers {
+    all: RwLock<BTreeMap<String, Arc<Peer>>>,
+    /// Whether this gateway has one of several copies of an application.
+    shares_traffic: AtomicBool,
+}
 
 impl Peers {
     pub(crate) fn named(&self, name: &str) -> Option<Arc<Peer>> {
-        self.0.read().get(name).cloned()
+        self.all.read().get(name).cloned()
     }
 
     pub(crate) fn is_linked(&self, name: &str) -> bool {
-        self.0
+        self.all
             .read()
             .get(name)
             .is_some_and(|peer| peer.control.borrow().is_up())
     }
 
+    /// The round-trip time to a gateway that has a link. It is long until it has been measured.
+    pub(crate) fn round_trip(&self, name: &str) -> Option<Duration> {
+        let peers = self.all.read();
+        let peer = peers
+            .get(name)
+            .filter(|peer| peer.control.borrow().is_up())?;
+        Some(peer.round_trip.lock().unwrap_or(ANSWER_TIME))
+    }
+
     pub(crate) fn linked(&self) -> Vec<Arc<Peer>> {
-        let peers = self.0.read();
+        let peers = self.all.read();
         peers
             .values()
             .filter(|peer| peer.control.borrow().is_up())
@@ -152,13 +171,18 @@ impl Peers {
     }
 
     fn ping_interval(&self) -> Duration {
-        let slower = self.0.read().len().div_ceil(PEERS_AT_FULL_RATE).max(1);
+        if self.shares_traffic.load(Ordering::Relaxed) {
+            return PING_INTERVAL;
+        }
+        let slower = self.all.read().len().div_ceil(PEERS_AT_FULL_RATE).max(1);
         PING_INTERVAL * u32::try_from(slower).unwrap_or(u32::MAX)
     }
 
     /// Links to new gateways, and ends all connections of those that are gone or have a new key.
     pub(crate) fn follow(&self, gateway: &Arc<Gateway>, routes: &Routes) {
-        let mut peers = self.0.write();
+        let shares = (routes.destinations.values()).any(|to| to.equals().contains(&routes.own));
+        self.shares_traffic.store(shares, Ordering::Relaxed);
+        let mut peers = self.all.write();
         let is_gone = |name: &String, peer: &mut Arc<Peer>| {
             routes
                 .gateways
@@ -180,6 +204,7 @@ impl Peers {
                     key: announced.key.clone(),
                     addresses: Mutex::new(announced.links.clone()),
                     control: watch::Sender::default(),
+                    round_trip: Mutex::default(),
                     spares: Mutex::default(),
                     has_spare: Notify::new(),
                     orders: Semaphore::new(ORDERS_MAX),
@@ -197,7 +222,7 @@ impl Peers {
 
     /// Closes old spare connections, and the streams of gateways that have been silent for long.
     pub(crate) fn sweep(&self) {
-        for peer in self.0.read().values() {
+        for peer in self.all.read().values() {
             peer.spares
                 .lock()
                 .retain(|(made, _)| made.elapsed() < SPARE_TIME);
@@ -280,10 +305,17 @@ impl Peer {
         dialed: Option<SocketAddr>,
     ) {
         let (mut reader, mut writer) = tokio::io::split(link);
+        let pulse = Mutex::new(Pulse::new(Instant::now()));
         let hear = async {
-            while let Ok(message) =
-                receive(&mut reader, gateway.peers.ping_interval() * PINGS_MISSED).await
-            {
+            let mut patience = ANSWER_TIME;
+            while let Ok(message) = receive(&mut reader, patience).await {
+                if let Message::Beat(beat) = message {
+                    patience = beat.pause() * PINGS_MISSED;
+                    if let Some(measured) = pulse.lock().hear(Instant::now(), beat) {
+                        let mut estimate = self.round_trip.lock();
+                        *estimate = Some(smoothed(*estimate, measured));
+                    }
+                }
                 if let (Message::More, Some(at)) = (message, dialed) {
                     let (peer, gateway) = (Arc::clone(self), Arc::clone(gateway));
                     tokio::spawn(async move {
@@ -295,10 +327,15 @@ impl Peer {
             }
         };
         let tell = async {
-            let mut message = Message::Ping;
+            // The other side waits for any message before it runs the link.
+            let (mut message, mut due) = (Message::Ping, tokio::time::Instant::now());
             while send(&mut writer, &message).await.is_ok() {
                 message = tokio::select! {
-                    () = sleep(gateway.peers.ping_interval()) => Message::Ping,
+                    () = tokio::time::sleep_until(due) => {
+                        let pause = gateway.peers.ping_interval();
+                        due = tokio::time::Instant::now() + pause;
+                        Message::Beat(pulse.lock().beat(Instant::now(), pause))
+                    }
                     Ok(permit) = self.wanted.acquire(), if dialed.is_none() => {
                         permit.forget();
                         Message::More
@@ -444,7 +481,7 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, client: Client) {
         let key = keys::of_peer(link.get_ref().1)?;
         let peer = gateway
             .peers
-            .0
+            .all
             .read()
             .values()
             .find(|peer| peer.key == key)

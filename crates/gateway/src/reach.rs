@@ -117,8 +117,13 @@ impl Gateway {
             let peer = linked.get(turn.checked_rem(linked.len())?)?;
             Some(Hop::Gateway(peer.name.as_str().into(), onward))
         };
+        let mut copies: Vec<&String> = destination.copies.iter().collect();
+        copies[..destination.equals().len()].sort_by_cached_key(|copy| {
+            let is_remote = **copy != routes.own;
+            is_remote.then(|| self.peers.round_trip(copy).unwrap_or(Duration::MAX))
+        });
         let mut hops = Vec::new();
-        for copy in &destination.copies {
+        for copy in copies {
             if *copy == routes.own {
                 hops.extend(pods());
             } else if self.peers.is_linked(copy) {
@@ -126,6 +131,9 @@ impl Gateway {
             } else if routes.gateways.contains_key(copy) {
                 hops.extend(relay(Onward::To(copy.clone())));
             }
+        }
+        if destination.several.is_some() {
+            self.avoided.put_last(id, &mut hops);
         }
         if !*self.is_current.borrow() {
             // The application may have moved since the node has last answered.
@@ -171,19 +179,29 @@ impl Gateway {
 
     /// Calls `attempt` with the steps towards a copy, again and again until one works.
     pub(crate) async fn reach<T, F: Future<Output = Option<T>>>(
-        &self,
+        self: &Arc<Self>,
         id: &str,
         scope: Scope,
         attempt: impl Fn(Hop) -> F,
     ) -> Result<T, Failure> {
         let (mut routes, end) = (self.routes.subscribe(), Instant::now() + WAIT_TIME);
         loop {
-            for hop in self.hops(id, scope) {
-                match tokio::time::timeout_at(end, attempt(hop)).await {
-                    Ok(Some(reached)) => return Ok(reached),
-                    Ok(None) => {}
-                    Err(_) => break,
+            let is_several =
+                (routes.borrow().destinations.get(id)).is_some_and(|to| to.several.is_some());
+            let round = async {
+                let hops = self.hops(id, scope);
+                if is_several {
+                    return self.race(id, hops, &attempt).await;
                 }
+                for hop in hops {
+                    if let Some(reached) = attempt(hop).await {
+                        return Some(reached);
+                    }
+                }
+                None
+            };
+            if let Ok(Some(reached)) = tokio::time::timeout_at(end, round).await {
+                return Ok(reached);
             }
             if Instant::now() >= end {
                 return Err(Failure::Unavailable);

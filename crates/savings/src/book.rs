@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid};
 
 use crate::power::{Size, Watts};
@@ -21,6 +22,8 @@ const PAUSE_MAX: i64 = 60_000;
 pub struct Resident {
     /// Its name.
     pub app: AppKey,
+    /// Which of its sites this one is.
+    pub slot: SlotNumber,
     /// Its requests.
     pub size: Size,
     /// The places that it may use, unless it may use all.
@@ -203,6 +206,7 @@ impl Book {
         let run = Run {
             uid,
             app: resident.app,
+            slot: resident.slot,
             place: self.day.place.clone(),
             from: now,
             to: None,

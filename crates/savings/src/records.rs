@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid};
 use serde::{Deserialize, Serialize};
 
@@ -87,6 +88,10 @@ pub struct Day {
     pub metrics: BTreeMap<String, Vec<Option<f64>>>,
 }
 
+const fn is_first(slot: &SlotNumber) -> bool {
+    *slot == 0
+}
+
 /// A time in which an application ran at one place.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
@@ -94,6 +99,9 @@ pub struct Run {
     pub uid: AppUid,
     /// Its name.
     pub app: AppKey,
+    /// Which of its sites the copy stands for. Each has its own baselines and moves.
+    #[serde(default, skip_serializing_if = "is_first")]
+    pub slot: SlotNumber,
     /// The place.
     pub place: String,
     /// The start.
@@ -106,7 +114,7 @@ pub struct Run {
     /// The places that the application may use. Absent if it may use all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed: Option<Vec<String>>,
-    /// The place of the application's first run, whose record may have expired.
+    /// The place of the slot's first run, whose record may have expired.
     pub first: String,
     /// Whether the application was here already, with another size or other allowed places.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

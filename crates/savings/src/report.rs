@@ -219,8 +219,8 @@ impl<'a> Sums<'a> {
         best.map(|(place, ..)| place)
     }
 
-    /// Adds one application. Its runs are ordered by their starts.
-    fn add_application(&mut self, runs: &[Run]) {
+    /// Adds one slot of an application. Its runs are ordered by their starts.
+    fn add_slot(&mut self, runs: &[Run]) {
         let pieces = Pieces::of(self.history, runs);
         let first = runs.first().map(|run| run.first.as_str());
         let first = first.and_then(|first| self.rates.places.get(first));
@@ -324,9 +324,9 @@ impl Report {
             moves: Vec::new(),
             stays: Vec::new(),
         };
-        runs.sort_by_key(|run| (run.uid, run.from));
-        for runs in runs.chunk_by(|one, other| one.uid == other.uid) {
-            sums.add_application(runs);
+        runs.sort_by_key(|run| (run.uid, run.slot, run.from));
+        for runs in runs.chunk_by(|one, other| (one.uid, one.slot) == (other.uid, other.slot)) {
+            sums.add_slot(runs);
         }
         let places = history.places.iter();
         let places = places.filter(|(name, _)| sums.selects(name));

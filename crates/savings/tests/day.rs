@@ -116,6 +116,7 @@ fn play(script: &Script) -> Stored {
                     .allowed
                     .map(|all| all.iter().map(ToString::to_string));
                 Some(Resident {
+                    slot: 0,
                     app: AppKey::new("default", "shop"),
                     size: Size {
                         cores: cores?,
@@ -313,4 +314,21 @@ fn a_missing_value_is_not_zero_and_a_site_with_few_values_is_not_the_best() {
 fn without_records_nothing_is_known() {
     let report = Stored::default().report(By::App);
     assert!(report.series.is_empty() && report.total.actual.energy_kwh.is_none());
+}
+
+#[test]
+fn a_second_site_has_its_own_baselines_and_is_no_move() {
+    let mut stored = play(&STEADY);
+    let one = stored.report(By::App).total;
+    let second = stored.runs.values().map(|run| Run {
+        slot: 1,
+        place: "FR".to_owned(),
+        first: "FR".to_owned(),
+        ..run.clone()
+    });
+    let second = Vec::from_iter(second.map(|run| ((run.place.clone(), run.from), run)));
+    stored.runs.extend(second);
+    let two = stored.report(By::App).total;
+    assert_eq!((two.moves, two.hours), (0, one.hours * 2.0));
+    assert_eq!(two.baselines.first, two.actual);
 }

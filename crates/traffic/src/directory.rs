@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use krake_model::application::{CopyRole, CopyState};
+use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_placement::constraint::{self, Constraint};
 use krake_placement::definitions::Definitions;
 use krake_placement::expose::{Entrance, entrances};
 use krake_workload::services::{self, Policy, Service};
 
-use crate::routes::Announcement;
+use crate::routes::{Announcement, Several};
+use crate::serving;
 
 /// The name of the gateway of a backend, which is also its label in the zone.
 pub fn gateway_name(site: &str, backend: &str) -> String {
@@ -40,6 +42,8 @@ pub struct Located {
     pub role: CopyRole,
     /// Its state.
     pub state: CopyState,
+    /// Which of the application's sites it stands for.
+    pub slot: SlotNumber,
 }
 
 /// An application.
@@ -66,10 +70,12 @@ pub struct App {
     pub(crate) backends: Vec<String>,
     /// Those that may get connections, in the order in which they are tried.
     pub(crate) serving: Vec<String>,
-    /// Those whose copy is, or has been, ready.
+    /// How many of those share the connections, if it runs at several sites.
+    pub(crate) several: Option<Several>,
+    /// The backends whose copy is, or has been, ready.
     pub(crate) proven: Vec<String>,
-    /// The backend at which it should run.
-    pub(crate) active: Option<String>,
+    /// The backends at which it should run.
+    pub(crate) active: Vec<String>,
 }
 
 impl App {
@@ -105,7 +111,8 @@ impl App {
             backends: Vec::new(),
             serving: Vec::new(),
             proven: Vec::new(),
-            active: None,
+            several: None,
+            active: Vec::new(),
         }
     }
 
@@ -114,36 +121,24 @@ impl App {
     pub fn with_copies(self, copies: &[Located]) -> Self {
         let name = |copy: &Located| copy.gateway.clone();
         let has_run = |copy: &Located| matches!(copy.state, CopyState::Ready | CopyState::Degraded);
-        let active = copies.iter().find(|copy| copy.role == CopyRole::Active);
-        let rank = |copy: &Located| match (copy.role, copy.state) {
-            (CopyRole::Active, CopyState::Ready) => Some(0),
-            (CopyRole::Outgoing, CopyState::Unknown) => Some(3),
-            (CopyRole::Outgoing, _) => Some(1),
-            (CopyRole::Active, _) => Some(2),
-            // Only its node may be lost. It serves until its successor does, and never after that.
-            (CopyRole::Deleting, CopyState::Unknown) => {
-                let is_starting = |new: &Located| {
-                    matches!(new.state, CopyState::Pending | CopyState::Progressing)
-                };
-                active.is_some_and(is_starting).then_some(4)
-            }
-            (CopyRole::Deleting, _) => None,
-        };
-        let mut serving: Vec<_> = copies
-            .iter()
-            .filter_map(|copy| Some((rank(copy)?, name(copy))))
-            .collect();
-        serving.sort();
+        let active = copies.iter().filter(|copy| copy.role == CopyRole::Active);
+        let (serving, several) = serving::order(copies);
         let proven = copies
             .iter()
             .filter(|copy| has_run(copy) || copy.role == CopyRole::Outgoing);
         Self {
             backends: copies.iter().map(name).collect(),
-            serving: serving.into_iter().map(|(_, name)| name).collect(),
+            serving,
+            several,
             proven: proven.map(name).collect(),
-            active: active.map(name),
+            active: active.map(name).collect(),
             ..self
         }
+    }
+
+    /// The backends whose copies share its connections. Empty if it runs at one site.
+    pub(crate) fn equals(&self) -> &[String] {
+        &self.serving[..self.several.map_or(0, |several| several.equals)]
     }
 
     /// The host names of its user.

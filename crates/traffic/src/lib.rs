@@ -10,6 +10,7 @@ mod directory;
 mod namespace;
 mod reach;
 pub mod routes;
+mod serving;
 mod site;
 #[cfg(test)]
 mod tests;

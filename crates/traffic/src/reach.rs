@@ -117,24 +117,27 @@ impl Directory {
             let (mut reached, mut problems) = (Vec::new(), Vec::new());
             let named = app.named.iter().filter_map(|host| offers.get(&**host));
             for (at, namesakes) in
-                named.filter_map(|namesakes| Some((app.active.as_ref()?, namesakes)))
+                named.flat_map(|namesakes| app.active.iter().map(move |at| (at, namesakes)))
             {
                 let offer = meant(namesakes, at);
-                if let Some(problem) = self.obstacle(app, offer, at, offer.app.active.as_deref()) {
+                if let Some(problem) = self.obstacle(app, offer, at, self.called(offer, at)) {
                     problems.push(problem);
                     continue;
                 }
                 reached.push(&*offer.service.name);
-                let Some(there) = offer.app.active.as_ref() else {
+                if offer.app.active.is_empty() {
                     continue;
-                };
+                }
                 let allowed = |works: &dyn Fn(&str) -> bool| {
-                    let backends = self.gateways.keys().chain([at, there]);
+                    let backends = self.gateways.keys().chain([at]).chain(&offer.app.active);
                     backends.filter(|backend| works(backend)).cloned().collect()
                 };
                 reach.tie_to(
                     offer.name,
-                    allowed(&|from| self.obstacle(app, offer, from, Some(there)).is_none()),
+                    allowed(&|from| {
+                        self.obstacle(app, offer, from, self.called(offer, from))
+                            .is_none()
+                    }),
                 );
                 let other = all.entry(offer.name.to_owned()).or_default();
                 other.tie_to(
@@ -142,6 +145,7 @@ impl Directory {
                     allowed(&|to| self.obstacle(app, offer, at, Some(to)).is_none()),
                 );
             }
+            reached.dedup();
             let good = || {
                 Finding::good(
                     NEIGHBOURS,
@@ -199,7 +203,7 @@ impl Directory {
                 problems.push(format!("{name} has no host name: give it `hosts`, or let an operator set `gateway.zone`"));
             }
         }
-        let cut_off = app.active.as_ref().filter(|at| self.working(at).is_none());
+        let cut_off = app.active.iter().find(|at| self.working(at).is_none());
         if let Some(at) = cut_off.filter(|_| problems.is_empty() && !hosts.is_empty()) {
             problems.push(format!(
                 "it runs at {at}, which has no working gateway: see `krakectl doctor`"
@@ -227,6 +231,12 @@ impl Directory {
         };
         let finding = Finding::failed(EXPOSED, "NotPublished", problems).unwrap_or_else(good);
         reach.findings.push(finding);
+    }
+
+    /// The backend of the copy that is the easiest to reach from the backend `from`.
+    fn called<'a>(&self, offer: &Offer<'a>, from: &str) -> Option<&'a str> {
+        let copies = offer.app.active.iter().map(String::as_str);
+        copies.min_by_key(|at| (*at != from, self.working(at).is_none()))
     }
 
     /// Why `caller` at the backend `from` does not reach a Service at the backend `there`.
@@ -275,7 +285,7 @@ impl Directory {
         let unreached = named.filter_map(|namesakes| {
             let obstacles = backends.iter().filter_map(|at| {
                 let offer = meant(namesakes, at);
-                next.obstacle(&apps[&key.name], offer, at, offer.app.active.as_deref())
+                next.obstacle(&apps[&key.name], offer, at, next.called(offer, at))
             });
             let obstacles: Vec<String> = obstacles.collect();
             match obstacles.len() {
@@ -296,6 +306,6 @@ impl Directory {
 fn meant<'a, 'b>(namesakes: &'a [Offer<'b>], at: &str) -> &'a Offer<'b> {
     let here = namesakes
         .iter()
-        .find(|offer| offer.app.active.as_deref() == Some(at));
+        .find(|offer| offer.app.active.iter().any(|there| there == at));
     here.unwrap_or(&namesakes[0])
 }

@@ -108,9 +108,36 @@ pub struct Destination {
     pub app: String,
     /// The gateways of its copies, in the order in which they are tried.
     pub copies: Vec<String>,
+    /// Set if the application runs at several sites.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub several: Option<Several>,
     /// The gateways that must not carry its public traffic.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub excluded: BTreeSet<String>,
+}
+
+/// How many of the first [`Destination::copies`] share the traffic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Several {
+    /// So many are equally good. Each gateway tries the nearest of them first.
+    pub equals: usize,
+    /// So many are also ready.
+    pub ready: usize,
+}
+
+impl Destination {
+    /// The gateways of the copies that share the traffic. Empty for an application at one site.
+    pub fn equals(&self) -> &[String] {
+        let count = self.several.map_or(0, |several| several.equals);
+        self.copies.get(..count).unwrap_or_default()
+    }
+
+    /// The gateways to which clients should come.
+    pub fn preferred(&self) -> &[String] {
+        let count = self.several.map_or(1, |several| several.ready);
+        self.copies.get(..count).unwrap_or_default()
+    }
 }
 
 /// A way from a public host name to a destination.

@@ -28,10 +28,49 @@ fn offered<'a>(apps: &'a Apps, own: &str) -> Vec<(Offer<'a>, bool)> {
         .collect()
 }
 
+/// Whether an application has a ready pod at a backend, behind one of its Services or behind any.
+/// `None` if the backend knows no such Service.
+fn has_pods(wiring: Option<&Wiring>, app: &App, service: Option<&str>) -> Option<bool> {
+    let all = wiring?.endpoints.range((app.uid, String::new(), 0)..);
+    let own = all.take_while(|((uid, ..), _)| *uid == app.uid);
+    let meant = own.filter(|((_, name, _), _)| service.is_none_or(|service| service == name));
+    meant.map(|(_, pods)| !pods.is_empty()).max()
+}
+
+/// Whether the ingress controller of the backend `own` can serve an application.
+fn has_ingress(wiring: Option<&Wiring>, app: &App, own: &str) -> bool {
+    match has_pods(wiring, app, None) {
+        Some(true) => true,
+        // The controller would answer with an error, although another site can serve.
+        Some(false) if app.several.is_some() => false,
+        _ => app.proven.iter().any(|backend| backend == own),
+    }
+}
+
 impl Directory {
+    /// Whether the pods of the backend `own` should call a Service at another backend. `has_pods`
+    /// says whether it has a ready pod here.
+    fn leads_elsewhere(&self, app: &App, own: &str, has_pods: Option<bool>) -> bool {
+        let works = |at: &&String| *at != own && self.working(at).is_some();
+        let mut others = app.equals().iter().filter(works);
+        let leads = if app.equals().is_empty() {
+            app.serving.first().iter().any(works)
+        } else if app.equals().iter().any(|at| at == own) {
+            has_pods == Some(false) && others.any(|at| app.proven.contains(at))
+        } else {
+            others.next().is_some()
+        };
+        leads && self.working(own).is_some()
+    }
+
     /// The Services that have to exist at the backend of the gateway `own`, which has opened
-    /// `ports` for them.
-    pub fn mirrors(&self, own: &str, ports: &BTreeMap<String, u16>) -> Mirrors {
+    /// `ports` for them. `wiring` is that of its backend.
+    pub fn mirrors(
+        &self,
+        own: &str,
+        ports: &BTreeMap<String, u16>,
+        wiring: Option<&Wiring>,
+    ) -> Mirrors {
         let gateway = self.gateways.get(own);
         let Some(address) = gateway.and_then(|gateway| gateway.announcement.pods) else {
             return Mirrors::new();
@@ -48,7 +87,7 @@ impl Directory {
                     gateway: (ports.get(&service_port(namespace, &service.name, *port)))
                         .map(|port| SocketAddr::new(address, *port)),
                 };
-                let first = app.serving.first().filter(|first| *first != own);
+                let has_pods = has_pods(wiring, app, Some(&service.name));
                 let mut ports: Vec<MirrorPort> = service.ports.iter().map(port).collect();
                 let mut seen = BTreeSet::new();
                 ports.retain(|one| seen.insert(one.port));
@@ -57,10 +96,7 @@ impl Directory {
                     is_outward: service.is_outward,
                     is_headless: service.direct_ports.is_some(),
                     ports,
-                    is_elsewhere: self
-                        .working(own)
-                        .and(first)
-                        .is_some_and(|at| self.working(at).is_some()),
+                    is_elsewhere: self.leads_elsewhere(app, own, has_pods),
                 };
                 mirrors.insert((namespace.clone(), service.name.clone()), mirror);
             }
@@ -85,13 +121,6 @@ impl Directory {
             let found = wiring?.endpoints.get(&(app.uid, service.to_owned(), port));
             found.cloned()
         };
-        let serves = |app: &App| {
-            let all = wiring
-                .iter()
-                .flat_map(|wiring| wiring.endpoints.range((app.uid, String::new(), 0)..));
-            all.take_while(|((uid, ..), _)| *uid == app.uid)
-                .any(|(_, pods)| !pods.is_empty())
-        };
         for (namespace, apps) in &self.namespaces {
             let mut add =
                 |(name, app): (&str, &App), part: String, here: Option<Vec<SocketAddr>>| {
@@ -104,6 +133,7 @@ impl Directory {
                         namespace: namespace.clone(),
                         app: name.to_owned(),
                         copies: app.serving.clone(),
+                        several: app.several,
                         excluded: excluded.map(|(name, _)| name.clone()).collect(),
                     };
                     local.endpoints.extend(here.map(|here| (id.clone(), here)));
@@ -118,8 +148,7 @@ impl Directory {
                 let (part, here) = match entrance.port {
                     Some(port) => (format!("{name}:{port}"), endpoints(app, name, port)),
                     None => {
-                        let is_here =
-                            serves(app) || app.proven.iter().any(|backend| backend == own);
+                        let is_here = has_ingress(wiring, app, own);
                         let controller = announced.ingress.get(&protocol).filter(|_| is_here);
                         (
                             format!("{name}:{protocol}"),

@@ -59,6 +59,7 @@ fn read(key: &AppKey, spec: &Value, copies: &[(&str, CopyRole, CopyState)]) -> A
         gateway: (*at).to_owned(),
         role: *role,
         state: *state,
+        slot: 0,
     };
     let copies: Vec<Located> = copies.iter().map(located).collect();
     App::new((key, uid(&key.name), 1), "", &spec, &Definitions::default()).with_copies(&copies)
@@ -91,7 +92,7 @@ fn problems(directory: &Directory, name: &str) -> String {
 
 fn mirrored(directory: &Directory, at: &str) -> Vec<String> {
     directory
-        .mirrors(at, &BTreeMap::new())
+        .mirrors(at, &BTreeMap::new(), None)
         .into_keys()
         .map(|(_, name)| name)
         .collect()
@@ -219,7 +220,7 @@ fn a_protected_or_ambiguous_service_is_offered_only_at_its_users_word() {
                 "oslo",
             );
         }
-        let mirrors = directory.mirrors("paris", &BTreeMap::new());
+        let mirrors = directory.mirrors("paris", &BTreeMap::new(), None);
         assert_eq!(
             mirrors.values().next().map(|mirror| mirror.app),
             winner.map(uid)
@@ -350,4 +351,63 @@ fn an_ingress_gets_traffic_while_pods_are_ready_and_only_for_services_at_its_sit
     assert!(
         problems(&directory, "door").contains("an Ingress leads only to Services at its own site")
     );
+}
+
+fn in_slots(name: &str, spec: &Value, copies: &[(u32, &str, CopyRole, CopyState)]) -> App {
+    let located = |&(slot, at, role, state): &(_, &str, _, _)| Located {
+        gateway: at.to_owned(),
+        role,
+        state,
+        slot,
+    };
+    read(&AppKey::new("shop", name), spec, &[])
+        .with_copies(&Vec::from_iter(copies.iter().map(located)))
+}
+
+#[test]
+fn the_best_copy_of_each_slot_shares_the_traffic() {
+    use CopyRole::{Active, Deleting, Outgoing};
+    use CopyState::{Pending, Progressing, Ready, Unknown};
+    let copies = [
+        (0, "updating", Active, Progressing),
+        (1, "leaving", Outgoing, Ready),
+        (1, "starting", Active, Pending),
+        (2, "left", Outgoing, Ready),
+        (2, "arrived", Active, Ready),
+        (3, "retiring", Outgoing, Ready),
+        (4, "lost", Active, Unknown),
+        (5, "retired", Deleting, Ready),
+    ];
+    let app = in_slots("db", &spec("db", ""), &copies);
+    assert_eq!(app.equals().join(" "), "leaving arrived updating");
+    assert_eq!(app.serving[3..].join(" "), "starting left retiring lost");
+    assert_eq!(app.several.unwrap().ready, 2);
+}
+
+#[test]
+fn neighbours_call_the_copy_at_their_site_while_it_has_a_ready_pod() {
+    let mut directory = federation();
+    let slots = [(0, "oslo"), (1, "paris"), (2, "rome")];
+    let slots = slots.map(|(slot, at)| (slot, at, CopyRole::Active, CopyState::Ready));
+    for (name, calls) in [("db", ""), ("front", "db")] {
+        let app = in_slots(name, &spec(name, calls), &slots);
+        directory.set(&AppKey::new("shop", name), Some(app));
+    }
+    assert_eq!(
+        reach(&directory, "front").findings[0].message,
+        "it can reach db"
+    );
+    for pods in [vec!["10.1.0.7:80".parse().unwrap()], Vec::new()] {
+        let (mut wiring, has_none) = (Wiring::default(), pods.is_empty());
+        wiring
+            .endpoints
+            .insert((uid("db"), "db".to_owned(), 80), pods);
+        let mirrors = directory.mirrors("paris", &BTreeMap::new(), Some(&wiring));
+        assert_eq!(
+            mirrors[&("shop".to_owned(), "db".to_owned())].is_elsewhere,
+            has_none
+        );
+    }
+    run(&mut directory, "db", &spec("db", ""), "oslo");
+    assert!(problems(&directory, "front").contains("from rome: rome has no gateway"));
 }

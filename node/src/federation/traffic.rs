@@ -85,6 +85,7 @@ impl Federation {
             gateway: name.clone(),
             role: CopyRole::Active,
             state: CopyState::Pending,
+            slot: 0,
         });
         let app = App::new(
             (key, AppUid::new(uuid::Uuid::nil()), 0),

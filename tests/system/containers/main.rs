@@ -3,5 +3,6 @@
 mod ingress;
 mod moves;
 mod pods;
+mod several;
 mod traffic;
 mod web;

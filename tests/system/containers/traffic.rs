@@ -11,8 +11,8 @@ use krake_tests::apps::{ctl, ctl_with, node, runs_only_at, serving_at};
 use krake_tests::{Testnet, curl, run_within, succeeded, wait_for, while_asking};
 use serde_json::{Value, json};
 
-use crate::ingress;
 use crate::pods::app;
+use crate::{ingress, several};
 
 pub(crate) const SOON: Duration = Duration::from_secs(120);
 const FRONT: &str = "front.default.localhost";
@@ -150,4 +150,5 @@ fn clients_and_neighbours_lose_no_request_while_applications_move() {
     ingress::an_ingress_loses_no_request_in_a_move(net, |host| page_of(host, first));
     let checks = succeeded(&node(net).raw("/v1/checks"));
     assert!(!checks.contains("gateway"), "{checks}");
+    several::a_lost_site_and_a_broken_version_cost_no_request(net);
 }

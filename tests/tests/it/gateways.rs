@@ -19,7 +19,7 @@ fn serving(name: &str, site: &str) -> Value {
     serving_at(app(name, "100m", "carbon"), site)
 }
 
-fn page(at: SocketAddr, host: &str) -> String {
+pub(crate) fn page(at: SocketAddr, host: &str) -> String {
     let ask = || {
         let (mut stream, mut answer) = (TcpStream::connect(at)?, String::new());
         stream.set_read_timeout(Some(SOON))?;
@@ -31,11 +31,11 @@ fn page(at: SocketAddr, host: &str) -> String {
     ask().unwrap_or_else(|error| error.to_string())
 }
 
-fn web(net: &Testnet, site: &str) -> SocketAddr {
+pub(crate) fn web(net: &Testnet, site: &str) -> SocketAddr {
     net.site(site).gateway.unwrap().http
 }
 
-fn answers(net: &Testnet, gateway: &str, host: &str, text: &str) {
+pub(crate) fn answers(net: &Testnet, gateway: &str, host: &str, text: &str) {
     wait_for(&format!("{host} at {gateway} says `{text}`"), SOON, || {
         page(web(net, gateway), host).contains(text).then_some(())
     });

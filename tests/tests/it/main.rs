@@ -20,6 +20,7 @@ mod operators;
 mod recovery;
 mod restart;
 mod savings;
+mod several;
 mod simulate;
 mod stored;
 mod volumes;

@@ -4,31 +4,38 @@
   import { keyOf } from '../lib/api.svelte';
 
   import { live } from '../lib/live.svelte';
+  import type { Decision } from '../lib/types';
   import Paged from '../parts/Paged.svelte';
   import Prose from '../parts/Prose.svelte';
   import type { Plan } from './plan';
 
   let { plan }: { plan: Plan } = $props();
 
-  function outcome(key: string, to?: string) {
-    const app = live.appByKey.get(key);
+  const all = $derived(
+    plan.decisions.flatMap((one, index) => (plan.slots?.[index]?.length ? plan.slots[index] : one)),
+  );
+
+  function outcome({ slot, chosen }: Decision, key: string) {
+    const [app, to] = [live.appByKey.get(key), chosen?.site];
+    if (slot !== undefined)
+      return to ? `A copy of ${key} would run at ${to}` : `No further site fits ${key}`;
     if (!to) return `No site fits ${key}`;
     if (!app) return `${key} is new, and would run at ${to}`;
-    if (!app.site) return `${key} would run at ${to}`;
-    return app.site === to
+    if (!app.sites.length) return `${key} would run at ${to}`;
+    return app.sites.includes(to)
       ? `${key} would stay at ${to}`
-      : `${key} would move from ${app.site} to ${to}`;
+      : `${key} would move from ${app.sites.join(', ')} to ${to}`;
   }
 </script>
 
 {#each plan.warnings ?? [] as text, index (index)}
   <p class="note"><Prose {text} /></p>
 {/each}
-<Paged items={plan.decisions} size={5}>
+<Paged items={all} size={5}>
   {#snippet children(decisions)}
     {#each decisions as decision, index (index)}
       <h3 class="note {decision.chosen ? 'good' : 'bad'}">
-        {outcome(keyOf(decision.app), decision.chosen?.site)}
+        {outcome(decision, keyOf(decision.app))}
       </h3>
       <ScoreBars {decision} size={5} />
     {/each}

@@ -17,7 +17,7 @@
   import Dialog from './Dialog.svelte';
 
   let { site, verb, onclose }: { site: string; verb: Verb; onclose: () => void } = $props();
-  const apps = $derived(live.apps.filter((app) => app.site === site));
+  const apps = $derived(live.apps.filter((app) => app.sites.includes(site)));
   const change = (isDryRun: boolean) =>
     merge(`/apis/krake.dev/v1/sites/${site}`, { spec: SPECS[verb] }, isDryRun);
 

@@ -4,6 +4,8 @@ import type { AppKey, AppObject, Decision } from '../lib/types';
 
 export interface Plan {
   decisions: Decision[];
+  /** For each decision, those of all slots of an application at several sites. */
+  slots?: Decision[][];
   warnings?: string[];
 }
 

@@ -59,6 +59,7 @@
             {#each candidate.rejections as { message }, index (index)}<p>
                 {message}
               </p>{/each}
+            {#each candidate.wishes ?? [] as text, index (index)}<p>Breaks a wish: {text}</p>{/each}
             {#each candidate.warnings ?? [] as text, index (index)}<p>{text}</p>{/each}
             {#if roomPrice != null}<p>The site is full. Room costs {roomPrice.toFixed(3)}.</p>{/if}
           </div>

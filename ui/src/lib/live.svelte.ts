@@ -25,8 +25,9 @@ class Live {
   sites = $derived([...this.siteByName.values()].sort((a, b) => (a.name < b.name ? -1 : 1)));
   apps = $derived([...this.appByKey.keys()].sort().map((key) => this.appByKey.get(key)!));
   appsAt = $derived.by(() => {
-    const counts = new Map<string | null, number>();
-    for (const { site } of this.appByKey.values()) counts.set(site, (counts.get(site) ?? 0) + 1);
+    const counts = new Map<string, number>();
+    for (const { sites } of this.appByKey.values())
+ for (const site of sites) counts.set(site, (counts.get(site) ?? 0) + 1);
     return counts;
   });
 

@@ -1,5 +1,5 @@
 // How sites are ranked, coloured and drawn.
-import type { Flow, Pin } from '../map/Map.svelte';
+import type { App, Flow, Pin } from '../map/Map.svelte';
 import { GREY, shade } from './colors';
 import { measure } from './format';
 import { ago, live } from './live.svelte';
@@ -86,3 +86,11 @@ export function flowsOf(moves: { from: string | null; to: string; isActive: bool
   }
   return [...flows.values()];
 }
+
+/** The moves of an application that are under way. A copy without a successor is not one. */
+export const movesOf = ({ copies }: App) =>
+  copies.flatMap((old) => {
+    if (old.role !== 'outgoing') return [];
+    const next = copies.find(({ role, slot }) => role === 'active' && slot === old.slot);
+    return next ? [{ from: old.site, to: next.site }] : [];
+  });

@@ -59,10 +59,16 @@ export interface App extends AppKey {
   labels: Record<string, string>;
   createdAt: string;
   phase: string;
-  site: string | null;
+  /** The sites of its active copies. */
+  sites: string[];
+  /** Whether it is meant to run at several sites. */
+  several: boolean;
   ready: string | null;
   message: string;
-  copies: { site: string; role: string; state: string }[];
+  rollout: { state: string; updated: string[]; waiting: string[]; message: string } | null;
+  /** The wishes that are not met. */
+  wishes: string;
+  copies: { site: string; role: string; state: string; slot: number }[];
   addresses: string[];
   pin: string | null;
   /** Whether a drain leaves it where it is. */
@@ -102,6 +108,7 @@ export interface Candidate {
   score: number | null;
   stickiness: number;
   home?: number;
+  wishes?: string[];
   roomPrice?: number;
   terms: { metric: string; raw: number | null; normalized: number; weight: number }[];
   warnings?: string[];
@@ -110,6 +117,7 @@ export interface Candidate {
 
 export interface Decision {
   app: AppKey;
+  slot?: number;
   decidedAt: string;
   decidedBy: string;
   chosen: { site: string } | null;
@@ -121,6 +129,8 @@ export interface Decision {
 export interface Why {
   decision: Decision | null;
   now: Decision | null;
+  slots?: Decision[];
+  nowSlots?: Decision[];
   copies: {
     site: string;
     role: string;

@@ -4,6 +4,7 @@
   import { keyOf } from '../lib/api.svelte';
   import { ago, live, mayEdit } from '../lib/live.svelte';
   import { links } from '../lib/route.svelte';
+  import AppSites from '../parts/AppSites.svelte';
   import Prose from '../parts/Prose.svelte';
   import State from '../parts/State.svelte';
   import Title from '../parts/Title.svelte';
@@ -24,16 +25,18 @@
   <Title text={keyOf(key)}>
     {#snippet below()}
       <State state={app.phase} />
-      {#if app.site}<span>at <a href={links.site(app.site)}>{app.site}</a></span>{/if}
+      {#if app.sites.length}<span>at <AppSites {app} /></span>{/if}
+      {#if app.several}<span class="chip">{app.ready} ready</span>{/if}
       {#if app.pin}<span class="chip">pinned to {app.pin}</span>{/if}
       <span>created {ago(app.createdAt)}</span>
     {/snippet}
     {#if mayEdit(namespace)}
-      <button onclick={() => (action = 'move')}>Move…</button>
+      {#if !app.several}<button onclick={() => (action = 'move')}>Move…</button>{/if}
       <button class="danger" onclick={() => (action = 'delete')}>Delete…</button>
     {/if}
   </Title>
   {#if app.message}<p class="note">{name}: <Prose text={app.message} /></p>{/if}
+  {#if app.wishes}<p class="note">Wishes not met: <Prose text={app.wishes} /></p>{/if}
   <Placement {app}><Revisions {app} /></Placement>
   <History {app} />
   <div class="columns">

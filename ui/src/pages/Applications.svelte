@@ -16,7 +16,7 @@
 
   function textOf(app: App) {
     const labels = Object.entries(app.labels).map((label) => label.join('='));
-    return [keyOf(app), app.site, ...app.addresses, ...labels].join(' ').toLowerCase();
+    return [keyOf(app), ...app.sites, ...app.addresses, ...labels].join(' ').toLowerCase();
   }
 
   const found = $derived.by(() => {
@@ -25,7 +25,7 @@
     return live.apps.filter(
       (app) =>
         (!namespace || app.namespace === namespace) &&
-        (!site || app.site === site) &&
+        (!site || app.sites.includes(site)) &&
         (!phase || app.phase === phase) &&
         words.every((word) => textOf(app).includes(word)),
     );

@@ -2,10 +2,10 @@
 <script lang="ts">
   import { keyOf } from '../lib/api.svelte';
   import { ago, live } from '../lib/live.svelte';
-  import { links } from '../lib/route.svelte';
   import { isCutOff, lastHeard } from '../lib/sites';
   import type { App } from '../lib/types';
   import AppLink from './AppLink.svelte';
+  import AppSites from './AppSites.svelte';
   import Paged from './Paged.svelte';
   import State from './State.svelte';
 
@@ -25,8 +25,7 @@
         </thead>
         <tbody>
           {#each rows as app (keyOf(app))}
-            {const site = $derived(live.siteByName.get(app.site ?? ''))}
-            {const left = $derived(app.copies.find((copy) => copy.role === 'outgoing'))}
+            {const site = $derived(live.siteByName.get(app.several ? '' : app.sites[0]))}
             <tr class={{ stale: isCutOff(site) }}>
               <td>
                 <AppLink {app} />
@@ -34,8 +33,7 @@
               </td>
               <td><State state={app.phase} /></td>
               <td>
-                {#if left}<span class="muted">{left.site} →</span>{/if}
-                {#if app.site}<a href={links.site(app.site)}>{app.site}</a>{:else}none{/if}
+                <AppSites {app} most={3} />
                 {#if app.pin}<span class="chip">pinned</span>{/if}
                 {#if site && isCutOff(site)}<p class="small">{lastHeard(site)}</p>{/if}
               </td>

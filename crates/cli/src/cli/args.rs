@@ -150,7 +150,7 @@ pub enum Command {
     Delete(DeleteArgs),
     /// Move an application to a site now, and keep it there
     Move(MoveArgs),
-    /// Show the revisions of an application, and go back to an earlier one
+    /// Follow, pause or undo the rollout of an application, and list its revisions
     #[command(subcommand)]
     Rollout(RolloutCommand),
     /// Wait until objects are ready, placed or deleted, or have a condition

@@ -1,5 +1,7 @@
 //! `plan` and `why`: placement decisions as text.
 
+mod slots;
+
 use std::fmt::Write as _;
 
 use krake_model::application::CopyStatus;
@@ -14,7 +16,8 @@ use super::output::{grid, number_text};
 use super::report::{Failure, Outcome, Report, visible};
 use super::session::Session;
 use crate::client::{
-    Applied, ApplyOptions, ApplyOutcome, ClientError, Request, Resource, Why, encode, with_query,
+    Applied, ApplyOptions, ApplyOutcome, ClientError, Plan, Request, Resource, Why, encode,
+    with_query,
 };
 use crate::manifest::{Document, check};
 
@@ -44,16 +47,17 @@ pub fn short_duration(millis: u64) -> String {
     }
 }
 
-/// Whether the site is home, and as which choice, and why it was filtered.
+/// Whether the site is home, which wishes it breaks, and why it was filtered.
 fn note(candidate: &Candidate) -> String {
     let home = candidate.home.map(|home| match home {
         1 => "home".to_owned(),
         choice => format!("home, choice {choice}"),
     });
+    let wishes = candidate.wishes.iter().map(|wish| format!("wish: {wish}"));
     let rejections = candidate.rejections.iter();
     let rejections =
         rejections.map(|rejection| format!("{}: {}", rejection.filter, rejection.message));
-    let notes: Vec<String> = home.into_iter().chain(rejections).collect();
+    let notes: Vec<String> = home.into_iter().chain(wishes).chain(rejections).collect();
     notes.join("; ")
 }
 
@@ -223,7 +227,7 @@ pub async fn plan(session: &Session, arguments: &PlanArgs) -> Outcome {
             .into());
     }
     let apps: Vec<_> = documents.iter().map(|d| d.object.clone()).collect();
-    let (records, warnings) = match session.client.plan_with_warnings(&apps).await {
+    let plan = match session.client.whole_plan(&apps).await {
         Ok(planned) => planned,
         Err(ClientError::Refused(mut refusal)) => {
             // The node names fields as `applications[3].spec…`.
@@ -251,14 +255,22 @@ pub async fn plan(session: &Session, arguments: &PlanArgs) -> Outcome {
         }
         Err(error) => return Err(error.into()),
     };
+    let records = &plan.decisions;
     if arguments.output.is_table() {
-        let texts: Vec<String> = records.iter().map(plan_text).collect();
+        let text = |(index, record): (usize, _)| match plan.slots.get(index) {
+            Some(all) if !all.is_empty() => slots::plan_text(record, all),
+            _ => plan_text(record),
+        };
+        let texts: Vec<String> = records.iter().enumerate().map(text).collect();
         session.ui.out(&visible(&texts.join("\n")))?;
     } else {
-        let value = json!({"decisions": records});
+        let mut value = json!({"decisions": records});
+        if plan.slots.iter().any(|slots| !slots.is_empty()) {
+            value["slots"] = json!(plan.slots);
+        }
         session.ui.out(&arguments.output.print(&value))?;
     }
-    for warning in warnings {
+    for warning in &plan.warnings {
         session.ui.note(&format!("warning: {warning}"));
     }
     // An application that stays at a site its policy forbids fits nowhere either.
@@ -270,19 +282,25 @@ pub async fn plan(session: &Session, arguments: &PlanArgs) -> Outcome {
     if !records.iter().all(fits) {
         return Err(Failure::silent(Exit::Unplaceable));
     }
-    if arguments.exit_code && would_change(session, documents, &records).await? {
+    if arguments.exit_code && would_change(session, documents, &plan).await? {
         return Err(Failure::silent(Exit::Changes));
     }
     Ok(())
 }
 
 /// Whether applying these applications would change or move one of them.
-async fn would_change(
-    session: &Session,
-    documents: Vec<Document>,
-    records: &[DecisionRecord],
-) -> Outcome<bool> {
-    if records.iter().any(|record| record.outcome != Decided::Kept) {
+async fn would_change(session: &Session, documents: Vec<Document>, plan: &Plan) -> Outcome<bool> {
+    let placed = plan
+        .slots
+        .iter()
+        .flatten()
+        .filter(|slot| slot.chosen.is_some());
+    if plan
+        .decisions
+        .iter()
+        .chain(placed)
+        .any(|record| record.outcome != Decided::Kept)
+    {
         return Ok(true);
     }
     let work = documents.into_iter().map(|d| (Resource::applications(), d));
@@ -332,13 +350,8 @@ fn copies(copies: &[CopyStatus], now: Timestamp) -> String {
     grid(&headings, &rows)
 }
 
-/// The text that `why` prints.
-pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
-    let Some(record) = &why.decision else {
-        return format!(
-            "{app} has no placement decision yet; the owner of its shard makes one within moments\n"
-        );
-    };
+/// The decision of an application at one site, and what would be decided now.
+fn explained(app: &AppKey, record: &DecisionRecord, why: &Why, now: Timestamp) -> String {
     let mut text = match &record.chosen {
         Some(site) => format!("{app} runs at {site}"),
         None => format!("{app} runs nowhere"),
@@ -371,6 +384,20 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
             footer(record)
         );
     }
+    text
+}
+
+/// The text that `why` prints.
+pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
+    let mut text = match &why.decision {
+        _ if !why.slots.is_empty() => slots::why_text(app, why, now),
+        Some(record) => explained(app, record, why, now),
+        None => {
+            return format!(
+                "{app} has no placement decision yet; the owner of its shard makes one within moments\n"
+            );
+        }
+    };
     if !why.copies.is_empty() {
         let _ = write!(text, "\n{}", copies(&why.copies, now));
     }

@@ -137,10 +137,15 @@ async fn confirm_data(session: &Session, objects: &[(Resource, String, String)])
         } else if resource.kind == "Application"
             && let Ok(app) = session.client.get(&resource.object(namespace, name)).await
         {
+            let each = if app["status"]["sites"].is_null() {
+                ""
+            } else {
+                ", at each of its sites"
+            };
             lines.extend(
                 own_claims(&app)
                     .into_iter()
-                    .map(|claim| format!("the claim {claim} of {name}")),
+                    .map(|claim| format!("the claim {claim} of {name}{each}")),
             );
         }
     }

@@ -42,6 +42,9 @@ spec:
     # require:
     #   - country in (DE, SE, FR)
     #   - carbon <= 400              # g CO2e per kWh
+    # How many sites run it, and among how many countries. A new revision reaches them one by one.
+    # sites: 3
+    # spread: {country: 2}
     # Where it runs if it can, in order of preference: names of sites, or constraints on labels. It
     # returns when home can take it again.
     # home: [dresden, "operator = elbe-cloud"]

@@ -1,8 +1,9 @@
-//! `rollout status`, `history` and `undo`, as kubectl has them for Deployments.
+//! `rollout status`, `pause`, `resume`, `history` and `undo`, as kubectl has them for Deployments.
 
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
+use krake_model::several::RolloutStatus;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -10,7 +11,7 @@ use super::args::{DryRun, duration};
 use super::exit::Exit;
 use super::format::{Format, nameless};
 use super::output::{grid, to_yaml};
-use super::report::{Outcome, Report};
+use super::report::{Outcome, Report, visible};
 use super::session::Session;
 use super::wait::{self, Goal, Target};
 use crate::client::encode;
@@ -18,7 +19,7 @@ use crate::client::encode;
 /// `rollout …`
 #[derive(Debug, Subcommand)]
 pub enum RolloutCommand {
-    /// Wait until the newest revision runs (exit code 1 if it has failed)
+    /// Wait until the newest revision runs at all sites (exit code 1 if it has failed or is paused)
     Status {
         #[command(flatten)]
         app: Named,
@@ -28,6 +29,16 @@ pub enum RolloutCommand {
         /// Time limit, such as 90s, 5m or 1h
         #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
         timeout: Duration,
+    },
+    /// Start no further wave of a rollout to several sites
+    Pause {
+        #[command(flatten)]
+        app: Named,
+    },
+    /// Continue a paused rollout, or try a revision again that was rolled back
+    Resume {
+        #[command(flatten)]
+        app: Named,
     },
     /// List the revisions that the catalog has
     History {
@@ -40,7 +51,7 @@ pub enum RolloutCommand {
         #[arg(short, long, default_value = "table", value_name = "table|json|yaml", value_parser = nameless)]
         output: Format,
     },
-    /// Go back to the manifests of an earlier revision; the policy stays
+    /// Go back to the manifests of an earlier revision; the policy and the overrides stay
     Undo {
         #[command(flatten)]
         app: Named,
@@ -130,13 +141,17 @@ pub async fn run(session: &Session, command: &RolloutCommand) -> Outcome {
             let title = target.title();
             if !watch {
                 let object = session.client.get(&target.path()).await?;
-                return session
-                    .ui
-                    .out(&format!("{title}  {}", wait::summary(&object)));
+                return session.ui.out(&visible(&format!(
+                    "{title}  {}{}",
+                    wait::summary(&object),
+                    progress(&object)
+                )));
             }
             wait::until(session, vec![target], &Goal::Running, *timeout).await?;
             session.ui.out(&format!("{title} successfully rolled out"))
         }
+        RolloutCommand::Pause { app } => pause(session, &app.target(session), true).await,
+        RolloutCommand::Resume { app } => pause(session, &app.target(session), false).await,
         RolloutCommand::History {
             app,
             revision,
@@ -156,6 +171,56 @@ pub async fn run(session: &Session, command: &RolloutCommand) -> Outcome {
             .await
         }
     }
+}
+
+/// The lines that say which sites have the newest revision, unless all have.
+fn progress(app: &Value) -> String {
+    let Ok(rollout) = RolloutStatus::deserialize(&app["status"]["rollout"]) else {
+        return String::new();
+    };
+    let [updated, waiting] =
+        [rollout.updated, rollout.waiting].map(|sites| match sites.is_empty() {
+            true => "-".to_owned(),
+            false => sites.join(", "),
+        });
+    format!(
+        "\n  rollout  {:?}\n  updated  {updated}\n  waiting  {waiting}",
+        rollout.state
+    )
+}
+
+async fn pause(session: &Session, target: &Target, pauses: bool) -> Outcome {
+    let (path, title) = (target.path(), target.title());
+    let app = session.client.get(&path).await?;
+    let sites = &app["spec"]["placement"]["sites"];
+    let is_paused = app["spec"]["rollout"]["paused"] == true;
+    if (sites.is_null() || *sites == 1) && !is_paused {
+        let text = format!("{title} runs at one site, so its rollouts have no waves");
+        let help = "set spec.placement.sites to run it at several; `krakectl rollout undo` goes back to an earlier revision";
+        return Err(Report::new(Exit::Invalid, "one-site", text)
+            .help(help)
+            .into());
+    }
+    let has_failed = app["status"]["rollout"]["state"] == "RolledBack";
+    let (change, done) = match (pauses, is_paused) {
+        (true, true) => return session.ui.out(&format!("{title} is already paused")),
+        (false, false) if !has_failed => return session.ui.out(&format!("{title} is not paused")),
+        (true, false) => (json!({"paused": true}), "paused"),
+        (false, _) => {
+            let now = jiff::Timestamp::now().to_string();
+            let done = if has_failed {
+                "resumed; its failed revision is tried again"
+            } else {
+                "resumed"
+            };
+            (json!({"paused": null, "resumedAt": now}), done)
+        }
+    };
+    session
+        .client
+        .merge(&path, &json!({"spec": {"rollout": change}}))
+        .await?;
+    session.ui.out(&format!("{title} {done}"))
 }
 
 async fn history(
@@ -227,6 +292,16 @@ async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) ->
     }
     let (client, path) = (&session.client, target.path());
     let before = client.get(&path).await?;
+    if before["spec"]["overrides"].is_array() {
+        session
+            .ui
+            .note("warning: spec.overrides stays as it is, because the history has only manifests");
+    }
+    if before["spec"]["rollout"]["paused"] == true {
+        session
+            .ui
+            .note("warning: the rollout is paused; `krakectl rollout resume` continues it");
+    }
     let cause = Some(&revision.change_cause).filter(|cause| !cause.is_empty());
     let metadata = json!({"annotations": {"kubernetes.io/change-cause": cause}});
     client

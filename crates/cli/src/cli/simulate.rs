@@ -1,5 +1,6 @@
 //! `simulate`: what would move if sites failed or their metrics changed.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use clap::Args;
@@ -52,10 +53,14 @@ fn text(simulation: &Simulation) -> String {
         after,
         unknown,
     } = simulation;
+    // An application at several sites has a change for each copy.
+    let count = |changes: &[Change]| {
+        BTreeSet::from_iter(changes.iter().map(|one| (&one.namespace, &one.name))).len()
+    };
     let mut text = format!(
         "of {applications} applications, {} would move and {} would have no place; nothing was changed\n",
-        moves.len(),
-        unplaced.len()
+        count(moves),
+        count(unplaced)
     );
     let row = |change: &Change| {
         let site = |site: &Option<String>| site.clone().unwrap_or_else(|| "-".to_owned());

@@ -20,6 +20,8 @@ use crate::client::{Resource, WatchEventKind, encode};
 
 /// The most objects that are waited for at the same time.
 const CONCURRENT: usize = 32;
+/// The most copies that a progress line names.
+const COPIES_MAX: usize = 5;
 /// How often an object is also read with a majority's consent. A node that is cut off from the
 /// others cannot answer that, while its watch would just stay silent.
 const CONFIRM: Duration = Duration::from_secs(10);
@@ -217,9 +219,17 @@ pub fn summary(object: &Value) -> String {
     };
     let mut line = if phase.is_empty() { "Pending" } else { phase }.to_owned();
     let copies = object.pointer("/status/copies").and_then(Value::as_array);
+    let mut copies: Vec<&Value> = copies.into_iter().flatten().collect();
+    let more = copies.len() > COPIES_MAX;
+    if more {
+        copies.sort_by_key(|copy| copy["state"] == "Ready");
+        copies.truncate(COPIES_MAX);
+    }
+    if let Some(sites) = object["status"]["sites"].as_str() {
+        line = format!("{line}  {sites} sites");
+    }
     let copies: Vec<String> = copies
         .into_iter()
-        .flatten()
         .map(|copy| {
             let role = match text(copy, "/role") {
                 "active" => String::new(),
@@ -228,6 +238,7 @@ pub fn summary(object: &Value) -> String {
             let (site, ready) = (text(copy, "/site"), text(copy, "/ready"));
             format!("{ready} at {site}{role}").trim().to_owned()
         })
+        .chain(more.then(|| "…".to_owned()))
         .collect();
     if !copies.is_empty() {
         line.push_str("  ");
@@ -242,8 +253,11 @@ pub fn summary(object: &Value) -> String {
     } else {
         ""
     };
+    let wishes = condition(object, "WishesMet")
+        .filter(|wishes| phase == "Running" && wishes["status"] == "False");
+    let wishes = wishes.map_or("", |wishes| text(wishes, "/message"));
     // A site that leaves the federation says what it waits for.
-    for message in [address, message, text(object, "/status/leaving")] {
+    for message in [address, message, wishes, text(object, "/status/leaving")] {
         if let Some(first) = message.lines().next() {
             line.push_str("  ");
             line.push_str(first);
@@ -471,7 +485,7 @@ fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Progress {
     };
     let ready = condition(object, "Ready").filter(|ready| is_current(object, ready));
     if matches!(goal, Goal::Running | Goal::At(_))
-        && ready.is_some_and(|ready| ready["reason"] == "RolledBack")
+        && ready.is_some_and(|ready| ready["reason"] == "RolledBack" || ready["reason"] == "Paused")
     {
         return Progress::Failed(Box::new(failed_report(target, Some(object)).into()));
     }
@@ -534,7 +548,33 @@ fn called_off(target: &Target) -> Report {
 
 fn failed_report(target: &Target, object: Option<&Value>) -> Report {
     let title = target.title();
-    let report = Report::new(Exit::Failed, "failed", format!("{title} cannot run"));
+    let name = format!("{}/{}", target.namespace, target.name);
+    let events = format!(
+        "`krakectl describe {} {}` shows its events",
+        target.resource.singular_name, target.name
+    );
+    let (slug, problem, help) = match object
+        .map_or("", |object| text(object, "/status/rollout/state"))
+    {
+        "Paused" => (
+            "paused",
+            format!("the rollout of {title} is paused"),
+            format!("`krakectl rollout resume {name}` continues it"),
+        ),
+        "RolledBack" => (
+            "rolled-back",
+            format!("the newest revision of {title} has failed, and was rolled back"),
+            format!(
+                "fix the cause and apply again, or try the same revision again with `krakectl rollout resume {name}`; {events}"
+            ),
+        ),
+        _ => (
+            "failed",
+            format!("{title} cannot run"),
+            format!("fix the cause and apply again; {events}"),
+        ),
+    };
+    let report = Report::new(Exit::Failed, slug, problem);
     let message = object
         .and_then(|object| condition(object, "Ready"))
         .map(|condition| text(condition, "/message"));
@@ -542,10 +582,7 @@ fn failed_report(target: &Target, object: Option<&Value>) -> Report {
         Some(message) if !message.is_empty() => report.note(message),
         _ => report,
     };
-    report.help(format!(
-        "fix the cause and apply again; `krakectl describe {} {}` shows its events",
-        target.resource.singular_name, target.name
-    ))
+    report.help(help)
 }
 
 fn timed_out(target: &Target, goal: &Goal, timeout: Duration, state: Option<&Value>) -> Report {
@@ -781,6 +818,22 @@ mod tests {
             summary(&app(1, 1, "False", "Moving")),
             "Moving  1/2 at osl1, 2/2 at par1 (outgoing)  1 of 2 pods"
         );
+    }
+
+    #[test]
+    fn a_rollout_that_does_not_go_on_ends_the_wait() {
+        for (state, slug) in [
+            ("Paused", "krake::paused"),
+            ("RolledBack", "krake::rolled-back"),
+        ] {
+            let mut object = app(1, 1, "False", "Running");
+            object["status"]["conditions"][0]["reason"] = state.into();
+            object["status"]["rollout"] = json!({"state": state});
+            object["status"]["sites"] = "2/3".into();
+            assert!(summary(&object).starts_with("Running  2/3 sites  1/2 at osl1"));
+            let progress = judge(&target(), &Goal::Running, Some(&object));
+            assert!(matches!(progress, Progress::Failed(f) if f.reports[0].slug == slug));
+        }
     }
 
     #[test]

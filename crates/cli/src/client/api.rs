@@ -174,12 +174,46 @@ pub struct Why {
     /// What the answering node would decide now. Nodes of version 0.1.0 do not say it.
     #[serde(default)]
     pub now: Option<DecisionRecord>,
+    /// The decision of each slot, if the application runs at several sites.
+    #[serde(default)]
+    pub slots: Vec<DecisionRecord>,
+    /// What the answering node would decide now for each slot.
+    #[serde(default, rename = "nowSlots")]
+    pub now_slots: Vec<DecisionRecord>,
     /// Earlier decisions, newest first.
     #[serde(default)]
     pub history: Vec<DecisionSummary>,
     /// The copies.
     #[serde(default)]
     pub copies: Vec<CopyStatus>,
+}
+
+impl Why {
+    /// The decision about the copy at one of these sites.
+    pub fn decision_at(self, sites: &[String]) -> Option<DecisionRecord> {
+        let is_there = |one: &DecisionRecord| {
+            one.chosen
+                .as_ref()
+                .is_some_and(|at| sites.contains(&at.site))
+        };
+        match self.slots.is_empty() {
+            true => self.decision,
+            false => self.slots.into_iter().find(is_there),
+        }
+    }
+}
+
+/// The answer of `/v1/plan`.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Plan {
+    /// A decision for each application.
+    pub decisions: Vec<DecisionRecord>,
+    /// For each application, the decisions of its slots. Empty for one at a single site.
+    #[serde(default)]
+    pub slots: Vec<Vec<DecisionRecord>>,
+    /// What would not work as the user may expect.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// One entry of an application's history.
@@ -524,27 +558,17 @@ impl Client {
     /// # Errors
     /// When no node answers, or one refuses.
     pub async fn plan(&self, apps: &[Value]) -> Result<Vec<DecisionRecord>, ClientError> {
-        Ok(self.plan_with_warnings(apps).await?.0)
+        Ok(self.whole_plan(apps).await?.decisions)
     }
 
-    /// Like [`Client::plan`], and also returns what applying them would do to their data.
+    /// Like [`Client::plan`], with all slots and warnings.
     ///
     /// # Errors
     /// When no node answers, or one refuses.
-    pub async fn plan_with_warnings(
-        &self,
-        apps: &[Value],
-    ) -> Result<(Vec<DecisionRecord>, Vec<String>), ClientError> {
-        #[derive(Deserialize)]
-        struct Plan {
-            decisions: Vec<DecisionRecord>,
-            #[serde(default)]
-            warnings: Vec<String>,
-        }
+    pub async fn whole_plan(&self, apps: &[Value]) -> Result<Plan, ClientError> {
         let body = json!({"applications": apps}).to_string();
         let request = Request::write(Method::POST, "/v1/plan", "application/json", body);
-        let plan: Plan = self.send(&request.repeatable()).await?.json()?;
-        Ok((plan.decisions, plan.warnings))
+        self.send(&request.repeatable()).await?.json()
     }
 
     /// Asks why an application runs where it runs.

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 pub use api::{
     Applied, ApplyOptions, ApplyOutcome, ConsensusGroup, ConsensusStatus, CreatedToken,
-    DecisionSummary, Deletion, FIELD_MANAGER, Resource, TokenInfo, Transferred, Why, encode,
+    DecisionSummary, Deletion, FIELD_MANAGER, Plan, Resource, TokenInfo, Transferred, Why, encode,
 };
 pub use error::{Attempt, ClientError, FieldCause, Refusal};
 pub use krake_doctor::answers::{

@@ -1,5 +1,7 @@
 //! Answers of the DNS server.
 
+use std::time::Duration;
+
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use krake_traffic::routes::Routes;
@@ -8,14 +10,16 @@ use serde_json::json;
 
 use crate::dns::Zone;
 
-/// `shop` runs at `c`, and its constraints exclude `d`.
+/// `shop` runs at `c`, and its constraints exclude `d`. `blog` is ready at `b` and `c`.
 fn routes() -> Routes {
     let gateway = |number: u8| json!({"public": {"http": [format!("192.0.2.{number}:80"), format!("[2001:db8::{number}]:80")]}, "dns": [format!("192.0.2.{number}:53")]});
     let routes = json!({
         "own": "a", "zones": ["apps.test"],
         "gateways": {"a": gateway(1), "b": gateway(2), "c": gateway(3), "d": gateway(4)},
-        "destinations": {"shop": {"copies": ["c"], "excluded": ["d"]}},
-        "hosts": {"shop.default.apps.test": [{"protocol": "http", "to": "shop"}]},
+        "destinations": {"shop": {"copies": ["c"], "excluded": ["d"]},
+            "blog": {"copies": ["b", "c", "d"], "several": {"equals": 3, "ready": 2}}},
+        "hosts": {"shop.default.apps.test": [{"protocol": "http", "to": "shop"}],
+            "blog.two.apps.test": [{"protocol": "http", "to": "blog"}]},
     });
     serde_json::from_value(routes).unwrap()
 }
@@ -26,10 +30,11 @@ fn packet(name: &str, kind: RecordType) -> Vec<u8> {
     query.to_vec().unwrap()
 }
 
+/// `linked` has the gateways that are alive, nearest first.
 fn answer(packet: &[u8], linked: &str, room: usize) -> Option<Vec<u8>> {
     Zone {
         routes: &routes(),
-        is_linked: &|name| linked.contains(name),
+        round_trip: &|name| Some(Duration::from_millis(linked.find(name)? as u64)),
     }
     .answer(packet, |_| room)
 }
@@ -50,6 +55,21 @@ fn names_lead_to_gateways_that_are_alive_and_allowed_with_the_own_site_first() {
             "c",
             NoError,
             "0 1 80 c.apps.test.,1 1 80 a.apps.test.",
+        ),
+        (
+            "blog.two.apps.test.",
+            A,
+            "dcb",
+            NoError,
+            "192.0.2.3,192.0.2.2",
+        ),
+        ("blog.two.apps.test.", A, "bd", NoError, "192.0.2.2"),
+        (
+            "blog.two.apps.test.",
+            A,
+            "d",
+            NoError,
+            "192.0.2.1,192.0.2.4",
         ),
         ("b.apps.test.", A, "", NoError, "192.0.2.2"),
         (

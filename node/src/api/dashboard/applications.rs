@@ -126,19 +126,28 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 
 fn row(app: &AppKey, object: &Value, version: Revision) -> Value {
     let (metadata, status) = (&object["metadata"], &object["status"]);
-    let active = items(&status["copies"]).find(|copy| copy["role"] == "active");
+    let active = || items(&status["copies"]).filter(|copy| copy["role"] == "active");
+    let count = match status["sites"].as_str() {
+        Some(sites) => Some(format!("{sites} sites").into()),
+        None => active().next().map(|copy| copy["ready"].clone()),
+    };
+    let wishes = items(&status["conditions"])
+        .find(|one| one["type"] == "WishesMet" && one["status"] == "False");
     let ready = items(&status["conditions"]).find(|one| one["type"] == "Ready");
     let unready = ready.filter(|ready| ready["status"] != "True");
     let copies = items(&status["copies"])
-        .map(|copy| json!({"site": copy["site"], "role": copy["role"], "state": copy["state"]}));
+        .map(|copy| json!({"site": copy["site"], "role": copy["role"], "state": copy["state"], "slot": copy["slot"].as_u64().unwrap_or(0)}));
     json!({
         "namespace": app.namespace,
         "name": app.name,
         "labels": metadata.get("labels").unwrap_or(&json!({})),
         "createdAt": metadata["creationTimestamp"],
         "phase": status["phase"].as_str().unwrap_or("Pending"),
-        "site": active.map(|copy| &copy["site"]),
-        "ready": active.map(|copy| &copy["ready"]),
+        "sites": active().map(|copy| &copy["site"]).collect::<Vec<_>>(),
+        "several": status["sites"].is_string(),
+        "ready": count,
+        "rollout": status["rollout"],
+        "wishes": shortened(wishes.and_then(|one| one["message"].as_str()).unwrap_or_default()),
         "message": shortened(unready.and_then(|one| one["message"].as_str()).unwrap_or_default()),
         "copies": copies.collect::<Vec<_>>(),
         "addresses": items(&status["addresses"]).collect::<Vec<_>>(),

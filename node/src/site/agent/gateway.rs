@@ -252,9 +252,11 @@ impl Agent {
                         .as_ref()
                         .filter(|_| !gateway.is_silent)
                         .map(|poll| &poll.ports);
-                    state
-                        .mirrors
-                        .send_replace(directory.mirrors(&own, ports.unwrap_or(&BTreeMap::new())));
+                    state.mirrors.send_replace(directory.mirrors(
+                        &own,
+                        ports.unwrap_or(&BTreeMap::new()),
+                        wiring.as_ref(),
+                    ));
                 }
                 pause_after(begun).await;
             } else if directory.is_some() {

@@ -5,6 +5,7 @@ mod memory;
 mod network;
 mod proxies;
 mod server;
+pub mod several;
 mod speed;
 
 use std::path::Path;

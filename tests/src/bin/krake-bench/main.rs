@@ -607,6 +607,8 @@ enum Scenario {
     Users,
     /// Requests during moves and failovers; speed and memory of gateways, in turn with HAProxy.
     Gateway,
+    /// An application at several sites: its start at all of 20, and requests when one is lost.
+    Sites,
     /// CPU and memory of idle nodes.
     Idle,
     /// Time from a submitted application to its objects in the cluster, compared with a direct
@@ -682,6 +684,7 @@ async fn main() {
             Scenario::Sources => sources::run().await,
             Scenario::Users => users::run().await,
             Scenario::Gateway => gateway::run(arguments.only).await,
+            Scenario::Sites => gateway::several::run().await,
             Scenario::Idle => five(&mut shared).await.idle().await,
             Scenario::Latency => five(&mut shared).await.latency(100).await,
             Scenario::Burst => five(&mut shared).await.burst(500).await,

@@ -21,16 +21,22 @@
     5,
   );
   const isNow = $derived(route.get('why') === 'now' && !!answer.value?.now);
+  const slots = $derived((isNow ? answer.value?.nowSlots : answer.value?.slots) ?? []);
+  const slot = $derived(slots.find((one) => `${one.slot}` === route.get('slot')) ?? slots.at(0));
+  const slotNames = $derived(
+    Object.fromEntries(slots.map((one) => [one.slot, one.chosen?.site ?? 'without a site'])),
+  );
 </script>
 
 <div class="sides">
   <Card title="Why here, and why not there">
     {#snippet controls()}
+      {#if slot}<Choice label="Copy" name="slot" options={slotNames} value={`${slot.slot}`} />{/if}
       {#if answer.value?.now}<Choice label="Numbers" name="why" options={VIEWS} />{/if}
     {/snippet}
     <Loaded from={answer}>
       {#snippet children(why)}
-        {const decision = $derived(isNow ? why.now : why.decision)}
+        {const decision = $derived(slot ?? (isNow ? why.now : why.decision))}
         {#if decision}
           <ScoreBars {decision} />
           <p class="small muted">
@@ -45,6 +51,16 @@
     </Loaded>
   </Card>
   <div class="stack">
+    {#if app.rollout}
+      <Card title="Rollout">
+        <p>{app.rollout.message}</p>
+        <p class="small muted">Has the newest revision: {app.rollout.updated.join(', ') || 'no site'}</p>
+        <p class="small muted">Waits for it: {app.rollout.waiting.join(', ') || 'no site'}</p>
+        {#if app.rollout.state !== 'Progressing'}
+          <p class="small">To go on: <code>krakectl rollout resume {keyOf(app)}</code></p>
+        {/if}
+      </Card>
+    {/if}
     <Card title="Copies">
       <Loaded from={answer}>
         {#snippet children({ copies })}

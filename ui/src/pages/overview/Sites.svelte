@@ -3,7 +3,7 @@
   import { count } from '../../lib/format';
   import { live } from '../../lib/live.svelte';
   import { links, route } from '../../lib/route.svelte';
-  import { flowsOf, lastHeard, metricOr, rank, stateOf } from '../../lib/sites';
+  import { flowsOf, lastHeard, metricOr, movesOf, rank, stateOf } from '../../lib/sites';
   import RankedMap from '../../map/RankedMap.svelte';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
@@ -14,10 +14,7 @@
   const metric = $derived(metricOr(route.get('metric')));
   const ranked = $derived(rank(metric));
   const underWay = $derived(
-    live.apps.flatMap(({ copies, site }) => {
-      const left = copies.find((copy) => copy.role === 'outgoing');
-      return left && site ? [{ from: left.site, to: site, isActive: true }] : [];
-    }),
+    live.apps.flatMap(movesOf).map((move) => ({ ...move, isActive: true })),
   );
   const recent = $derived(
     (live.summary?.moves ?? [])
@@ -31,7 +28,7 @@
   function guests(site: string) {
     const size = live.appsAt.get(site) ?? 0;
     if (size === 0 || size > 4) return count(size, 'application');
-    return live.apps.flatMap((app) => (app.site === site ? app.name : [])).join(', ');
+    return live.apps.flatMap((app) => (app.sites.includes(site) ? app.name : [])).join(', ');
   }
 </script>
 

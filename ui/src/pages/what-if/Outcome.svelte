@@ -2,7 +2,7 @@
 <script lang="ts">
   import { keyOf } from '../../lib/api.svelte';
   import { count, euros, grams, number, type Amount } from '../../lib/format';
-  import type { Simulation } from '../../lib/types';
+  import type { AppKey, Simulation } from '../../lib/types';
   import AppLink from '../../parts/AppLink.svelte';
   import Paged from '../../parts/Paged.svelte';
   import State from '../../parts/State.svelte';
@@ -10,6 +10,8 @@
 
   let { result }: { result: Simulation } = $props();
   const { moves, unplaced } = $derived(result);
+  /** An application at several sites has a change for each copy. */
+  const applications = (changes: AppKey[]) => number(new Set(changes.map(keyOf)).size);
 
   function change(key: keyof Simulation['before'], format: Amount) {
     const [before, after] = [result.before[key], result.after[key]];
@@ -25,12 +27,12 @@
 <div class="columns tiles" role="status">
   <Tile
     label="Would move"
-    value={number(moves.length)}
+    value={applications(moves)}
     detail="of {count(result.applications, 'application')}"
   />
   <Tile
     label="Would find no place"
-    value={number(unplaced.length)}
+    value={applications(unplaced)}
     tone={unplaced.length ? 'bad' : undefined}
     detail="or would wait for their site"
   />
@@ -45,7 +47,7 @@
 <Paged items={[...unplaced.map((app) => ({ ...app, to: '' })), ...moves]} size={10}>
   {#snippet children(rows)}
     <ul class="lines">
-      {#each rows as app (keyOf(app))}
+      {#each rows as app, index (index)}
         <li>
           <AppLink {app} />
           {app.from ?? 'no site'} →

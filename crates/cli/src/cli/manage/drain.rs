@@ -155,9 +155,12 @@ async fn follow(
 }
 
 /// Why an application is still there: the decision that keeps it, or the progress of its move.
-async fn reason(session: &Session, key: &AppKey, app: &Value) -> String {
+async fn reason(session: &Session, sites: &[String], key: &AppKey, app: &Value) -> String {
     let why = tokio::time::timeout(EXPLAINED_WITHIN, session.client.why(key)).await;
-    let decision = why.ok().and_then(Result::ok).and_then(|why| why.decision);
+    let decision = why
+        .ok()
+        .and_then(Result::ok)
+        .and_then(|why| why.decision_at(sites));
     let kept = decision.filter(|decision| decision.outcome == Decided::Kept);
     kept.map_or_else(|| summary(app), |decision| decision.reason)
 }
@@ -171,7 +174,7 @@ async fn tell_what_stays(session: &Session, sites: &[String], apps: Vec<AppKey>)
             .why(&key)
             .await
             .ok()
-            .and_then(|why| why.decision);
+            .and_then(|why| why.decision_at(sites));
         let kept = decision.filter(|decision| {
             let mut left = decision
                 .candidates
@@ -243,7 +246,7 @@ pub(super) async fn until_empty(
         let mut report = Report::new(Exit::TimedOut, "timeout", text);
         let named = there.iter().take(EXPLAINED_MAX);
         let reasons = named.map(async |(key, app)| {
-            let reason = reason(session, key, app).await;
+            let reason = reason(session, std::slice::from_ref(site), key, app).await;
             format!("{key}: {reason}")
         });
         for reason in join_all(reasons).await {

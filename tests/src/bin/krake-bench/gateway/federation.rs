@@ -22,23 +22,24 @@ const INTERVAL: Duration = Duration::from_millis(10);
 /// This is longer than a gateway waits for a copy, so that its own answer is seen.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-struct Answer {
+pub(super) struct Answer {
     /// The site of the gateway.
     gateway: String,
-    at: Instant,
+    pub(super) sent: Instant,
+    pub(super) at: Instant,
     /// The site that the page names, or why the request failed.
-    site: Result<String, String>,
+    pub(super) site: Result<String, String>,
 }
 
 /// Requests at a fixed rate, to the gateways in turn. A request does not wait for earlier ones.
-struct Load {
+pub(super) struct Load {
     answers: Arc<Mutex<Vec<Answer>>>,
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Load {
-    fn start(sites: &[Site], app: &str, keeps_alive: bool) -> Self {
+    pub(super) fn start(sites: &[Site], app: &str, keeps_alive: bool) -> Self {
         let http = reqwest::Client::builder()
             .tls_certs_only([])
             .no_proxy()
@@ -59,9 +60,15 @@ impl Load {
                 let request = request.header(http::header::HOST, &host);
                 let (gateway, noted) = (site.name.clone(), Arc::clone(&noted));
                 requests.spawn(async move {
+                    let sent = Instant::now();
                     let site = ask(request).await.map_err(|error| format!("{error:#}"));
                     let at = Instant::now();
-                    noted.lock().push(Answer { gateway, at, site });
+                    noted.lock().push(Answer {
+                        gateway,
+                        sent,
+                        at,
+                        site,
+                    });
                 });
             }
             requests.join_all().await;
@@ -75,7 +82,7 @@ impl Load {
 
     /// Waits for the first page that a gateway delivers after `since` from a site that is `wanted`.
     /// Returns its time and its site.
-    fn first(
+    pub(super) fn first(
         &self,
         gateway: &Site,
         since: Instant,
@@ -91,7 +98,7 @@ impl Load {
     }
 
     /// Waits for the open requests, and returns all answers.
-    async fn finish(self) -> Vec<Answer> {
+    pub(super) async fn finish(self) -> Vec<Answer> {
         drop(self.stop);
         self.task.await.unwrap();
         std::mem::take(&mut self.answers.lock())

@@ -27,7 +27,7 @@ class Live {
   appsAt = $derived.by(() => {
     const counts = new Map<string, number>();
     for (const { sites } of this.appByKey.values())
- for (const site of sites) counts.set(site, (counts.get(site) ?? 0) + 1);
+      for (const site of sites) counts.set(site, (counts.get(site) ?? 0) + 1);
     return counts;
   });
 

@@ -1,9 +1,9 @@
 // How sites are ranked, coloured and drawn.
-import type { App, Flow, Pin } from '../map/Map.svelte';
+import type { Flow, Pin } from '../map/Map.svelte';
 import { GREY, shade } from './colors';
 import { measure } from './format';
 import { ago, live } from './live.svelte';
-import type { Site } from './types';
+import type { App, Site } from './types';
 
 const CUT_OFF = ['Suspect', 'Lost', 'Restarting', 'Unknown'];
 

@@ -10,7 +10,7 @@
     /** What the arcs stand for. */
     arcs: string;
     /** The number of applications at each site, if it is not the present one. */
-    apps?: Map<string | null, number>;
+    apps?: Map<string, number>;
   }
   let { ranked, flows, arcs, apps }: Props = $props();
   /** More arcs than this hide the sites. */

@@ -35,7 +35,7 @@
   const apps = $derived.by(() => {
     const after = new Map(live.appsAt);
     for (const { from, to } of moves) {
-      after.set(from, Math.max((after.get(from) ?? 0) - 1, 0));
+      if (from) after.set(from, Math.max((after.get(from) ?? 0) - 1, 0));
       after.set(to, (after.get(to) ?? 0) + 1);
     }
     return after;

@@ -10,7 +10,9 @@
 
 {#each app.sites.slice(0, most) as site, index (index)}
   {const move = $derived(moves.find(({ to }) => to === site))}
-  {index ? ', ' : ''}{#if move}<span class="muted">{`${move.from} → `}</span>{/if}<a href={links.site(site)}>{site}</a>
+  {index ? ', ' : ''}
+  {#if move}<span class="muted">{move.from} →</span>{/if}
+  <a href={links.site(site)}>{site}</a>
 {:else}
   none
 {/each}

@@ -54,7 +54,9 @@
     {#if app.rollout}
       <Card title="Rollout">
         <p>{app.rollout.message}</p>
-        <p class="small muted">Has the newest revision: {app.rollout.updated.join(', ') || 'no site'}</p>
+        <p class="small muted">
+          Has the newest revision: {app.rollout.updated.join(', ') || 'no site'}
+        </p>
         <p class="small muted">Waits for it: {app.rollout.waiting.join(', ') || 'no site'}</p>
         {#if app.rollout.state !== 'Progressing'}
           <p class="small">To go on: <code>krakectl rollout resume {keyOf(app)}</code></p>

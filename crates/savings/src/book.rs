@@ -198,8 +198,11 @@ impl Book {
             if open.present.0 != resident.size {
                 open.resize(resident.size, now);
             }
-            if open.run.allowed != resident.allowed {
-                self.changes.runs.extend(open.renew(now, resident.allowed));
+            // The copy that remains of several gets slot 0.
+            if (&open.run.allowed, open.run.slot) != (&resident.allowed, resident.slot) {
+                let [ended, _] = open.renew(now, resident.allowed);
+                open.run.slot = resident.slot;
+                self.changes.runs.extend([ended, open.run.clone()]);
             }
             return;
         }

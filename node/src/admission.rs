@@ -3,6 +3,7 @@
 mod metrics;
 pub(crate) mod moves;
 pub(crate) mod namespaces;
+pub(crate) mod several;
 pub(crate) mod traffic;
 mod warnings;
 

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use krake_consensus::{Entry, Expect, Host, Operation};
+use krake_model::several::SlotNumber;
 use krake_model::{AppKey, Genesis, GroupId, Member, NodeId, Revision};
 use serde::de::DeserializeOwned;
 use tracing::error;
 
-use crate::records::{self, Departure, Gap, Leaving};
+use crate::records::{self, Assigned, Departure, Gap, Leaving};
 
 /// How long a request waits for a group's leader.
 pub const PATIENCE: Duration = Duration::from_secs(10);
@@ -68,6 +69,60 @@ impl Catalog {
             Err(error) => Err(error.to_string()),
         };
         self.host.get(group, key).map(read).transpose()
+    }
+
+    /// The records whose keys are `prefix` and the number of a slot.
+    ///
+    /// # Errors
+    /// When one of them cannot be read.
+    pub fn find_slots<T: DeserializeOwned>(
+        &self,
+        group: GroupId,
+        prefix: &str,
+    ) -> Result<Vec<(SlotNumber, T, Entry)>, String> {
+        let read = |(key, entry): (String, Entry)| {
+            let slot = key[prefix.len()..]
+                .parse()
+                .map_err(|_| format!("`{key}` names no slot"))?;
+            let value = records::read(&key, &entry.value).map_err(|error| error.to_string())?;
+            Ok((slot, value, entry))
+        };
+        self.host
+            .list(group, prefix)
+            .0
+            .into_iter()
+            .map(read)
+            .collect()
+    }
+
+    /// The assignments of all slots of an application.
+    ///
+    /// # Errors
+    /// When one of them cannot be read.
+    pub fn assignments(&self, app: &AppKey) -> Result<Vec<(SlotNumber, Assigned, Entry)>, String> {
+        let (group, key) = (self.group_of(app), records::assign_key(app));
+        // The last slot becomes slot 0, so in this order it cannot be missed.
+        let mut all = self.find_slots(group, &format!("{key}/"))?;
+        all.splice(
+            ..0,
+            self.find(group, &key)?
+                .map(|(assign, entry)| (0, assign, entry)),
+        );
+        Ok(all)
+    }
+
+    /// The assignment that has a copy at a node, or else the first one.
+    ///
+    /// # Errors
+    /// When one of the application's assignments cannot be read.
+    pub fn assignment_at(
+        &self,
+        app: &AppKey,
+        node: NodeId,
+    ) -> Result<Option<(Assigned, Entry)>, String> {
+        let all = self.assignments(app)?.into_iter();
+        let best = all.min_by_key(|(_, assign, _)| assign.copy_at(node).is_none());
+        Ok(best.map(|(_, assign, entry)| (assign, entry)))
     }
 
     /// Whether a write at `revision` may be lost, because its group was restored from an older

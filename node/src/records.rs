@@ -3,7 +3,9 @@
 //! API objects (Application, Placement, Event and Volume in a shard; Site and Node in the meta
 //! group) are stored as canonical JSON under `PLURAL/NAMESPACE/NAME`. Other records are:
 //!
-//! - `assign/…`: the sites that run an application. The epoch of this entry fences them.
+//! - `assign/…`: the sites that run an application. The epoch of this entry fences them. Slot N
+//!   of an application at several sites has `/N` behind that key, unless N is 0.
+//! - `coordination/…`, `slots/…/N` and `bundles/…/DIGEST`: the other records of such an application.
 //! - `revisions/…`: the earlier manifests of an application.
 //! - `level`, in the meta group: the level of the federation.
 //! - `tombs/UID`: copies of a deleted application at sites that are away.
@@ -22,6 +24,7 @@ pub use krake_model::assignment::{
     Assigned, AssignedCopy, CopyReport, Lease, ReportedState, Tombstone,
 };
 use krake_model::ids::{AppUid, NodeId, shard_of};
+use krake_model::several::SlotNumber;
 use krake_model::{AppKey, DecisionRecord, GroupId, Revision, Timestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -147,6 +150,35 @@ pub fn object_names(key: &str) -> (String, String) {
 /// Key of an app's assignment.
 pub fn assign_key(app: &AppKey) -> String {
     format!("{ASSIGN}{}/{}", app.namespace, app.name)
+}
+
+/// Key of the assignment of a slot.
+pub fn slot_assign_key(app: &AppKey, slot: SlotNumber) -> String {
+    match slot {
+        0 => assign_key(app),
+        _ => format!("{}/{slot}", assign_key(app)),
+    }
+}
+
+/// Key of what the coordinator of an application's slots has decided.
+pub fn coordination_key(app: &AppKey) -> String {
+    object_key("coordination", &app.namespace, &app.name)
+}
+
+/// Prefix of the statuses and decisions of an application's slots. Their numbers follow.
+pub fn slots_prefix(app: &AppKey) -> String {
+    format!("slots/{}/{}/", app.namespace, app.name)
+}
+
+/// Prefix of an application's bundles. Their digests follow.
+pub fn bundles_prefix(app: &AppKey) -> String {
+    format!("bundles/{}/{}/", app.namespace, app.name)
+}
+
+/// The application to which the key of an object or an assignment in a shard belongs.
+pub fn app_of_key(key: &str) -> Option<AppKey> {
+    let mut parts = key.split('/').skip(1);
+    Some(app_of(parts.next()?, parts.next()?))
 }
 
 /// Key of an Application object.

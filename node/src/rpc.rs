@@ -67,6 +67,9 @@ pub enum Request {
     /// To a site: what is wrong with its gateways? The answer is [`Reply::Findings`]. Only for
     /// members that have a gateway.
     CheckGateways,
+    /// Like [`Request::Bid`], for an application that must not share the site with these others of
+    /// its namespace. Only from level 2.
+    BidApart(Reserve, Terms, Vec<String>),
 }
 
 /// A reply between members.

@@ -69,6 +69,9 @@ impl Services {
             Request::Reserve(request) => self.agent.reserve(request).await,
             Request::AskRoom(request) => self.agent.ask_room(request).await,
             Request::Bid(request, terms) => self.agent.bid(request, terms).await,
+            Request::BidApart(request, terms, names) => {
+                self.agent.bid_apart(request, terms, names).await
+            }
             Request::FindClaims(app, names) => {
                 Reply::Backends(self.agent.backends_with(&app, &names).await)
             }

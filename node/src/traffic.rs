@@ -17,7 +17,7 @@ use tokio::sync::broadcast::error::RecvError;
 use crate::federation::Federation;
 use crate::kinds::spec_of;
 use crate::owner::controller::Owner;
-use crate::records::{self, Assigned};
+use crate::records;
 use crate::tasks::Tasks;
 
 /// The shortest pause between two updates, in which further changes gather.
@@ -75,12 +75,12 @@ fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -> Option<Ap
     };
     // The status follows the assignment with a delay, in which new pods need their neighbours.
     let (assigned, shown) = (
-        catalog.read::<Assigned>(group, &records::assign_key(key)),
+        catalog.assignments(key).unwrap_or_default(),
         status.unwrap_or_default().copies,
     );
     let copies = assigned
         .iter()
-        .flat_map(|(assigned, _)| &assigned.copies)
+        .flat_map(|(_, assigned, _)| &assigned.copies)
         .map(|copy| {
             let (site, backend) = (&copy.target.site, &copy.target.backend);
             let shown = shown
@@ -111,14 +111,10 @@ impl Changed {
             let keys = batch.changes.iter().map(|change| &change.key);
             let keys = keys
                 .filter(|key| key.starts_with(APPLICATIONS) || key.starts_with(records::ASSIGN));
-            self.apps.extend(keys.map(|key| app_of(key)));
+            self.apps
+                .extend(keys.filter_map(|key| records::app_of_key(key)));
         }
     }
-}
-
-fn app_of(key: &str) -> AppKey {
-    let (namespace, name) = records::object_names(key);
-    AppKey::new(namespace, name)
 }
 
 /// Reads what has changed. Returns the namespaces whose reach may be another one, or `None` if the
@@ -138,7 +134,7 @@ fn update(
                     .list(group, APPLICATIONS)
                     .0
                     .iter()
-                    .map(|(key, _)| app_of(key)),
+                    .filter_map(|(key, _)| records::app_of_key(key)),
             );
         }
     }

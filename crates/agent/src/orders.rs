@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 
 use krake_model::application::{ApplicationSpec, Assignment, CopyRole, FailoverMode, PinVolumes};
 use krake_model::assignment::{Assigned, AssignedCopy, Lease, Tombstone};
+use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
 use krake_model::{AppUid, Epoch, NodeId};
 use krake_placement::spec::failover_mode;
 use krake_workload::data::Claims;
-use krake_workload::digest;
 use krake_workload::history::{History, digest_of};
 use krake_workload::needs::needs_of;
+use krake_workload::variant::{render, source_digest};
 use serde_json::Value;
 
 use crate::volumes::{Disposal, Reuse};
@@ -39,6 +40,8 @@ pub struct Application {
     pub has_claims: bool,
     /// Its earlier revisions. Only needed while one of them is assigned.
     pub history: Option<History>,
+    /// The bundle that the assignment of this site names.
+    pub bundle: Option<Bundle>,
 }
 
 /// What a site's replica of the catalog has under the name of an application.
@@ -50,7 +53,7 @@ pub struct Records {
     pub incarnation: u32,
     /// The application.
     pub application: Option<Application>,
-    /// Its assignment, with the epoch of that record.
+    /// Its assignment, with the epoch of that record. Of several, it is the one that names the site.
     pub assign: Option<(Assigned, Epoch)>,
     /// The tombstones of deleted applications of this name.
     pub tombstones: Vec<Tombstone>,
@@ -171,10 +174,13 @@ impl Records {
     /// Volumes are deleted only if the catalog has their user's word (I13).
     fn removal(&self, uid: AppUid, epoch: Epoch, backend: Option<String>) -> Removal {
         let mut tombstones = self.tombstones.iter();
+        let mut assign = self.assign.iter();
+        let is_retired = assign.any(|(assign, _)| assign.legacy.retired.contains(&self.own));
         let disposal = match self.application_of(uid) {
-            Some(application) => application
-                .deletion
-                .unwrap_or(Disposal::Keep(KeptReason::Moved)),
+            Some(application) => application.deletion.unwrap_or(match is_retired {
+                true => Disposal::Retire,
+                false => Disposal::Keep(KeptReason::Moved),
+            }),
             None if tombstones.any(|one| one.uid == uid && one.deletes_volumes) => Disposal::Delete,
             None => Disposal::Keep(KeptReason::Deleted),
         };
@@ -206,6 +212,10 @@ impl Records {
             generation: assign.generation,
             manifests: Vec::new(),
         };
+        let has_bundle = assign
+            .variant
+            .as_ref()
+            .is_some_and(|one| one.bundle.is_some());
         let is_same = |obeyed: &Assignment| obeyed.generation == assign.generation;
         match (obeyed, &application.unread) {
             // The copy that a move can go back to stays as it is (I14).
@@ -213,13 +223,15 @@ impl Records {
                 (assignment.generation, assignment.manifests) =
                     (obeyed.generation, obeyed.manifests);
             }
-            _ if application.generation != assign.generation => return Order::Wait,
+            _ if has_bundle != application.bundle.is_some() => return Order::Wait,
+            _ if !has_bundle && application.generation != assign.generation => return Order::Wait,
             // An earlier version of this node could read the spec.
             (Some(obeyed), Some(_)) if is_same(&obeyed) => assignment.manifests = obeyed.manifests,
             (_, Some(why)) if is_active => return Order::Refuse(Box::new(assignment), why.clone()),
             (_, Some(_)) => return Order::Wait,
             (obeyed, None) => {
-                assignment.manifests = manifests(application, assign, obeyed.as_ref())
+                assignment.manifests =
+                    manifests(application, assign, &copy.target.site, obeyed.as_ref())
             }
         }
         let mut needs = needs_of(&assignment.manifests).unwrap_or_default();
@@ -242,6 +254,7 @@ impl Records {
 fn manifests(
     application: &Application,
     assign: &Assigned,
+    site: &str,
     obeyed: Option<&Assignment>,
 ) -> Vec<Value> {
     let newest = &application.spec.source.manifests;
@@ -251,10 +264,17 @@ fn manifests(
         let history = application.history.as_ref()?;
         history.manifests(history.find(&fallback.revision)?, newest)
     };
-    let mut manifests = earlier().unwrap_or_else(|| newest.clone());
+    let own = || earlier().unwrap_or_else(|| newest.clone());
+    let mut manifests = match (&assign.variant, &application.bundle) {
+        (Some(variant), Some(bundle)) => {
+            render(&bundle.manifests, &bundle.overrides, variant, site)
+        }
+        (Some(variant), None) => render(&own(), &application.spec.overrides, variant, site),
+        (None, _) => own(),
+    };
     if !assign.legacy.completed.is_empty() {
         manifests.retain(|manifest| {
-            !assign.legacy.completed.contains(&digest(manifest))
+            !assign.legacy.completed.contains(&source_digest(manifest))
                 || obeyed.is_some_and(|obeyed| obeyed.manifests.contains(manifest))
         });
     }
@@ -298,6 +318,8 @@ mod tests {
     use krake_model::assignment::Fallback;
     use krake_workload::history::Origin;
     use serde_json::json;
+
+    use krake_workload::digest;
 
     use super::*;
     use crate::testing::{UID, epoch, records, run, target};

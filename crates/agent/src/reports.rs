@@ -4,6 +4,9 @@ use krake_driver::{BackendError, Observed, Phase};
 use krake_model::NodeId;
 use krake_model::application::Assignment;
 use krake_model::assignment::{CopyReport, ReportedState};
+use krake_workload::digest;
+use krake_workload::pods::pods_of;
+use krake_workload::variant::source_digest;
 
 use crate::replicas;
 
@@ -55,9 +58,24 @@ impl Reports<'_> {
                 .map(|(title, pods)| (title.clone(), *pods))
                 .collect(),
             claims: observed.claims.clone(),
-            completed: observed.completed.clone(),
+            completed: observed
+                .completed
+                .iter()
+                .map(|job| self.source_of(job))
+                .collect(),
             ..self.state(state, observed.message.clone())
         }
+    }
+
+    /// The digest that an applied manifest has in the application.
+    fn source_of(self, applied: &str) -> String {
+        let mut jobs = self
+            .assignment
+            .manifests
+            .iter()
+            .filter(|one| pods_of(one).is_ok_and(|pods| pods.is_some()));
+        let job = jobs.find(|manifest| digest(manifest) == applied);
+        job.map_or_else(|| applied.to_owned(), source_digest)
     }
 
     /// The site cannot run the assignment. `before` is what runs instead.

@@ -52,6 +52,7 @@ pub(crate) fn records(role: CopyRole, manifests: &[Value]) -> Records {
             deletion: None,
             has_claims: false,
             history: None,
+            bundle: None,
         }),
         assign: Some((assign, epoch(2))),
         tombstones: Vec::new(),

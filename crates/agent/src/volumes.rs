@@ -22,6 +22,9 @@ const RENEWALS: i64 = 30;
 pub enum Disposal {
     /// They are kept.
     Keep(KeptReason),
+    /// The application has fewer sites now. They are kept as after a move, but without an end,
+    /// because no other site has their data.
+    Retire,
     /// Their user has deleted them. Those that the backend's own rules would keep are kept.
     Delete,
 }
@@ -81,12 +84,22 @@ impl Volumes<'_> {
 
     /// What has to change before the copy is removed.
     pub fn before_removal(&self, disposal: Disposal) -> Vec<VolumeChange> {
-        let kept = self.claims.iter().filter_map(|claim| match disposal {
-            Disposal::Keep(reason) => Some(self.keep(claim, reason)),
-            Disposal::Delete => claim
-                .outlasts
-                .then(|| self.keep(claim, KeptReason::Deleted)),
-        });
+        let (reason, keeps_all) = match disposal {
+            Disposal::Keep(reason) => (reason, true),
+            Disposal::Delete => (KeptReason::Deleted, false),
+            Disposal::Retire => {
+                let without_end = Self {
+                    keep_for: None,
+                    ..*self
+                };
+                return without_end.before_removal(Disposal::Keep(KeptReason::Moved));
+            }
+        };
+        let kept = self
+            .claims
+            .iter()
+            .filter(|claim| keeps_all || claim.outlasts);
+        let kept = kept.map(|claim| self.keep(claim, reason));
         // A later copy at this site must not take these for its own.
         let removed = self.kept.iter().filter(|volume| self.was_removed(volume));
         let removed = removed

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::application::ApplicationStatus;
-use crate::{AppUid, DecisionRecord};
+use crate::{AppUid, DecisionRecord, Resources};
 
 /// The most sites of one application. Its deletion has to fit into one command of the catalog.
 pub const SITES_MAX: u32 = 100;
@@ -133,7 +133,7 @@ pub struct RolloutStatus {
 
 /// How the manifests of a slot differ from those in the Application. Its pods get the name of their
 /// site.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Variant {
     /// The digest of the [`Bundle`] that runs. `None`: the Application's own content.
@@ -205,8 +205,8 @@ pub struct FailedRollout {
 /// The numbers from which the shares of slots follow. They change only with the spec or the sites.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Division {
-    /// A digest of the content and the weights that they were taken for.
-    pub basis: String,
+    /// The generation of the spec that they were taken for.
+    pub generation: i64,
     /// The slots that have a share.
     pub parts: BTreeMap<SlotNumber, Part>,
 }
@@ -218,8 +218,8 @@ pub struct Part {
     pub site: String,
     /// Its weight.
     pub weight: u32,
-    /// How many millionths of the divided pods fitted at its site.
-    pub room: u32,
+    /// The room that the application had at that site.
+    pub room: Option<Resources>,
 }
 
 /// What an application at one site has in its Application and its Placement, for one slot.

@@ -7,12 +7,14 @@ use krake_model::assignment::{Assigned, AssignedCopy, Legacy};
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
 use krake_placement::spec::{ResolvedPolicy, failover_mode};
+use krake_placement::wishes::Neighbours;
 use krake_traffic::Reach;
 use krake_workload::needs::{Needs, needs_of};
 use krake_workload::outline::Outline;
 use serde_json::Value;
 
 use crate::Memory;
+use crate::slots::Order;
 
 /// An earlier revision of an application's manifests.
 #[derive(Clone, Debug)]
@@ -52,7 +54,7 @@ pub struct StoredApp {
     /// The spec's policy with defaults filled in.
     pub policy: ResolvedPolicy,
     /// Its failover mode if a site finds data that the manifests do not show.
-    mode_with_data: FailoverMode,
+    pub(crate) mode_with_data: FailoverMode,
     /// Whether it is being deleted.
     pub deleting: bool,
     /// Whether its volumes outlast its deletion.
@@ -69,6 +71,10 @@ pub struct StoredApp {
     pub kept: Vec<VolumeSpec>,
     /// How it is reached. `None` if the node has not worked that out yet.
     pub reach: Option<Reach>,
+    /// Where the applications run that it wishes to be with, or apart from.
+    pub neighbours: Neighbours,
+    /// What the coordinator wants, if this is one slot of an application at several sites.
+    pub(crate) order: Option<Box<Order>>,
 }
 
 impl StoredApp {
@@ -99,6 +105,8 @@ impl StoredApp {
             earlier: None,
             kept: Vec::new(),
             reach: None,
+            neighbours: Neighbours::new(),
+            order: None,
         }
     }
 

@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use krake_model::Steady;
-use krake_model::application::FailoverMode;
+use krake_model::application::{CONTAINER_TROUBLE, FailoverMode};
 use krake_model::assignment::{AssignedCopy, CopyReport, ReportedState};
 use krake_model::decision::Target;
 use krake_placement::constraint::Constraint;
 use krake_placement::decide::SiteState;
-use krake_placement::near::set_latency;
 
 use crate::restart::liveness_of;
 use crate::world::{Liveness, World};
@@ -69,6 +68,12 @@ pub(crate) fn classify(
 /// Whether a copy has come up. A running job counts, since it may take arbitrarily long.
 pub(crate) fn is_up(report: &CopyReport) -> bool {
     report.works || report.state == ReportedState::Ready
+}
+
+/// Whether a copy that was up has failed, and is not merely changing its number of pods.
+pub(crate) fn has_died(report: &CopyReport) -> bool {
+    let message = report.message.as_deref().unwrap_or_default();
+    report.ready == 0 || message.contains(CONTAINER_TROUBLE)
 }
 
 /// The state of every copy at a backend that cannot be reached.
@@ -134,16 +139,15 @@ pub(crate) fn takes_back(
         is_unknown || constraint.check(&site.labels, &site.metrics).is_ok()
     };
     let mut known = world.sites().to_vec();
-    set_latency(
-        &mut known,
-        &app.policy.near,
-        world.geography(),
-        world.definitions(),
-    );
+    crate::wishes::judge(app, world, &mut known);
     let mut sites = known.iter();
     let suits = |site: &SiteState| {
         let mut require = app.policy.require.iter();
-        !site.leaving && !site.draining && require.all(|constraint| holds(site, constraint))
+        let is_allowed = site.wishes.iter().all(|wish| !wish.is_strict);
+        is_allowed
+            && !site.leaving
+            && !site.draining
+            && require.all(|constraint| holds(site, constraint))
     };
     unreachable(app, memory, world, target).is_none()
         && world.liveness(&target.node, app.policy.detect_after) == Liveness::Alive

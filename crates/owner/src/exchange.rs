@@ -79,6 +79,11 @@ pub fn needs_now(app: &StoredApp, memory: &Memory) -> Resources {
 /// Whether an application can take part in an exchange: its newest version is up, and it is not
 /// moving.
 fn is_settled(app: &StoredApp, memory: &Memory) -> bool {
+    // Exchanges weigh scores, and know nothing of wishes or other slots.
+    let several = app.policy.several.as_deref();
+    if app.order.is_some() || several.is_some_and(crate::wishes::has_wishes) {
+        return false;
+    }
     let is_at_rest = match app.assigned().map(Phase::of) {
         None => return true,
         Some(Phase::Unplaced) => true,

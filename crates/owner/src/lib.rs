@@ -11,6 +11,9 @@
 //! 3. `migration.rs` continues a move, and `running.rs` decides whether one should begin.
 //! 4. `placement.rs` chooses its site, within the limits that `affinity.rs` sets.
 //!
+//! An application at several sites has a slot for each. [`slots::coordinate`] gives each slot an
+//! order, and runs [`plan`] for it.
+//!
 //! `tests/simulation` runs this crate together with that of the agent, under faults.
 
 mod affinity;
@@ -28,11 +31,14 @@ pub mod restart;
 mod restored;
 mod revisions;
 mod running;
+pub mod slots;
 pub mod status;
 #[cfg(test)]
 mod testing;
 mod unplaceable;
+pub mod variant;
 pub mod what_if;
+pub mod wishes;
 pub mod world;
 
 pub use self::affinity::{explain, restrict};

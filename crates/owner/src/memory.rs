@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use krake_lease::Waits;
 use krake_model::application::{CopyRole, CopyState, LastReady};
-use krake_model::assignment::{AssignedCopy, CopyReport, ReportedState};
+use krake_model::assignment::{Assigned, AssignedCopy, CopyReport, ReportedState};
 use krake_model::decision::{Outcome, Target};
+use krake_model::several::SlotNumber;
 use krake_model::{DecisionRecord, Epoch, NodeId, Steady, Timestamp};
 use krake_placement::trade::Trade;
 
 use crate::classify::is_up;
 use crate::exchange::{Told, is_voluntary};
 use crate::leases::End;
+use crate::slots::Crew;
 use crate::status::has_completed;
 use crate::{Step, StoredApp, revisions};
 
@@ -55,6 +57,8 @@ pub struct Memory {
     pub told: Option<Box<Told>>,
     /// What its site has to learn.
     pub untold: Option<Box<Told>>,
+    /// What it remembers of each slot, if the application runs at several sites.
+    pub(crate) slots: BTreeMap<SlotNumber, Crew>,
 }
 
 /// What the owner knows of the copies of an application.
@@ -256,6 +260,24 @@ impl Memory {
             .take_if(|last| app.status.last_ready.as_ref() == Some(last));
     }
 
+    /// Ends a question that a slot has asked. Returns the memory in which to note the answer.
+    pub fn answered(&mut self, slot: SlotNumber) -> Option<&mut Self> {
+        let crew = self.slots.get_mut(&slot)?;
+        crew.asking = None;
+        Some(&mut crew.memory)
+    }
+
+    /// The memory of a slot.
+    pub fn of_slot(&mut self, slot: SlotNumber) -> Option<&mut Self> {
+        self.slots.get_mut(&slot).map(|crew| &mut crew.memory)
+    }
+
+    /// Tells all slots of an event. Returns whether it has affected one.
+    fn tell_slots(&mut self, tell: impl Fn(&mut Self) -> bool) -> bool {
+        let slots = self.slots.values_mut();
+        slots.fold(false, |any, crew| tell(&mut crew.memory) | any)
+    }
+
     /// Takes a site's report about its copy.
     pub fn report(&mut self, report: CopyReport) {
         let is_same = |known: &&mut CopyReport| {
@@ -313,6 +335,9 @@ impl Memory {
     pub fn not_written(&mut self, step_was_unplaceable: bool) {
         self.search.unplaceable.take_if(|_| step_was_unplaceable);
         self.decide_now();
+        for crew in self.slots.values_mut() {
+            crew.memory.not_written(true);
+        }
     }
 
     /// Makes a site keep the capacity that a move needs. Waits until `until` at most.
@@ -352,12 +377,16 @@ impl Memory {
     /// Notes that a site no longer keeps capacity for a move. If the application is to start there,
     /// the move ends. Otherwise it may go back there, and the site is asked again soon: it may not
     /// have noticed yet that the old copy is gone.
-    pub fn not_held(&mut self, app: &StoredApp, target: Target, reason: String, now: Steady) {
-        if app
-            .assigned()
-            .is_some_and(|assign| assign.pending.as_ref() == Some(&target))
-        {
-            self.refuse(target, app.generation, reason, now);
+    pub fn not_held(
+        &mut self,
+        assign: &Assigned,
+        generation: i64,
+        target: Target,
+        reason: String,
+        now: Steady,
+    ) {
+        if assign.pending.as_ref() == Some(&target) {
+            self.refuse(target, generation, reason, now);
         } else {
             self.search.next_hold = now.plus_millis(HOLD_AGAIN_MS);
         }
@@ -406,7 +435,7 @@ impl Memory {
 
     /// Forgets the refusals of the sites that are `is_meant`, because they have more room or are
     /// back. Returns whether the application waits for a site.
-    pub fn ask_again(&mut self, is_meant: impl Fn(&Target) -> bool) -> bool {
+    pub fn ask_again(&mut self, is_meant: &dyn Fn(&Target) -> bool) -> bool {
         let backoff = &mut self.backoff;
         backoff
             .refusals
@@ -416,7 +445,7 @@ impl Memory {
         if waits {
             self.decide_now();
         }
-        waits
+        self.tell_slots(|slot| slot.ask_again(is_meant)) || waits
     }
 
     /// Makes the next step decide again.
@@ -432,7 +461,7 @@ impl Memory {
             self.search.unchanged = 0;
             self.decide_now();
         }
-        is_meant
+        self.tell_slots(|slot| slot.reconsider(have_records_changed)) || is_meant
     }
 
     /// Notes that a site has changed. Returns whether the application was idle, and needs a
@@ -442,7 +471,7 @@ impl Memory {
         if was_idle {
             self.decide_now();
         }
-        was_idle
+        self.tell_slots(Self::wake) || was_idle
     }
 
     /// Whether the application has a copy at one of these nodes.
@@ -456,6 +485,9 @@ impl Memory {
         self.backoff.refusals.retain(|target, _| is_other(target));
         self.backoff.refused.retain(|target, _| is_other(target));
         self.backoff.failures.retain(|target, _| is_other(target));
+        for crew in self.slots.values_mut() {
+            crew.memory.forget(sites);
+        }
     }
 }
 
@@ -473,10 +505,10 @@ mod tests {
         play.pass(1000);
         play.settle();
         assert_eq!(play.asked.len(), 1, "it said no a second ago");
-        assert!(play.memory.ask_again(|at| at.node == node(2)));
+        assert!(play.memory.ask_again(&|at| at.node == node(2)));
         play.settle();
         assert_eq!(play.asked.len(), 1, "another one has more room");
-        assert!(play.memory.ask_again(|at| at.node == node(1)));
+        assert!(play.memory.ask_again(&|at| at.node == node(1)));
         play.settle();
         assert_eq!(play.asked.len(), 2, "it may still say no");
         // The request did not end the wait.
@@ -488,7 +520,7 @@ mod tests {
         play.pass(1);
         play.settle();
         assert_eq!(play.copies(), "site1:active");
-        assert!(!play.memory.ask_again(|_| true), "it waits for nothing");
+        assert!(!play.memory.ask_again(&|_| true), "it waits for nothing");
     }
 
     #[test]
@@ -553,7 +585,7 @@ mod tests {
         play.settle();
         let refused = play.memory.backoff.refusals.clone();
         assert_eq!(refused.len(), 1);
-        play.memory.ask_again(|_| true);
+        play.memory.ask_again(&|_| true);
         assert_eq!(play.memory.backoff.refusals, refused);
     }
 

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use krake_model::Steady;
-use krake_model::application::CONTAINER_TROUBLE;
 use krake_model::application::{CopyRole, FailoverMode, MigrationStrategy};
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport};
 use krake_model::decision::Target;
 
-use crate::classify::{State, classify, takes_back};
+use crate::classify::{State, classify, has_died, takes_back};
 use crate::phase::{Phase, assign_role, set_role};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
@@ -289,10 +288,7 @@ impl Move<'_> {
         let state = self.state(&new.target);
         let report = self.memory.copies.current(app, &new.target);
         let message = report.and_then(|report| report.message.clone());
-        let has_died = report.is_some_and(|report| report.ready == 0)
-            || message
-                .as_ref()
-                .is_some_and(|message| message.contains(CONTAINER_TROUBLE));
+        let has_died = report.is_some_and(has_died);
         let start = self.memory.copies.start_of(new, self.next.generation, now);
         let timeout = app.policy.ready_timeout;
         let is_late = now - start.at > timeout;

@@ -9,7 +9,6 @@ use krake_model::assignment::ReportedState;
 use krake_model::decision::{Filter, Rejection, Target, Trigger};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
-use krake_placement::near::set_latency;
 use krake_placement::spec::ResolvedPolicy;
 use krake_workload::jobs::runs_once;
 use krake_workload::needs::Needs;
@@ -21,7 +20,7 @@ use crate::migration::moved;
 use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
-use crate::{Memory, Step, StoredApp, affinity, leases, revisions};
+use crate::{Memory, Step, StoredApp, affinity, leases, revisions, wishes};
 
 /// Whether a site counts as lost for an application. The site where it runs (`is_current`) counts
 /// as lost only if the application does not wait for its site.
@@ -194,8 +193,7 @@ fn sites_for(
         site
     };
     let mut sites: Vec<SiteState> = world.sites().iter().map(complete).collect();
-    let near = &app.policy.near;
-    set_latency(&mut sites, near, world.geography(), world.definitions());
+    wishes::judge(app, world, &mut sites);
     sites
 }
 
@@ -271,6 +269,7 @@ pub(crate) fn problem_for(
         now: world.now(),
         better_since,
     };
+    wishes::obey(app, &mut problem);
     affinity::restrict(app, memory, &mut problem);
     problem
 }

@@ -17,7 +17,7 @@ use crate::restart::liveness_of;
 use crate::restored::recall;
 use crate::running::{needs_decision, plan_running};
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, exchange, leases, revisions};
+use crate::{Memory, StoredApp, exchange, leases, revisions, variant};
 
 /// How often an application with a copy at a suspect site is checked.
 const SUSPECT_CHECK_MS: i64 = 500;
@@ -48,13 +48,25 @@ pub enum Step {
 /// Decides the next step for an application.
 pub fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
     let app = &*app.with_found_data(memory);
-    memory.refresh(app, world.steady());
-    let due = note_silence(app, memory, world).min(leases::note_ends(app, memory, world));
-    match step(app, memory, world) {
-        Step::Wait(until) => Step::Wait(until.min(next_verdict(app, world)).min(due)),
+    // The application may have had several sites.
+    memory.slots.clear();
+    let step = match variant::change(app, memory, world) {
+        // The reports are about the old variant, and must not count for the new one.
+        Some(next) => Step::Assign(Box::new(next), None),
+        None => {
+            memory.refresh(app, world.steady());
+            let due = note_silence(app, memory, world).min(leases::note_ends(app, memory, world));
+            match step(app, memory, world) {
+                Step::Wait(until) => Step::Wait(until.min(next_verdict(app, world)).min(due)),
+                step => step,
+            }
+        }
+    };
+    match step {
         Step::Assign(mut next, decision) => {
             leases::set_terms(app, &mut next);
             revisions::pass_on(app, memory, &mut next);
+            variant::set(app, world, &mut next);
             Step::Assign(next, decision)
         }
         step => step,
@@ -63,7 +75,7 @@ pub fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
 
 /// When to check the silent sites of its copies again. Whether a site is lost follows from time and
 /// from what other members report, so no event at this node triggers the check.
-fn next_verdict(app: &StoredApp, world: &dyn World) -> Steady {
+pub(crate) fn next_verdict(app: &StoredApp, world: &dyn World) -> Steady {
     let waits =
         app.copies()
             .filter_map(|copy| match liveness_of(&app.policy, world, &copy.target) {
@@ -130,7 +142,7 @@ fn plan_first_site(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> S
 }
 
 /// Whether a copy may be running at a site that this node does not hear.
-fn runs_unseen(app: &StoredApp, world: &dyn World) -> bool {
+pub(crate) fn runs_unseen(app: &StoredApp, world: &dyn World) -> bool {
     let mut running = app.copies().filter(|copy| copy.role != CopyRole::Deleting);
     running.any(|copy| {
         let node = &copy.target.node;

@@ -1,39 +1,46 @@
 //! Copies that a restored catalog does not know, because they were assigned after the backup.
 
-use krake_model::NodeId;
 use krake_model::application::CopyRole;
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport, ReportedState};
 use krake_model::decision::Target;
+use krake_model::{Epoch, NodeId};
 
 use crate::classify::is_up;
 use crate::phase::set_role;
 use crate::world::World;
 use crate::{Memory, StoredApp};
 
-/// Adds a reported copy that the restored catalog does not know. It had replaced the copies that
-/// the catalog names, and replaces them again, unless the application has been up at one of them
-/// since the restore.
-pub(crate) fn recall(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Assigned> {
-    let assign = app.assign.as_ref();
-    let incarnation = assign.map_or(u32::MAX, |(_, epoch)| epoch.incarnation);
-    let is_named = |node: &NodeId| {
-        let mut copies = app.assign.iter().flat_map(|(assign, _)| &assign.copies);
-        copies.any(|copy| copy.target.node == *node)
-    };
+/// The newest copy that is reported as running from before a restore, at a node that no assignment
+/// names. `epoch` is that of any assignment of the application.
+pub(crate) fn forgotten<'a>(
+    app: &StoredApp,
+    epoch: Option<Epoch>,
+    is_named: impl Fn(NodeId) -> bool,
+    memory: &'a Memory,
+    world: &dyn World,
+) -> Option<(&'a CopyReport, Target)> {
+    let incarnation = epoch.map_or(u32::MAX, |epoch| epoch.incarnation);
     let is_forgotten = |report: &&CopyReport| {
         let runs = matches!(
             report.state,
             ReportedState::Progressing | ReportedState::Ready | ReportedState::Degraded
         );
         let is_older = report.uid == app.uid && report.epoch.incarnation < incarnation;
-        is_older && runs && !is_named(&report.node)
+        is_older && runs && !is_named(report.node)
     };
     let reports = memory.copies.reports.iter().filter(is_forgotten);
     let found = reports.max_by_key(|report| report.epoch)?;
     let is_there = |target: &&Target| target.node == found.node && target.backend == found.backend;
     let mut targets = world.sites().iter().map(|site| &site.target);
-    let target = targets.find(is_there)?.clone();
+    Some((found, targets.find(is_there)?.clone()))
+}
 
+/// Adds a reported copy that the restored catalog does not know. It had replaced the copies that
+/// the catalog names, and replaces them again, unless the application has been up at one of them
+/// since the restore.
+pub(crate) fn recall(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Assigned> {
+    let is_named = |node: NodeId| app.copies().any(|copy| copy.target.node == node);
+    let (found, target) = forgotten(app, app.epoch(), is_named, memory, world)?;
     let mut next = app.next_assignment();
     let active = next.copy(CopyRole::Active);
     let reported = active.and_then(|copy| memory.copies.newest(app, &copy.target));

@@ -125,7 +125,9 @@ fn give_up(
     memory: &mut Memory,
     world: &dyn World,
 ) -> Option<Step> {
-    if memory.backoff.refusals.contains_key(target) {
+    // A revision that fails in a rollout says nothing about the site.
+    let is_trial = app.order.as_ref().is_some_and(|order| order.is_trial);
+    if is_trial || memory.backoff.refusals.contains_key(target) {
         return None;
     }
     let message = memory

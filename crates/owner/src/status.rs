@@ -21,14 +21,14 @@ use crate::migration::{Handover, handover};
 use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, revisions};
+use crate::{Memory, StoredApp, revisions, wishes};
 
 /// The message of a copy whose site would count as lost without the announcement of its node.
 const RESTARTING: &str = "its node is restarting, and has up to 2 minutes to come back";
 /// The reason of `Ready` and `Synced` while an earlier revision runs instead of the newest one.
 pub const ROLLED_BACK: &str = "RolledBack";
 /// The reason of `Ready` when all jobs of an application have ended.
-const ENDED: &str = "Completed";
+pub(crate) const ENDED: &str = "Completed";
 /// The reason of `Ready` while the copies run an older spec.
 const NOT_APPLIED: &str = "NotApplied";
 /// The state of a copy at a lost site.
@@ -43,7 +43,7 @@ const MIGRATES: &str = "spec.migration.enabled: true";
 const FAILS_OVER: &str = "spec.failover.mode: prompt";
 
 /// The condition of an application that left the data of its volumes behind.
-const VOLUMES: &str = "VolumesKept";
+pub(crate) const VOLUMES: &str = "VolumesKept";
 
 /// The inputs of a status.
 #[derive(Clone, Copy)]
@@ -145,11 +145,7 @@ fn conditions(
     copies: &[CopyStatus],
     world: &dyn World,
 ) -> (AppPhase, Vec<Condition>) {
-    let Inputs {
-        app,
-        memory,
-        before,
-    } = inputs;
+    let Inputs { app, memory, .. } = inputs;
     let now = world.now();
     let (phase, mut message) = phase(app, memory, copies);
     let placed = app.active();
@@ -180,19 +176,7 @@ fn conditions(
     }) && is_newest
         && rolled_back.is_none();
     let condition = |kind: &str, holds: bool, reason: String, message: String| {
-        let status = if holds { "True" } else { "False" };
-        let old = before.conditions.iter().find(|c| c.kind == kind);
-        Condition {
-            kind: kind.to_owned(),
-            status: status.to_owned(),
-            reason,
-            message,
-            last_transition_time: old.filter(|c| c.status == status).map_or_else(
-                || now.to_seconds_string(),
-                |c| c.last_transition_time.clone(),
-            ),
-            observed_generation: Some(app.generation),
-        }
+        condition(app, now, kind, (holds, &reason, message))
     };
     let placed_text = match (&placed, &memory.search.unplaceable) {
         (Some(copy), _) => format!("runs at {}", copy.target),
@@ -233,7 +217,11 @@ fn conditions(
         },
     ];
     conditions.extend(volumes(inputs, placed, condition));
-    conditions.extend(traffic(inputs, condition));
+    if app.order.is_none() {
+        conditions.extend(traffic(app, now));
+        let placed = Vec::from_iter(placed.map(|copy| copy.target.clone()));
+        conditions.extend(wishes_met(app, app, memory, world, (&placed, 1)));
+    }
     // An application that has ended runs nowhere, so no constraint applies.
     if !has_ended {
         conditions.extend(policy(inputs, placed, condition));
@@ -241,13 +229,32 @@ fn conditions(
     (phase, conditions)
 }
 
+/// A condition of an application. It keeps its time while its status stays.
+pub(crate) fn condition(
+    app: &StoredApp,
+    now: Timestamp,
+    kind: &str,
+    (holds, reason, message): (bool, &str, String),
+) -> Condition {
+    let status = if holds { "True" } else { "False" };
+    let old = app.status.conditions.iter().find(|c| c.kind == kind);
+    Condition {
+        kind: kind.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message,
+        last_transition_time: old.filter(|c| c.status == status).map_or_else(
+            || now.to_seconds_string(),
+            |c| c.last_transition_time.clone(),
+        ),
+        observed_generation: Some(app.generation),
+    }
+}
+
 /// The conditions about traffic. A node that has just started keeps the last ones.
-fn traffic(
-    inputs: Inputs<'_>,
-    condition: impl Fn(&str, bool, String, String) -> Condition,
-) -> Vec<Condition> {
-    let Some(reach) = &inputs.app.reach else {
-        let said = inputs.before.conditions.iter();
+pub(crate) fn traffic(app: &StoredApp, now: Timestamp) -> Vec<Condition> {
+    let Some(reach) = &app.reach else {
+        let said = app.status.conditions.iter();
         return said
             .filter(|said| Finding::KINDS.contains(&&*said.kind))
             .cloned()
@@ -257,13 +264,37 @@ fn traffic(
     findings
         .map(|one| {
             condition(
+                app,
+                now,
                 one.kind,
-                one.holds,
-                one.reason.to_owned(),
-                one.message.clone(),
+                (one.holds, one.reason, one.message.clone()),
             )
         })
         .collect()
+}
+
+/// The condition whether the wishes are met at these sites. `next` stands for one more copy.
+pub(crate) fn wishes_met(
+    app: &StoredApp,
+    next: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    placed: (&[Target], usize),
+) -> Option<Condition> {
+    let several = app.policy.several.as_deref()?;
+    if !wishes::has_wishes(several) || app.deleting || (placed.0.is_empty() && !several.is_many()) {
+        return None;
+    }
+    let unmet = wishes::unmet(next, memory, world, placed);
+    let said = match unmet.is_empty() {
+        true => (
+            true,
+            "WishesMet",
+            "all wishes about its sites are met".to_owned(),
+        ),
+        false => (false, "WishesBroken", unmet.join("; ")),
+    };
+    Some(condition(app, world.now(), "WishesMet", said))
 }
 
 /// The condition whether the constraints hold where the application runs. It has no measured
@@ -390,6 +421,7 @@ fn waiting(app: &StoredApp) -> String {
         return format!("; the application waits for it: {why}");
     }
     match app.policy.failover_mode {
+        _ if app.order.as_ref().is_some_and(|order| order.is_pinned) => return String::new(),
         FailoverMode::Prompt => return String::new(),
         FailoverMode::Exclusive => {
             return "; another copy starts only when this one has certainly stopped".to_owned();

@@ -280,7 +280,13 @@ impl Play {
                     self.held.push(target.site.clone());
                     if self.refusing.contains(&target.node) {
                         let (reason, now) = (self.refusal.to_owned(), self.world.now);
-                        self.memory.not_held(&self.app, target, reason, now);
+                        self.memory.not_held(
+                            self.app.assigned().unwrap(),
+                            self.app.generation,
+                            target,
+                            reason,
+                            now,
+                        );
                     }
                 }
                 Step::Assign(next, decision) => {

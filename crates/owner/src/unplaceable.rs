@@ -150,7 +150,7 @@ mod tests {
         play.world.lost.clear();
         play.settle();
         assert_eq!(play.copies(), "");
-        play.memory.ask_again(|_| false);
+        play.memory.ask_again(&|_| false);
         play.settle();
         assert_eq!(play.copies(), "site1:active");
     }
@@ -177,14 +177,14 @@ mod tests {
             assert_eq!(wait(&mut play), expected);
             play.world.lost.insert(node(1));
             assert_eq!(wait(&mut play), expected);
-            assert_eq!(play.memory.ask_again(|_| true), !is_excluded);
+            assert_eq!(play.memory.ask_again(&|_| true), !is_excluded);
         }
         // A site is shown as away, which has to be corrected when it is back.
         let mut play = Play::new(&[30.0]);
         play.world.sites[0].cordoned = true;
         play.world.lost.insert(node(1));
         assert_eq!(wait(&mut play), 1000);
-        assert!(play.memory.ask_again(|_| true));
+        assert!(play.memory.ask_again(&|_| true));
         play.world.lost.clear();
         assert_eq!(wait(&mut play), 300_000);
         // A changed spec is decided at once.

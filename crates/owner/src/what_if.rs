@@ -3,7 +3,7 @@
 //! Applications are decided one after the other, and each move takes the room that it needs. Sites
 //! are not asked, and applications do not exchange places.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use krake_placement::definitions::{Definitions, LOAD};
 use krake_placement::near::Geography;
 
 use crate::placement::problem_for;
+use crate::slots::{Slots, preview};
 use crate::status::has_completed;
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp, affinity};
@@ -99,10 +100,15 @@ impl<'a> Supposed<'a> {
         Ok(())
     }
 
+    /// Whether the site of a backend is supposed to fail.
+    pub fn has_failed(&self, target: &Target) -> bool {
+        self.failed.contains(&target.node)
+    }
+
     /// Whether an application runs at a site that is supposed to fail. Those move first.
-    pub fn is_hit(&self, app: &StoredApp) -> bool {
+    pub(crate) fn is_hit(&self, app: &StoredApp) -> bool {
         app.active()
-            .is_some_and(|copy| self.failed.contains(&copy.target.node))
+            .is_some_and(|copy| self.has_failed(&copy.target))
     }
 
     /// Decides about an application as its owner would, once the change has lasted long enough.
@@ -120,15 +126,66 @@ impl<'a> Supposed<'a> {
         }
         let mut decision = decide(&problem).record;
         affinity::explain(app, &mut decision);
-        match decision.chosen {
+        self.fate(
+            current,
+            is_hit,
+            decision.chosen,
+            decision.reason,
+            &problem.needs.resources,
+        )
+    }
+
+    /// Decides about the slots of an application at several sites. Returns where each runs now,
+    /// what it needs, and what becomes of it.
+    pub fn decide_slots(
+        &mut self,
+        app: &StoredApp,
+        slots: &Slots,
+    ) -> Vec<(Option<Target>, Resources, Fate)> {
+        if app.deleting || has_completed(&app.status) {
+            return Vec::new();
+        }
+        let preview = preview(app, slots, self, &BTreeMap::new());
+        let mut fates = Vec::new();
+        for decision in preview.decisions {
+            let current = decision.previous;
+            let is_hit = current
+                .as_ref()
+                .is_some_and(|at| self.failed.contains(&at.node));
+            let fate = self.fate(
+                current.as_ref(),
+                is_hit,
+                decision.chosen,
+                decision.reason,
+                &decision.needs,
+            );
+            fates.push((current, decision.needs, fate));
+        }
+        let retired = preview.retired.into_iter().map(|target| {
+            let why = "the application would give up this site".to_owned();
+            (Some(target), Resources::ZERO, Fate::Stops(why))
+        });
+        fates.extend(retired);
+        fates
+    }
+
+    fn fate(
+        &mut self,
+        current: Option<&Target>,
+        is_hit: bool,
+        chosen: Option<Target>,
+        reason: String,
+        needs: &Resources,
+    ) -> Fate {
+        match chosen {
             Some(chosen) if Some(&chosen) != current => {
-                self.shift(current, &chosen, &problem.needs.resources);
-                Fate::Moves(chosen, decision.reason)
+                self.shift(current, &chosen, needs);
+                Fate::Moves(chosen, reason)
             }
             Some(chosen) if is_hit => Fate::Stops(format!(
                 "it waits for {chosen}, because it has data there or does not fail over"
             )),
-            None if is_hit => Fate::Stops(decision.reason),
+            None if is_hit => Fate::Stops(reason),
             _ => Fate::Stays,
         }
     }
@@ -153,7 +210,7 @@ impl<'a> Supposed<'a> {
 }
 
 /// What the owner would remember of the active copy, as far as the status shows it.
-fn remembered(app: &StoredApp) -> Memory {
+pub(crate) fn remembered(app: &StoredApp) -> Memory {
     let mut memory = Memory::default();
     let mut copies = app.status.copies.iter();
     let shown = copies.find(|copy| copy.role == CopyRole::Active && copy.state == CopyState::Ready);

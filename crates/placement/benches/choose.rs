@@ -77,6 +77,7 @@ fn site(index: u64) -> SiteState {
         lost: false,
         report_age: Some(Duration::from_secs(1)),
         refusals: Vec::new(),
+        wishes: Vec::new(),
     }
 }
 
@@ -119,6 +120,7 @@ fn problem(sites: u64) -> Problem {
             overlap: Duration::ZERO,
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
+            several: None,
             gateway: Default::default(),
         },
         sites: (0..sites).map(site).collect(),

@@ -50,14 +50,14 @@ pub fn appraise(problem: &Problem) -> Vec<Appraisal<'_>> {
 }
 
 /// The best site: `decide` places a new application there. It is the first home that fits, or else
-/// the site with the highest score.
+/// the site with the fewest broken wishes and the highest score.
 ///
 /// If it is the site where the application runs, `decide` keeps the application there, and need not
 /// be called. Sites are filtered only if they would be the best so far, because a filter costs
 /// more than a score.
 pub fn best_site(problem: &Problem) -> Option<&SiteState> {
     let scale = Scale::new(problem);
-    let mut best: Option<(u32, f64, &SiteState)> = None;
+    let mut best: Option<((u32, usize), f64, &SiteState)> = None;
     for site in &problem.sites {
         let metrics = scale.metrics(problem, site);
         let sum = scale.sum(&metrics);
@@ -67,7 +67,7 @@ pub fn best_site(problem: &Problem) -> Option<&SiteState> {
             0.0
         };
         let score = scale.mean(sum) + bonus;
-        let home = rank(home(problem, site));
+        let home = (rank(home(problem, site)), site.wishes.len());
         let wins = best.is_none_or(|(lowest, highest, other)| {
             let order = lowest.cmp(&home).then(score.total_cmp(&highest));
             let order = order.then_with(|| tie(problem, site).cmp(&tie(problem, other)));
@@ -80,6 +80,13 @@ pub fn best_site(problem: &Problem) -> Option<&SiteState> {
         }
     }
     best.map(|(_, _, site)| site)
+}
+
+/// Whether nothing speaks against the site where the application runs.
+pub fn may_stay(problem: &Problem) -> bool {
+    let is_current = |site: &&SiteState| problem.current.as_ref() == Some(&site.target);
+    let own = problem.sites.iter().find(is_current);
+    own.is_some_and(|own| entry(problem, own, &own.own_metrics()) == Entry::Open)
 }
 
 fn entry(problem: &Problem, site: &SiteState, metrics: &BTreeMap<String, f64>) -> Entry {

@@ -17,14 +17,16 @@ use krake_model::ids::AppUid;
 use krake_model::report::TOO_OLD;
 use krake_model::report::{Price, REACH, Reading, RoomReport};
 use krake_model::resources::Resources;
+use krake_model::several::Strict;
 use krake_model::time::Timestamp;
 
-use self::preference::{continues, explain, explain_move, is_drawn, rank};
+use self::preference::{by_wishes, continues, explain, explain_move, is_drawn, mended, rank};
 use crate::constraint::Constraint;
 use crate::definitions::{Definitions, LOAD};
 use crate::expose::Gateway;
 use crate::price::{cost, weight};
 use crate::spec::ResolvedPolicy;
+use crate::wishes::Wish;
 pub use krake_workload::jobs::JOB;
 use krake_workload::machines::IMAGE_PREFIX;
 use krake_workload::needs::Needs;
@@ -78,6 +80,8 @@ pub struct SiteState {
     pub report_age: Option<Duration>,
     /// Why the site recently refused this application or failed to run it.
     pub refusals: Vec<String>,
+    /// The wishes that this application would break at the site.
+    pub wishes: Vec<Wish>,
 }
 
 impl SiteState {
@@ -105,6 +109,7 @@ impl SiteState {
             lost: false,
             report_age: None,
             refusals: Vec::new(),
+            wishes: Vec::new(),
         }
     }
 
@@ -196,7 +201,8 @@ pub(crate) struct Judged<'a> {
 /// [`ScoreStrategy::Krake`], the stickiness counts as one more metric instead. Ties are broken by a
 /// rendezvous hash of application and node (Thaler and Ravishankar 1998).
 ///
-/// Sites that the policy calls home come before all others, whatever their scores.
+/// Sites that the policy calls home come before all others, whatever their scores. Sites that
+/// break fewer wishes come next.
 pub fn decide(problem: &Problem) -> Decision {
     let mut judged: Vec<Judged<'_>> = problem
         .sites
@@ -225,8 +231,14 @@ pub fn decide(problem: &Problem) -> Decision {
 pub(crate) fn order(a: &Judged<'_>, b: &Judged<'_>) -> Ordering {
     let score = |j: &Judged<'_>| j.candidate.score.unwrap_or(f64::NEG_INFINITY);
     let home = |j: &Judged<'_>| rank(j.candidate.home.filter(|_| j.candidate.score.is_some()));
+    let wishes = |j: &Judged<'_>| {
+        j.candidate
+            .score
+            .map_or(usize::MAX, |_| j.site.wishes.len())
+    };
     home(a)
         .cmp(&home(b))
+        .then_with(|| wishes(a).cmp(&wishes(b)))
         .then_with(|| score(b).total_cmp(&score(a)))
         .then_with(|| match (a.candidate.score, b.candidate.score) {
             (None, None) => Ordering::Equal,
@@ -379,7 +391,9 @@ pub(crate) fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
         score: suitable.then_some(mean + stickiness),
         stickiness,
         home: preference::home(problem, site),
-        wishes: Vec::new(),
+        wishes: (site.wishes.iter().filter(|wish| !wish.is_strict))
+            .map(|wish| wish.message.clone())
+            .collect(),
         room_price: is_only_full.then(price).flatten(),
         terms,
         warnings: site
@@ -474,6 +488,9 @@ pub(crate) fn filter(
         |constraint: &&Constraint| matches!(constraint, Constraint::Unsupported(_));
     for constraint in problem.policy.require.iter().filter(is_unsupported) {
         reject(Filter::Label, &|| constraint.to_string());
+    }
+    for wish in site.wishes.iter().filter(|wish| wish.is_strict) {
+        reject(Filter::Label, &|| wish.message.clone());
     }
     if let Some(why) = &site.unhealthy {
         reject(Filter::Lost, &|| {
@@ -707,7 +724,10 @@ fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
             ),
             _ => format!("{current} stays: no other site fits"),
         };
-        return stay(explain(problem, judged, reason), None);
+        return stay(
+            explain(problem, judged, by_wishes(judged).unwrap_or(reason)),
+            None,
+        );
     }
     if let Some(reason) = held_by_data(problem, current, own) {
         return stay(reason, None);
@@ -803,13 +823,17 @@ fn timed(
         .iter()
         .flat_map(|own| &own.candidate.rejections)
         .collect();
-    let hard = own.is_some_and(|own| own.site.runs_nothing || is_driven_out(problem, own));
-    let why = match broken.first() {
-        Some(rejection) => format!("{current}: {}", rejection.message),
-        None if is_drawn(best, own) => {
+    let mended = mended(best, own);
+    // An application follows its neighbour at once, because that one has waited already.
+    let hard = own.is_some_and(|own| own.site.runs_nothing || is_driven_out(problem, own))
+        || mended.is_some_and(|wish| wish.key == Strict::With);
+    let why = match (broken.first(), mended) {
+        (Some(rejection), _) => format!("{current}: {}", rejection.message),
+        _ if is_drawn(best, own) => {
             format!("{} is home and has been able to take it", best.site.target)
         }
-        None => format!(
+        (None, Some(wish)) => format!("{current} breaks a wish: {}", wish.message),
+        (None, None) => format!(
             "{} is better than {current} by more than the stickiness {}",
             best.site.target,
             stickiness_text(problem, own)
@@ -856,11 +880,13 @@ fn stickiness_text(problem: &Problem, own: Option<&Judged<'_>>) -> String {
 ///
 /// If the load matters, the time is up to twice as long, and differs between applications.
 /// Otherwise all applications that see the same emptier site would move there at once, and later
-/// back.
+/// back. The same holds for two applications that wish to be apart.
 fn hold(problem: &Problem, own: Option<&Judged<'_>>) -> u64 {
     let hold = problem.policy.hold_for.as_millis() as u64;
     let is_for_load = |own: &&Judged<'_>| match own.candidate.score {
-        Some(_) => weighs_load(problem),
+        Some(_) => {
+            weighs_load(problem) || own.site.wishes.iter().any(|wish| wish.key == Strict::Apart)
+        }
         // No site metric but the load lets the application wait here; all others make it leave at
         // once.
         None => {
@@ -881,6 +907,9 @@ fn first_rejection(judged: &Judged<'_>) -> String {
 }
 
 fn best_of(judged: &[Judged<'_>]) -> String {
+    if let Some(reason) = by_wishes(judged) {
+        return reason;
+    }
     let suitable: Vec<(&Judged<'_>, f64)> = judged
         .iter()
         .filter_map(|j| Some((j, j.candidate.score?)))

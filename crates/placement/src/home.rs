@@ -57,6 +57,11 @@ impl Home {
         }
     }
 
+    /// Whether this site is meant.
+    pub fn means(&self, site: &crate::decide::SiteState) -> bool {
+        self.is_at(&site.target.site, &site.labels)
+    }
+
     /// Whether a site with this name and these labels is meant.
     pub fn is_at(&self, site: &str, labels: &BTreeMap<String, String>) -> bool {
         match self {
@@ -67,7 +72,7 @@ impl Home {
 }
 
 /// Whether a site can have this name: a DNS-1123 label.
-fn is_site_name(name: &str) -> bool {
+pub(crate) fn is_site_name(name: &str) -> bool {
     let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     (1..=63).contains(&name.len())
         && name.bytes().all(inner)

@@ -12,6 +12,9 @@
 //! [`constraint`] has the grammar of `spec.placement.require`, and [`home`] that of
 //! `spec.placement.home`. [`near`] is about the latency from where users are.
 //!
+//! [`several`] reads the keys for several sites, [`wishes`] judges sites by them, and [`shares`]
+//! divides pods between sites.
+//!
 //! [`definitions`] says what each metric means, and computes derived metrics with [`expression`].
 //!
 //! Four more modules make the federation as a whole better than its single decisions:
@@ -33,6 +36,9 @@ pub mod home;
 pub mod near;
 pub mod pace;
 pub mod price;
+pub mod several;
+pub mod shares;
 pub mod spec;
 pub mod swap;
 pub mod trade;
+pub mod wishes;

@@ -13,6 +13,7 @@ use krake_model::report::Reading;
 
 use crate::decide::SiteState;
 use crate::definitions::Definitions;
+use crate::wishes::Company;
 
 /// The metric that these places change.
 const LATENCY: &str = "latency";
@@ -190,9 +191,12 @@ fn estimated(distance: f64) -> Latency {
 
 /// Sets the latency of all sites to the time from the place that is farthest from each. A site for
 /// which one of the times is unknown has no latency.
+///
+/// With several sites, each place counts its nearest copy. While other slots still look for a site,
+/// their share of the farthest places is left to them.
 pub fn set_latency(
     sites: &mut [SiteState],
-    near: &[Place],
+    (near, company): (&[Place], &Company),
     geography: &Geography,
     definitions: &Definitions,
 ) {
@@ -203,19 +207,31 @@ pub fn set_latency(
         .iter()
         .map(|site| (site.target.site.clone(), site.target.node))
         .collect();
+    let between = |place: &Place, node: NodeId| match place {
+        Place::Site(name) => geography.between(*names.get(name)?, node),
+        Place::Point(_, position) => geography.of_place(*position, node),
+    };
+    let order = |one: &Latency, other: &Latency| one.millis.total_cmp(&other.millis);
+    let served = |place: &Place| {
+        let copies = company.placed.iter();
+        copies
+            .filter_map(|copy| between(place, copy.node))
+            .min_by(order)
+    };
+    let served: Vec<Option<Latency>> = near.iter().map(served).collect();
+    let decided = company.placed.len() + 1;
+    let counted = (near.len() * decided / (decided + company.searching)).max(1);
     for site in sites {
         let node = site.target.node;
-        let from = |place: &Place| {
-            let latency = match place {
-                Place::Site(name) => geography.between(*names.get(name)?, node),
-                Place::Point(_, position) => geography.of_place(*position, node),
-            };
-            Some((latency?, place.to_string()))
+        let from = |(place, served): (&Place, &Option<Latency>)| {
+            let own = between(place, node)?;
+            let nearest = served.filter(|served| served.millis < own.millis);
+            Some((nearest.unwrap_or(own), place.to_string()))
         };
-        let all: Option<Vec<(Latency, String)>> = near.iter().map(from).collect();
-        let farthest = all.and_then(|all| {
-            let all = all.into_iter();
-            all.max_by(|one, other| one.0.millis.total_cmp(&other.0.millis))
+        let all: Option<Vec<(Latency, String)>> = near.iter().zip(&served).map(from).collect();
+        let farthest = all.and_then(|mut all| {
+            all.sort_by(|one, other| order(&one.0, &other.0));
+            all.into_iter().nth(counted - 1)
         });
         site.old_metrics.remove(LATENCY);
         let readings = Arc::make_mut(&mut site.readings);
@@ -319,7 +335,12 @@ mod tests {
         let latencies = |near: &[&str]| {
             let mut sites = problem(&[(1.0, 0); 3]).sites;
             let near: Vec<Place> = near.iter().map(|one| Place::parse(one).unwrap()).collect();
-            set_latency(&mut sites, &near, &geography, &definitions);
+            set_latency(
+                &mut sites,
+                (&near, &Company::default()),
+                &geography,
+                &definitions,
+            );
             [LATENCY, "twice"].map(|name| sites[0].metrics.get(name).copied())
         };
         assert_eq!(latencies(&["site/site2"]), [Some(21.0), Some(42.0)]);

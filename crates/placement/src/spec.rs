@@ -1,6 +1,7 @@
 //! Checks an application's spec and fills in defaults.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use krake_model::application::{
@@ -14,6 +15,7 @@ use crate::definitions::Definitions;
 use crate::expose::{self, Gateway};
 use crate::home::Home;
 use crate::near::Place;
+use crate::several::Several;
 use krake_workload::machines;
 use krake_workload::needs::{self, Needs};
 
@@ -88,6 +90,8 @@ pub struct ResolvedPolicy {
     pub failover_mode: FailoverMode,
     /// The gateway that its backend must have.
     pub gateway: Gateway,
+    /// Its keys for several sites, neighbours and overrides, if it has any.
+    pub several: Option<Arc<Several>>,
 }
 
 /// One error in a spec.
@@ -220,27 +224,8 @@ pub fn resolve(
     let reschedule = placement.reschedule.clone().unwrap_or_default();
     let migration = spec.migration.clone().unwrap_or_default();
     let failover = spec.failover.clone().unwrap_or_default();
-    let mut require = Vec::new();
-    if placement.require.len() > REQUIRE_MAX {
-        check.error(
-            "spec.placement.require",
-            format!(
-                "an application has at most {REQUIRE_MAX} constraints, not {}; write `LABEL in (X, Y)` for several values of one label",
-                placement.require.len()
-            ),
-        );
-    }
-    for (index, text) in placement.require.iter().take(REQUIRE_MAX).enumerate() {
-        match constraint::parse(text, definitions) {
-            Ok(constraint) => require.push(constraint),
-            Err(error) => check.error(
-                format!("spec.placement.require[{index}]"),
-                error.to_string(),
-            ),
-        }
-    }
-    let policy = ResolvedPolicy {
-        require,
+    let mut policy = ResolvedPolicy {
+        require: check.require(&placement.require, definitions),
         home: check.home(&placement.home, definitions),
         near: check.near(&placement.near),
         pin: placement.pin.map(Box::new),
@@ -297,7 +282,11 @@ pub fn resolve(
         ),
         failover_mode: failover_mode(spec, &needs),
         gateway: expose::needed(spec),
+        several: None,
     };
+    policy.several = check
+        .several(spec, definitions, policy.overlap)
+        .map(Arc::new);
     check.errors.extend(expose::entrances(spec).1);
     (policy, needs, shortened(check.errors))
 }
@@ -335,8 +324,8 @@ fn is_object_name(group: &str, name: &str) -> bool {
     })
 }
 
-struct Check {
-    errors: Vec<FieldError>,
+pub(crate) struct Check {
+    pub(crate) errors: Vec<FieldError>,
 }
 
 const fn kind_of_value(value: &Value) -> &'static str {
@@ -392,14 +381,14 @@ pub(crate) fn check_weights(
 }
 
 impl Check {
-    fn error(&mut self, path: impl Into<String>, message: impl Into<String>) {
+    pub(crate) fn error(&mut self, path: impl Into<String>, message: impl Into<String>) {
         self.errors.push(FieldError {
             path: path.into(),
             message: message.into(),
         });
     }
 
-    fn duration(
+    pub(crate) fn duration(
         &mut self,
         path: &str,
         text: Option<String>,
@@ -493,6 +482,25 @@ impl Check {
                 ));
             }
         }
+    }
+
+    fn require(&mut self, texts: &[String], definitions: &Definitions) -> Vec<Constraint> {
+        let path = "spec.placement.require";
+        if texts.len() > REQUIRE_MAX {
+            let message = format!(
+                "an application has at most {REQUIRE_MAX} constraints, not {}; write `LABEL in (X, Y)` for several values of one label",
+                texts.len()
+            );
+            self.error(path, message);
+        }
+        let mut require = Vec::new();
+        for (index, text) in texts.iter().take(REQUIRE_MAX).enumerate() {
+            match constraint::parse(text, definitions) {
+                Ok(constraint) => require.push(constraint),
+                Err(error) => self.error(format!("{path}[{index}]"), error.to_string()),
+            }
+        }
+        require
     }
 
     fn home(

@@ -8,11 +8,13 @@ pub mod jobs;
 pub mod machines;
 pub mod needs;
 pub mod outline;
+pub mod patch;
 pub mod pods;
 pub mod requests;
 pub mod scalers;
 pub mod secrets;
 pub mod services;
+pub mod variant;
 
 use serde_json::Value;
 

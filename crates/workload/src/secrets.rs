@@ -13,8 +13,13 @@ const OF_MACHINES: [&str; 3] = ["userData", "template", "parameters"];
 
 fn is_secret(manifest: &Value) -> bool {
     let is_set = |field: &&str| !manifest["spec"][field].is_null();
+    // A patch need not name its `apiVersion`.
+    let is_patch = manifest["apiVersion"].is_null()
+        && [MACHINE, STACK]
+            .iter()
+            .any(|kind| manifest["kind"] == *kind);
     manifest["kind"] == "Secret"
-        || (is_machine(manifest) && OF_MACHINES.iter().any(is_set))
+        || ((is_machine(manifest) || is_patch) && OF_MACHINES.iter().any(is_set))
         || manifest["items"].as_array().is_some_and(|list| any(list))
 }
 
@@ -22,10 +27,12 @@ fn any(manifests: &[Value]) -> bool {
     manifests.iter().any(is_secret)
 }
 
-/// Whether an application has a Secret among its manifests.
+/// Whether an application has a Secret among its manifests or overrides.
 pub fn has_secrets(application: &Value) -> bool {
     let manifests = application["spec"]["source"]["manifests"].as_array();
+    let mut overrides = crate::list(&application["spec"], "overrides").iter();
     manifests.is_some_and(|manifests| any(manifests))
+        || overrides.any(|entry| is_secret(&entry["patch"]))
 }
 
 /// An application without the values of its Secrets. `None` if it has nothing to hide.
@@ -39,6 +46,14 @@ pub fn hide(application: &Value) -> Option<Value> {
     let mut shown = application.clone();
     hide_copy(&mut shown);
     hide_in(shown.pointer_mut("/spec/source/manifests"));
+    let overrides = shown
+        .pointer_mut("/spec/overrides")
+        .and_then(Value::as_array_mut);
+    let patches = overrides
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.get_mut("patch"));
+    hide_each(patches);
     Some(shown)
 }
 
@@ -54,6 +69,10 @@ fn hide_in(manifests: Option<&mut Value>) {
         .and_then(Value::as_array_mut)
         .into_iter()
         .flatten();
+    hide_each(manifests);
+}
+
+fn hide_each<'a>(manifests: impl Iterator<Item = &'a mut Value>) {
     for secret in manifests.filter(|manifest| is_secret(manifest)) {
         hide_copy(secret);
         hide_in(secret.get_mut("items"));
@@ -77,6 +96,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_secrets_of_overrides_are_hidden() {
+        let app = |value: &str| {
+            let patches = [
+                json!({"kind": "Secret", "stringData": {"key": value}}),
+                json!({"kind": "VirtualMachine", "spec": {"userData": value}}),
+                json!({"kind": "ConfigMap", "data": {"key": "shown"}}),
+            ];
+            json!({"spec": {"overrides": patches.map(|patch| json!({"patch": patch}))}})
+        };
+        assert_eq!(hide(&app("password")), Some(app(HIDDEN)));
+    }
 
     #[test]
     fn no_copy_of_a_secret_stays() {

@@ -454,7 +454,13 @@ impl Admission for AccessAdmission {
         if kind.plural == "applications" && old.is_none_or(|old| old["spec"] != object["spec"]) {
             let (namespace, name) = names(object);
             let app = AppKey::new(namespace, name);
-            let about_traffic = traffic::warnings(&self.federation, &app, object);
+            let mut about_traffic = traffic::warnings(&self.federation, &app, object);
+            about_traffic.extend(crate::admission::several::warnings(
+                &self.federation,
+                &app,
+                old,
+                object,
+            ));
             let sites = (self.find_claims)(app, Claims::of(manifests_of(object))).await;
             let about_data = moves::warnings(old, object, &sites);
             warnings.extend(

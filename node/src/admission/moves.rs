@@ -17,8 +17,13 @@ use crate::level;
 use crate::{formats, records, volumes};
 
 /// The fields that older nodes would misread, by the plural of their kind.
-const OF_LEVEL: [(&str, &str); 4] = [
+const OF_LEVEL: [(&str, &str); 9] = [
     ("applications", "/spec/expose"),
+    ("applications", "/spec/overrides"),
+    ("applications", "/spec/rollout"),
+    ("applications", "/spec/placement/sites"),
+    ("applications", "/spec/placement/with"),
+    ("applications", "/spec/placement/apart"),
     ("applications", "/spec/placement/pin"),
     ("applications", "/spec/migration/overlap"),
     (PLACEMENT_DEFAULTS, "/spec/exchanges"),
@@ -55,6 +60,7 @@ pub(crate) fn check(
     old: Option<&Value>,
     object: &Value,
 ) -> Result<(), Cause> {
+    super::several::check(federation, app, old, object)?;
     if keeps_volumes(object) && !old.is_some_and(keeps_volumes) {
         let older = federation.not_reading(formats::VOLUMES);
         let mut copies = status_of(old).copies.into_iter();

@@ -17,7 +17,7 @@ use serde_json::Value;
 use crate::catalog::{PATIENCE, put};
 use crate::federation::Federation;
 use crate::kinds::{GROUP, manifests_of, spec_of};
-use crate::records::{self, Assigned};
+use crate::records;
 use crate::store::{read_error, write_error};
 
 /// How often a claim is tried while others claim the same names.
@@ -129,10 +129,16 @@ pub(crate) fn warnings(federation: &Federation, app: &AppKey, object: &Value) ->
         .filter(is_allowed)
         .map(|site| site.target.clone())
         .collect();
-    let assigned = catalog.read::<Assigned>(catalog.group_of(app), &records::assign_key(app));
-    let mut copies = assigned.iter().flat_map(|(assigned, _)| &assigned.copies);
-    if let Some(copy) = copies.find(|copy| targets.contains(&copy.target)) {
-        targets = vec![copy.target.clone()];
+    let assigned = catalog.assignments(app).unwrap_or_default();
+    let copies = assigned.iter().filter_map(|(_, assigned, _)| {
+        assigned
+            .copies
+            .iter()
+            .find(|copy| targets.contains(&copy.target))
+    });
+    let present: Vec<Target> = copies.map(|copy| copy.target.clone()).collect();
+    if !present.is_empty() {
+        targets = present;
     }
     federation.traffic_warnings(app, &spec, &targets)
 }

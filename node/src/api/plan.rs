@@ -1,5 +1,6 @@
 //! `/v1/plan` and `/v1/why`: where applications would run, and why one runs where it does.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use axum::Json;
@@ -12,31 +13,35 @@ use krake_access::rbac::Wanted;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
+use krake_model::several::{SlotRecord, Variant};
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
 use krake_owner::restart::liveness_of;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_placement::expose::entrances;
-use krake_placement::near::set_latency;
 use krake_placement::spec::{ResolvedPolicy, cluster_kinds, validate};
 use krake_workload::needs::Needs;
+use krake_workload::variant::render;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::json::{Answer, Path, ProblemJson, body_of, unread};
 use super::{ApiParts, ApiState};
 use crate::access::Caller;
-use crate::admission::moves;
+use crate::admission::{moves, several};
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::federation::Moment;
 use crate::formats;
 use crate::kinds::{GROUP, spec_of};
+use crate::owner::slots;
 use crate::records::{self, PlacementStatus};
 use crate::rpc::client::ask;
 use crate::rpc::{self, Reply, Reserve};
+use krake_owner::slots::{Preview, Slots, preview};
 use krake_owner::status::has_completed;
+use krake_owner::variant::variant_at;
 use krake_owner::world::World;
-use krake_owner::{Memory, StoredApp, counts_as_lost, leases};
+use krake_owner::{Memory, StoredApp, counts_as_lost, leases, wishes};
 
 /// The largest number of applications in one plan.
 const PLAN_MAX: usize = 200;
@@ -73,10 +78,21 @@ pub(super) async fn plan(State(shared): State<ApiState>, request: Request) -> An
         answer(parts, question).boxed()
     });
     let answers = stream::iter(answers).buffered(AT_ONCE);
-    let (decisions, warnings): (Vec<DecisionRecord>, Vec<Vec<String>>) = answers.unzip().await;
-    Ok(Json(
-        json!({"decisions": decisions, "warnings": warnings.concat()}),
-    ))
+    let answers: Vec<Planned> = answers.collect().await;
+    Ok(Json(json!({
+        "decisions": Vec::from_iter(answers.iter().map(|one| &one.decision)),
+        "slots": Vec::from_iter(answers.iter().map(|one| &one.slots)),
+        "warnings": Vec::from_iter(answers.iter().flat_map(|one| &one.warnings)),
+    })))
+}
+
+/// Where an application would run.
+struct Planned {
+    /// The decision about its site, or the first of several.
+    decision: DecisionRecord,
+    /// The decisions about all of several sites.
+    slots: Vec<DecisionRecord>,
+    warnings: Vec<String>,
 }
 
 /// What is decided, and what the chosen site is asked.
@@ -85,6 +101,8 @@ struct Question {
     request: Reserve,
     /// The application as it would be stored, and its object before and after.
     app: StoredApp,
+    /// Its slots, if it asks for several sites or has them.
+    slots: Option<Slots>,
     old: Option<Value>,
     object: Value,
     /// The application has kinds that belong to a whole cluster, so the operator of each site
@@ -106,12 +124,35 @@ async fn refusal(
     target: &Target,
     needs: Resources,
 ) -> Option<String> {
+    let has_keys = question.app.policy.several.is_some();
+    let variant = has_keys.then(|| variant_at(&question.app, &parts.federation.moment(), target));
+    refusal_of(parts, question, target, variant.flatten().as_ref(), needs).await
+}
+
+/// The same for a variant of the application.
+async fn refusal_of(
+    parts: &ApiParts,
+    question: &Question,
+    target: &Target,
+    variant: Option<&Variant>,
+    needs: Resources,
+) -> Option<String> {
     let federation = &parts.federation;
-    let request = Reserve {
+    let mut request = Reserve {
         backend: target.backend.clone(),
         needs,
         ..question.request.clone()
     };
+    if let Some(variant) = variant {
+        let spec = spec_of(&question.object).0;
+        let manifests = render(
+            &spec.source.manifests,
+            &spec.overrides,
+            variant,
+            &target.site,
+        );
+        request.manifests = serde_json::to_vec(&manifests).unwrap_or_default();
+    }
     let reply = if target.node == federation.own {
         parts.agent.ask_room(request).await
     } else if federation.all_read(formats::ASK_ROOM) {
@@ -155,22 +196,14 @@ fn refuse(problem: &mut Problem, target: &Target, refusal: Option<String>) {
 }
 
 /// Decides, and asks the chosen site whether the application fits there. If it does not, the next
-/// best site is asked. Also returns the warnings about its data and traffic.
-async fn answer(parts: &ApiParts, mut question: Question) -> (DecisionRecord, Vec<String>) {
-    let app = &question.app.app.clone();
-    let found = parts
-        .agent
-        .find_claims(app, &question.app.outline.claims)
-        .await;
-    let mut warnings = moves::warnings(question.old.as_ref(), &question.object, &found);
-    let mut memory = Memory::default();
-    memory.found_claims(question.app.generation, found, crate::clock::steady_now());
-    krake_owner::restrict(&question.app, &memory, &mut question.problem);
+/// best site is asked.
+async fn decide_one(parts: &ApiParts, question: &mut Question, memory: &Memory) -> DecisionRecord {
+    krake_owner::restrict(&question.app, memory, &mut question.problem);
     if question.is_for_some {
-        ask_all(parts, &mut question).await;
+        ask_all(parts, question).await;
     }
     let mut asked = 0;
-    let decision = loop {
+    loop {
         let mut decision = decide(&question.problem).record;
         decision.trigger = Trigger::Plan;
         krake_owner::explain(&question.app, &mut decision);
@@ -178,17 +211,89 @@ async fn answer(parts: &ApiParts, mut question: Question) -> (DecisionRecord, Ve
         let chosen = decision.chosen.clone();
         let chosen = chosen.filter(|chosen| Some(chosen) != question.problem.current.as_ref());
         let Some(chosen) = chosen.filter(|_| asked < ASKED_MAX) else {
-            break decision;
+            return decision;
         };
         asked += 1;
-        let refusal = refusal(parts, &question, &chosen, decision.needs).await;
+        let refusal = refusal(parts, question, &chosen, decision.needs).await;
         if refusal.is_none() {
-            break decision;
+            return decision;
         }
         refuse(&mut question.problem, &chosen, refusal);
+    }
+}
+
+/// The same for all slots of an application at several sites.
+async fn decide_slots(parts: &ApiParts, question: &Question, slots: &Slots) -> Preview {
+    let (mut refusals, mut asked) = (BTreeMap::new(), BTreeSet::new());
+    let mut rounds = 0;
+    loop {
+        rounds += 1;
+        let preview = preview(&question.app, slots, &parts.federation.moment(), &refusals);
+        let new = preview
+            .arrivals
+            .iter()
+            .filter(|(target, ..)| rounds <= ASKED_MAX && asked.insert(target.clone()));
+        let answers = new.map(async |(target, variant, needs)| {
+            Some((
+                target.clone(),
+                refusal_of(parts, question, target, Some(variant), *needs).await?,
+            ))
+        });
+        let answers: Vec<_> = answers.collect();
+        let refused: Vec<_> = join_all(answers).await.into_iter().flatten().collect();
+        if refused.is_empty() {
+            return preview;
+        }
+        refusals.extend(refused);
+    }
+}
+
+/// Decides about an application, and warns about its data, its wishes and its traffic.
+async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
+    let (federation, app) = (&parts.federation, &question.app.app.clone());
+    let found = parts
+        .agent
+        .find_claims(app, &question.app.outline.claims)
+        .await;
+    let mut warnings = moves::warnings(question.old.as_ref(), &question.object, &found);
+    warnings.extend(several::warnings(
+        federation,
+        app,
+        question.old.as_ref(),
+        &question.object,
+    ));
+    let mut memory = Memory::default();
+    memory.found_claims(question.app.generation, found, crate::clock::steady_now());
+    let mut slots = Vec::new();
+    if let Some(stored) = &question.slots {
+        let preview = decide_slots(parts, &question, stored).await;
+        let retired = preview
+            .retired
+            .iter()
+            .map(|site| format!("its copy at {site} would go"));
+        warnings.extend(retired.chain(preview.unmet));
+        slots = preview.decisions;
+    }
+    let decision = match slots.first() {
+        Some(first) => first.clone(),
+        None => decide_one(parts, &mut question, &memory).await,
     };
-    let (federation, spec) = (&parts.federation, spec_of(&question.object).0);
-    warnings.extend(federation.traffic_warnings(app, &spec, decision.chosen.as_slice()));
+    let all = if slots.is_empty() {
+        std::slice::from_ref(&decision)
+    } else {
+        &slots[..]
+    };
+    let chosen: Vec<Target> = all.iter().filter_map(|one| one.chosen.clone()).collect();
+    if slots.is_empty() && question.app.policy.several.is_some() {
+        warnings.extend(wishes::unmet(
+            &question.app,
+            &memory,
+            &federation.moment(),
+            (&chosen, 1),
+        ));
+    }
+    let spec = spec_of(&question.object).0;
+    warnings.extend(federation.traffic_warnings(app, &spec, &chosen));
     let directory = federation.traffic.directory().unwrap_or_default();
     let hosts = entrances(&spec)
         .0
@@ -198,7 +303,11 @@ async fn answer(parts: &ApiParts, mut question: Question) -> (DecisionRecord, Ve
     let named = warnings
         .iter()
         .map(|warning| format!("{}: {warning}", app.name));
-    (decision, named.collect())
+    Planned {
+        decision,
+        slots,
+        warnings: named.collect(),
+    }
 }
 
 /// Reads the spec of an application, and resolves it.
@@ -236,6 +345,32 @@ fn checked(
     Ok((spec, resolved))
 }
 
+/// The application as it would be stored with a spec, and its slots.
+fn planned(
+    parts: &ApiParts,
+    app: &AppKey,
+    stored: Option<&Value>,
+    spec: &ApplicationSpec,
+    resolved: (ResolvedPolicy, Needs),
+) -> (StoredApp, Option<Slots>) {
+    let catalog = &parts.federation.catalog;
+    let assign =
+        catalog.read::<records::Assigned>(catalog.group_of(app), &records::assign_key(app));
+    let uid = stored.and_then(|stored| stored["metadata"]["uid"].as_str()?.parse().ok());
+    let uid = uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4()));
+    let mut planned = StoredApp::new(app.clone(), uid, spec, resolved);
+    planned.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
+    planned.kept = crate::volumes::usable(catalog, app);
+    planned.reach = parts.federation.traffic.reach(app);
+    planned.neighbours = slots::neighbours(catalog, &planned);
+    let status = stored.and_then(|stored| Deserialize::deserialize(&stored["status"]).ok());
+    planned.status = status.unwrap_or_default();
+    let read = slots::is_coordinated(catalog, &planned)
+        .then(|| slots::read(&parts.federation, &planned, || spec.clone(), None).ok());
+    let planned = planned.with_found_data(&Memory::default()).into_owned();
+    (planned, read.flatten().map(|read| read.slots))
+}
+
 fn question(
     parts: &ApiParts,
     moment: &Moment,
@@ -264,19 +399,8 @@ fn question(
     } else {
         Trigger::Plan
     };
-    let assign = catalog
-        .read::<records::Assigned>(catalog.group_of(&app), &records::assign_key(&app))
-        .map(|(assign, entry)| (assign, entry.epoch()));
-    let uid = assign.as_ref().map(|(assign, _)| assign.uid);
-    let identity = uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4()));
-    let mut planned = StoredApp::new(app.clone(), identity, &spec, resolved);
-    (planned.assign, planned.kept) = (assign, crate::volumes::usable(catalog, &app));
-    planned.reach = parts.federation.traffic.reach(&app);
-    let status = stored
-        .as_ref()
-        .and_then(|stored| Deserialize::deserialize(&stored["status"]).ok());
-    planned.status = status.unwrap_or_default();
-    let planned = planned.with_found_data(&Memory::default()).into_owned();
+    let (planned, slots) = planned(parts, &app, stored.as_ref(), &spec, resolved);
+    let (identity, uid) = (planned.uid, stored.as_ref().map(|_| planned.uid));
     let (policy, needs) = (planned.policy.clone(), planned.needs.clone());
     let current = planned.active().map(|copy| copy.target.clone());
     let request = Reserve {
@@ -299,7 +423,7 @@ fn question(
             site
         })
         .collect();
-    set_latency(&mut sites, &policy.near, moment.geography(), &definitions);
+    wishes::judge(&planned, moment, &mut sites);
     let before = placement_of(catalog, &app).and_then(|placement| placement.decision);
     let growth = before.map(|before| needs.resources.saturating_sub(&before.needs));
     let problem = Problem {
@@ -323,6 +447,7 @@ fn question(
         problem,
         request,
         app: planned,
+        slots,
         old: stored,
         object: object.clone(),
         is_for_some: !cluster_kinds(&spec).is_empty(),
@@ -338,13 +463,13 @@ fn stored(catalog: &Catalog, app: &AppKey) -> Option<Value> {
 
 /// What this node would decide about an application now. `None` if it is being deleted, its spec is
 /// not valid in this version, or the sites take too long to answer.
-async fn appraise(parts: &ApiParts, object: &Value) -> Option<DecisionRecord> {
+async fn appraise(parts: &ApiParts, object: &Value) -> Option<Planned> {
     if object.pointer("/metadata/deletionTimestamp").is_some() {
         return None;
     }
     let question = question(parts, &parts.federation.moment(), 0, object).ok()?;
     let answer = tokio::time::timeout(APPRAISED_WITHIN, answer(parts, question));
-    answer.await.ok().map(|(decision, _)| decision)
+    answer.await.ok()
 }
 
 /// The stored copies and decisions of an application.
@@ -380,7 +505,19 @@ pub(super) async fn why(
         }
     };
     if let Some(object) = object {
-        answer["now"] = json!(appraise(&shared.parts, &object).await);
+        let stored = catalog.find_slots::<SlotRecord>(group, &records::slots_prefix(&key));
+        let mut stored: Vec<_> = stored.into_iter().flatten().collect();
+        stored.sort_by_key(|(number, ..)| *number);
+        let decisions = stored.into_iter().filter_map(|(number, record, _)| {
+            Some(DecisionRecord {
+                slot: Some(number),
+                ..record.decision?
+            })
+        });
+        let now = appraise(&shared.parts, &object).await;
+        answer["slots"] = json!(Vec::from_iter(decisions));
+        answer["now"] = json!(now.as_ref().map(|now| &now.decision));
+        answer["nowSlots"] = json!(now.map(|now| now.slots).unwrap_or_default());
     }
     Ok(with_staleness(Json(answer).into_response(), staleness))
 }

@@ -6,9 +6,11 @@ use axum::Json;
 use axum::extract::{Request, State};
 use http::StatusCode;
 use krake_access::rbac::Wanted;
+use krake_model::application::CopyRole;
 use krake_model::decision::Target;
-use krake_model::{AppKey, GroupId};
+use krake_model::{AppKey, GroupId, Resources};
 use krake_owner::StoredApp;
+use krake_owner::slots::Slots;
 use krake_owner::status::has_completed;
 use krake_owner::what_if::{Fate, Supposed};
 use krake_owner::world::{Liveness, World};
@@ -49,8 +51,61 @@ pub(super) async fn simulate(State(shared): State<ApiState>, request: Request) -
     }
 }
 
+/// An application, its slots if it has several, and its size at a site that runs all its pods.
+struct Visible {
+    app: StoredApp,
+    slots: Option<Slots>,
+    size: Size,
+}
+
+impl Visible {
+    /// Where its copies run.
+    fn targets(&self) -> Vec<&Target> {
+        let slots = self.slots.iter().flat_map(|slots| slots.slots.values());
+        let copies = slots.filter_map(|slot| slot.assign.as_ref()?.0.copy(CopyRole::Active));
+        let single = self.app.active().filter(|_| self.slots.is_none());
+        copies.chain(single).map(|copy| &copy.target).collect()
+    }
+
+    /// The size of a copy that needs this much.
+    fn share(&self, needs: &Resources) -> Size {
+        let part = needs.pods as f64 / self.app.needs.resources.pods.max(1) as f64;
+        Size {
+            gpus: self.size.gpus * part,
+            ..Size::of(needs, &[])
+        }
+    }
+
+    /// Where each copy runs, its size, and what becomes of it.
+    fn fates(
+        &self,
+        supposed: &mut Supposed<'_>,
+        is_stuck: bool,
+    ) -> Vec<(Option<Target>, Size, Fate)> {
+        if is_stuck {
+            let fate = |at: &Target| match supposed.has_failed(at) {
+                true => Fate::Stops(NO_MAJORITY.to_owned()),
+                false => Fate::Stays,
+            };
+            return self
+                .targets()
+                .into_iter()
+                .map(|at| (Some(at.clone()), self.size, fate(at)))
+                .collect();
+        }
+        let Some(slots) = &self.slots else {
+            let from = self.app.active().map(|copy| copy.target.clone());
+            return vec![(from, self.size, supposed.decide(&self.app))];
+        };
+        let fates = supposed.decide_slots(&self.app, slots).into_iter();
+        fates
+            .map(|(from, needs, fate)| (from, self.share(&needs), fate))
+            .collect()
+    }
+}
+
 /// The applications that the caller may list, by name.
-fn visible(parts: &ApiParts, caller: Option<&Caller>) -> Vec<(StoredApp, Size)> {
+fn visible(parts: &ApiParts, caller: Option<&Caller>) -> Vec<Visible> {
     let catalog = &parts.federation.catalog;
     let groups = catalog.shard_groups().into_iter();
     let keys = groups.flat_map(|group| catalog.host.list(group, "applications/").0);
@@ -63,9 +118,9 @@ fn visible(parts: &ApiParts, caller: Option<&Caller>) -> Vec<(StoredApp, Size)> 
         caller.is_none_or(|caller| caller.may(&wanted))
     };
     let read = |key| {
-        let (app, manifests) = owner::stored(&parts.federation, &parts.defaults, key)?;
+        let (app, slots, manifests) = owner::stored(&parts.federation, &parts.defaults, key)?;
         let size = Size::of(&app.needs.resources, &manifests);
-        Some((app, size))
+        Some(Visible { app, slots, size })
     };
     keys.iter().filter(may_list).filter_map(read).collect()
 }
@@ -115,21 +170,22 @@ fn run(
         supposed.set(&setting.site, &setting.metric, setting.value)?;
     }
     let (mut apps, stuck) = (visible(parts, caller), without_majority(parts, &supposed));
-    apps.sort_by_key(|(app, _)| !supposed.is_hit(app));
+    apps.sort_by_key(|one| !one.targets().into_iter().any(|at| supposed.has_failed(at)));
     let mut simulation = Simulation {
         applications: apps.len(),
         ..Simulation::default()
     };
-    for (app, size) in &apps {
-        let from = app.active().map(|copy| &copy.target);
-        let fate = match (
-            stuck.contains(&catalog.group_of(&app.app)),
-            supposed.is_hit(app),
-        ) {
-            (true, true) => Fate::Stops(NO_MAJORITY.to_owned()),
-            (true, false) => Fate::Stays,
-            (false, _) => supposed.decide(app),
-        };
+    let mut fates = Vec::new();
+    for one in &apps {
+        let is_stuck = stuck.contains(&catalog.group_of(&one.app.app));
+        fates.extend(
+            one.fates(&mut supposed, is_stuck)
+                .into_iter()
+                .map(|fate| (&one.app, fate)),
+        );
+    }
+    for (app, (from, size, fate)) in &fates {
+        let from = from.as_ref();
         let change = |to: Option<&Target>, reason: &str| Change {
             namespace: app.app.namespace.clone(),
             name: app.app.name.clone(),
@@ -137,7 +193,7 @@ fn run(
             to: to.map(Target::to_string),
             reason: reason.to_owned(),
         };
-        let to = match &fate {
+        let to = match fate {
             Fate::Stays => from,
             Fate::Moves(to, reason) => {
                 simulation.moves.push(change(Some(to), reason));

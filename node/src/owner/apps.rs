@@ -37,6 +37,8 @@ pub(super) struct OwnedApps {
     led: BTreeSet<GroupId>,
     /// The newest change of each application that the owner has seen.
     known: BTreeMap<AppKey, Revision>,
+    /// The applications whose wishes name each application.
+    followers: BTreeMap<AppKey, BTreeSet<AppKey>>,
 }
 
 impl OwnedApps {
@@ -119,6 +121,25 @@ impl OwnedApps {
         }
     }
 
+    /// Notes that an application depends on where these others of its namespace run.
+    pub(super) fn follow<'a>(&mut self, app: &AppKey, names: impl Iterator<Item = &'a String>) {
+        for name in names {
+            let followers = self
+                .followers
+                .entry(AppKey::new(&app.namespace, name))
+                .or_default();
+            followers.insert(app.clone());
+        }
+    }
+
+    /// Queues a new decision about the applications that depend on where this one runs. Each notes
+    /// that again if it still does.
+    pub(super) fn decide_followers(&mut self, app: &AppKey) {
+        for follower in self.followers.remove(app).unwrap_or_default() {
+            self.decide(&follower);
+        }
+    }
+
     /// Queues a new decision about the idle applications, because a site has changed.
     pub(super) fn wake(&mut self) {
         self.look_where(Memory::wake);
@@ -169,6 +190,10 @@ impl OwnedApps {
         if wait.is_none() {
             self.memories.remove(app);
             self.known.remove(app);
+            self.followers.retain(|_, followers| {
+                followers.remove(app);
+                !followers.is_empty()
+            });
         }
         self.queue.done(app, wait.map(|wait| now + wait));
     }

@@ -23,7 +23,7 @@ use super::kept::Kept;
 use super::news::{News, Silence};
 use crate::clock::steady_now;
 use crate::federation::Federation;
-use crate::records::{self, CopyReport, ReportedState, Tombstone};
+use crate::records::{self, CopyReport, ReportedState, Tombstone, app_of_key};
 use crate::tasks::Tasks;
 use crate::{volumes, work_queue};
 
@@ -199,6 +199,13 @@ impl Owner {
             .filter(|change| change.key.starts_with(records::VOLUMES));
         for app in kept.filter_map(|change| app_of_key(&change.key)) {
             self.change(|owned| owned.decide(&app));
+        }
+        let assigned = batch
+            .changes
+            .iter()
+            .filter(|change| change.key.starts_with(records::ASSIGN));
+        for app in assigned.filter_map(|change| app_of_key(&change.key)) {
+            self.change(|owned| owned.decide_followers(&app));
         }
         let is_news = |app: &AppKey| {
             let owned = self.inner.apps.lock();
@@ -383,12 +390,6 @@ impl Owner {
         };
         work_queue::dispatch(AT_ONCE, &self.inner.wake, next, work).await;
     }
-}
-
-fn app_of_key(key: &str) -> Option<AppKey> {
-    let mut parts = key.splitn(3, '/');
-    let (_, namespace, name) = (parts.next()?, parts.next()?, parts.next()?);
-    Some(records::app_of(namespace, name))
 }
 
 /// The applications that the owner has to look at after these changes. `is_news` leaves out the

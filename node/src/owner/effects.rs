@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
+use krake_consensus::command::OPERATIONS_MAX;
 use krake_consensus::{Command, Entry, Expect, Operation, Part, ProposeError};
-use krake_model::application::AppPhase;
+use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::decision::{Outcome, Target};
-use krake_model::{AppKey, DecisionRecord, GroupId, Resources, Revision, Steady};
-use krake_owner::exchange::is_voluntary;
+use krake_model::{AppKey, DecisionRecord, GroupId, Revision, Steady};
 use krake_owner::leases::number;
 use krake_owner::status::{EventDraft, assign_event, says_the_same, status, status_events};
 use krake_owner::{Memory, Step, next_revision, plan};
-use krake_placement::trade::Terms;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::{debug, info};
@@ -18,12 +17,12 @@ use tracing::{debug, info};
 use super::apps::Looked;
 use super::controller::Owner;
 use super::loaded::{Loaded, Placement, load};
+use super::questions::Question;
+use super::slot_effects::removal;
 use crate::catalog::{Catalog, PATIENCE};
 use crate::clock::{now, steady_now};
-use crate::formats;
 use crate::kinds::{FINALIZER, event};
 use crate::records::{self, Assigned, DecisionSummary, HISTORY_MAX, PlacementStatus, Tombstone};
-use crate::rpc::{Reply, Request, Reserve};
 
 /// Events that are kept for each application. Every node has them in memory, so the oldest are
 /// deleted.
@@ -34,21 +33,21 @@ const STEPS_MAX: usize = 32;
 const RETRY_MS: i64 = 300;
 /// How long after an assignment the status is not written, because most copies become ready within
 /// this time.
-const SETTLING_MS: u64 = 250;
+pub(super) const SETTLING_MS: u64 = 250;
 
 pub(super) struct Effects<'a> {
-    owner: &'a Owner,
+    pub(super) owner: &'a Owner,
 }
 
 /// Why a step failed. It is tried again later.
-type Later = String;
+pub(super) type Later = String;
 
 impl<'a> Effects<'a> {
     pub(super) const fn new(owner: &'a Owner) -> Self {
         Self { owner }
     }
 
-    fn catalog(&self) -> &Catalog {
+    pub(super) fn catalog(&self) -> &Catalog {
         &self.owner.inner.federation.catalog
     }
 
@@ -60,7 +59,7 @@ impl<'a> Effects<'a> {
     /// When to look again after a failed step. If the application was written meanwhile, that may
     /// be the reason, and the owner looks again at once: it does not see changes of fields that it
     /// does not read.
-    fn retry_at(&self, loaded: &Loaded) -> Steady {
+    pub(super) fn retry_at(&self, loaded: &Loaded) -> Steady {
         let is_current = loaded.is_current(self.catalog());
         steady_now().plus_millis(if is_current { RETRY_MS } else { 0 })
     }
@@ -78,6 +77,22 @@ impl<'a> Effects<'a> {
             self.owner.has_seen(app, loaded.revision());
             if loaded.is_released {
                 return Looked::Gone;
+            }
+            self.owner
+                .inner
+                .apps
+                .lock()
+                .follow(app, loaded.app.neighbours.keys());
+            if let Some(read) = &loaded.several {
+                match self.coordinate(&loaded, read, memory).await {
+                    Some(looked @ Looked::Again(_)) => {
+                        self.owner.inner.kept.lock().put(loaded);
+                        return looked;
+                    }
+                    Some(looked) => return looked,
+                    None => before = Some(loaded),
+                }
+                continue;
             }
             let step = {
                 // Locked before the moment is taken, so that news which arrive later lead to
@@ -108,11 +123,11 @@ impl<'a> Effects<'a> {
                     Ok(())
                 }
                 Step::Reserve(target, record) => {
-                    self.reserve(&loaded, memory, target, *record).await;
+                    self.reserve(&loaded, memory, &target, *record).await;
                     Ok(())
                 }
                 Step::Hold(target) => {
-                    self.hold(&loaded, memory, target).await;
+                    self.hold(&loaded, memory, &target).await;
                     Ok(())
                 }
                 Step::Assign(next, decision) => {
@@ -154,121 +169,42 @@ impl<'a> Effects<'a> {
     async fn reserve(
         &self,
         loaded: &Loaded,
-        memory: &Arc<Mutex<Memory>>,
-        target: Target,
+        memory: &Mutex<Memory>,
+        target: &Target,
         record: DecisionRecord,
     ) {
-        let app = &loaded.app;
-        let terms = is_voluntary(&record).then_some(Terms {
-            is_voluntary: true,
-            ..Terms::default()
-        });
         let world = self.owner.inner.federation.moment();
-        let revision =
-            next_revision(app, &memory.lock(), &world).map(|earlier| &*earlier.outline.digest);
-        let reply = self
-            .ask_for_room(loaded, revision, &target, record.needs, terms)
-            .await;
-        let mut memory = memory.lock();
-        match reply {
-            Ok(Reply::Reserved) => memory.reserved(target, record),
-            Ok(Reply::Forbidden { reason }) => {
-                let (generation, site) = (app.generation, target.to_string());
-                if memory.forbid(target, generation, reason.clone(), steady_now()) {
-                    info!(app = %app.app, site, reason, "the site does not admit it");
-                }
-            }
-            Ok(Reply::Refused { reason }) => {
-                info!(app = %app.app, site = %target, reason, "the site refused");
-                memory.refuse(target, app.generation, reason, steady_now());
-            }
-            Ok(
-                Reply::Noted(_)
-                | Reply::Members(_)
-                | Reply::MembersOf { .. }
-                | Reply::Readmitted { .. }
-                | Reply::Replica(_)
-                | Reply::IfTheseLeave(_)
-                | Reply::Backends(_)
-                | Reply::Findings(_)
-                | Reply::Cost(_),
-            ) => {}
-            Ok(Reply::Later) => debug!(app = %app.app, site = %target, "the site is asked later"),
-            Ok(Reply::Error { message }) | Err(message) => {
-                let reason = format!("it could not be asked: {message}");
-                debug!(app = %app.app, site = %target, reason, "no reservation");
-                memory.not_asked(target, app.generation, reason, steady_now());
-            }
-        }
+        let earlier = next_revision(&loaded.app, &memory.lock(), &world);
+        let revision = earlier.map(|earlier| &*earlier.outline.digest);
+        let question = Question::single(self.owner, loaded, revision, target, record.needs);
+        let note = question.reserve(record).await;
+        note(&mut memory.lock());
     }
 
     /// Asks a site again to keep the capacity that a move needs.
-    async fn hold(&self, loaded: &Loaded, memory: &Arc<Mutex<Memory>>, target: Target) {
-        let app = &loaded.app;
-        let decided = app.decision.as_ref().map(|decision| decision.needs);
-        let needs = decided.unwrap_or(app.needs.resources);
-        let fallback = app
-            .assigned()
-            .and_then(|assign| assign.legacy.fallback.as_ref());
-        let revision = fallback.map(|fallback| &*fallback.revision);
-        match self
-            .ask_for_room(loaded, revision, &target, needs, None)
-            .await
-        {
-            Ok(Reply::Refused { reason } | Reply::Forbidden { reason }) => {
-                info!(app = %app.app, site = %target, reason, "the site does not keep the capacity");
-                memory.lock().not_held(app, target, reason, steady_now());
-            }
-            Ok(_) => {}
-            // The promise lasts longer than a short interruption.
-            Err(error) => debug!(app = %app.app, site = %target, error, "asked again later"),
-        }
+    async fn hold(&self, loaded: &Loaded, memory: &Mutex<Memory>, target: &Target) {
+        let (app, Some(assign)) = (&loaded.app, loaded.app.assigned()) else {
+            return;
+        };
+        let needs = app
+            .decision
+            .as_ref()
+            .map_or(app.needs.resources, |decision| decision.needs);
+        let revision = assign
+            .legacy
+            .fallback
+            .as_ref()
+            .map(|fallback| &*fallback.revision);
+        let question = Question::single(self.owner, loaded, revision, target, needs);
+        let note = question.hold(assign.clone()).await;
+        note(&mut memory.lock());
     }
 
-    /// Asks a site to reserve capacity, on these terms if there are any. `revision` is the digest
-    /// of an earlier revision that is to run there.
-    pub(super) async fn ask_for_room(
+    pub(super) async fn propose(
         &self,
-        loaded: &Loaded,
-        revision: Option<&str>,
-        target: &Target,
-        needs: Resources,
-        terms: Option<Terms>,
-    ) -> Result<Reply, String> {
-        let (inner, app) = (&self.owner.inner, &loaded.app);
-        let group = self.catalog().group_of(&app.app);
-        let term = self
-            .catalog()
-            .host
-            .status()
-            .borrow()
-            .get(&group)
-            .map_or(0, |status| status.term);
-        let request = Reserve {
-            uid: app.uid,
-            app: (app.app.namespace.clone(), app.app.name.clone()),
-            backend: target.backend.clone(),
-            needs,
-            term,
-            generation: app.generation,
-            manifests: serde_json::to_vec(&loaded.manifests(self.catalog(), revision))
-                .unwrap_or_default(),
-        };
-        let terms = terms.filter(|_| inner.federation.all_read(formats::EXCHANGE));
-        if target.node == inner.federation.own {
-            return Ok(match terms {
-                Some(terms) => inner.agent.bid(request, terms).await,
-                None => inner.agent.reserve(request).await,
-            });
-        }
-        let request = match terms {
-            Some(terms) => Request::Bid(request, terms),
-            None => Request::Reserve(request),
-        };
-        crate::rpc::client::ask(&inner.federation.network, target.node, &request).await
-    }
-
-    async fn propose(&self, group: GroupId, operations: Vec<Operation>) -> Result<Revision, Later> {
+        group: GroupId,
+        operations: Vec<Operation>,
+    ) -> Result<Revision, Later> {
         let command = Command::new(operations);
         match self.catalog().host.propose(group, command, PATIENCE).await {
             Ok(committed) => Ok(committed.revision),
@@ -346,6 +282,23 @@ impl<'a> Effects<'a> {
             after.decision = Some(decision.id.clone());
         }
         let app = &loaded.app.app;
+        let operations = self.status_operations(loaded, &after, decision, &drafts);
+        let revision = self
+            .propose(self.catalog().group_of(app), operations)
+            .await?;
+        // The owner's own write calls for no new look.
+        self.owner.has_seen(app, revision);
+        Ok(())
+    }
+
+    pub(super) fn status_operations(
+        &self,
+        loaded: &Loaded,
+        after: &ApplicationStatus,
+        decision: Option<&DecisionRecord>,
+        drafts: &[EventDraft],
+    ) -> Vec<Operation> {
+        let app = &loaded.app.app;
         let mut object = loaded.object();
         object["status"] = json!(after);
         let mut placement = loaded.placement();
@@ -361,15 +314,15 @@ impl<'a> Effects<'a> {
         if loaded.placement.is_some() || decision.is_some() {
             operations.push(put_placement(loaded, placement));
         }
-        operations.extend(self.event_operations(loaded, &drafts));
-        let group = self.catalog().group_of(app);
-        let revision = self.propose(group, operations).await?;
-        // The owner's own write calls for no new look.
-        self.owner.has_seen(app, revision);
-        Ok(())
+        operations.extend(self.event_operations(loaded, drafts));
+        operations
     }
 
-    fn event_operations(&self, loaded: &Loaded, drafts: &[EventDraft]) -> Vec<Operation> {
+    pub(super) fn event_operations(
+        &self,
+        loaded: &Loaded,
+        drafts: &[EventDraft],
+    ) -> Vec<Operation> {
         let app = &loaded.app.app;
         let group = self.catalog().group_of(app);
         let prefix = records::prefix_of("events", app);
@@ -398,7 +351,11 @@ impl<'a> Effects<'a> {
 
     /// Removes the application and all records about it. The tombstone names sites that may still
     /// have a copy.
-    async fn finish(&self, loaded: &Loaded, tombstone: Option<Tombstone>) -> Result<(), Later> {
+    pub(super) async fn finish(
+        &self,
+        loaded: &Loaded,
+        tombstone: Option<Tombstone>,
+    ) -> Result<(), Later> {
         let app = &loaded.app.app;
         let group = self.catalog().group_of(app);
         let mut object = loaded.object();
@@ -438,9 +395,12 @@ impl<'a> Effects<'a> {
                 expect: Expect::Any,
             });
         }
+        if let Some(read) = &loaded.several {
+            operations.extend(removal(self.catalog(), app, read));
+        }
         let prefix = records::prefix_of("events", app);
         let events = Part {
-            most: 200,
+            most: OPERATIONS_MAX - 1 - operations.len(),
             ..Part::all(&prefix)
         };
         let (events, _) = self.catalog().host.list_part(group, events);
@@ -467,11 +427,11 @@ impl<'a> Effects<'a> {
     }
 }
 
-fn expect(entry: Option<&Entry>) -> Expect {
+pub(super) fn expect(entry: Option<&Entry>) -> Expect {
     entry.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified))
 }
 
-fn push_decision(placement: &mut PlacementStatus, decision: &DecisionRecord) {
+pub(super) fn push_decision(placement: &mut PlacementStatus, decision: &DecisionRecord) {
     let still = |old: &DecisionRecord| {
         // Repeated attempts to find a site are one entry in the history.
         [old.outcome, decision.outcome] == [Outcome::Unplaceable; 2]
@@ -489,7 +449,7 @@ fn push_decision(placement: &mut PlacementStatus, decision: &DecisionRecord) {
     placement.decision = Some(decision.clone());
 }
 
-fn put_placement(loaded: &Loaded, placement: Placement) -> Operation {
+pub(super) fn put_placement(loaded: &Loaded, placement: Placement) -> Operation {
     let app = &loaded.app.app;
     let metadata = loaded.placement.as_ref().map_or_else(
         || {

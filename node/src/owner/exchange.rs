@@ -18,8 +18,8 @@ use tokio::sync::oneshot;
 use tracing::debug;
 
 use super::controller::Owner;
-use super::effects::Effects;
 use super::loaded::{Loaded, load};
+use super::questions::Question;
 use crate::clock::now;
 use crate::rpc::client::ask_within;
 use crate::rpc::{Release, Reply, Request};
@@ -190,9 +190,8 @@ impl Owner {
             let memory = memory.lock();
             needs_now(&loaded.app, &memory)
         };
-        let effects = Effects::new(self);
-        let asked = effects.ask_for_room(&loaded, None, site, needs, Some(terms));
-        match asked.await {
+        let mut question = Question::single(self, &loaded, None, site, needs);
+        match question.ask(Some(terms)).await {
             Ok(Reply::Reserved) => Some(Answer::Reserved),
             Ok(Reply::IfTheseLeave(leavers)) => Some(Answer::IfTheseLeave(leavers)),
             Ok(Reply::Later) => Some(Answer::Later),
@@ -272,7 +271,10 @@ impl Owner {
         if !self.owns(&app) {
             return None;
         }
-        let (loaded, memory) = (self.stored(&app)?, self.known(&app)?);
+        let loaded = self
+            .stored(&app)
+            .filter(|loaded| loaded.several.is_none())?;
+        let memory = self.known(&app)?;
         let (sender, offer) = oneshot::channel();
         {
             let mut memory = memory.lock();

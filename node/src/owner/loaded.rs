@@ -5,19 +5,23 @@ use std::sync::Arc;
 use krake_consensus::Entry;
 use krake_model::{AppKey, ApplicationSpec, GroupId, Revision};
 use krake_owner::StoredApp;
+use krake_owner::slots::Slots;
 use krake_placement::constraint::Constraint;
 use krake_placement::definitions::Definitions;
 use krake_placement::spec::{Defaults, resolve};
-use krake_workload::history::History;
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::warn;
 
+use super::slots::{self, earlier};
 use crate::catalog::{self, Catalog};
 use crate::federation::Federation;
 use crate::kinds::{FINALIZER, has_finalizer, keeps_volumes, spec_of, unsupported};
 use crate::records::{self, Assigned, PlacementStatus};
 use crate::volumes;
+
+/// The usual size of the records of a slot.
+const SLOT_BYTES: usize = 8 * 1024;
 
 /// A Placement object.
 #[derive(Default, Deserialize)]
@@ -34,6 +38,8 @@ pub(super) struct Loaded {
     pub(super) entry: Entry,
     pub(super) assign: Option<Entry>,
     pub(super) placement: Option<Entry>,
+    /// Its slots, if it runs at several sites.
+    pub(super) several: Option<slots::Read>,
     /// It is deleted, no copy is left, and only finalizers of other programs keep the object.
     pub(super) is_released: bool,
     /// What the policy was resolved with.
@@ -41,9 +47,24 @@ pub(super) struct Loaded {
 }
 
 impl Loaded {
+    /// Reads all other records. `None`: an assignment cannot be read, so the application may run
+    /// anywhere.
+    fn read_rest(self, federation: &Federation, group: GroupId) -> Option<Self> {
+        let mut loaded = self.read_first_slot(federation, group)?;
+        loaded.app.neighbours = slots::neighbours(&federation.catalog, &loaded.app);
+        let before = loaded.several.take();
+        if slots::is_coordinated(&federation.catalog, &loaded.app) {
+            let read = slots::read(federation, &loaded.app, || loaded.spec(), before);
+            let app = &loaded.app.app;
+            let read =
+                read.inspect_err(|error| warn!(%app, error, "the application stays as it is"));
+            loaded.several = Some(read.ok()?);
+        }
+        Some(loaded)
+    }
+
     /// Reads the volumes and the reach, and the assignment and the placement if they have changed.
-    /// `None`: the assignment cannot be read, so the application may run anywhere.
-    fn read_rest(mut self, federation: &Federation, group: GroupId) -> Option<Self> {
+    fn read_first_slot(mut self, federation: &Federation, group: GroupId) -> Option<Self> {
         let (app, catalog) = (&self.app.app, &federation.catalog);
         self.app.reach = federation.traffic.reach(app);
         self.app.kept = volumes::usable(catalog, app);
@@ -74,6 +95,11 @@ impl Loaded {
         serde_json::from_slice(&self.entry.value).unwrap_or_default()
     }
 
+    /// The Application's spec.
+    pub(super) fn spec(&self) -> ApplicationSpec {
+        spec_of(&self.object()).0
+    }
+
     /// The Placement object, or an empty one.
     pub(super) fn placement(&self) -> Placement {
         let read = |entry: &Entry| serde_json::from_slice(&entry.value).ok();
@@ -82,20 +108,25 @@ impl Loaded {
 
     /// The manifests of the newest revision, or of the earlier one with this digest.
     pub(super) fn manifests(&self, catalog: &Catalog, digest: Option<&str>) -> Vec<Value> {
-        let newest = spec_of(&self.object()).0.source.manifests;
+        let newest = self.spec().source.manifests;
         let earlier = digest.and_then(|digest| earlier(catalog, &self.app.app, digest, &newest));
         earlier.map_or(newest, |(_, manifests)| manifests)
     }
 
     /// The size of its entries in the catalog.
     pub(super) fn bytes(&self) -> usize {
-        self.entries().map(|entry| entry.value.len()).sum()
+        let slots = self
+            .several
+            .as_ref()
+            .map_or(0, |several| several.slots.slots.len());
+        self.entries().map(|entry| entry.value.len()).sum::<usize>() + slots * SLOT_BYTES
     }
 
     fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.assign
             .iter()
             .chain(&self.placement)
+            .chain(self.several.iter().flat_map(|several| &several.entry))
             .chain([&self.entry])
     }
 
@@ -114,19 +145,6 @@ impl Loaded {
             .map(|entry| entry.modified)
             .fold(Revision::NONE, Revision::max)
     }
-}
-
-/// The number and the manifests of the revision with a digest.
-fn earlier(
-    catalog: &Catalog,
-    app: &AppKey,
-    digest: &str,
-    newest: &[Value],
-) -> Option<(u64, Vec<Value>)> {
-    let (history, _) =
-        catalog.read::<History>(catalog.group_of(app), &records::history_key(app))?;
-    let revision = history.find(digest)?;
-    Some((revision.number, history.manifests(revision, newest)?))
 }
 
 fn read(
@@ -199,19 +217,20 @@ pub(super) fn load(
         entry,
         assign: None,
         placement: None,
+        several: None,
         is_released,
         definitions,
     }
     .read_rest(federation, group)
 }
 
-/// An application as its owner sees it, and its manifests.
+/// An application as its owner sees it, its slots if it has several, and its manifests.
 pub(crate) fn stored(
     federation: &Federation,
     defaults: &Defaults,
     app: &AppKey,
-) -> Option<(StoredApp, Vec<Value>)> {
+) -> Option<(StoredApp, Option<Slots>, Vec<Value>)> {
     let loaded = load(federation, defaults, app, None)?;
     let manifests = loaded.manifests(&federation.catalog, None);
-    Some((loaded.app, manifests))
+    Some((loaded.app, loaded.several.map(|read| read.slots), manifests))
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::stored::runs_prefix;
 use crate::federation::Federation;
 use crate::kinds::spec_of;
-use crate::records::{self, Assigned};
+use crate::records;
 
 /// A number that changes when applications may be allowed at other places than before.
 pub(super) fn stamp_of(sites: &[SiteState]) -> u64 {
@@ -38,7 +38,7 @@ impl Surroundings<'_> {
     pub(super) fn describe(&self, uid: &AppUid, app: AppKey, size: Size) -> Option<Resident> {
         let (catalog, own) = (&self.federation.catalog, self.federation.own);
         let group = catalog.group_of(&app);
-        let (assigned, _) = catalog.read::<Assigned>(group, &records::assign_key(&app))?;
+        let (assigned, _) = catalog.assignment_at(&app, own).ok()??;
         let copy = assigned.copy_at(own).filter(|_| assigned.uid == *uid)?;
         let (object, _) = catalog.read::<Value>(group, &records::app_key(&app))?;
         let key = records::object_key("placements", &app.namespace, &app.name);

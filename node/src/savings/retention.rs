@@ -10,7 +10,7 @@ use tracing::debug;
 use crate::catalog::{PATIENCE, parse, put};
 use crate::clock;
 use crate::federation::Federation;
-use crate::records::{self, Assigned, SAVINGS_DAYS, SAVINGS_RUNS};
+use crate::records::{self, SAVINGS_DAYS, SAVINGS_RUNS};
 
 /// The bytes of history in all shards together.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -42,12 +42,11 @@ fn expired(mut all: Vec<Stored>, oldest: i64, bytes_max: usize) -> Vec<String> {
 }
 
 /// Whether a run has ended although its site has not said so: the site is lost, or has left.
-fn is_abandoned(federation: &Federation, group: GroupId, run: &Run) -> bool {
-    let key = records::assign_key(&run.app);
-    let Ok(assigned) = federation.catalog.find::<Assigned>(group, &key) else {
+fn is_abandoned(federation: &Federation, run: &Run) -> bool {
+    let Ok(assigned) = federation.catalog.assignments(&run.app) else {
         return false;
     };
-    let is_assigned = assigned.is_some_and(|(assigned, _)| {
+    let is_assigned = assigned.iter().any(|(_, assigned, _)| {
         let mut targets = assigned.copies.iter().map(|copy| &copy.target);
         assigned.uid == run.uid && targets.any(|target| target.to_string() == run.place)
     });
@@ -80,7 +79,7 @@ fn operations(federation: &Federation, group: GroupId, hour: Hour) -> Vec<Operat
         let Some(mut run) = parse::<Run>(&key, &entry) else {
             continue;
         };
-        if run.to.is_none() && is_abandoned(federation, group, &run) {
+        if run.to.is_none() && is_abandoned(federation, &run) {
             run.to = Some(now.max(run.from));
             let unchanged = Expect::Revision(entry.modified);
             operations.push(put(key, records::write(&run), unchanged));

@@ -4,6 +4,7 @@
 //! repeats this whenever one of them changes, and after a pause when something failed.
 //! [`krake_agent`] makes the decisions, and this module carries them out.
 
+mod apart;
 mod copy_reports;
 mod exchange;
 pub mod gateway;
@@ -135,6 +136,8 @@ struct Work {
     /// Groups whose newest state is not known since the start, with the applications that wait for
     /// it.
     unheard: BTreeMap<GroupId, BTreeSet<AppKey>>,
+    /// Applications that must not share this site with others.
+    apart: apart::Apart,
 }
 
 /// The agent. Cheap to clone.

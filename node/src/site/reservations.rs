@@ -216,6 +216,15 @@ impl Reservations {
         self.promises.contains_key(uid)
     }
 
+    /// Whether room is promised to an application of this name.
+    pub fn is_promised_to(&self, app: &krake_model::AppKey) -> bool {
+        let mut workloads = self
+            .promises
+            .values()
+            .filter_map(|promise| promise.workload.as_ref());
+        workloads.any(|workload| workload.app == *app)
+    }
+
     /// The workload to which room is promised.
     pub fn workload(&self, uid: &AppUid) -> Option<Arc<Workload>> {
         self.promises.get(uid)?.workload.clone()

@@ -62,6 +62,7 @@ fn site(key: &str, value: &[u8]) -> SiteState {
         lost: false,
         report_age: Some(Duration::ZERO),
         refusals: Vec::new(),
+        wishes: Vec::new(),
     }
 }
 
@@ -105,6 +106,7 @@ pub fn decide(entries: &[(&str, &[u8])]) -> Vec<u8> {
             overlap: Duration::ZERO,
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
+            several: None,
             gateway: Default::default(),
         },
         current: sites.iter().map(|site| &site.target).min().cloned(),

@@ -110,7 +110,8 @@ fn fallback_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Opti
         let found = conditions.find(|one| one.kind == "Synced" && one.reason == ROLLED_BACK)?;
         Some(found.message.clone())
     };
-    let message = said(after).filter(|_| said(before).is_none())?;
+    // The coordinator of several sites writes this event itself.
+    let message = said(after).filter(|_| said(before).is_none() && after.rollout.is_none())?;
     Some(EventDraft {
         kind: "Warning",
         reason: ROLLED_BACK,

@@ -1,6 +1,8 @@
-//! Home comes before the score: the rule of `spec.placement.home`, and how a decision explains it.
+//! Home and wishes come before the score: their rules, and how a decision explains them.
 
 use krake_model::decision::Target;
+
+use krake_model::several::Strict;
 
 use super::{Judged, Problem, SiteState, best_of, first_rejection};
 
@@ -8,13 +10,12 @@ use super::{Judged, Problem, SiteState, best_of, first_rejection};
 /// `None` if there is none, or if the site's operator does not let the application's namespace call
 /// it home.
 pub(crate) fn home(problem: &Problem, site: &SiteState) -> Option<u32> {
-    let is_here = |home: &_| is_at(home, site);
-    let position = problem.policy.home.iter().position(is_here)?;
+    let position = problem
+        .policy
+        .home
+        .iter()
+        .position(|home| home.means(site))?;
     is_allowed(problem, site).then(|| u32::try_from(position + 1).unwrap_or(u32::MAX))
-}
-
-fn is_at(home: &crate::home::Home, site: &SiteState) -> bool {
-    home.is_at(&site.target.site, &site.labels)
 }
 
 fn is_allowed(problem: &Problem, site: &SiteState) -> bool {
@@ -40,6 +41,33 @@ pub(crate) fn is_at_home(problem: &Problem) -> bool {
 /// whatever their scores.
 pub(super) fn is_drawn(best: &Judged<'_>, own: Option<&Judged<'_>>) -> bool {
     rank(best.candidate.home) < rank(own.and_then(|own| own.candidate.home))
+}
+
+/// The wish that the application breaks at its own site and not at `best`.
+pub(super) fn mended<'a>(
+    best: &Judged<'_>,
+    own: Option<&Judged<'a>>,
+) -> Option<&'a crate::wishes::Wish> {
+    let own = &own?.site.wishes;
+    let is_mended = |wish: &&_| !best.site.wishes.contains(wish);
+    let mended = own
+        .iter()
+        .filter(is_mended)
+        .filter(|_| best.site.wishes.len() < own.len());
+    mended.min_by_key(|wish| wish.key != Strict::With)
+}
+
+/// Explains why the first of these sites is chosen, if a wish has decided against a better score.
+pub(super) fn by_wishes(judged: &[Judged<'_>]) -> Option<String> {
+    let best = judged.first()?;
+    judged.iter().find_map(|other| {
+        let is_better = other.candidate.score > best.candidate.score;
+        let wish = mended(best, Some(other)).filter(|_| is_better)?;
+        Some(format!(
+            "{} breaks the fewest wishes; {} scores better, but {}",
+            best.site.target, other.site.target, wish.message
+        ))
+    })
 }
 
 /// Whether the time for which another site has been better includes the time before this decision.
@@ -89,7 +117,7 @@ pub(super) fn explain(problem: &Problem, judged: &[Judged<'_>], by_score: String
 /// The site that the first entry of `spec.placement.home` means, if possible one that is home.
 fn missed<'a, 'b>(problem: &Problem, judged: &'a [Judged<'b>]) -> Option<&'a Judged<'b>> {
     let wanted = problem.policy.home.first()?;
-    let meant = judged.iter().filter(|site| is_at(wanted, site.site));
+    let meant = judged.iter().filter(|site| wanted.means(site.site));
     meant.min_by_key(|site| rank(site.candidate.home))
 }
 

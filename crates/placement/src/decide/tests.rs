@@ -52,6 +52,7 @@ fn site(name: &str, carbon: f64) -> SiteState {
         lost: false,
         report_age: Some(Duration::from_secs(1)),
         refusals: Vec::new(),
+        wishes: Vec::new(),
     }
 }
 
@@ -89,6 +90,7 @@ fn problem(sites: Vec<SiteState>) -> Problem {
             overlap: Duration::ZERO,
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
+            several: None,
             gateway: Default::default(),
         },
         sites,

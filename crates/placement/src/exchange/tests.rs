@@ -51,6 +51,7 @@ fn site(index: u8, carbon: f64, free: u64) -> SiteState {
         lost: false,
         report_age: Some(Duration::from_secs(1)),
         refusals: Vec::new(),
+        wishes: Vec::new(),
     }
 }
 
@@ -89,6 +90,7 @@ pub(crate) fn problem(sites: &[(f64, u64)]) -> Problem {
             overlap: Duration::ZERO,
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
+            several: None,
             gateway: Default::default(),
         },
         current: Some(sites[0].target.clone()),

@@ -230,6 +230,7 @@ fn unseen(site: usize) -> SiteState {
         lost: false,
         report_age: None,
         refusals: Vec::new(),
+        wishes: Vec::new(),
     }
 }
 
@@ -252,6 +253,7 @@ fn policy(weights: [f64; 3]) -> ResolvedPolicy {
         overlap: Duration::ZERO,
         detect_after: Duration::from_secs(15),
         failover_mode: FailoverMode::Prompt,
+        several: None,
         gateway: Default::default(),
     }
 }

@@ -19,7 +19,7 @@ use super::probe::until_inventory_is_due;
 use super::reconcile::{COUNTED_WITHIN_MS, workload_of};
 use super::{Agent, CopyKey, SiteBackend};
 use crate::clock::now;
-use crate::records::{self, Assigned, ReportedState};
+use crate::records::ReportedState;
 use crate::rpc::{Reply, Reserve};
 use crate::site::reservations::{Room, UNLIMITED, shown};
 
@@ -228,6 +228,7 @@ impl Agent {
         let silent = |reason| refused(format!("its cluster does not answer: {reason}"));
         let inventory = backend.inventory.lock().clone().map_err(silent)?;
         let _promising = backend.promising.lock().await;
+        self.keep_apart(&workload.app).map_err(refused)?;
         let (promised, is_known) = {
             let mut table = backend.reservations.lock();
             table.expire(now());
@@ -343,13 +344,13 @@ impl Agent {
         if newest <= term {
             return false;
         }
-        let key = records::assign_key(&workload.app);
-        let assign = federation.catalog.read::<Assigned>(group, &key);
-        assign.is_some_and(|(assign, entry)| {
-            let copies = assign.copies.iter().map(|copy| &copy.target);
-            let mut targets = copies.chain(&assign.pending).chain(&assign.back);
-            entry.epoch().term > term && targets.all(|target| target.node != federation.own)
-        })
+        let assigned = federation
+            .catalog
+            .assignments(&workload.app)
+            .unwrap_or_default();
+        let mut targets = assigned.iter().flat_map(|(_, assign, _)| assign.targets());
+        assigned.iter().any(|(.., entry)| entry.epoch().term > term)
+            && targets.all(|target| target.node != federation.own)
     }
 
     /// The ready copies whose pods the next inventory will count.

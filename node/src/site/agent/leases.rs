@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::{Agent, PAUSE_MIN};
 use crate::clock::steady;
-use crate::records::{self, Assigned, CopyReport, Lease, ReportedState};
+use crate::records::{self, CopyReport, Lease, ReportedState};
 
 /// How often the leases are checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -211,7 +211,7 @@ impl Agent {
             if catalog.group_of(&held.app) != group {
                 continue;
             }
-            let assign = catalog.read::<Assigned>(group, &records::assign_key(&held.app));
+            let assign = catalog.assignment_at(&held.app, own).ok().flatten();
             let Some((assign, _)) = assign.filter(|(assign, _)| assign.uid == *uid) else {
                 continue;
             };

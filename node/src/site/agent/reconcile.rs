@@ -19,7 +19,7 @@ use super::{Agent, SiteBackend};
 use crate::catalog::PATIENCE;
 use crate::clock::{now, steady_now};
 use crate::kinds::{keeps_volumes, spec_of, unsupported};
-use crate::records::{self, Assigned, Tombstone};
+use crate::records::{self, Tombstone};
 use crate::site::ledger::Offer;
 
 /// How long after an apply its reservation lasts at most. By then its pods exist and count as used
@@ -97,7 +97,7 @@ impl Agent {
     fn records(&self, app: &AppKey) -> Result<Records, String> {
         let federation = &self.inner.federation;
         let (catalog, group) = (&federation.catalog, federation.catalog.group_of(app));
-        let assign = catalog.find::<Assigned>(group, &records::assign_key(app))?;
+        let assign = catalog.assignment_at(app, federation.own)?;
         let object = catalog.find::<Value>(group, &records::app_key(app))?;
         let mut application = object.and_then(|(object, _)| application_of(&object));
         let falls_back = assign
@@ -107,6 +107,16 @@ impl Agent {
             application.history = catalog
                 .find(group, &records::history_key(app))?
                 .map(|(history, _)| history);
+        }
+        let own = assign
+            .as_ref()
+            .filter(|(assign, _)| assign.copy_at(federation.own).is_some());
+        if let Some((application, (assign, _))) = application.as_mut().zip(own) {
+            self.note_apart_of(app, &application.spec);
+            if let Some(digest) = assign.variant.as_ref().and_then(|one| one.bundle.as_ref()) {
+                let bundle = catalog.find(group, &(records::bundles_prefix(app) + digest))?;
+                application.bundle = bundle.map(|(bundle, _)| bundle);
+            }
         }
         let tombstones = catalog
             .read_all::<Tombstone>(group, records::TOMBS)
@@ -330,12 +340,11 @@ impl Agent {
 
     /// Whether the assignment is still the one in the catalog.
     fn is_newest(&self, assignment: &Assignment) -> bool {
-        let catalog = &self.inner.federation.catalog;
-        let group = catalog.group_of(&assignment.app);
-        let newest = catalog
-            .host
-            .get(group, &records::assign_key(&assignment.app));
-        newest.is_some_and(|entry| entry.epoch() == assignment.epoch)
+        let federation = &self.inner.federation;
+        let newest = federation
+            .catalog
+            .assignment_at(&assignment.app, federation.own);
+        matches!(newest, Ok(Some((_, entry))) if entry.epoch() == assignment.epoch)
     }
 
     /// Applies an assignment. `before` is the state of the copy until now.
@@ -423,6 +432,7 @@ fn application_of(object: &Value) -> Option<Application> {
         deletion: metadata.get("deletionTimestamp").map(|_| disposal),
         has_claims: object["status"].get("claims").is_some(),
         history: None,
+        bundle: None,
     })
 }
 

@@ -1,0 +1,221 @@
+//! Which slots exist: as many as the spec asks for, or one for each allowed site.
+
+use std::collections::BTreeSet;
+
+use krake_model::NodeId;
+use krake_model::application::{CopyRole, CopyState};
+use krake_model::decision::Target;
+use krake_model::several::{SITES_MAX, SlotNumber};
+use krake_placement::appraisal::{Entry, appraise};
+use krake_placement::constraint::Constraint;
+use krake_placement::decide::{Problem, SiteState};
+use krake_placement::several::Sites;
+use krake_placement::wishes::lack_of_spread;
+
+use super::seat::{Crew, Seat};
+use super::{Change, Round, runs};
+use crate::Memory;
+use crate::phase::assign_role;
+use crate::restored::forgotten;
+use crate::status::EventDraft;
+use crate::wishes::one_more;
+
+/// The most slots, with those whose sites have not confirmed their removal.
+const SLOTS_MAX: usize = SITES_MAX as usize + 10;
+
+impl Round<'_> {
+    fn add_seat(&mut self) -> Option<usize> {
+        let is_free = |number: &SlotNumber| {
+            !self.changes.contains_key(number)
+                && self.seats.iter().all(|seat| seat.number != *number)
+        };
+        let number = (0..SLOTS_MAX as SlotNumber).find(is_free)?;
+        self.seats
+            .push(Seat::new(self, number, Crew::default(), &[]));
+        Some(self.seats.len() - 1)
+    }
+
+    /// Gives a slot to a copy that a restored catalog does not know. If there are too many then, the
+    /// worst one goes. Returns whether there is such a copy.
+    pub(super) fn recall(&mut self, memory: &Memory) -> bool {
+        let epoch = self.seats.iter().filter_map(|seat| seat.view.epoch()).max();
+        let is_named = |node| {
+            self.seats
+                .iter()
+                .flat_map(Seat::targets)
+                .any(|at| at.node == node)
+        };
+        let found = forgotten(self.app, epoch, is_named, memory, self.world);
+        let Some((target, at)) = found.and_then(|(_, target)| Some((target, self.add_seat()?)))
+        else {
+            return false;
+        };
+        let mut next = self.seats[at].view.next_assignment();
+        assign_role(&mut next, &target, CopyRole::Active, self.world.now());
+        self.instruct(at);
+        crate::variant::set(&self.seats[at].view, self.world, &mut next);
+        self.assign(at, next, None);
+        true
+    }
+
+    /// Adds slots, or chooses those that go.
+    pub(super) fn staff(&mut self) {
+        let is_unread = |one: &Constraint| matches!(one, Constraint::Unsupported(_));
+        self.wanted = match self.several.as_ref().map(|several| several.sites) {
+            // A spec that this version cannot read says nothing about the number.
+            _ if self.app.policy.require.iter().any(is_unread) => self.members().count().max(1),
+            Some(Sites::All) => self.allowed_sites(),
+            Some(Sites::Count(count)) => count as usize,
+            None => 1,
+        };
+        while self.members().count() < self.wanted {
+            let serves = |seat: &&Seat| seat.is_retiring(&self.record) && !self.is_everywhere();
+            if let Some(number) = self.seats.iter().find(serves).map(|seat| seat.number) {
+                self.record.retiring.remove(&number);
+            } else if self.add_seat().is_none() {
+                break;
+            }
+        }
+        let mut problem = None;
+        while self.members().count() > self.wanted {
+            let problem = problem.get_or_insert_with(|| self.any_copy());
+            let Some(worst) = self.worst(problem) else {
+                break;
+            };
+            self.give_up(worst, "the application needs fewer sites");
+        }
+        let retiring = &mut self.record.retiring;
+        retiring.retain(|number| self.seats.iter().any(|seat| seat.number == *number));
+        if self
+            .members()
+            .all(|seat| seat.number != self.record.jobs_at)
+        {
+            let next = self.members().min_by_key(|seat| seat.place().is_none());
+            self.record.jobs_at = next.map_or(0, |seat| seat.number);
+        }
+    }
+
+    /// The decision about a copy, regardless of the others.
+    fn any_copy(&self) -> Problem {
+        let mut app = self.template.clone();
+        app.needs = self
+            .stored
+            .shape(Some(&self.record.good))
+            .needs(&Default::default());
+        app.kept.clear();
+        one_more(&app, &Memory::default(), self.world)
+    }
+
+    /// Gives up the slots at sites that are no longer allowed. Returns the number of allowed sites.
+    fn allowed_sites(&mut self) -> usize {
+        let problem = self.any_copy();
+        let open = appraise(&problem)
+            .into_iter()
+            .filter(|one| one.entry != Entry::Closed);
+        let mut nodes: BTreeSet<NodeId> = open.map(|one| one.site.target.node).collect();
+        let mut refused = Vec::new();
+        for seat in self
+            .seats
+            .iter()
+            .filter(|seat| seat.assignment().is_some_and(runs))
+        {
+            let copy = seat
+                .view
+                .copies()
+                .find(|copy| copy.role != CopyRole::Deleting);
+            let Some(target) = copy.map(|copy| &copy.target) else {
+                continue;
+            };
+            let site = problem.sites.iter().find(|site| site.target == *target);
+            if self.world.has_left(&target.node)
+                || site.is_some_and(|site| has_to_leave(seat, site))
+            {
+                refused.push(seat.number);
+            } else {
+                nodes.insert(target.node);
+                self.record.retiring.remove(&seat.number);
+            }
+        }
+        for number in refused {
+            self.give_up(number, "the site is no longer allowed, or is being emptied");
+        }
+        nodes.len().clamp(1, SITES_MAX as usize)
+    }
+
+    /// The slot that is missed least.
+    fn worst(&self, problem: &Problem) -> Option<SlotNumber> {
+        let appraised = appraise(problem);
+        let pin = self.app.policy.pin.as_deref();
+        let has_jobs = self.stored.newest.1.without_jobs.is_some();
+        let rank = |seat: &&Seat| {
+            let site = appraised
+                .iter()
+                .find(|one| Some(&one.site.target) == seat.destination());
+            let others: Vec<Target> = self.company(Some(seat.number)).placed;
+            let lack = |several| lack_of_spread(several, &problem.sites, &others);
+            let mut copies = seat.view.status.copies.iter();
+            let is_ready = copies.any(|copy| copy.state == CopyState::Ready);
+            let homes = &self.app.policy.home;
+            let home = site.and_then(|one| homes.iter().position(|home| home.means(one.site)));
+            let has_copy = seat.assignment().is_some_and(runs);
+            let is_pinned = pin
+                .zip(site)
+                .is_some_and(|(pin, one)| pin.site == one.site.target.site);
+            let is_needed = (has_copy, site.is_some(), is_pinned, is_ready);
+            let is_allowed = site.is_some_and(|one| !has_to_leave(seat, one.site));
+            (
+                (
+                    is_needed,
+                    is_allowed,
+                    has_jobs && seat.number == self.record.jobs_at,
+                ),
+                std::cmp::Reverse(home.unwrap_or(usize::MAX)),
+                self.several.as_deref().map(lack),
+                std::cmp::Reverse(site.map(|one| one.site.wishes.len())),
+                // Scores are not negative, so their bits have the same order.
+                site.map(|one| one.value.to_bits()),
+                std::cmp::Reverse(seat.number),
+            )
+        };
+        self.members().min_by_key(rank).map(|seat| seat.number)
+    }
+
+    fn give_up(&mut self, number: SlotNumber, why: &str) {
+        let Some(at) = self.seats.iter().position(|seat| seat.number == number) else {
+            return;
+        };
+        if self.seats[at].view.assigned().is_none() {
+            self.seats.remove(at);
+            if self.stored.slots.contains_key(&number) {
+                self.changes.insert(number, Change::Remove);
+            }
+        } else if self.record.retiring.insert(number) {
+            let seat = &mut self.seats[at];
+            seat.crew.memory.search.end();
+            seat.crew.leaving_since = None;
+            self.events
+                .extend(seat.view.active().map(|copy| EventDraft {
+                    kind: "Normal",
+                    reason: "Retiring",
+                    message: format!(
+                        "{}: {why}; this copy goes when the others are ready",
+                        copy.target
+                    ),
+                }));
+        }
+    }
+}
+
+/// Whether a copy has to leave its site. One that may not move stays until its site leaves.
+fn has_to_leave(seat: &Seat, site: &SiteState) -> bool {
+    let metrics = site.own_metrics();
+    let is_broken = |constraint: &Constraint| {
+        let is_unknown =
+            matches!(constraint, Constraint::Metric { name, .. } if !metrics.contains_key(name));
+        !is_unknown && constraint.check(&site.labels, &metrics).is_err()
+    };
+    let is_unwanted = site.draining
+        || site.wishes.iter().any(|wish| wish.is_strict)
+        || seat.view.policy.require.iter().any(is_broken);
+    site.leaving || (is_unwanted && seat.view.with_found_data(&seat.crew.memory).may_move())
+}

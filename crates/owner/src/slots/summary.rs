@@ -1,0 +1,306 @@
+//! The status of an application at several sites, from those of its slots.
+
+use std::collections::BTreeMap;
+
+use krake_model::application::{AppPhase, ApplicationStatus, Condition, CopyStatus, LastReady};
+use krake_model::decision::Target;
+use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
+
+use super::Round;
+use super::seat::Seat;
+use crate::status::{
+    ENDED, ROLLED_BACK, VOLUMES, condition, has_completed, says_the_same, status, traffic,
+    wishes_met,
+};
+use crate::{Memory, StoredApp};
+
+/// The most slots whose messages a condition repeats.
+const QUOTED_MAX: usize = 3;
+
+fn said<'a>(status: &'a ApplicationStatus, kind: &str) -> Option<&'a Condition> {
+    status.conditions.iter().find(|one| one.kind == kind)
+}
+
+fn serves(status: &ApplicationStatus) -> bool {
+    matches!(status.phase, Some(AppPhase::Running | AppPhase::Moving))
+}
+
+/// The messages of the slots in which a condition does not hold, and the first reason.
+fn against<'a>(slots: &[&'a ApplicationStatus], kind: &str) -> Option<(&'a str, String)> {
+    let all = slots.iter().filter_map(|status| said(status, kind));
+    let broken: Vec<&Condition> = all.filter(|one| one.status != "True").collect();
+    let mut messages: Vec<&str> = broken.iter().map(|one| &*one.message).collect();
+    messages.dedup();
+    let more = match messages.len().saturating_sub(QUOTED_MAX) {
+        0 => String::new(),
+        more => format!("; and {more} more"),
+    };
+    messages.truncate(QUOTED_MAX);
+    Some((&broken.first()?.reason, messages.join("; ") + &more))
+}
+
+impl Round<'_> {
+    /// The application as one more slot would see it, with what speaks against sites for that slot.
+    pub(super) fn next_copy(&self) -> (StoredApp, Memory) {
+        let searching = self.members().find(|seat| seat.place().is_none());
+        let seat = searching.or(self.members().next());
+        let mut memory = Memory::default();
+        if let Some(seat) = seat {
+            memory.backoff.clone_from(&seat.crew.memory.backoff);
+        }
+        let mut view = seat.map_or(&self.template, |seat| &seat.view).clone();
+        (view.order, view.kept) = (Some(Box::default()), Vec::new());
+        (view, memory)
+    }
+
+    /// The application's status, and those of the slots that have changed.
+    pub(super) fn summary(&self) -> (ApplicationStatus, BTreeMap<SlotNumber, ApplicationStatus>) {
+        let (app, now) = (self.app, self.world.now());
+        let stored = self
+            .seats
+            .iter()
+            .filter(|seat| self.stored.slots.contains_key(&seat.number));
+        let mut all: BTreeMap<SlotNumber, ApplicationStatus> = stored
+            .map(|seat| {
+                (
+                    seat.number,
+                    status(&seat.view, &seat.crew.memory, self.world),
+                )
+            })
+            .collect();
+        let of = |seat: &Seat| all.get(&seat.number);
+        let placed = self.members().filter(|seat| {
+            seat.assignment()
+                .is_some_and(|one| one.targets().next().is_some())
+        });
+        let placed: Vec<&ApplicationStatus> = placed.filter_map(of).collect();
+        let rollout = self.rollout();
+        let (phase, mut conditions) = self.conditions(&placed, &all, rollout.as_ref());
+        conditions.extend(traffic(app, now));
+        let targets: Vec<Target> = self.members().filter_map(Seat::place).cloned().collect();
+        let (next, memory) = self.next_copy();
+        conditions.extend(wishes_met(
+            app,
+            &next,
+            &memory,
+            self.world,
+            (&targets, self.wanted),
+        ));
+        let ready = placed.iter().filter(|status| serves(status)).count();
+        let mut merged = ApplicationStatus {
+            observed_generation: Some(app.generation),
+            phase: Some(phase),
+            conditions,
+            addresses: app
+                .reach
+                .as_ref()
+                .map_or(&app.status.addresses, |reach| &reach.addresses)
+                .clone(),
+            decision: app.decision.as_ref().map(|decision| decision.id.clone()),
+            last_ready: self.last_ready(&all),
+            sites: Some(format!("{ready}/{}", self.wanted)),
+            rollout: rollout.map(Box::new),
+            ..ApplicationStatus::default()
+        };
+        for (number, status) in &all {
+            let copies = status.copies.iter().cloned();
+            merged.copies.extend(copies.map(|copy| CopyStatus {
+                slot: Some(*number),
+                ..copy
+            }));
+            merged.claims.extend(status.claims.iter().cloned());
+            merged
+                .completed_jobs
+                .extend(status.completed_jobs.iter().cloned());
+            for (title, pods) in &status.daemon_pods {
+                let most = merged.daemon_pods.entry(title.clone()).or_default();
+                *most = (*most).max(*pods);
+            }
+        }
+        for status in all.values_mut() {
+            (status.addresses, status.decision) = (Vec::new(), None);
+        }
+        all.retain(|number, status| {
+            !says_the_same(&self.stored.slots[number].record.status, status)
+        });
+        (merged, all)
+    }
+
+    /// The good revision, which the history has to keep.
+    fn last_ready(&self, all: &BTreeMap<SlotNumber, ApplicationStatus>) -> Option<LastReady> {
+        let good = &self.stored.shape(Some(&self.record.good)).outline.digest;
+        let members = self.members().filter_map(|seat| all.get(&seat.number));
+        let mut ready = members.filter_map(|status| status.last_ready.as_ref());
+        ready
+            .find(|last| last.revision == *good)
+            .or(self.app.status.last_ready.as_ref())
+            .cloned()
+    }
+
+    fn rollout(&self) -> Option<RolloutStatus> {
+        if self.app.deleting || self.record.good == self.stored.newest.0 {
+            return None;
+        }
+        let seats = self.in_order().into_iter().map(|at| &self.seats[at]);
+        let (updated, waiting): (Vec<&Seat>, Vec<&Seat>) =
+            seats.partition(|seat| self.has_newest(seat));
+        let [updated, waiting] = [updated, waiting].map(|seats| {
+            let sites = seats.into_iter().filter_map(|seat| seat.view.active());
+            sites
+                .map(|copy| copy.target.to_string())
+                .collect::<Vec<_>>()
+        });
+        let (name, count) = (&self.app.app.name, updated.len() + waiting.len());
+        let progress = format!(
+            "{} of {count} sites have the newest revision",
+            updated.len()
+        );
+        let (state, message) = match &self.record.failed {
+            Some(failed) => (
+                RolloutState::RolledBack,
+                format!(
+                    "the sites run the last good revision, because the newest one has failed at {} ({}). Apply a corrected version, or run `krakectl rollout undo {name}`; `krakectl rollout resume {name}` tries it again",
+                    failed.site, failed.why
+                ),
+            ),
+            None if self.several.as_ref().is_some_and(|several| several.paused) => (
+                RolloutState::Paused,
+                format!("{progress}; `krakectl rollout resume {name}` continues"),
+            ),
+            None => (RolloutState::Progressing, progress),
+        };
+        Some(RolloutStatus {
+            state,
+            updated,
+            waiting,
+            message,
+        })
+    }
+
+    /// The phase, and the conditions that sum up those of the slots.
+    fn conditions(
+        &self,
+        placed: &[&ApplicationStatus],
+        all: &BTreeMap<SlotNumber, ApplicationStatus>,
+        rollout: Option<&RolloutStatus>,
+    ) -> (AppPhase, Vec<Condition>) {
+        let sites = |is_meant: &dyn Fn(&Seat) -> bool| {
+            let seats = self.seats.iter().filter(|seat| is_meant(seat));
+            seats
+                .filter_map(|seat| Some(seat.view.active()?.target.to_string()))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let serving = sites(&|seat| all.get(&seat.number).is_some_and(serves));
+        let is_searching = self.members().any(|seat| {
+            let is_new = seat.state.is_none() && seat.place().is_none();
+            is_new && (seat.asked().is_some() || !self.members().any(Seat::is_stuck))
+        });
+        let unplaced: Vec<&ApplicationStatus> = self
+            .members()
+            .filter_map(|seat| all.get(&seat.number))
+            .collect();
+        let slots = if placed.is_empty() { &unplaced } else { placed };
+        let phase = self.phase(slots, !serving.is_empty(), is_searching, rollout);
+        let (word, troubles) = (
+            format!("{phase:?}"),
+            against(slots, "Ready").map(|(_, message)| message),
+        );
+        let ready = match (rollout, troubles) {
+            (Some(rollout), troubles) => {
+                let reason = match rollout.state {
+                    RolloutState::Progressing => "RollingOut",
+                    RolloutState::Paused => "Paused",
+                    RolloutState::RolledBack => ROLLED_BACK,
+                };
+                let troubles = troubles.map(|more| format!("; {more}")).unwrap_or_default();
+                (false, reason, format!("{}{troubles}", rollout.message))
+            }
+            (None, Some(troubles)) => (false, &*word, troubles),
+            _ if is_searching || slots.is_empty() => {
+                (false, &*word, "waiting for a decision".to_owned())
+            }
+            _ if slots.iter().all(|status| has_completed(status)) => {
+                (true, ENDED, format!("completed at {serving}"))
+            }
+            _ => (true, &*word, format!("ready at {serving}")),
+        };
+        let sum = |kind: &str, reason: &'static str, message: String| {
+            against(slots, kind).map_or((!slots.is_empty(), reason, message), |(reason, why)| {
+                (false, reason, why)
+            })
+        };
+        let synced = match rollout {
+            Some(rollout) if rollout.state == RolloutState::RolledBack => {
+                (false, ROLLED_BACK, rollout.message.clone())
+            }
+            Some(rollout) => (false, "NotApplied", rollout.message.clone()),
+            None => sum(
+                "Synced",
+                "Applied",
+                "the spec is applied at its sites".to_owned(),
+            ),
+        };
+        let available = match serving.is_empty() {
+            true => (false, "NoCopyReady", "no copy is ready".to_owned()),
+            false => (true, "Available", format!("ready at {serving}")),
+        };
+        let mut said = vec![
+            ("Ready", ready),
+            ("Available", available),
+            (
+                "Placed",
+                sum("Placed", "Placed", format!("runs at {}", sites(&|_| true))),
+            ),
+            ("Synced", synced),
+        ];
+        said.extend(against(slots, VOLUMES).map(|(reason, why)| (VOLUMES, (false, reason, why))));
+        if !placed.is_empty() {
+            said.push((
+                "PolicyMet",
+                sum(
+                    "PolicyMet",
+                    "ConstraintsHold",
+                    "its constraints hold at its sites".to_owned(),
+                ),
+            ));
+        }
+        let conditions = said
+            .into_iter()
+            .map(|(kind, said)| condition(self.app, self.world.now(), kind, said));
+        (phase, conditions.collect())
+    }
+
+    fn phase(
+        &self,
+        slots: &[&ApplicationStatus],
+        is_available: bool,
+        is_searching: bool,
+        rollout: Option<&RolloutStatus>,
+    ) -> AppPhase {
+        use AppPhase::{
+            Degraded, Deleting, Failed, Lost, Moving, Pending, Progressing, Running, Unplaceable,
+        };
+        let is_on_its_way = rollout.is_some_and(|one| one.state == RolloutState::Progressing);
+        let order = [
+            Failed,
+            Degraded,
+            Lost,
+            Progressing,
+            Unplaceable,
+            Pending,
+            Moving,
+            Running,
+        ];
+        let worst = order
+            .into_iter()
+            .find(|phase| slots.iter().any(|one| one.phase == Some(*phase)));
+        match worst.unwrap_or(Pending) {
+            _ if self.app.deleting => Deleting,
+            Failed | Lost | Unplaceable if is_available => Degraded,
+            Pending if is_available => Progressing,
+            Moving | Running if is_on_its_way || is_searching => Progressing,
+            phase => phase,
+        }
+    }
+}

@@ -1,0 +1,133 @@
+//! The manifests of one site of an application: with its overrides, its share of the pods, and its
+//! name.
+
+use krake_model::several::{Bundle, Override, Variant};
+use serde_json::{Value, json};
+
+use crate::history::digest_of;
+use crate::needs::kind_of;
+use crate::pods::pods_of;
+use crate::{digest, list, patch, title};
+
+/// The variable in which containers find the name of their site.
+const SITE: &str = "KRAKE_SITE";
+/// The annotation of a changed manifest with the digest that it has in the application.
+const SOURCE: &str = "krake.dev/source";
+
+/// The digest of a bundle.
+pub fn bundle_digest(bundle: &Bundle) -> String {
+    let manifests = digest_of(&bundle.manifests);
+    digest(&json!([manifests, bundle.overrides, bundle.jobs_once]))
+}
+
+/// Whether `placement.jobs` is about this manifest.
+pub fn is_job(manifest: &Value) -> bool {
+    matches!(&*kind_of(manifest), "batch/v1/Job" | "batch/v1/CronJob")
+}
+
+/// Whether the pods of this manifest can be divided between sites.
+pub fn is_divisible(manifest: &Value) -> bool {
+    let kinds = [
+        "apps/v1/Deployment",
+        "apps/v1/ReplicaSet",
+        "v1/ReplicationController",
+    ];
+    kinds.contains(&&*kind_of(manifest))
+}
+
+/// The digest that a manifest has in its application, before [`render`].
+pub fn source_digest(manifest: &Value) -> String {
+    let noted = manifest["metadata"]["annotations"][SOURCE].as_str();
+    noted.map_or_else(|| digest(manifest), str::to_owned)
+}
+
+/// The manifests that `site` applies.
+pub fn render(
+    manifests: &[Value],
+    overrides: &[Override],
+    variant: &Variant,
+    site: &str,
+) -> Vec<Value> {
+    let own = manifests
+        .iter()
+        .filter(|one| !(variant.without_jobs && is_job(one)));
+    let render = |source: &Value| {
+        let mut manifest = source.clone();
+        for entry in variant.overrides.iter().filter_map(|at| overrides.get(*at)) {
+            patch::apply(&mut manifest, &entry.patch);
+        }
+        let share = variant
+            .shares
+            .get(&title(source))
+            .filter(|_| is_divisible(source));
+        if let (Some(share), Some(Value::Object(spec))) = (share, manifest.get_mut("spec")) {
+            spec.insert("replicas".to_owned(), json!(share));
+        }
+        name_site(&mut manifest, site);
+        let metadata = &manifest["metadata"];
+        let annotations = &metadata["annotations"];
+        let takes_note = metadata.is_object() && (annotations.is_null() || annotations.is_object());
+        if takes_note && manifest != *source {
+            manifest["metadata"]["annotations"][SOURCE] = digest(source).into();
+        }
+        manifest
+    };
+    own.map(render).collect()
+}
+
+/// The variable comes first, so that other variables can refer to it.
+fn name_site(manifest: &mut Value, site: &str) {
+    let Ok(Some(pods)) = pods_of(manifest) else {
+        return;
+    };
+    for path in ["containers", "initContainers"].map(|key| format!("{}/spec/{key}", pods.pointer)) {
+        let containers = manifest.pointer_mut(&path).and_then(Value::as_array_mut);
+        for container in containers
+            .into_iter()
+            .flatten()
+            .filter(|one| one.is_object())
+        {
+            let mut env = list(container, "env").to_vec();
+            if env.iter().all(|variable| variable["name"] != SITE) {
+                env.insert(0, json!({"name": SITE, "value": site}));
+                container["env"] = env.into();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_site_gets_its_overrides_its_share_and_its_name() {
+        let template = json!({"spec": {"containers": [{"name": "main", "image": "web"}]}});
+        let manifests = [
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+                "spec": {"replicas": 6, "template": template}}),
+            json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "once"}}),
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "same"}}),
+        ];
+        let overrides = ["de/web", "fr/web"].map(|image| Override {
+            sites: Vec::new(),
+            patch: json!({"kind": "Deployment",
+                "spec": {"template": {"spec": {"containers": [{"name": "main", "image": image}]}}}}),
+        });
+        let variant = Variant {
+            bundle: None,
+            overrides: vec![0],
+            shares: [("Deployment/web".to_owned(), 2)].into(),
+            without_jobs: true,
+        };
+        let rendered = render(&manifests, &overrides, &variant, "dresden");
+        let env = json!([{"name": "KRAKE_SITE", "value": "dresden"}]);
+        let pod = json!({"containers": [{"name": "main", "image": "de/web", "env": env}]});
+        assert_eq!(
+            rendered[0]["spec"],
+            json!({"replicas": 2, "template": {"spec": pod}})
+        );
+        assert_eq!(source_digest(&rendered[0]), digest(&manifests[0]));
+        assert_eq!(rendered[1..], manifests[2..]);
+    }
+}

@@ -1,0 +1,136 @@
+//! Checks and warnings about the sites and applications that a spec names.
+
+use std::collections::BTreeSet;
+
+use krake_kube_api::Cause;
+use krake_model::{AppKey, GroupId};
+use krake_placement::home::Home;
+use krake_workload::list;
+use krake_workload::needs::has_data;
+use serde_json::Value;
+
+use crate::catalog::Catalog;
+use crate::federation::Federation;
+use crate::records;
+
+/// The most applications that the search for a circle reads.
+const FOLLOWED_MAX: usize = 200;
+
+fn texts<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
+    list(value, key).iter().filter_map(Value::as_str)
+}
+
+fn application(catalog: &Catalog, namespace: &str, name: &str) -> Option<Value> {
+    let app = AppKey::new(namespace, name);
+    Some(
+        catalog
+            .read(catalog.group_of(&app), &records::app_key(&app))?
+            .0,
+    )
+}
+
+/// Whether an entry is the name of a site that the federation does not have.
+fn is_unknown_site(federation: &Federation, entry: &str) -> bool {
+    let Ok(Home::Site(name)) = Home::parse(entry, &federation.definitions()) else {
+        return false;
+    };
+    let key = records::object_key("sites", "", &name);
+    federation.catalog.host.get(GroupId::META, &key).is_none()
+}
+
+/// The applications by way of which `app` would follow itself.
+fn circle(catalog: &Catalog, app: &AppKey, placement: &Value) -> Option<Vec<String>> {
+    let mut paths: Vec<Vec<String>> = texts(placement, "with")
+        .map(|name| vec![name.to_owned()])
+        .collect();
+    let mut seen = BTreeSet::new();
+    while let Some(path) = paths.pop().filter(|_| seen.len() < FOLLOWED_MAX) {
+        let last = path.last()?;
+        if *last == app.name {
+            return Some(path);
+        }
+        if seen.insert(last.clone()) {
+            let next = application(catalog, &app.namespace, last).unwrap_or_default();
+            let names = texts(&next["spec"]["placement"], "with");
+            paths.extend(names.map(|name| [&path[..], &[name.to_owned()]].concat()));
+        }
+    }
+    None
+}
+
+/// Refuses wishes that contradict other applications, and new weights for unknown sites.
+pub(crate) fn check(
+    federation: &Federation,
+    app: &AppKey,
+    old: Option<&Value>,
+    object: &Value,
+) -> Result<(), Cause> {
+    let placement = &object["spec"]["placement"];
+    let before = old.map_or(&Value::Null, |old| &old["spec"]["placement"]);
+    if placement == before {
+        return Ok(());
+    }
+    if let Some(path) = circle(&federation.catalog, app, placement) {
+        let message = format!(
+            "{} would follow itself (with {}): one of these applications has to choose the site, so remove its `with`",
+            app.name,
+            path.join(", which is with ")
+        );
+        return Err(Cause::new("spec.placement.with", message));
+    }
+    if texts(placement, "apart").any(|name| name == app.name) {
+        let message = "names the application itself. Its copies are at different sites anyway, and `spread` keeps them further apart";
+        return Err(Cause::new("spec.placement.apart", message));
+    }
+    let mut weights = placement["replicas"]
+        .as_object()
+        .into_iter()
+        .flat_map(|all| all.keys());
+    match weights
+        .find(|entry| before["replicas"][entry].is_null() && is_unknown_site(federation, entry))
+    {
+        Some(name) => Err(Cause::new(
+            format!("spec.placement.replicas[{name}]"),
+            format!("there is no site `{name}`: `krakectl get sites` lists them"),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Warnings about sites and applications that do not exist now, and about data that stays behind.
+pub(crate) fn warnings(
+    federation: &Federation,
+    app: &AppKey,
+    old: Option<&Value>,
+    object: &Value,
+) -> Vec<String> {
+    let (catalog, spec) = (&federation.catalog, &object["spec"]);
+    let (placement, mut warnings) = (&spec["placement"], Vec::new());
+    if let Some(wanted) = placement["sites"].as_u64() {
+        let count = catalog.host.list(GroupId::META, "sites/").0.len();
+        if wanted > count as u64 {
+            warnings.push(format!("`sites` is {wanted}, but the federation has {count}: lower it, or add sites. The condition WishesMet says where it runs meanwhile"));
+        }
+    }
+    for name in texts(placement, "with").chain(texts(placement, "apart")) {
+        if application(catalog, &app.namespace, name).is_none() {
+            warnings.push(format!("there is no application {name} in namespace {}: check the name in `with` or `apart`, or create it", app.namespace));
+        }
+    }
+    let overridden = list(spec, "overrides")
+        .iter()
+        .flat_map(|entry| texts(entry, "where"));
+    for name in overridden.chain(texts(&spec["rollout"], "waves")) {
+        if is_unknown_site(federation, name) {
+            warnings.push(format!("there is no site `{name}`, so its override or wave has no effect: `krakectl get sites` lists them"));
+        }
+    }
+    let count = |object: &Value| match &object["spec"]["placement"]["sites"] {
+        Value::Null => 1,
+        sites => sites.as_u64().unwrap_or(u64::MAX),
+    };
+    if old.is_some_and(|old| has_data(old) && count(object) < count(old)) {
+        warnings.push("each site has data of its own. Those that are given up keep their volumes until you delete them: see `krakectl get volumes`".to_owned());
+    }
+    warnings
+}

@@ -1,0 +1,183 @@
+//! Reads the slots of an application at several sites, and where its neighbours run.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use krake_consensus::Entry;
+use krake_model::several::{Bundle, Coordination, SlotRecord};
+use krake_model::{AppKey, ApplicationSpec};
+use krake_owner::StoredApp;
+use krake_owner::slots::{Shape, Slots, StoredSlot};
+use krake_owner::wishes::nodes_of;
+use krake_placement::several::bundle_of;
+use krake_placement::wishes::Neighbours;
+use krake_workload::history::History;
+use krake_workload::variant::bundle_digest;
+use serde_json::Value;
+
+use crate::catalog::Catalog;
+use crate::federation::Federation;
+use crate::records;
+
+/// The slots of an application, as they were read.
+pub(crate) struct Read {
+    pub(crate) slots: Slots,
+    /// The coordinator's record. Every write to a slot also writes this one.
+    pub(super) entry: Option<Entry>,
+}
+
+/// Whether the coordinator decides about an application: it asks for several sites, or still has
+/// them.
+pub(crate) fn is_coordinated(catalog: &Catalog, app: &StoredApp) -> bool {
+    let key = || records::coordination_key(&app.app);
+    app.policy
+        .several
+        .as_ref()
+        .is_some_and(|several| several.is_many())
+        || catalog
+            .host
+            .get(catalog.group_of(&app.app), &key())
+            .is_some()
+}
+
+/// Where the applications run that `app` wishes to be with, or apart from.
+pub(crate) fn neighbours(catalog: &Catalog, app: &StoredApp) -> Neighbours {
+    let Some(several) = &app.policy.several else {
+        return Neighbours::new();
+    };
+    let nodes = |name: &String| {
+        let all = catalog.assignments(&AppKey::new(&app.app.namespace, name));
+        let all: Vec<_> = all
+            .into_iter()
+            .flatten()
+            .map(|(_, assign, _)| assign)
+            .collect();
+        (name.clone(), nodes_of(&all, several.with.contains(name)))
+    };
+    several.neighbours().map(nodes).collect()
+}
+
+/// The number and the manifests of the revision with a digest.
+pub(super) fn earlier(
+    catalog: &Catalog,
+    app: &AppKey,
+    digest: &str,
+    newest: &[Value],
+) -> Option<(u64, Vec<Value>)> {
+    let (history, _) =
+        catalog.read::<History>(catalog.group_of(app), &records::history_key(app))?;
+    let revision = history.find(digest)?;
+    Some((revision.number, history.manifests(revision, newest)?))
+}
+
+/// The revision that was ready last at the application's one site, if that is not the newest one.
+/// It must not have data that the user has said nothing about.
+fn last_ready(catalog: &Catalog, app: &StoredApp, spec: &ApplicationSpec) -> Option<Bundle> {
+    let ready = app
+        .earlier
+        .as_ref()
+        .filter(|ready| app.needs.has_data || !ready.needs.has_data)?;
+    let mut spec = spec.clone();
+    (_, spec.source.manifests) = earlier(
+        catalog,
+        &app.app,
+        &ready.outline.digest,
+        &spec.source.manifests,
+    )?;
+    Some(bundle_of(&spec))
+}
+
+/// The bundle with a digest, also if it is not stored yet.
+pub(crate) fn bundle(
+    catalog: &Catalog,
+    app: &StoredApp,
+    spec: &ApplicationSpec,
+    digest: &str,
+) -> Option<Bundle> {
+    let key = records::bundles_prefix(&app.app) + digest;
+    let is_it = |bundle: &Bundle| bundle_digest(bundle) == digest;
+    let newest = Some(bundle_of(spec)).filter(is_it);
+    newest
+        .or_else(|| Some(catalog.read(catalog.group_of(&app.app), &key)?.0))
+        .or_else(|| last_ready(catalog, app, spec).filter(is_it))
+}
+
+/// Reads the slots. `before` is what was read for the same spec, and `spec` gives that spec.
+///
+/// # Errors
+/// When a record cannot be read, so that a copy may run anywhere.
+pub(crate) fn read(
+    federation: &Federation,
+    app: &StoredApp,
+    spec: impl FnOnce() -> ApplicationSpec,
+    before: Option<Read>,
+) -> Result<Read, String> {
+    let (catalog, definitions) = (&federation.catalog, federation.definitions());
+    let group = catalog.group_of(&app.app);
+    // Read first, so that a commit in between makes the next write fail.
+    let record = catalog.find::<Coordination>(group, &records::coordination_key(&app.app))?;
+    let (record, entry): (_, Option<Entry>) = record.unzip();
+    let shape = |bundle: &Bundle| {
+        (
+            bundle_digest(bundle),
+            Arc::new(Shape::of(bundle, &definitions)),
+        )
+    };
+    let modified = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.modified);
+    let (newest, mut known) = match before {
+        Some(before) if entry.is_some() && modified(&before.entry) == modified(&entry) => {
+            return Ok(before);
+        }
+        Some(before) => (before.slots.newest, before.slots.others),
+        None => {
+            let spec = spec();
+            let first = record.is_none().then(|| last_ready(catalog, app, &spec));
+            (
+                shape(&bundle_of(&spec)),
+                first.flatten().iter().map(shape).collect(),
+            )
+        }
+    };
+    let mut all: BTreeMap<_, StoredSlot> = BTreeMap::new();
+    for (number, assign, entry) in catalog.assignments(&app.app)? {
+        all.entry(number).or_default().assign = Some((assign, entry.epoch()));
+    }
+    for (number, stored, _) in catalog.find_slots(group, &records::slots_prefix(&app.app))? {
+        all.entry(number).or_default().record = stored;
+    }
+    if let Some(first) = all.get_mut(&0).filter(|_| record.is_none()) {
+        first.record = SlotRecord {
+            status: app.status.clone(),
+            decision: app.decision.clone(),
+        };
+    }
+    let others = if record.is_none() {
+        std::mem::take(&mut known)
+    } else {
+        BTreeMap::new()
+    };
+    let mut slots = Slots {
+        record,
+        slots: all,
+        newest,
+        others,
+    };
+    for digest in slots
+        .bundles()
+        .into_iter()
+        .filter(|digest| *digest != slots.newest.0)
+    {
+        let shape = match known.remove(&digest) {
+            Some(shape) => shape,
+            None => {
+                let key = records::bundles_prefix(&app.app) + &digest;
+                let (bundle, _) = catalog
+                    .find(group, &key)?
+                    .ok_or(format!("`{key}` is missing"))?;
+                shape(&bundle).1
+            }
+        };
+        slots.others.insert(digest, shape);
+    }
+    Ok(Read { slots, entry })
+}

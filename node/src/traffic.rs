@@ -80,8 +80,8 @@ fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -> Option<Ap
     );
     let copies = assigned
         .iter()
-        .flat_map(|(_, assigned, _)| &assigned.copies)
-        .map(|copy| {
+        .flat_map(|(slot, assigned, _)| assigned.copies.iter().map(|copy| (*slot, copy)))
+        .map(|(slot, copy)| {
             let (site, backend) = (&copy.target.site, &copy.target.backend);
             let shown = shown
                 .iter()
@@ -89,6 +89,7 @@ fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -> Option<Ap
             Located {
                 gateway: gateway_name(site, backend),
                 role: copy.role,
+                slot,
                 state: shown.map_or(CopyState::Pending, |shown| shown.state),
             }
         });

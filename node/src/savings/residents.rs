@@ -38,20 +38,27 @@ impl Surroundings<'_> {
     pub(super) fn describe(&self, uid: &AppUid, app: AppKey, size: Size) -> Option<Resident> {
         let (catalog, own) = (&self.federation.catalog, self.federation.own);
         let group = catalog.group_of(&app);
-        let (assigned, _) = catalog.assignment_at(&app, own).ok()??;
-        let copy = assigned.copy_at(own).filter(|_| assigned.uid == *uid)?;
+        let all = catalog.assignments(&app).ok()?;
+        let (slot, copy) = (all.iter().filter(|(_, assigned, _)| assigned.uid == *uid))
+            .find_map(|(slot, assigned, _)| Some((*slot, assigned.copy_at(own)?)))?;
         let (object, _) = catalog.read::<Value>(group, &records::app_key(&app))?;
-        let key = records::object_key("placements", &app.namespace, &app.name);
-        let placement = catalog.read::<Value>(group, &key).map(|(object, _)| object);
-        let decision = &placement.unwrap_or_default()["status"]["decision"];
-        let trigger = serde_json::from_value(decision["trigger"].clone());
+        // Only an application at several sites has records of its slots.
+        let read = |key: String| catalog.read::<Value>(group, &key).map(|(record, _)| record);
+        let placement = records::object_key("placements", &app.namespace, &app.name);
+        let record = read(format!("{}{slot}", records::slots_prefix(&app)))
+            .or_else(|| Some(read(placement)?["status"].take()));
+        let trigger =
+            serde_json::from_value(record.unwrap_or_default()["decision"]["trigger"].clone());
         let (earlier, _) = catalog.host.list(group, &runs_prefix(&app));
-        let newest = earlier.last();
-        let newest = newest.and_then(|(key, entry)| crate::catalog::parse::<Run>(key, entry));
+        let newest = (earlier.iter().rev())
+            .filter_map(|(key, entry)| crate::catalog::parse::<Run>(key, entry))
+            .take_while(|run| run.uid == *uid)
+            .find(|run| run.slot == slot);
         Some(Resident {
             allowed: self.allowed(&object, &app, &copy.target.to_string()),
-            first: newest.filter(|run| run.uid == *uid).map(|run| run.first),
+            first: newest.map(|run| run.first),
             failover: matches!(trigger, Ok(Trigger::SiteLost | Trigger::SiteFailed)),
+            slot,
             app,
             size,
         })

@@ -24,7 +24,7 @@ pub async fn run() {
 }
 
 fn starts() {
-    let net = &Testnet::up(&["--sites", "20", "--no-gateways"]);
+    let net = &Testnet::up(&["--sites", "20"]);
     let mut times = [Vec::new(), Vec::new()];
     for round in 0..ROUNDS {
         for (index, sites) in [json!(1), json!("all")].into_iter().enumerate() {

@@ -43,7 +43,7 @@ impl Avoided {
 }
 
 impl Gateway {
-    /// Calls `attempt` with one step after the other, without waiting long for any, until one works.
+    /// Calls `attempt` with one step after the other until one works. It waits long for none.
     pub(crate) async fn race<T, F: Future<Output = Option<T>>>(
         self: &Arc<Self>,
         id: &str,

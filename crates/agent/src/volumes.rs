@@ -295,6 +295,7 @@ mod tests {
     use krake_model::application::CopyRole;
 
     use super::*;
+    use crate::orders::Order;
     use crate::testing::{UID, epoch, records, run, target};
 
     const DAY: i64 = 86_400_000;
@@ -354,6 +355,31 @@ mod tests {
         let keeping = Keeping {
             until: None,
             ..kept(KeptReason::Deleted).keeping
+        };
+        assert_eq!(changes, [VolumeChange::Keep("ns/data".to_owned(), keeping)]);
+    }
+
+    #[test]
+    fn a_site_that_is_given_up_keeps_its_volumes_without_end() {
+        let mut records = records(CopyRole::Deleting, &[]);
+        records
+            .assign
+            .as_mut()
+            .unwrap()
+            .0
+            .legacy
+            .retired
+            .insert(records.own);
+        let [(_, Order::Remove(removal))] = &records.orders(&Default::default(), |_| None)[..]
+        else {
+            panic!("the copy is not removed");
+        };
+        let changes = with(&[claim(false)], &[], |all| {
+            all.before_removal(removal.disposal)
+        });
+        let keeping = Keeping {
+            until: None,
+            ..kept(KeptReason::Moved).keeping
         };
         assert_eq!(changes, [VolumeChange::Keep("ns/data".to_owned(), keeping)]);
     }

@@ -22,7 +22,17 @@ impl Round<'_> {
                 return;
             }
             self.due = self.due.min(next_verdict(&seat.view, self.world));
-            let next = self.withdraw(at, assign.clone());
+            let mut next = self.withdraw(at, assign.clone());
+            // While it waits, it takes no part in a rollout, and leaves the Jobs to another slot.
+            let variant = &mut self.seats[at].variant;
+            variant.bundle = Some(self.record.good.clone());
+            variant.without_jobs = self
+                .stored
+                .shape(variant.bundle.as_ref())
+                .without_jobs
+                .is_some();
+            self.instruct(at);
+            crate::variant::set(&self.seats[at].view, self.world, &mut next);
             if next.copies.is_empty() {
                 self.changes.insert(self.seats[at].number, Change::Remove);
             } else if next != assign {
@@ -55,7 +65,9 @@ impl Round<'_> {
         let role = next
             .copy(CopyRole::Active)
             .map_or(CopyRole::Outgoing, |copy| copy.role);
-        seat.crew.leaving_since.take_if(|(known, _)| *known != role);
+        seat.crew
+            .leaving_since
+            .take_if(|(known, _)| *known != role || !any_is_up);
         let (_, since) = *seat.crew.leaving_since.get_or_insert((role, now));
         let end = since
             + if role == CopyRole::Active {
@@ -66,7 +78,7 @@ impl Round<'_> {
         let is_due = match role {
             // One broken copy elsewhere must not keep a site from being emptied.
             CopyRole::Active => all_are_up || (any_is_up && now >= end),
-            _ => now >= end,
+            _ => any_is_up && now >= end,
         };
         if serves && !is_due {
             if end > now {

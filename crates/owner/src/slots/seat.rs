@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use krake_model::application::{ApplicationStatus, CopyRole, FailoverMode};
+use krake_model::application::{ApplicationStatus, CopyRole, CopyState, FailoverMode};
 use krake_model::assignment::{Assigned, CopyReport};
 use krake_model::decision::{Outcome, Target};
 use krake_model::several::{Coordination, SlotNumber, Variant};
@@ -258,6 +258,21 @@ impl Seat {
     pub(super) fn is_moving(&self) -> bool {
         let is_at_rest = |phase| matches!(phase, Phase::Running(_) | Phase::Unplaced);
         self.asked().is_some() || !self.assignment().map(Phase::of).is_none_or(is_at_rest)
+    }
+
+    /// Whether it has a copy, or is between two.
+    pub(super) fn has_copy(&self) -> bool {
+        self.assignment()
+            .is_some_and(|assign| runs(assign) || assign.pending.is_some())
+    }
+
+    /// Whether its status shows a ready copy. A new owner knows that before the sites report.
+    pub(super) fn serves(&self) -> bool {
+        self.view
+            .status
+            .copies
+            .iter()
+            .any(|copy| copy.state == CopyState::Ready)
     }
 
     /// Whether it still runs, but is to go.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use krake_model::NodeId;
-use krake_model::application::{CopyRole, CopyState};
+use krake_model::application::CopyRole;
 use krake_model::decision::Target;
 use krake_model::several::{SITES_MAX, SlotNumber};
 use krake_placement::appraisal::{Entry, appraise};
@@ -68,14 +68,20 @@ impl Round<'_> {
             Some(Sites::Count(count)) => count as usize,
             None => 1,
         };
-        while self.members().count() < self.wanted {
-            let serves = |seat: &&Seat| seat.is_retiring(&self.record) && !self.is_everywhere();
-            if let Some(number) = self.seats.iter().find(serves).map(|seat| seat.number) {
-                self.record.retiring.remove(&number);
-            } else if self.add_seat().is_none() {
+        // A copy that is to go stays after all if no other one has taken its place.
+        while !self.is_everywhere()
+            && self.members().filter(|seat| seat.has_copy()).count() < self.wanted
+        {
+            let Some(seat) = self
+                .seats
+                .iter()
+                .find(|seat| seat.is_retiring(&self.record))
+            else {
                 break;
-            }
+            };
+            self.record.retiring.remove(&seat.number);
         }
+        while self.members().count() < self.wanted && self.add_seat().is_some() {}
         let mut problem = None;
         while self.members().count() > self.wanted {
             let problem = problem.get_or_insert_with(|| self.any_copy());
@@ -119,10 +125,8 @@ impl Round<'_> {
             .iter()
             .filter(|seat| seat.assignment().is_some_and(runs))
         {
-            let copy = seat
-                .view
-                .copies()
-                .find(|copy| copy.role != CopyRole::Deleting);
+            let outgoing = || seat.view.assigned()?.copy(CopyRole::Outgoing);
+            let copy = seat.view.active().or_else(outgoing);
             let Some(target) = copy.map(|copy| &copy.target) else {
                 continue;
             };
@@ -135,6 +139,20 @@ impl Round<'_> {
                 nodes.insert(target.node);
                 self.record.retiring.remove(&seat.number);
             }
+        }
+        // As at one site, the last copy stays while no site is allowed.
+        let is_up = |number: &SlotNumber| {
+            self.seats
+                .iter()
+                .any(|seat| seat.number == *number && seat.serves())
+        };
+        let last = refused
+            .iter()
+            .copied()
+            .min_by_key(|number| (self.record.retiring.contains(number), !is_up(number)));
+        if let Some(last) = last.filter(|_| nodes.is_empty()) {
+            refused.retain(|number| *number != last);
+            self.record.retiring.remove(&last);
         }
         for number in refused {
             self.give_up(number, "the site is no longer allowed, or is being emptied");
@@ -153,15 +171,12 @@ impl Round<'_> {
                 .find(|one| Some(&one.site.target) == seat.destination());
             let others: Vec<Target> = self.company(Some(seat.number)).placed;
             let lack = |several| lack_of_spread(several, &problem.sites, &others);
-            let mut copies = seat.view.status.copies.iter();
-            let is_ready = copies.any(|copy| copy.state == CopyState::Ready);
             let homes = &self.app.policy.home;
             let home = site.and_then(|one| homes.iter().position(|home| home.means(one.site)));
-            let has_copy = seat.assignment().is_some_and(runs);
             let is_pinned = pin
                 .zip(site)
                 .is_some_and(|(pin, one)| pin.site == one.site.target.site);
-            let is_needed = (has_copy, site.is_some(), is_pinned, is_ready);
+            let is_needed = (seat.has_copy(), site.is_some(), is_pinned, seat.serves());
             let is_allowed = site.is_some_and(|one| !has_to_leave(seat, one.site));
             (
                 (

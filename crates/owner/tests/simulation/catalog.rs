@@ -1,18 +1,23 @@
 //! What the catalog has about each application.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use krake_agent::orders::{Application, Records};
 use krake_agent::volumes::{Disposal, Published};
 use krake_model::assignment::Tombstone;
+use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
 use krake_model::{AppKey, AppUid, ApplicationSpec, NodeId};
+use krake_owner::slots::Slots;
 use krake_owner::{Revision, StoredApp};
 use krake_placement::definitions::Definitions;
 use krake_placement::spec::{Defaults, validate};
 use krake_workload::history::{History, Origin};
 use serde_json::{Value, json};
 
+use crate::slots::PODS;
 use crate::{Mistake, Simulation};
 
 pub(crate) const DETECT_AFTER: Duration = Duration::from_secs(15);
@@ -36,6 +41,12 @@ pub(crate) struct App {
     pub(crate) volumes: Vec<Published>,
     /// Set when the application is gone, with its tombstone if it has one.
     pub(crate) end: Option<Vec<Tombstone>>,
+    /// Its placement with several sites, if it ever has them.
+    pub(crate) wishes: Option<Value>,
+    /// Its slots, while it has several sites.
+    pub(crate) slots: Option<Slots>,
+    /// All bundles that its slots could name.
+    pub(crate) bundles: BTreeMap<String, Arc<Bundle>>,
     mistake: Option<Mistake>,
 }
 
@@ -57,30 +68,64 @@ impl App {
             ),
             ("db", true, json!({"failover": {"mode": "exclusive"}})),
         ];
-        let app = |((name, has_claim, mut spec), number): ((&str, bool, Value), u128)| {
-            spec["source"] = json!({"manifests": manifests("first", has_claim.then_some(name))});
-            spec["placement"] = json!({"weights": {"carbon": 1.0}});
-            let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
-            let (key, uid) = (
-                AppKey::new("default", name),
-                AppUid::new(uuid::Uuid::from_u128(number)),
-            );
-            Self {
-                stored: resolve(key, uid, &spec, mistake),
-                history: History::begin(&spec.source.manifests, Origin::default()),
-                spec,
-                volumes: Vec::new(),
-                end: None,
-                mistake,
-            }
-        };
+        let app =
+            |((name, has_claim, spec), number)| Self::new(name, has_claim, spec, number, mistake);
         policies.into_iter().zip(1..).map(app).collect()
+    }
+
+    /// One application of each way to run at several sites.
+    pub(crate) fn several() -> Vec<Self> {
+        let wishes = [
+            ("front", json!({"sites": 2, "spread": {"country": 2}})),
+            ("edge", json!({"sites": "all"})),
+            ("shop", json!({"sites": 2, "replicas": "divide"})),
+            ("cache", json!({"sites": 2, "volumes": "each"})),
+        ];
+        let app = |((name, wishes), number): ((&str, Value), u128)| {
+            let mut app = Self::new(name, wishes["volumes"] == "each", json!({}), number, None);
+            let sites = wishes["sites"].clone();
+            app.wishes = Some(wishes);
+            app.set_sites(sites);
+            app.derive();
+            app
+        };
+        wishes.into_iter().zip(1..).map(app).collect()
+    }
+
+    fn new(
+        name: &str,
+        has_claim: bool,
+        mut spec: Value,
+        number: u128,
+        mistake: Option<Mistake>,
+    ) -> Self {
+        spec["source"] = json!({"manifests": manifests("first", has_claim.then_some(name))});
+        spec["placement"] = json!({"weights": {"carbon": 1.0}});
+        let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
+        let (key, uid) = (
+            AppKey::new("default", name),
+            AppUid::new(uuid::Uuid::from_u128(number)),
+        );
+        Self {
+            stored: resolve(key, uid, &spec, mistake),
+            history: History::begin(&spec.source.manifests, Origin::default()),
+            spec,
+            volumes: Vec::new(),
+            end: None,
+            wishes: None,
+            slots: None,
+            bundles: BTreeMap::new(),
+            mistake,
+        }
     }
 
     /// A user changes the spec.
     pub(crate) fn edit(&mut self, change: impl FnOnce(&mut ApplicationSpec)) {
         let before = self.spec.source.manifests.clone();
         change(&mut self.spec);
+        if self.wishes.is_some() {
+            self.spec.source.manifests[0]["spec"]["replicas"] = json!(PODS);
+        }
         let (stored, after) = (&mut self.stored, &self.spec.source.manifests);
         if before != *after {
             let ready = stored
@@ -113,6 +158,7 @@ impl App {
         });
         let usable = self.volumes.iter().filter(|one| !one.is_deleted);
         stored.kept = usable.map(|one| one.spec.clone()).collect();
+        self.derive_slots();
     }
 
     /// What the agent of a node reads.
@@ -123,6 +169,9 @@ impl App {
         } else {
             Disposal::Delete
         };
+        let assignments = self.assignments().into_iter();
+        let assign = assignments.min_by_key(|(assign, _)| assign.copy_at(own).is_none());
+        let bundle = assign.and_then(|(assign, _)| assign.variant.as_ref()?.bundle.as_ref());
         let application = self.end.is_none().then(|| Application {
             uid: stored.uid,
             generation: stored.generation,
@@ -131,13 +180,14 @@ impl App {
             deletion: stored.deleting.then_some(disposal),
             has_claims: !stored.status.claims.is_empty(),
             history: stored.earlier.as_ref().map(|_| self.history.clone()),
+            bundle: bundle.map(|digest| (*self.bundles[digest]).clone()),
         });
         let tombstones = self.end.clone().unwrap_or_default();
         Records {
             own,
             incarnation: 0,
             application,
-            assign: stored.assign.clone(),
+            assign: assign.cloned(),
             tombstones,
         }
     }

@@ -19,7 +19,7 @@ type VolumeId = (usize, String);
 #[derive(Default)]
 pub(crate) struct Checks {
     /// The stage of the run.
-    stage: usize,
+    pub(crate) stage: usize,
     /// The highest epoch that each site has applied of each application.
     applied: BTreeMap<(usize, AppUid), Epoch>,
     /// The volume with which each application has last run as its only copy, by the name of its
@@ -28,7 +28,7 @@ pub(crate) struct Checks {
     proven: BTreeSet<VolumeId>,
 }
 
-fn require(holds: bool, why: impl FnOnce() -> String) -> Result<(), String> {
+pub(crate) fn require(holds: bool, why: impl FnOnce() -> String) -> Result<(), String> {
     holds.then_some(()).ok_or_else(why)
 }
 
@@ -36,6 +36,10 @@ impl Simulation {
     pub(crate) fn check(&mut self) -> Result<(), String> {
         for app in 0..self.catalog.len() {
             self.check_copies(app)?;
+            if self.app(app).wishes.is_some() {
+                self.check_slots(self.app(app))?;
+                continue;
+            }
             self.check_data(app)?;
             if self.weather == Weather::Changes && self.checks.stage > 0 {
                 self.check_requests(self.app(app))?;
@@ -174,18 +178,17 @@ impl Simulation {
 
     pub(crate) fn check_assignment(
         &self,
-        app: usize,
+        before: Option<&Assigned>,
         next: &Assigned,
         decision: Option<&DecisionRecord>,
     ) -> Result<(), String> {
-        let (stored, now) = (&self.app(app).stored, self.now);
+        let now = self.now;
         let active = |assign: &Assigned| {
             assign
                 .copy(CopyRole::Active)
                 .map(|copy| copy.target.clone())
         };
-        let Some(left) = stored
-            .assigned()
+        let Some(left) = before
             .and_then(active)
             .filter(|old| Some(old) != active(next).as_ref())
         else {
@@ -203,13 +206,13 @@ impl Simulation {
         require(!is_unfounded, || {
             format!(
                 "I11: {} leaves {left}, which is not lost, at {now:?}",
-                stored.app
+                next.app
             )
         })?;
         require(self.checks.stage < 3, || {
             format!(
                 "I12: {} leaves {left} while nothing changes, at {now:?}",
-                stored.app
+                next.app
             )
         })
     }
@@ -224,7 +227,8 @@ impl Simulation {
         if stage < 3 {
             return Ok(());
         }
-        for App { stored, end, .. } in self.catalog.iter().filter_map(|versions| versions.last()) {
+        for last in self.catalog.iter().filter_map(|versions| versions.last()) {
+            let App { stored, end, .. } = last;
             let copies: Vec<_> = self
                 .sites
                 .iter()
@@ -237,7 +241,8 @@ impl Simulation {
                 })?;
                 continue;
             }
-            require(copies.len() <= 1, || {
+            self.check_rest(last)?;
+            require(copies.len() <= last.assignments().len(), || {
                 format!("I12: {app} is still moving: {status:?}")
             })?;
             // After a loss, it may wait for its user, or have only a bad version left.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use krake_model::application::{Pin, PinVolumes};
 use rand::RngExt as _;
+use serde_json::json;
 
 use crate::catalog::manifests;
 use crate::cluster::Fate;
@@ -65,6 +66,13 @@ impl Simulation {
                         [self.random.random_range(0..4)]
             }
             8 | 9 => self.edit(app),
+            10 if self.app(app).wishes.is_some() => {
+                let sites = [json!(1), json!(2), json!(3), json!("all")]
+                    [self.random.random_range(0..4)]
+                .clone();
+                trace(now, || format!("sites: {sites}"));
+                self.commit(app, |app| app.set_sites(sites));
+            }
             10 => self.pin(app, site),
             11 => self.commit(app, |app| {
                 app.volumes

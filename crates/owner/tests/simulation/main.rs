@@ -17,6 +17,7 @@ mod cluster;
 mod faults;
 mod owner;
 mod site;
+mod slots;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -81,8 +82,7 @@ fn trace(now: Steady, text: impl FnOnce() -> String) {
 }
 
 /// Runs one seed. The error begins with the invariant that does not hold.
-fn run(seed: u64, mistake: Option<Mistake>) -> Result<(), String> {
-    let apps = App::all(mistake);
+fn run(seed: u64, apps: Vec<App>, mistake: Option<Mistake>) -> Result<(), String> {
     let mut simulation = Simulation {
         random: StdRng::seed_from_u64(seed),
         weather: Weather::of(seed),
@@ -109,20 +109,28 @@ fn run(seed: u64, mistake: Option<Mistake>) -> Result<(), String> {
     Ok(())
 }
 
-fn seeds() -> Range<u64> {
+fn seeds(usual: u64) -> Range<u64> {
     let given = std::env::var("KRAKE_SEEDS").ok();
     let given = given.as_ref().and_then(|text| text.split_once(".."));
-    given.map_or(0..45, |(first, end)| {
+    given.map_or(0..usual, |(first, end)| {
         first.parse().unwrap()..end.parse().unwrap()
     })
 }
 
+fn run_seeds(usual: u64, apps: impl Fn() -> Vec<App>) {
+    let failure = |seed| Some(format!("seed {seed}: {}", run(seed, apps(), None).err()?));
+    let failed: Vec<String> = seeds(usual).filter_map(failure).collect();
+    assert!(failed.is_empty(), "{}", failed.join("\n"));
+}
+
 #[test]
 fn the_invariants_hold_under_faults() {
-    let failed =
-        seeds().filter_map(|seed| Some(format!("seed {seed}: {}", run(seed, None).err()?)));
-    let failed: Vec<String> = failed.collect();
-    assert!(failed.is_empty(), "{}", failed.join("\n"));
+    run_seeds(45, || App::all(None));
+}
+
+#[test]
+fn the_invariants_hold_with_several_sites() {
+    run_seeds(30, App::several);
 }
 
 #[test]
@@ -138,7 +146,10 @@ fn planted_mistakes_are_found() {
         (Mistake::NoFallback, Weather::Changes, "I14"),
     ] {
         let mut seeds = (0..150).filter(|seed| Weather::of(*seed) == weather);
-        let finds = |seed| run(seed, Some(mistake)).is_err_and(|why| why.starts_with(invariant));
+        let finds = |seed| {
+            run(seed, App::all(Some(mistake)), Some(mistake))
+                .is_err_and(|why| why.starts_with(invariant))
+        };
         assert!(seeds.any(finds), "{mistake:?} does not break {invariant}");
     }
 }

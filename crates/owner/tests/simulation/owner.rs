@@ -58,7 +58,7 @@ impl Owner {
     }
 }
 
-struct View {
+pub(crate) struct View {
     sites: Vec<SiteState>,
     /// For how long each node has been silent.
     silences: Vec<Duration>,
@@ -116,13 +116,19 @@ impl World for View {
 }
 
 impl Simulation {
-    fn view(&self, app: usize) -> View {
+    pub(crate) fn view(&self, app: usize) -> View {
         let now = self.now;
         let active = self.app(app).stored.active().map(|copy| &copy.target);
         let sites = self.sites.iter().map(|site| {
             let is_repelled =
                 self.mistake == Some(Mistake::SelfRepulsion) && active == Some(&site.target);
+            let country = if site.target.site == "site2" {
+                "FR"
+            } else {
+                "DE"
+            };
             SiteState {
+                labels: [("country".to_owned(), country.to_owned())].into(),
                 metrics: [(
                     "carbon".to_owned(),
                     if is_repelled { 2000.0 } else { site.carbon },
@@ -206,18 +212,25 @@ impl Simulation {
         Ok(())
     }
 
+    /// Whether a site can answer a request for room.
+    pub(crate) fn answers(&self, target: &Target) -> bool {
+        self.sites.iter().any(|site| {
+            site.target == *target
+                && !site.silent.contains(&self.now)
+                && !site.cluster.silent.contains(&self.now)
+        })
+    }
+
     fn work_on(&mut self, app: usize, memory: &mut Memory) -> Result<Steady, String> {
         let now = self.now;
         for _ in 0..STEPS_MAX {
+            if self.app(app).slots.is_some() {
+                match self.coordinate(app, memory)? {
+                    Some(due) => return Ok(due),
+                    None => continue,
+                }
+            }
             let (view, stored) = (self.view(app), &self.app(app).stored);
-            let answers = |target: &Target| {
-                let mut sites = self.sites.iter();
-                sites.any(|site| {
-                    site.target == *target
-                        && !site.silent.contains(&now)
-                        && !site.cluster.silent.contains(&now)
-                })
-            };
             match plan(stored, memory, &view) {
                 Step::Wait(until) => {
                     let next = status(stored, memory, &view);
@@ -227,7 +240,7 @@ impl Simulation {
                     return Ok(until);
                 }
                 Step::FindClaims => memory.found_claims(stored.generation, Vec::new(), now),
-                Step::Reserve(target, decision) if answers(&target) => {
+                Step::Reserve(target, decision) if self.answers(&target) => {
                     memory.reserved(target, *decision)
                 }
                 Step::Reserve(target, _) => {
@@ -249,7 +262,7 @@ impl Simulation {
                             decision.as_ref().map(|one| &one.reason)
                         )
                     });
-                    self.check_assignment(app, &next, decision.as_deref())?;
+                    self.check_assignment(stored.assigned(), &next, decision.as_deref())?;
                     let epoch = Epoch {
                         incarnation: 0,
                         term: self.owner.term,

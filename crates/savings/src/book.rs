@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid};
 
 use crate::power::{Size, Watts};
@@ -21,6 +22,8 @@ const PAUSE_MAX: i64 = 60_000;
 pub struct Resident {
     /// Its name.
     pub app: AppKey,
+    /// Which of its sites this one is.
+    pub slot: SlotNumber,
     /// Its requests.
     pub size: Size,
     /// The places that it may use, unless it may use all.
@@ -195,14 +198,18 @@ impl Book {
             if open.present.0 != resident.size {
                 open.resize(resident.size, now);
             }
-            if open.run.allowed != resident.allowed {
-                self.changes.runs.extend(open.renew(now, resident.allowed));
+            // The copy that remains of several gets slot 0.
+            if (&open.run.allowed, open.run.slot) != (&resident.allowed, resident.slot) {
+                let [ended, _] = open.renew(now, resident.allowed);
+                open.run.slot = resident.slot;
+                self.changes.runs.extend([ended, open.run.clone()]);
             }
             return;
         }
         let run = Run {
             uid,
             app: resident.app,
+            slot: resident.slot,
             place: self.day.place.clone(),
             from: now,
             to: None,

@@ -4,6 +4,7 @@
 //! group) are stored as canonical JSON under `PLURAL/NAMESPACE/NAME`. Other records are:
 //!
 //! - `assign/…`: the sites that run an application. The epoch of this entry fences them.
+//! - `objects/GROUP/PLURAL/NAMESPACE/NAME`: plain objects, in the shard of their Application.
 //! - `revisions/…`: the earlier manifests of an application.
 //! - `level`, in the meta group: the level of the federation.
 //! - `tombs/UID`: copies of a deleted application at sites that are away.
@@ -22,6 +23,7 @@ pub use krake_model::assignment::{
     Assigned, AssignedCopy, CopyReport, Lease, ReportedState, Tombstone,
 };
 use krake_model::ids::{AppUid, NodeId, shard_of};
+use krake_model::plain::{self, PlainKind};
 use krake_model::{AppKey, DecisionRecord, GroupId, Revision, Timestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -71,6 +73,8 @@ pub const MEMBERS: &str = "members/";
 pub const TOKENS: &str = "tokens/";
 /// Prefix of assignments.
 pub const ASSIGN: &str = "assign/";
+/// Prefix of plain objects.
+pub const OBJECTS: &str = "objects/";
 /// Prefix of Volume objects.
 pub const VOLUMES: &str = "volumes/";
 /// Prefix of tombstones.
@@ -127,18 +131,38 @@ pub fn token_key(id: &[u8; 16]) -> String {
     format!("{TOKENS}{}", hex::encode(id))
 }
 
-/// Key of an API object. `namespace` is empty for cluster-scoped kinds.
-pub fn object_key(plural: &str, namespace: &str, name: &str) -> String {
-    if namespace.is_empty() {
-        format!("{plural}/{name}")
-    } else {
-        format!("{plural}/{namespace}/{name}")
+/// Prefix of all API objects of a kind.
+pub fn kind_prefix(plural: &str) -> String {
+    match plain::kind_of_plural(plural).map(|kind| kind.group) {
+        Some("") => format!("{OBJECTS}core/{plural}/"),
+        Some(group) => format!("{OBJECTS}{group}/{plural}/"),
+        None => format!("{plural}/"),
     }
+}
+
+/// Key of an API object. `namespace` is empty for cluster-scoped kinds. Without a name, it is the
+/// prefix of the objects in the namespace.
+pub fn object_key(plural: &str, namespace: &str, name: &str) -> String {
+    let prefix = kind_prefix(plural);
+    if namespace.is_empty() {
+        format!("{prefix}{name}")
+    } else {
+        format!("{prefix}{namespace}/{name}")
+    }
+}
+
+/// The kind of the plain object with this key.
+pub fn plain_kind(key: &str) -> Option<&'static PlainKind> {
+    plain::kind_of_plural(key.strip_prefix(OBJECTS)?.split('/').nth(1)?)
 }
 
 /// The namespace and the name of the API object with this key. Cluster-scoped kinds have an empty
 /// namespace.
 pub fn object_names(key: &str) -> (String, String) {
+    let plain = key
+        .strip_prefix(OBJECTS)
+        .and_then(|key| key.split_once('/'));
+    let key = plain.map_or(key, |(_group, rest)| rest);
     let (_, names) = key.split_once('/').unwrap_or_default();
     let (namespace, name) = names.split_once('/').unwrap_or(("", names));
     (namespace.to_owned(), name.to_owned())

@@ -91,13 +91,21 @@ pub struct Source {
     /// The list is atomic: a client that uses server-side apply owns all of it.
     #[schemars(schema_with = "manifests")]
     pub manifests: Vec<Value>,
+    /// Set to `{}` in the Application `objects`, which runs the plain objects of its namespace. The
+    /// federation then writes `manifests`, and clients leave that list empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<WholeNamespace>,
 }
+
+/// All plain objects of a namespace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WholeNamespace {}
 
 fn manifests(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "array",
         "x-kubernetes-list-type": "atomic",
-        "minItems": 1,
         "items": {
             "description": "A Kubernetes object with apiVersion, kind and metadata.name.",
             "type": "object",
@@ -563,13 +571,12 @@ mod tests {
 
     #[test]
     fn the_schema_is_one_that_kubernetes_takes_and_describes_each_field() {
-        const KEYWORDS: [&str; 13] = [
+        const KEYWORDS: [&str; 12] = [
             "additionalProperties",
             "description",
             "enum",
             "items",
             "maximum",
-            "minItems",
             "minimum",
             "properties",
             "required",

@@ -21,6 +21,7 @@ pub mod ids;
 pub mod kinds;
 pub mod member;
 pub mod metric;
+pub mod plain;
 pub mod report;
 pub mod resources;
 pub mod revision;

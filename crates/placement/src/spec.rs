@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use krake_model::application::{
-    ApplicationSpec, FailoverMode, MigrationStrategy, Pin, ScoreStrategy,
+    ApplicationSpec, FailoverMode, MigrationStrategy, Pin, ScoreStrategy, Source,
 };
 use krake_model::metric::MetricDefinition;
 use serde_json::Value;
@@ -19,6 +19,8 @@ use krake_workload::needs::{self, Needs};
 
 /// The largest number of manifests of an application.
 pub const MANIFESTS_MAX: usize = 200;
+/// The largest number of plain objects of a namespace.
+pub const PLAIN_OBJECTS_MAX: usize = 500;
 /// The largest size of an application's manifests together, in bytes of JSON.
 pub const MANIFEST_BYTES_MAX: usize = 1024 * 1024;
 /// The largest number of constraints of an application. Every decision checks each of them for each
@@ -209,7 +211,7 @@ pub fn resolve(
     defaults: &Defaults,
 ) -> (ResolvedPolicy, Needs, Vec<FieldError>) {
     let mut check = Check { errors: Vec::new() };
-    check.manifests(&spec.source.manifests, namespace);
+    check.manifests(&spec.source, namespace);
     let needs = needs::needs_of(&spec.source.manifests).unwrap_or_else(|errors| {
         for (path, message) in errors {
             check.error(path, message);
@@ -547,11 +549,15 @@ impl Check {
         value
     }
 
-    fn manifests(&mut self, manifests: &[Value], namespace: &str) {
-        let path = "spec.source.manifests";
-        if manifests.is_empty() || manifests.len() > MANIFESTS_MAX {
+    fn manifests(&mut self, source: &Source, namespace: &str) {
+        let (path, manifests) = ("spec.source.manifests", &source.manifests);
+        let (least, most) = match source.namespace {
+            Some(_) => (0, PLAIN_OBJECTS_MAX),
+            None => (1, MANIFESTS_MAX),
+        };
+        if !(least..=most).contains(&manifests.len()) {
             let message = format!(
-                "an application has 1 to {MANIFESTS_MAX} manifests, not {}",
+                "an application has {least} to {most} manifests, not {}",
                 manifests.len()
             );
             self.error(path, message);

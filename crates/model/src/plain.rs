@@ -1,0 +1,81 @@
+//! Plain objects: Kubernetes objects that clients write to a node as they would to a cluster.
+//!
+//! The plain objects of a namespace run together, as the manifests of one Application.
+
+use crate::AppKey;
+
+/// The name of the Application that runs the plain objects of a namespace.
+pub const APP: &str = "objects";
+/// The annotation of a manifest with the UID of the plain object that it was made from.
+pub const OBJECT: &str = "krake.dev/object";
+/// The annotation of a Service with the node ports that a site has chosen, separated by commas.
+pub const NODE_PORTS: &str = "krake.dev/node-ports";
+/// Keeps a deleted object or namespace until the live sites have removed it.
+pub const FINALIZER: &str = "krake.dev/sites";
+
+/// The Application that runs the plain objects of a namespace. All of them are in its shard.
+pub fn app_of(namespace: &str) -> AppKey {
+    AppKey::new(namespace, APP)
+}
+
+/// A kind of plain objects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PlainKind {
+    /// Its API group.
+    pub group: &'static str,
+    /// Its name, such as `Deployment`.
+    pub kind: &'static str,
+    /// Its name in paths, roles and keys.
+    pub plural: &'static str,
+    /// Whether clients write its objects. The federation derives the others, and sends them to no
+    /// site.
+    pub is_written: bool,
+}
+
+const fn written(group: &'static str, kind: &'static str, plural: &'static str) -> PlainKind {
+    PlainKind {
+        group,
+        kind,
+        plural,
+        is_written: true,
+    }
+}
+
+const fn derived(kind: &'static str, plural: &'static str) -> PlainKind {
+    PlainKind {
+        is_written: false,
+        ..written("apps", kind, plural)
+    }
+}
+
+/// All kinds of plain objects. Roles and their bindings are stored with the federation's rights.
+#[rustfmt::skip]
+pub const KINDS: [PlainKind; 17] = [
+    written("",                  "ConfigMap",               "configmaps"),
+    written("",                  "PersistentVolumeClaim",   "persistentvolumeclaims"),
+    written("",                  "Pod",                     "pods"),
+    written("",                  "Secret",                  "secrets"),
+    written("",                  "Service",                 "services"),
+    written("",                  "ServiceAccount",          "serviceaccounts"),
+    written("apps",              "DaemonSet",               "daemonsets"),
+    written("apps",              "Deployment",              "deployments"),
+    written("apps",              "StatefulSet",             "statefulsets"),
+    written("autoscaling",       "HorizontalPodAutoscaler", "horizontalpodautoscalers"),
+    written("batch",             "CronJob",                 "cronjobs"),
+    written("batch",             "Job",                     "jobs"),
+    written("networking.k8s.io", "Ingress",                 "ingresses"),
+    written("networking.k8s.io", "NetworkPolicy",           "networkpolicies"),
+    written("policy",            "PodDisruptionBudget",     "poddisruptionbudgets"),
+    derived("ControllerRevision", "controllerrevisions"),
+    derived("ReplicaSet", "replicasets"),
+];
+
+/// The kind with this name, such as `Deployment`.
+pub fn kind_named(name: &str) -> Option<&'static PlainKind> {
+    KINDS.iter().find(|kind| kind.kind == name)
+}
+
+/// The kind with this plural, such as `deployments`.
+pub fn kind_of_plural(plural: &str) -> Option<&'static PlainKind> {
+    KINDS.iter().find(|kind| kind.plural == plural)
+}

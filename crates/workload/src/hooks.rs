@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::data::CLAIM;
+use crate::shipped::is_shipped;
 
 /// The annotation with the events at which Helm creates an object.
 pub const HOOK: &str = "helm.sh/hook";
@@ -74,7 +75,10 @@ impl<'a> Chart<'a> {
     pub fn of(manifests: &'a [Value]) -> Self {
         let mut chart = Self::default();
         for manifest in manifests {
-            if words(manifest, HOOK).any(|event| EVENTS.contains(&event)) {
+            if is_shipped(manifest) {
+                // Helm itself creates and deletes the hooks among plain objects.
+                chart.plain.push(manifest);
+            } else if words(manifest, HOOK).any(|event| EVENTS.contains(&event)) {
                 chart.hooks.push(manifest);
             } else if !manifest["metadata"]["annotations"][HOOK]
                 .as_str()

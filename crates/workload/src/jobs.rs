@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use crate::needs::{Needs, RUN_ONCE, kind_of};
+use crate::shipped::is_shipped;
 
 /// The kind of objects that run once, and start over when they move.
 pub const JOB: &str = "batch/v1/Job";
@@ -29,4 +30,11 @@ pub fn runs_once(needs: &Needs) -> bool {
 /// Whether this is a Job that must not run again at another site once it has completed.
 pub fn is_run_once(manifest: &Value) -> bool {
     manifest["metadata"]["annotations"][RUN_ONCE] == "true" && kind_of(manifest) == JOB
+}
+
+/// Whether this object is left out at other sites once it has ended: a Job that is marked so, or a
+/// plain Job or Pod.
+pub fn is_not_repeated(manifest: &Value) -> bool {
+    let has_end = || matches!(kind_of(manifest).as_str(), JOB | "v1/Pod");
+    is_run_once(manifest) || is_shipped(manifest) && has_end()
 }

@@ -2,6 +2,7 @@
 //! Placement, owners, quotas and drivers all use these answers.
 
 pub mod data;
+pub mod full_names;
 pub mod history;
 pub mod hooks;
 pub mod jobs;
@@ -13,6 +14,7 @@ pub mod requests;
 pub mod scalers;
 pub mod secrets;
 pub mod services;
+pub mod shipped;
 
 use serde_json::Value;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::data::Claims;
-use crate::jobs::is_run_once;
+use crate::jobs::is_not_repeated;
 use crate::{digest, history, pods};
 
 /// The facts about one revision of an application's manifests.
@@ -39,7 +39,7 @@ impl Outline {
             claims: Claims::of(manifests),
             run_once: manifests
                 .iter()
-                .filter(|one| is_run_once(one))
+                .filter(|one| is_not_repeated(one))
                 .map(digest)
                 .collect(),
         }

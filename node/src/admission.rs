@@ -98,7 +98,8 @@ impl KrakeAdmission {
                 )));
             }
         }
-        if let Some(bytes) = oversize(object) {
+        // The size of plain objects is checked when they are written.
+        if let Some(bytes) = oversize(object).filter(|_| !krake_plain::is_composed(object)) {
             causes.push(Cause::new("spec", format!(
                 "the application has {bytes} bytes with its annotations, the limit is {APPLICATION_BYTES_MAX}; split it (plain kubectl apply keeps a second copy as an annotation, kubectl apply --server-side does not)"
             )));

@@ -93,6 +93,18 @@ impl Catalog {
             .collect()
     }
 
+    /// The namespaces of the objects under the prefix of a kind. This looks at one key of each.
+    pub fn namespaces_under(&self, group: GroupId, prefix: &str) -> Vec<String> {
+        let (mut found, mut after) = (Vec::new(), None);
+        while let Some(key) = self.host.next_key(group, prefix, after.as_deref()) {
+            let (namespace, _) = records::object_names(&key);
+            // `0` follows `/`, so all objects of the namespace have lower keys.
+            after = Some(format!("{prefix}{namespace}0"));
+            found.push(namespace);
+        }
+        found
+    }
+
     /// How old this node's state of the groups may be, as far as their leaders have told. `None`:
     /// the age of a group is unknown.
     pub fn age(&self) -> Option<Duration> {

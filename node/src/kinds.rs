@@ -3,6 +3,7 @@
 //! The schema of an Application's `spec` is derived from [`ApplicationSpec`].
 
 pub mod access;
+pub mod plain;
 
 use krake_kube_api::schema::prune_unknown;
 use krake_kube_api::{Cause, Column, Kind};
@@ -13,6 +14,8 @@ use krake_owner::status::EventDraft;
 use krake_placement::spec::FieldError;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+
+pub use self::plain::ADVICE;
 
 /// The API group of the federation's own kinds.
 pub const GROUP: &str = "krake.dev";
@@ -163,68 +166,6 @@ fn kind(name: &str, plural: &str, short: &[&str], namespaced: bool) -> Kind {
     }
 }
 
-/// What to do with plain Kubernetes objects.
-pub const ADVICE: &str = "Kubernetes objects run as parts of an Application: `krakectl apply --name NAME -f FILE` makes one of plain manifests, and `krakectl describe app NAME` shows what runs";
-
-/// Kinds of Kubernetes that people try to apply to a node.
-const OF_KUBERNETES: [(&str, &str, &str, &str); 19] = [
-    ("", "v1", "ConfigMap", "configmaps"),
-    ("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims"),
-    ("", "v1", "ReplicationController", "replicationcontrollers"),
-    ("", "v1", "Secret", "secrets"),
-    ("", "v1", "Service", "services"),
-    ("", "v1", "ServiceAccount", "serviceaccounts"),
-    ("apps", "v1", "DaemonSet", "daemonsets"),
-    ("apps", "v1", "Deployment", "deployments"),
-    ("apps", "v1", "ReplicaSet", "replicasets"),
-    ("apps", "v1", "StatefulSet", "statefulsets"),
-    (
-        "autoscaling",
-        "v1",
-        "HorizontalPodAutoscaler",
-        "horizontalpodautoscalers",
-    ),
-    (
-        "autoscaling",
-        "v2",
-        "HorizontalPodAutoscaler",
-        "horizontalpodautoscalers",
-    ),
-    ("batch", "v1", "CronJob", "cronjobs"),
-    ("batch", "v1", "Job", "jobs"),
-    ("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"),
-    ("gateway.networking.k8s.io", "v1", "HTTPRoute", "httproutes"),
-    ("networking.k8s.io", "v1", "Ingress", "ingresses"),
-    (
-        "networking.k8s.io",
-        "v1",
-        "NetworkPolicy",
-        "networkpolicies",
-    ),
-    (
-        "policy",
-        "v1",
-        "PodDisruptionBudget",
-        "poddisruptionbudgets",
-    ),
-];
-
-/// Whether every request for a resource is answered with [`ADVICE`].
-pub fn is_of_kubernetes(group: &str, plural: &str) -> bool {
-    let mut kinds = OF_KUBERNETES.iter();
-    kinds.any(|kind| (kind.0, kind.3) == (group, plural))
-}
-
-/// Kinds of Kubernetes that the API knows and does not serve, so that clients get [`ADVICE`].
-pub fn of_kubernetes() -> impl Iterator<Item = Kind> {
-    let kinds = OF_KUBERNETES.into_iter();
-    kinds.map(|(group, version, name, plural)| Kind {
-        group: group.to_owned(),
-        version: version.to_owned(),
-        ..kind(name, plural, &[], true)
-    })
-}
-
 fn text(description: &str) -> Value {
     json!({"type": "string", "description": description})
 }
@@ -285,7 +226,7 @@ pub fn all() -> Vec<Kind> {
         placement_defaults(),
         namespace(),
     ];
-    [kinds, access::all()].concat()
+    [kinds, access::all(), plain::SERVED.clone()].concat()
 }
 
 /// A field of the copy that runs. While an application moves, that is the old one until the new one
@@ -304,7 +245,8 @@ fn running(application: &Value, field: &str) -> Value {
     copy.map_or(Value::Null, |copy| copy[field].clone())
 }
 
-fn application() -> Kind {
+/// The kind Application.
+pub fn application() -> Kind {
     Kind {
         status: true,
         read_only: false,
@@ -712,8 +654,9 @@ mod tests {
             .into_iter()
             .map(|kind| (kind.group, kind.plural))
             .collect();
-        let mut described =
-            krake_model::kinds::KINDS.map(|kind| (kind.group.to_owned(), kind.plural.to_owned()));
+        let described = krake_model::kinds::KINDS.iter();
+        let described = described.map(|kind| (kind.group.to_owned(), kind.plural.to_owned()));
+        let mut described: Vec<_> = described.collect();
         served.sort();
         described.sort();
         assert_eq!(served, described);

@@ -21,6 +21,7 @@ pub mod membership;
 mod namespaces;
 pub mod open_files;
 pub mod owner;
+mod plain;
 pub mod pods;
 pub mod quota;
 pub mod records;

@@ -3,20 +3,25 @@
 //! A namespace needs no object before an application can use it. The leader of the meta group adds
 //! one for each namespace with applications, so that programs like k9s find it. It removes such an
 //! object when the namespace has had no application for a while. An object that a client has
-//! written stays until a client deletes it.
+//! written stays until a client deletes it. A deleted one stays until its plain objects are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use krake_consensus::{Command, Expect, Operation, ProposeError};
 use krake_model::kinds::{Storage, stored_as};
+use krake_model::plain::{APP, app_of};
 use krake_model::{GroupId, Revision};
+use krake_workload::shipped::FINALIZER;
 use serde_json::{Value, json};
 use tracing::debug;
 
 use crate::admission::namespaces::{DEFAULT, complete};
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
+use crate::kinds::access::{ROLE_BINDINGS, ROLES};
+use crate::kinds::has_finalizer;
+use crate::plain::stored;
 use crate::records;
 
 /// How often the leader looks for new namespaces.
@@ -49,6 +54,15 @@ pub(crate) fn one_in(catalog: &Catalog, plural: &str, namespace: &str) -> Option
     keys.next().map(|key| records::object_names(&key).1)
 }
 
+/// The name of an application in a namespace, other than the one that runs its plain objects.
+pub(crate) fn application_in(catalog: &Catalog, namespace: &str) -> Option<String> {
+    let prefix = format!("{APPLICATIONS}{namespace}/");
+    let groups = catalog.shard_groups().into_iter();
+    let all = groups.flat_map(|group| catalog.host.list(group, &prefix).0);
+    let mut names = all.map(|(key, _)| records::object_names(&key).1);
+    names.find(|name| name != APP || !stored::has_application(catalog, namespace))
+}
+
 /// All namespaces with applications, volumes, roles or quotas. This looks at one object of each
 /// kind, not at all of them.
 fn used(catalog: &Catalog) -> BTreeSet<String> {
@@ -59,13 +73,7 @@ fn used(catalog: &Catalog) -> BTreeSet<String> {
     });
     let rights = stored_as(Storage::Rights).map(|plural| (GroupId::META, format!("{plural}/")));
     for (group, prefix) in shards.chain(rights) {
-        let mut after = None;
-        while let Some(key) = catalog.host.next_key(group, &prefix, after.as_deref()) {
-            let (namespace, _) = records::object_names(&key);
-            // `0` follows `/`, so all objects of the namespace have lower keys.
-            after = Some(format!("{prefix}{namespace}0"));
-            found.insert(namespace);
-        }
+        found.extend(catalog.namespaces_under(group, &prefix));
     }
     found
 }
@@ -78,7 +86,7 @@ fn known(catalog: &Catalog) -> BTreeMap<String, Known> {
             revision: entry.modified,
             // The API notes each client that writes an object. The leader of the meta group does
             // not write through the API.
-            is_written: fields.is_some(),
+            is_written: fields.is_some() || krake_plain::is_deleted(&object),
         };
         (records::object_names(&key).1, known)
     });
@@ -126,6 +134,39 @@ fn object(name: &str) -> Value {
     object
 }
 
+/// Removes the deleted namespaces whose plain objects are gone, with their roles and bindings.
+async fn release(catalog: &Catalog) -> anyhow::Result<()> {
+    let host = &catalog.host;
+    for (key, mut object, entry) in catalog.read_all::<Value>(GroupId::META, NAMESPACES) {
+        let name = records::object_names(&key).1;
+        if !krake_plain::is_deleted(&object) || !has_finalizer(&object, FINALIZER) {
+            continue;
+        }
+        let group = catalog.group_of(&app_of(&name));
+        host.read_barrier(&[group], INTERVAL).await?;
+        if stored::has_any(catalog, &name) {
+            continue;
+        }
+        let rights = [ROLES, ROLE_BINDINGS].map(|plural| records::object_key(plural, &name, ""));
+        let rights = rights
+            .iter()
+            .flat_map(|prefix| host.list(GroupId::META, prefix).0);
+        let delete = |key, expect| Operation::Delete { key, expect };
+        let mut operations = Vec::from_iter(rights.map(|(key, _)| delete(key, Expect::Any)));
+        if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
+            finalizers.retain(|finalizer| finalizer != FINALIZER);
+        }
+        let unchanged = Expect::Revision(entry.modified);
+        operations.push(match object["metadata"]["finalizers"] == json!([]) {
+            true => delete(key, unchanged),
+            false => put(key, records::write(&object), unchanged),
+        });
+        host.propose(GroupId::META, Command::new(operations), PATIENCE)
+            .await?;
+    }
+    Ok(())
+}
+
 /// Adds and removes objects once. Another writer may be faster: the next look sees the result.
 async fn look(
     catalog: &Catalog,
@@ -162,6 +203,8 @@ pub(crate) async fn keep(catalog: Catalog) {
             unused.clear();
         } else if let Err(error) = look(&catalog, &mut unused).await {
             debug!(%error, "the objects of the namespaces could not be written");
+        } else if let Err(error) = release(&catalog).await {
+            debug!(%error, "a deleted namespace is removed later");
         }
         tokio::time::sleep(INTERVAL.max(begun.elapsed() * DUTY)).await;
     }

@@ -197,6 +197,24 @@ impl Quotas {
         )
     }
 
+    /// Whether a namespace has a quota.
+    pub fn apply_to(&self, namespace: &str) -> bool {
+        !self.limits(namespace).is_empty()
+    }
+
+    /// Like [`Quotas::refusal`], for a change from a version that need not be the stored one.
+    pub fn refusal_of_change(
+        &self,
+        app: &AppKey,
+        old: Option<&Value>,
+        new: &Value,
+    ) -> Option<String> {
+        let limits = Some(self.limits(&app.namespace)).filter(|limits| !limits.is_empty())?;
+        let others = others(&self.demands(&app.namespace), &[], &app.name);
+        let old = old.map(quota::demand).unwrap_or_default();
+        quota::refusal(&limits, &others, &old, &quota::demand(new))
+    }
+
     fn fence_of(&self, namespace: &str, app: &str) -> Option<Revision> {
         let group = self.catalog.group_of(&AppKey::new(namespace, app));
         let entry = self.catalog.host.get(group, &format!("{FENCE}{namespace}"));

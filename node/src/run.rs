@@ -316,8 +316,8 @@ fn kinds() -> Registry {
     let mut kinds = crate::kinds::all();
     kinds.extend(krake_kube_api::review::kinds());
     let registry = Registry::new(kinds);
-    for kind in crate::kinds::of_kubernetes() {
-        registry.refer(kind, crate::kinds::ADVICE);
+    for (kind, advice) in crate::kinds::plain::referred() {
+        registry.refer(kind, advice);
     }
     registry
 }
@@ -349,7 +349,7 @@ pub(crate) fn service(
         },
         app_in: {
             let catalog = federation.catalog.clone();
-            Arc::new(move |namespace: &str| namespaces::one_in(&catalog, "applications", namespace))
+            Arc::new(move |namespace: &str| namespaces::application_in(&catalog, namespace))
         },
     };
     Arc::new(Service {
@@ -471,6 +471,7 @@ async fn compose(
     tasks.spawn("pods", pods.forget());
     agent.start(&tasks);
     owner.start(&tasks, owner_reports);
+    crate::plain::composer::start(&tasks, &federation.catalog, &store);
     traffic::start(&tasks, &federation, &owner);
     savings::start(&tasks, &federation, &agent, self::defaults(config), config);
     // Before the first report, which waits for their answers.

@@ -3,12 +3,13 @@
 mod ahead;
 mod follow;
 pub(crate) mod history;
+pub(crate) mod lent;
 mod merge;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use krake_kube_api::{
     ApiError, EventLog, Freshness, Kind, LazyObject, Listing, Room, Scope, Staleness, Store,
 };
 use krake_model::kinds::{KINDS, Storage, descriptor};
-use krake_model::{AppKey, GroupId, Revision};
+use krake_model::{AppKey, GroupId, Revision, plain};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -68,7 +69,8 @@ impl Overlay for WithUsage {
 
 /// Whether the objects of a kind are in the meta group.
 fn is_in_meta(kind: &Kind) -> bool {
-    descriptor(&kind.plural).is_some_and(|kind| kind.storage != Storage::Application)
+    descriptor(&kind.plural)
+        .is_some_and(|kind| matches!(kind.storage, Storage::Federation | Storage::Rights))
 }
 
 /// The API's objects in the catalog, and the events for watches.
@@ -90,16 +92,20 @@ pub struct CatalogStore {
     wanted: Arc<Notify>,
     overlay: Arc<dyn Overlay>,
     ahead: Ahead,
+    /// Whether a client has asked for a kind of which Applications show objects. Until then, no
+    /// events are made of their manifests.
+    lends: AtomicBool,
     /// The quotas that applications must keep.
     pub quotas: Arc<Quotas>,
 }
 
 /// Key prefixes of the objects that can be watched.
 static WATCHED: LazyLock<Vec<String>> = LazyLock::new(|| {
-    let stored = KINDS.iter().filter(|kind| kind.storage != Storage::Sites);
+    let stored = KINDS.iter().filter(|kind| kind.storage != Storage::Plain);
     stored
         .map(|kind| format!("{}/", kind.plural))
         .unique()
+        .chain([records::OBJECTS.to_owned()])
         .collect()
 });
 
@@ -163,6 +169,7 @@ impl CatalogStore {
             overlay: Arc::new(WithUsage(Arc::clone(&quotas), overlay)),
             quotas,
             ahead: Ahead::default(),
+            lends: AtomicBool::new(false),
         });
         for (group, changes) in past {
             for change in changes {
@@ -249,6 +256,9 @@ impl CatalogStore {
         let namespace = namespace.unwrap_or_default();
         match is_in_meta(kind) {
             true => GroupId::META,
+            false if plain::kind_of_plural(&kind.plural).is_some() => {
+                self.catalog.group_of(&plain::app_of(namespace))
+            }
             false => self.catalog.group_of(&records::app_of(namespace, name)),
         }
     }
@@ -257,6 +267,10 @@ impl CatalogStore {
     fn groups(&self, kind: &Kind, scope: Scope<'_>) -> Vec<GroupId> {
         match (kind.plural.as_str(), scope.namespace, scope.name) {
             _ if is_in_meta(kind) => vec![GroupId::META],
+            _ if lent::has(kind) => {
+                self.lends.store(true, Ordering::Relaxed);
+                self.catalog.shard_groups()
+            }
             (_, Some(namespace), Some(name)) => vec![self.group(kind, Some(namespace), name)],
             _ => self.catalog.shard_groups(),
         }
@@ -375,9 +389,10 @@ impl CatalogStore {
         &self,
         kind: &Kind,
         scope: Scope<'_>,
-        groups: Vec<Listed>,
+        mut groups: Vec<Listed>,
         revision: Revision,
     ) -> Listing {
+        groups.extend(lent::has(kind).then(|| lent::list(&self.catalog, kind, scope)));
         let mut more = groups.iter().map(|listed| listed.more).sum();
         let groups = groups.into_iter().map(|listed| listed.entries);
         let mut found: Vec<(String, Entry)> = groups
@@ -439,6 +454,9 @@ impl CatalogStore {
         let key = records::object_key(&kind.plural, &app.namespace, &name);
         if let ("sites" | QUOTAS, Some(map)) = (kind.plural.as_str(), object.as_object_mut()) {
             map.remove("status");
+        }
+        if kind.plural == "namespaces" && krake_plain::is_deleted(&object) {
+            object["status"]["phase"] = "Terminating".into();
         }
         let value = stored(&mut object);
         let expect = replaces.map_or(Expect::Absent, Expect::Revision);
@@ -528,8 +546,8 @@ impl Range {
         let after = scope.after;
         Self {
             prefix: match scope.namespace {
-                Some(namespace) => format!("{}/{namespace}/", kind.plural),
-                None => format!("{}/", kind.plural),
+                Some(namespace) => format!("{}{namespace}/", records::kind_prefix(&kind.plural)),
+                None => records::kind_prefix(&kind.plural),
             },
             after: after
                 .map(|(namespace, name)| records::object_key(&kind.plural, namespace, name)),
@@ -644,6 +662,15 @@ impl Store for CatalogStore {
         };
         let mut object = written
             .or_else(|| object(&key, &host.get(group, &key)?))
+            .or_else(|| {
+                let scope = Scope {
+                    namespace,
+                    name: Some(name),
+                    ..Scope::default()
+                };
+                let found = lent::has(kind).then(|| lent::list(&self.catalog, kind, scope))?;
+                object(&key, &found.entries.first()?.1)
+            })
             .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, name))?;
         self.overlay.add(&kind.plural, &mut object);
         Ok(Arc::new(object))

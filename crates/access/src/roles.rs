@@ -1,6 +1,8 @@
 //! The ClusterRoles that every federation has. They come with the program and cannot be changed.
 
-use krake_model::kinds::{Descriptor, Holder, KINDS, KRAKE, RBAC};
+use std::collections::BTreeSet;
+
+use krake_model::kinds::{Descriptor, Holder, KINDS, KRAKE};
 
 use crate::identity::AUTHENTICATED;
 use crate::rbac::{ALL, Binding, Reference, Rule};
@@ -43,7 +45,7 @@ fn paths(verb: &str, paths: &[&str]) -> Rule {
 /// The rights that the descriptors of the kinds give to a role.
 fn of_kinds(holder: Holder) -> Vec<Rule> {
     let mut rules = Vec::new();
-    for group in [KRAKE, "", RBAC] {
+    for group in KINDS.iter().map(|kind| kind.group).collect::<BTreeSet<_>>() {
         let mut add = |verbs: &[&str], role_of: fn(&Descriptor) -> Holder| {
             let kinds = KINDS
                 .iter()
@@ -80,6 +82,16 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
                 vec![
                     objects(&["get"], "", &["pods/log", "namespaces"]),
                     objects(&["get"], KRAKE, &["applications/status"]),
+                    objects(
+                        &["get"],
+                        "",
+                        &["services/status", "persistentvolumeclaims/status"],
+                    ),
+                    objects(&["get"], "apps", &["*/scale", "*/status"]),
+                    objects(&["get"], "autoscaling", &["*/status"]),
+                    objects(&["get"], "batch", &["*/status"]),
+                    objects(&["get"], "networking.k8s.io", &["*/status"]),
+                    objects(&["get"], "policy", &["*/status"]),
                 ],
             ]
             .concat(),
@@ -89,7 +101,7 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
             [
                 of_kinds(Holder::Edit),
                 vec![
-                    objects(&["get"], "", &["secrets"]),
+                    objects(&["update", "patch"], "apps", &["*/scale"]),
                     objects(
                         &["create"],
                         "",
@@ -99,7 +111,7 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
             ]
             .concat(),
         ),
-        "admin" => with("edit", of_kinds(Holder::Admin)),
+        "admin" => with("edit", [of_kinds(Holder::Admin), at_sites()].concat()),
         SITE_OPERATOR => Some(vec![paths(
             "get",
             &[
@@ -123,6 +135,24 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
             with(SITE_OPERATOR, rules)
         }
     }
+}
+
+/// Rights that have an effect only at the sites. The Roles of charts often have them, and users can
+/// pass on only rights that they have.
+fn at_sites() -> Vec<Rule> {
+    let (all, telling) = ([READ, WRITE].concat(), ["create", "update", "patch"]);
+    vec![
+        objects(
+            READ,
+            "",
+            &["endpoints", "limitranges", "replicationcontrollers"],
+        ),
+        objects(READ, "", &["pods/log", "pods/status"]),
+        objects(READ, "discovery.k8s.io", &["endpointslices"]),
+        objects(&telling, "", &["events"]),
+        objects(&[READ, &telling].concat(), "events.k8s.io", &["events"]),
+        objects(&all, "coordination.k8s.io", &["leases"]),
+    ]
 }
 
 /// Sites and metrics explain where applications run, so every user may read them.

@@ -1,6 +1,10 @@
 //! One descriptor for each kind that the API serves. Storage, watches, the built-in roles and the
 //! gate for upgrades all follow from it.
 
+use std::sync::LazyLock;
+
+use crate::plain;
+
 /// The API group of the federation's own kinds.
 pub const KRAKE: &str = "krake.dev";
 /// The API group of roles and bindings.
@@ -20,8 +24,8 @@ pub enum Storage {
     Rights,
     /// In the shard of the application with their name, or with their name up to a dot.
     Application,
-    /// At the sites, which are asked for them.
-    Sites,
+    /// In the shard of the Application that runs the plain objects of their namespace.
+    Plain,
 }
 
 /// The lowest built-in role that has a right. The roles of a namespace include the lower ones.
@@ -73,10 +77,23 @@ const fn kind(
 }
 
 /// All kinds.
+pub static KINDS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
+    let plain = plain::KINDS.map(|one| {
+        let holders = match (one.kind, one.is_written) {
+            ("Secret", _) => (Holder::Edit, Holder::Edit),
+            (_, true) => (Holder::View, Holder::Edit),
+            (_, false) => (Holder::View, Holder::FederationAdmin),
+        };
+        kind((one.group, one.plural), Storage::Plain, holders, None)
+    });
+    OWN.into_iter().chain(plain).collect()
+});
+
+/// The kinds that are not those of plain objects.
 #[rustfmt::skip]
-pub const KINDS: [Descriptor; 18] = {
+const OWN: [Descriptor; 17] = {
     use Holder::{Admin, Basic, Edit, FederationAdmin as Top, View};
-    use Storage::{Application, Federation, Rights, Sites};
+    use Storage::{Application, Federation, Rights};
     let (metrics, access) = (Some(FORMAT_METRICS), Some(FORMAT_ACCESS));
     [
         kind((KRAKE, "applications"),       Application, (View, Edit),   None),
@@ -89,7 +106,6 @@ pub const KINDS: [Descriptor; 18] = {
         kind((KRAKE, "placementdefaults"),  Federation,  (Basic, Top),   metrics),
         kind((KRAKE, "users"),              Federation,  (Top, Top),     access),
         kind((KRAKE, "issuers"),            Federation,  (Top, Top),     access),
-        kind(("", "pods"),                  Sites,       (View, Top),    None),
         kind(("", "events"),                Application, (View, Top),    None),
         kind(("", "namespaces"),            Federation,  (Top, Top),     None),
         kind(("", "resourcequotas"),        Rights,      (View, Top),    access),

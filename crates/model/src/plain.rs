@@ -6,12 +6,6 @@ use crate::AppKey;
 
 /// The name of the Application that runs the plain objects of a namespace.
 pub const APP: &str = "objects";
-/// The annotation of a manifest with the UID of the plain object that it was made from.
-pub const OBJECT: &str = "krake.dev/object";
-/// The annotation of a Service with the node ports that a site has chosen, separated by commas.
-pub const NODE_PORTS: &str = "krake.dev/node-ports";
-/// Keeps a deleted object or namespace until the live sites have removed it.
-pub const FINALIZER: &str = "krake.dev/sites";
 
 /// The Application that runs the plain objects of a namespace. All of them are in its shard.
 pub fn app_of(namespace: &str) -> AppKey {

@@ -78,6 +78,12 @@ pub fn entrances(spec: &ApplicationSpec) -> (Vec<Entrance>, Vec<FieldError>) {
     (all, errors)
 }
 
+/// Whether an entry only waits for a plain object. These come and go without a write of the spec.
+pub fn is_awaited(spec: &ApplicationSpec, error: &FieldError) -> bool {
+    let field = error.path.rsplit('.').next();
+    spec.source.namespace.is_some() && matches!(field, Some("service" | "ingress" | "port"))
+}
+
 /// A field of an entry, and what is wrong with it.
 type Wrong = (&'static str, String);
 

@@ -300,7 +300,10 @@ pub fn resolve(
         failover_mode: failover_mode(spec, &needs),
         gateway: expose::needed(spec),
     };
-    check.errors.extend(expose::entrances(spec).1);
+    let wrong = expose::entrances(spec).1.into_iter();
+    check
+        .errors
+        .extend(wrong.filter(|error| !expose::is_awaited(spec, error)));
     (policy, needs, shortened(check.errors))
 }
 

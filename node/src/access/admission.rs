@@ -11,10 +11,12 @@ use krake_consensus::Part;
 use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
 use krake_model::decision::Target;
 use krake_model::kinds::{Storage, descriptor, stored_as};
+use krake_model::plain::{app_of, kind_of_plural};
 use krake_model::{AppKey, GroupId};
+use krake_plain::rights::{ACCOUNT, is_for_accounts};
 use krake_workload::data::Claims;
 use krake_workload::list;
-use krake_workload::secrets;
+use krake_workload::{secrets, shipped};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -22,12 +24,12 @@ use super::{Caller, Directory, certificates, oidc};
 use crate::admission::{KrakeAdmission, moves, traffic};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
-use crate::formats;
-use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLES, USERS};
+use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLE_BINDINGS, ROLES, USERS};
 use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of};
 use crate::namespaces::one_in;
+use crate::plain::{admission as plain, stored};
 use crate::store::{CatalogStore, read_error};
-use crate::volumes;
+use crate::{formats, level, volumes};
 
 /// The largest size of such an object in bytes. Every node reads all of them after each change.
 const OBJECT_BYTES_MAX: usize = 64 * 1024;
@@ -201,15 +203,37 @@ fn check_role(namespace: &str, role: &Role) -> Result<(), Cause> {
     Ok(())
 }
 
+/// A binding gives rights either in the federation, or at the sites.
+fn check_subjects(namespace: &str, binding: &Value) -> Result<(), Cause> {
+    for (index, subject) in list(binding, "subjects").iter().enumerate() {
+        let named = subject["namespace"].as_str().unwrap_or_default();
+        let (field, text) = match subject["kind"].as_str() {
+            Some("User" | "Group") => continue,
+            Some(ACCOUNT) if namespace.is_empty() => (
+                "kind",
+                "cannot be ServiceAccount here, because plain objects stay in their namespace: use a Role and a RoleBinding (many charts have a value for that)",
+            ),
+            Some(ACCOUNT) if !is_for_accounts(binding) => (
+                "kind",
+                "cannot be ServiceAccount beside users or groups: these get rights in the federation, and accounts at the sites. Write two bindings",
+            ),
+            Some(ACCOUNT) if !["", namespace].contains(&named) => (
+                "namespace",
+                "must be that of the binding, because other namespaces may run at other sites",
+            ),
+            Some(ACCOUNT) => continue,
+            _ => ("kind", "must be User, Group or ServiceAccount"),
+        };
+        return Err(Cause::new(format!("subjects[{index}].{field}"), text));
+    }
+    Ok(())
+}
+
 fn check_binding(namespace: &str, object: &Value, old: Option<&Value>) -> Result<Binding, Cause> {
     let binding: Binding = serde_json::from_value(object.clone())
         .map_err(|error| Cause::new("roleRef", error.to_string()))?;
     let role = |object: &Value| ["kind", "name"].map(|field| object["roleRef"][field].clone());
-    let mut subjects = binding.subjects.iter();
-    if let Some(index) = subjects.position(|one| !["User", "Group"].contains(&&*one.kind)) {
-        let text = "must be User or Group. A binding for a service account belongs among the manifests of its application";
-        return Err(Cause::new(format!("subjects[{index}].kind"), text));
-    }
+    check_subjects(namespace, object)?;
     match binding.role_ref.kind.as_str() {
         _ if old.is_some_and(|old| role(old) != role(object)) => Err(Cause::new(
             "roleRef",
@@ -288,20 +312,19 @@ impl AccessAdmission {
             .more
     }
 
-    fn application(
-        &self,
-        caller: &Caller,
-        old: Option<&Value>,
-        object: &mut Value,
-    ) -> Result<(), ApiError> {
-        // Such a client sees `(hidden)` for the values, and would write that back.
-        if old.is_some_and(secrets::has_secrets) {
-            caller.require(&reading_secrets(&names(object).0))?;
-        }
-        if self.federation.has_access() {
-            sign(object, old, &caller.principal.name);
-        }
-        Ok(())
+    /// The plural of rights that a deleted namespace would leave to the next one of its name. Roles
+    /// and the bindings of ServiceAccounts go with the plain objects.
+    fn rights_left(&self, namespace: &str) -> Option<&'static str> {
+        let catalog = &self.federation.catalog;
+        let has_objects = stored::has_any(catalog, namespace);
+        stored_as(Storage::Rights).find(|plural| {
+            let all = catalog.read_all::<Value>(GroupId::META, &format!("{plural}/{namespace}/"));
+            all.iter().any(|(_, object, _)| match *plural {
+                ROLES if has_objects => false,
+                ROLE_BINDINGS if has_objects => !is_for_accounts(object),
+                _ => true,
+            })
+        })
     }
 
     /// Checks that the caller passes on only rights that it has, unless `exempt` allows more.
@@ -393,6 +416,10 @@ impl AccessAdmission {
                 let role = check_binding(&namespace, object, old)
                     .map_err(invalid)?
                     .role_ref;
+                if is_for_accounts(object) && level::of(&self.federation.catalog) < level::NEWEST {
+                    let text = format!("a ServiceAccount {}", level::NEEDED);
+                    return Err(invalid(Cause::new("subjects", text)));
+                }
                 let plural = if role.kind == "Role" {
                     ROLES
                 } else {
@@ -422,15 +449,22 @@ impl Admission for AccessAdmission {
             caller
                 .require(&Wanted::new("create", &kind.group, &kind.plural).of(&namespace, &name))?;
         }
+        let invalid = |cause| ApiError::invalid(&kind.group, &kind.kind, &name, vec![cause]);
+        if kind.plural == "applications" && subresource.is_empty() {
+            // A client without this right sees `(hidden)` for the values, and would write that back.
+            if let (Some(caller), true) = (&caller, old.is_some_and(secrets::has_secrets)) {
+                caller.require(&reading_secrets(&namespace))?;
+            }
+            plain::application(&self.federation.catalog, old, object).map_err(invalid)?;
+        }
         self.inner
             .admit(kind, old, object, subresource, dry_run)
             .await?;
-        let invalid = |cause| ApiError::invalid(&kind.group, &kind.kind, &name, vec![cause]);
         moves::check_level(&self.federation, &kind.plural, object).map_err(invalid)?;
         match kind.plural.as_str() {
             "applications" => {
-                if let Some(caller) = &caller {
-                    self.application(caller, old, object)?;
+                if let Some(caller) = caller.filter(|_| self.federation.has_access()) {
+                    sign(object, old, &caller.principal.name);
                 }
                 let app = AppKey::new(namespace, &name);
                 moves::check(&self.federation, &app, old, object).map_err(invalid)?;
@@ -439,6 +473,10 @@ impl Admission for AccessAdmission {
                 refusal
                     .flatten()
                     .map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
+            }
+            plural if kind_of_plural(plural).is_some() => {
+                let parts = (&self.federation, &*self.store.quotas);
+                plain::admit(parts, kind, old, object, dry_run).await
             }
             plural
                 if descriptor(plural).is_some_and(|kind| kind.format == Some(formats::ACCESS)) =>
@@ -450,6 +488,9 @@ impl Admission for AccessAdmission {
     }
 
     async fn warnings(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
+        if kind_of_plural(&kind.plural).is_some() {
+            return plain::warnings(object);
+        }
         let mut warnings = self.inner.warnings(kind, old, object).await;
         if kind.plural == "applications" && old.is_none_or(|old| old["spec"] != object["spec"]) {
             let (namespace, name) = names(object);
@@ -461,6 +502,7 @@ impl Admission for AccessAdmission {
                 about_data
                     .into_iter()
                     .chain(about_traffic)
+                    .chain(traffic::awaited(object))
                     .chain(self.store.quotas.uncounted(object))
                     .map(|warning| Cause::new("spec", warning)),
             );
@@ -473,9 +515,21 @@ impl Admission for AccessAdmission {
     }
 
     async fn admit_delete(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
+        let (catalog, (_, name)) = (&self.federation.catalog, names(object));
+        if kind.plural == "namespaces" {
+            // Its plain objects may have been written a moment ago.
+            let groups = [catalog.group_of(&app_of(&name))];
+            let read = catalog.host.read_barrier(&groups, PATIENCE).await;
+            read.map_err(|error| read_error(&error))?;
+        }
         self.inner.admit_delete(kind, object).await?;
-        let (_, name) = names(object);
-        let catalog = &self.federation.catalog;
+        match kind.plural.as_str() {
+            "applications" => return plain::check_deletion(catalog, object),
+            plural if kind_of_plural(plural).is_some() => {
+                return plain::check_lender(catalog, kind, object);
+            }
+            _ => {}
+        }
         if let Some(volume) =
             one_in(catalog, volumes::PLURAL, &name).filter(|_| kind.plural == "namespaces")
         {
@@ -483,9 +537,9 @@ impl Admission for AccessAdmission {
                 "the namespace {name} has kept volumes, such as {volume}: `krakectl get volumes -n {name}` lists them, and deleting them deletes their data"
             )));
         }
-        // They would count for the next namespace of this name.
-        let is_left = |plural: &&str| kind.plural == "namespaces" && self.count(plural, &name) > 0;
-        if let Some(plural) = stored_as(Storage::Rights).find(is_left) {
+        if kind.plural == "namespaces"
+            && let Some(plural) = self.rights_left(&name)
+        {
             return Err(ApiError::forbidden(format!(
                 "the namespace {name} has {plural}: delete them first with `kubectl delete {} --all -n {name}`",
                 Vec::from_iter(stored_as(Storage::Rights)).join(",")
@@ -495,6 +549,15 @@ impl Admission for AccessAdmission {
     }
 
     fn hold(&self, kind: &Kind, object: &Value, options: &Value) -> Result<Hold, ApiError> {
-        self.inner.hold(kind, object, options)
+        if kind_of_plural(&kind.plural).is_some() {
+            return plain::hold(object, options);
+        }
+        let mut hold = self.inner.hold(kind, object, options)?;
+        if kind.plural == "namespaces"
+            && stored::has_any(&self.federation.catalog, &names(object).1)
+        {
+            hold.finalizers.push(shipped::FINALIZER.to_owned());
+        }
+        Ok(hold)
     }
 }

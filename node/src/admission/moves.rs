@@ -17,7 +17,8 @@ use crate::level;
 use crate::{formats, records, volumes};
 
 /// The fields that older nodes would misread, by the plural of their kind.
-const OF_LEVEL: [(&str, &str); 4] = [
+const OF_LEVEL: [(&str, &str); 5] = [
+    ("applications", "/spec/source/namespace"),
     ("applications", "/spec/expose"),
     ("applications", "/spec/placement/pin"),
     ("applications", "/spec/migration/overlap"),

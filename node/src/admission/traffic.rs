@@ -103,6 +103,14 @@ pub(crate) async fn claim(
     Ok(())
 }
 
+/// Warnings about entries of `spec.expose` that wait for a plain object.
+pub(crate) fn awaited(application: &Value) -> Vec<String> {
+    let errors = entrances(&spec_of(application).0).1.into_iter();
+    errors
+        .map(|error| format!("{} is not served yet: {}", error.path, error.message))
+        .collect()
+}
+
 /// Warnings for the site where the application runs, or else for all that it may get.
 pub(crate) fn warnings(federation: &Federation, app: &AppKey, object: &Value) -> Vec<String> {
     let (spec, moment, catalog) = (spec_of(object).0, federation.moment(), &federation.catalog);

@@ -26,7 +26,8 @@ use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup};
 use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
 use crate::audit;
-use crate::kinds::{GROUP, is_of_kubernetes};
+use crate::kinds::GROUP;
+use crate::kinds::plain::is_referred;
 use crate::site::pods::right_to;
 
 /// Wrong credentials that an address may show within [`WINDOW`] before its refusals are slowed.
@@ -81,7 +82,7 @@ pub(super) fn bearer(headers: &HeaderMap) -> &str {
 /// The right that a request for objects needs.
 fn right_for(asked: &Asked) -> Wanted {
     // There are no such objects, and the advice is for everybody who may ask what there is.
-    if is_of_kubernetes(&asked.group, &asked.resource) {
+    if is_referred(&asked.group, &asked.resource) {
         return Wanted::new("get", "", "/api");
     }
     let name = asked

@@ -85,7 +85,6 @@ pub(super) fn all() -> Vec<Kind> {
             false,
         )),
         quota(),
-        pod(),
     ]
 }
 
@@ -138,7 +137,7 @@ fn binding(base: Kind) -> Kind {
         format!("{}/{}", text(one, "/kind"), text(one, "/name"))
     }
     let mut schema = structural_schema::<Binding>();
-    // A service account has one. The admission then says that the federation has none.
+    // Only a ServiceAccount has one.
     schema["properties"]["subjects"]["items"]["properties"]["namespace"] =
         json!({"type": "string"});
     Kind {

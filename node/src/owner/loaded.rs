@@ -184,6 +184,12 @@ pub(super) fn load(
     }
     let object: Value = catalog::parse(&key, &entry)?;
     let (spec, unread) = spec_of(&object);
+    // No site is chosen for the plain objects of a namespace before the composer knows their pods.
+    let is_empty = spec.source.namespace.is_some() && spec.source.manifests.is_empty();
+    let is_placed = || catalog.host.get(group, &records::assign_key(app)).is_some();
+    if is_empty && !krake_plain::is_deleted(&object) && !is_placed() {
+        return None;
+    }
     let (mut policy, needs, errors) = resolve(&spec, &app.namespace, &definitions, defaults);
     if let Some(error) = unread.or_else(|| errors.into_iter().next()) {
         // An API server of another version has accepted this spec. No site suits it, so the

@@ -17,7 +17,7 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
-use super::{CatalogStore, WATCHED, newest, object};
+use super::{CatalogStore, WATCHED, lent, newest, object};
 use crate::catalog::{Catalog, PATIENCE};
 use crate::kinds::GROUP;
 use crate::records;
@@ -84,7 +84,11 @@ impl CatalogStore {
         revision: Revision,
         changes: &[Change],
     ) {
-        let events = self.events_of(revision.number(), changes);
+        let mut events = self.events_of(revision.number(), changes);
+        if self.lends.load(Ordering::Relaxed) {
+            let lent: Vec<Change> = changes.iter().flat_map(lent::changes).collect();
+            events.extend(self.events_of(revision.number(), &lent));
+        }
         if events.is_empty() {
             return;
         }
@@ -121,7 +125,9 @@ impl CatalogStore {
             let Some(prefix) = WATCHED.iter().find(|kind| change.key.starts_with(*kind)) else {
                 continue;
             };
-            let plural = prefix.trim_end_matches('/').to_owned();
+            let plain = records::plain_kind(&change.key);
+            let plural = plain.map_or(prefix.trim_end_matches('/'), |kind| kind.plural);
+            let plural = plural.to_owned();
             let gone = change.entry.is_none();
             // A client that is cut off between two events of one command continues from the first
             // one. So deletions before the last event have a lower revision: they may be repeated,
@@ -151,6 +157,7 @@ impl CatalogStore {
                 (None, None) => continue,
             };
             let groups: &[&str] = match plural.as_str() {
+                _ if let Some(kind) = plain => std::slice::from_ref(&kind.group),
                 "events" => &[GROUP, ""],
                 "namespaces" | "resourcequotas" => &[""],
                 "roles" | "clusterroles" | "rolebindings" | "clusterrolebindings" => &[rbac::GROUP],

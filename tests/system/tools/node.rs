@@ -32,7 +32,7 @@ fn can(program: &std::path::Path, node: &Site) {
 }
 
 fn kubectl_gets_advice(node: &Site) {
-    let plain = json!({"apiVersion": "v1", "kind": "ConfigMap",
+    let plain = json!({"apiVersion": "v1", "kind": "LimitRange",
         "metadata": {"name": "plain", "namespace": "default"}});
     refused(
         &node.kubectl_apply(&plain),

@@ -65,12 +65,22 @@ const ROUTES: &[(&str, &str, &str)] = &[
 ];
 
 /// Each kind, and who may list, get, create, and change or delete its objects in or named `own`.
-const KINDS: [(&str, [&str; 4]); 17] = [
+const KINDS: [(&str, [&str; 4]); 27] = [
     ("volumes", ["veaf", "veaf", "eaf", "eaf"]),
     ("applications", ["veaf", "veaf", "eaf", "eaf"]),
     ("placements", ["veaf", "veaf", "f", "f"]),
     ("events", ["veaf", "veaf", "f", "f"]),
-    ("pods", ["veaf", "veaf", "f", "f"]),
+    ("pods", ["veaf", "veaf", "eaf", "eaf"]),
+    ("configmaps", ["veaf", "veaf", "eaf", "eaf"]),
+    ("persistentvolumeclaims", ["veaf", "veaf", "eaf", "eaf"]),
+    ("secrets", ["eaf"; 4]),
+    ("services", ["veaf", "veaf", "eaf", "eaf"]),
+    ("serviceaccounts", ["veaf", "veaf", "eaf", "eaf"]),
+    ("daemonsets", ["veaf", "veaf", "eaf", "eaf"]),
+    ("deployments", ["veaf", "veaf", "eaf", "eaf"]),
+    ("statefulsets", ["veaf", "veaf", "eaf", "eaf"]),
+    ("replicasets", ["veaf", "veaf", "f", "f"]),
+    ("controllerrevisions", ["veaf", "veaf", "f", "f"]),
     ("resourcequotas", ["veaf", "veaf", "f", "f"]),
     ("roles", ["af"; 4]),
     ("rolebindings", ["af"; 4]),
@@ -230,14 +240,14 @@ async fn every_route_has_a_row_and_lets_pass_whom_it_names() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_has_a_row_and_lets_pass_whom_it_names() {
     let node = Node::with_users().await;
-    for base in ["/api/v1", KRAKE, RBAC] {
+    for base in ["/api/v1", "/apis/apps/v1", KRAKE, RBAC] {
         for kind in node.get(base).await.json()["resources"].as_array().unwrap() {
             let plural = kind["name"].as_str().unwrap();
             if plural.contains('/') {
                 continue;
             }
-            if kinds::is_of_kubernetes("", plural) {
-                let path = format!("{base}/namespaces/other/{plural}");
+            if kinds::plain::is_referred("", plural) {
+                let path = format!("{base}/{plural}");
                 let answer = node.ask_as('n', "GET", &path, &Value::Null).await;
                 assert!(answer.text.contains("krakectl apply"), "{}", answer.text);
                 continue;
@@ -262,6 +272,10 @@ async fn every_kind_has_a_row_and_lets_pass_whom_it_names() {
                     if plural == "pods" && path.contains("watch") {
                         continue;
                     }
+                    // An administrator passes this right on to pods. The node refuses the write.
+                    let tells = (base, plural) == ("/api/v1", "events")
+                        && ["POST", "PUT", "PATCH"].contains(&method);
+                    let allowed = if tells { "af" } else { allowed };
                     let allowed = if name == "own" {
                         allowed
                     } else {

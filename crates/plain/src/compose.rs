@@ -1,0 +1,167 @@
+//! The next step for the Application that runs the plain objects of a namespace.
+
+use krake_model::plain::APP;
+use krake_model::volume::KEEP_VOLUMES;
+use krake_workload::list;
+use krake_workload::pods::spec_in;
+use serde_json::{Value, json};
+
+use crate::{bundle, is_composed, is_deleted, manifests_of};
+
+/// The reason of `Ready` while no site is chosen, because no object has pods.
+const NO_WORKLOAD: &str = "NoWorkload";
+
+/// What is stored of a namespace.
+#[derive(Debug, Clone, Default)]
+pub struct Contents {
+    /// The plain objects that clients have written.
+    pub objects: Vec<Value>,
+    /// See [`crate::rights::manifests`].
+    pub rights: Vec<Value>,
+    /// The Application with the name [`APP`].
+    pub application: Option<Value>,
+    /// Whether the namespace is being deleted.
+    pub is_deleted: bool,
+}
+
+/// What to do with the Application.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// It is as it should be.
+    Nothing,
+    /// Store this new one, with a UID and a finalizer.
+    Create(Value),
+    /// Replace it with this one.
+    Update(Value),
+}
+
+/// Decides the next step. `now` is the time in RFC 3339.
+pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
+    let Some(old) = &contents.application else {
+        if contents.objects.iter().all(is_deleted) {
+            return Step::Nothing;
+        }
+        let empty = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
+            "metadata": {"name": APP, "namespace": namespace, "generation": 1, "creationTimestamp": now},
+            "spec": {"source": {"namespace": {}, "manifests": []}}});
+        return Step::Create(with_manifests(&empty, contents, now));
+    };
+    if !is_composed(old) || is_deleted(old) {
+        return Step::Nothing;
+    }
+    // The API notes each client that writes an object. The settings of a user outlast the objects.
+    let is_written = old["metadata"].get("managedFields").is_some();
+    let mut new = old.clone();
+    if contents.objects.is_empty() && (contents.is_deleted || !is_written) {
+        new["metadata"]["deletionTimestamp"] = now.into();
+        // Deleted claims are gone by now. Those of StatefulSets stay, as they do in a cluster.
+        new["metadata"]["annotations"][KEEP_VOLUMES] = "true".into();
+    } else {
+        new = with_manifests(old, contents, now);
+    }
+    if new["spec"] != old["spec"] || is_deleted(&new) {
+        let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
+        new["metadata"]["generation"] = (generation + 1).into();
+    }
+    match new == *old {
+        true => Step::Nothing,
+        false => Step::Update(new),
+    }
+}
+
+fn with_manifests(old: &Value, contents: &Contents, now: &str) -> Value {
+    let (mut new, before) = (old.clone(), manifests_of(old));
+    let mut manifests = bundle::of(&contents.objects, before);
+    // Otherwise the first claim would choose a site that may be too small for the pods.
+    let is_known = !before.is_empty() || manifests.iter().any(|one| spec_in(one).is_some());
+    if is_known && !manifests.is_empty() {
+        manifests.extend(contents.rights.iter().cloned());
+    } else {
+        manifests.clear();
+    }
+    let waits = manifests.is_empty() && list(&old["status"], "copies").is_empty();
+    if waits && old["status"]["conditions"][0]["reason"] != NO_WORKLOAD {
+        new["status"] = json!({"phase": "Pending", "conditions": [{
+            "type": "Ready", "status": "False", "reason": NO_WORKLOAD, "lastTransitionTime": now,
+            "message": "no object of the namespace has pods, so no site is chosen yet",
+        }]});
+    }
+    new["spec"]["source"]["manifests"] = manifests.into();
+    new
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object;
+
+    const NOW: &str = "2026-01-01T00:00:00Z";
+
+    /// Carries out one step, after which there must be no other.
+    fn settle(contents: &mut Contents) -> Value {
+        if let Step::Create(new) | Step::Update(new) = next("shop", contents, NOW) {
+            contents.application = Some(new);
+        }
+        assert_eq!(next("shop", contents, NOW), Step::Nothing);
+        contents.application.clone().unwrap_or_default()
+    }
+
+    fn with_pod() -> Contents {
+        let mut pod = object("v1", "Pod", "web");
+        pod["spec"] = json!({"containers": []});
+        Contents {
+            objects: vec![pod],
+            ..Contents::default()
+        }
+    }
+
+    #[test]
+    fn nothing_goes_to_a_site_before_an_object_has_pods() {
+        let mut contents = Contents::default();
+        assert!(settle(&mut contents).is_null());
+        contents.objects = vec![object("v1", "PersistentVolumeClaim", "data")];
+        let waiting = settle(&mut contents);
+        assert!(manifests_of(&waiting).is_empty());
+        assert_eq!(waiting["status"]["phase"], "Pending");
+
+        contents.objects.extend(with_pod().objects);
+        let composed = settle(&mut contents);
+        assert_eq!(manifests_of(&composed).len(), 2);
+        assert_eq!(composed["metadata"]["generation"], 2);
+
+        contents.objects.pop();
+        assert_eq!(manifests_of(&settle(&mut contents)).len(), 1, "data stays");
+    }
+
+    #[test]
+    fn the_application_goes_with_the_last_object_unless_a_client_wrote_it() {
+        for (is_written, is_deleted, goes) in [
+            (false, false, true),
+            (true, false, false),
+            (true, true, true),
+        ] {
+            let mut contents = with_pod();
+            let mut application = settle(&mut contents);
+            if is_written {
+                application["metadata"]["managedFields"] = json!([]);
+            }
+            let after = settle(&mut Contents {
+                application: Some(application),
+                is_deleted,
+                ..Contents::default()
+            });
+            assert_eq!(crate::is_deleted(&after), goes);
+            assert_eq!(
+                after["metadata"]["annotations"][KEEP_VOLUMES] == "true",
+                goes
+            );
+        }
+    }
+
+    #[test]
+    fn an_ordinary_application_with_the_name_is_left_alone() {
+        let mut contents = with_pod();
+        contents.application = Some(json!({"spec": {"source": {"manifests": []}}}));
+        assert_eq!(next("shop", &contents, NOW), Step::Nothing);
+    }
+}

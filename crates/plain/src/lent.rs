@@ -1,0 +1,81 @@
+//! The manifests of ordinary Applications, shown as plain objects that clients can only read.
+
+use krake_model::plain::{PlainKind, kind_named};
+use krake_workload::title;
+use serde_json::{Value, json};
+
+use crate::{is_composed, manifests_of};
+
+/// Whether manifests of a kind are shown. Pods come from the sites instead.
+pub fn is_lent(kind: &PlainKind) -> bool {
+    kind.is_written && kind.kind != "Pod"
+}
+
+/// The kind of a manifest, if plain objects have it.
+pub fn kind_of(manifest: &Value) -> Option<&'static PlainKind> {
+    let api_version = manifest["apiVersion"].as_str()?;
+    let group = api_version.split_once('/').map_or("", |(group, _)| group);
+    kind_named(manifest["kind"].as_str()?).filter(|kind| kind.group == group)
+}
+
+/// The manifests of an Application that have a kind and a name that a plain object could have.
+pub fn manifests(application: &Value) -> impl Iterator<Item = (&'static PlainKind, &str, &Value)> {
+    let all = manifests_of(application).iter();
+    all.filter(|_| !is_composed(application))
+        .filter_map(|one| Some((kind_of(one)?, one["metadata"]["name"].as_str()?, one)))
+}
+
+/// Gives a manifest of an Application the metadata of an object. The manifest must match the schema
+/// of its kind.
+pub fn adopt(manifest: &mut Value, application: &Value) {
+    let of_application = &application["metadata"];
+    let identity = format!("{}/{}", of_application["uid"], title(manifest));
+    let hash = blake3::hash(identity.as_bytes()).to_hex();
+    let groups = [0..8, 8..12, 12..16, 16..20, 20..32].map(|digits| &hash[digits]);
+    let own = manifest["metadata"].take();
+    manifest["metadata"] = json!({
+        "name": own["name"],
+        "namespace": of_application["namespace"],
+        "uid": groups.join("-"),
+        "creationTimestamp": of_application["creationTimestamp"],
+        "generation": of_application["generation"],
+        "ownerReferences": [{"apiVersion": "krake.dev/v1", "kind": "Application", "controller": true,
+            "name": of_application["name"], "uid": of_application["uid"]}],
+    });
+    for field in ["labels", "annotations"] {
+        if own[field].is_object() {
+            manifest["metadata"][field] = own[field].clone();
+        }
+    }
+}
+
+/// The status of an object whose Application is ready. Sites report on an Application only as a
+/// whole, so before that its objects have none.
+pub fn ready_status(object: &Value) -> Option<Value> {
+    let (count, generation) = (
+        &object["spec"]["replicas"],
+        &object["metadata"]["generation"],
+    );
+    match object["kind"].as_str()? {
+        "Deployment" | "StatefulSet" => Some(json!({
+            "observedGeneration": generation, "replicas": count, "updatedReplicas": count,
+            "readyReplicas": count, "availableReplicas": count,
+        })),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object;
+
+    #[test]
+    fn only_kinds_of_kubernetes_in_ordinary_applications_are_shown() {
+        let services = ["v1", "serving.knative.dev/v1"].map(|api| object(api, "Service", "web"));
+        let mut application = json!({"spec": {"source": {"manifests": services}}});
+        assert_eq!(manifests(&application).count(), 1);
+        application["spec"]["source"]["namespace"] = json!({});
+        assert_eq!(manifests(&application).count(), 0);
+    }
+}

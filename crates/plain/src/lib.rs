@@ -1,0 +1,35 @@
+//! Makes the plain objects of a namespace into the manifests of one Application, and shows the
+//! manifests of other Applications as plain objects.
+//!
+//! - [`bundle`]: which objects go to the sites, and how many may
+//! - [`compose`]: the next step for the Application of a namespace
+//! - [`rights`]: the roles and bindings that are meant for the sites
+//! - [`lent`]: the objects of other Applications
+
+pub mod bundle;
+pub mod compose;
+pub mod lent;
+pub mod rights;
+
+use serde_json::Value;
+
+/// Whether an object was deleted, and only finalizers keep it.
+pub fn is_deleted(object: &Value) -> bool {
+    object["metadata"].get("deletionTimestamp").is_some()
+}
+
+/// Whether an Application runs the plain objects of its namespace.
+pub fn is_composed(application: &Value) -> bool {
+    application["spec"]["source"]["namespace"].is_object()
+}
+
+/// The manifests of an Application.
+fn manifests_of(application: &Value) -> &[Value] {
+    krake_workload::list(&application["spec"]["source"], "manifests")
+}
+
+#[cfg(test)]
+fn object(api_version: &str, kind: &str, name: &str) -> Value {
+    serde_json::json!({"apiVersion": api_version, "kind": kind,
+        "metadata": {"name": name, "namespace": "shop", "uid": format!("{kind}-{name}")}})
+}

@@ -1,0 +1,6 @@
+//! Plain objects: the checks of their writes, and the composer that hands them to their Application.
+
+pub(crate) mod admission;
+pub(crate) mod composer;
+mod limits;
+pub(crate) mod stored;

@@ -1,0 +1,199 @@
+//! Checks and completes the plain objects that clients write, and the Application that runs them.
+
+use krake_kube_api::{ApiError, Cause, Hold, Kind};
+use krake_model::ids::is_dns_label;
+use krake_model::plain::{APP, app_of};
+use krake_plain::{bundle, is_composed, is_deleted, lent};
+use krake_workload::data::CLAIM;
+use krake_workload::needs::needs_of;
+use krake_workload::{full_names, shipped, title};
+use serde_json::{Value, json};
+
+use super::{limits, stored};
+use crate::admission::traffic;
+use crate::catalog::Catalog;
+use crate::federation::Federation;
+use crate::kinds::manifests_of;
+use crate::quota::Quotas;
+use crate::store::lent::lender;
+use crate::{level, records};
+
+/// The annotations that only the federation writes.
+const OURS: [&str; 3] = [shipped::ASSIGNED, shipped::REFUSED, shipped::REVISION];
+
+fn names(object: &Value) -> (&str, &str) {
+    let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+    (text("namespace"), text("name"))
+}
+
+/// Refuses a write to an object that an ordinary Application has.
+pub(crate) fn check_lender(catalog: &Catalog, kind: &Kind, object: &Value) -> Result<(), ApiError> {
+    let (namespace, name) = names(object);
+    lender(catalog, kind, namespace, name).map_or(Ok(()), |app| {
+        let text = format!(
+            "{}/{name} belongs to the Application {app}: change that one (kubectl edit application {app} -n {namespace}), or use another name",
+            kind.kind
+        );
+        Err(ApiError::forbidden(text).about(&kind.group, &kind.plural, name))
+    })
+}
+
+/// Checks that a namespace can get another plain object.
+fn check_namespace(catalog: &Catalog, namespace: &str) -> Result<(), ApiError> {
+    let why = if level::of(catalog) < level::NEWEST {
+        format!("a plain object {}", level::NEEDED)
+    } else if !is_dns_label(namespace) {
+        format!("{namespace:?} cannot be the name of a namespace")
+    } else if stored::is_ending(catalog, namespace) {
+        format!("the namespace {namespace} is being deleted: wait until it is gone")
+    } else if stored::application(catalog, namespace).is_some_and(|app| !is_composed(&app)) {
+        format!(
+            "plain objects need the name {APP} for their Application, and another one in {namespace} has it: rename that one, or use another namespace"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::forbidden(why))
+}
+
+fn keep_annotations(old: Option<&Value>, object: &mut Value) {
+    for key in OURS {
+        if let Some(kept) = old.and_then(|old| old["metadata"]["annotations"].get(key)) {
+            object["metadata"]["annotations"][key] = kept.clone();
+        } else if let Some(Value::Object(all)) = object.pointer_mut("/metadata/annotations") {
+            all.remove(key);
+        }
+    }
+}
+
+/// Checks and completes a plain object. `old` is the object that it replaces.
+pub(crate) async fn admit(
+    (federation, quotas): (&Federation, &Quotas),
+    kind: &Kind,
+    old: Option<&Value>,
+    object: &mut Value,
+    dry_run: bool,
+) -> Result<(), ApiError> {
+    let catalog = &federation.catalog;
+    check_lender(catalog, kind, object)?;
+    if old.is_none() {
+        check_namespace(catalog, names(object).0)?;
+    }
+    krake_kube_kinds::admit(kind, old, object)?;
+    keep_annotations(old, object);
+    let (namespace, name) = names(object);
+    // The owner could not count such an object, and would stop at it for the whole namespace.
+    if let Err(errors) = needs_of(std::slice::from_ref(object)) {
+        let causes = errors.into_iter().map(|(path, message)| {
+            Cause::new(
+                path.trim_start_matches("spec.source.manifests[0]."),
+                message,
+            )
+        });
+        return Err(ApiError::invalid(
+            &kind.group,
+            &kind.kind,
+            name,
+            causes.collect(),
+        ));
+    }
+    if kind.kind == "Ingress" {
+        let whole = |one: &Value| json!({"spec": {"source": {"manifests": [one]}}});
+        let (app, old) = (app_of(namespace), old.map(whole));
+        traffic::claim(federation, &app, old.as_ref(), &whole(object), dry_run).await?;
+    }
+    limits::check((catalog, quotas), kind, (namespace, name), object).await
+}
+
+/// Warnings about a plain object that was written.
+pub(crate) fn warnings(object: &Value) -> Vec<Cause> {
+    if !bundle::is_sent(object) {
+        return Vec::new();
+    }
+    let found = full_names::warnings(object, names(object).0).into_iter();
+    found
+        .map(|text| Cause::new("spec", format!("{}: {text}", title(object))))
+        .collect()
+}
+
+/// What the deletion of a plain object waits for. As in a cluster, most objects go at once, so that
+/// a client can create them again.
+pub(crate) fn hold(object: &Value, options: &Value) -> Result<Hold, ApiError> {
+    let policy = &options["propagationPolicy"];
+    let has_pods = krake_workload::pods::spec_in(object).is_some();
+    if has_pods && (policy == "Orphan" || options["orphanDependents"] == true) {
+        return Err(ApiError::forbidden(
+            "an object cannot be deleted without its pods at the sites: leave `--cascade=orphan` out",
+        ));
+    }
+    let waits = object["kind"] == CLAIM || object["kind"] == "Pod" || policy == "Foreground";
+    let finalizer = (waits && bundle::is_sent(object)).then(|| shipped::FINALIZER.to_owned());
+    Ok(Hold {
+        finalizers: Vec::from_iter(finalizer),
+        ..Hold::default()
+    })
+}
+
+/// Keeps the composer's manifests in the Application of plain objects, and other Applications away
+/// from the names of plain objects.
+pub(crate) fn application(
+    catalog: &Catalog,
+    old: Option<&Value>,
+    object: &mut Value,
+) -> Result<(), Cause> {
+    let (namespace, name) = names(object);
+    let refuse = |field: &str, why: String| Err(Cause::new(field, why));
+    if old.is_some_and(|old| is_composed(old) != is_composed(object)) {
+        let why = "cannot be added or removed: create another Application";
+        return refuse("spec.source.namespace", why.to_owned());
+    }
+    if is_composed(object) {
+        let (given, kept) = (manifests_of(object), old.map_or(&[][..], manifests_of));
+        if name != APP {
+            return refuse(
+                "metadata.name",
+                format!("must be `{APP}` with spec.source.namespace"),
+            );
+        }
+        if !given.is_empty() && given != kept {
+            let why = "are the plain objects of the namespace: change those with kubectl or Helm, and leave this list empty";
+            return refuse("spec.source.manifests", why.to_owned());
+        }
+        object["spec"]["source"]["manifests"] = kept.into();
+        return Ok(());
+    }
+    if old.is_none() && name == APP && stored::example(catalog, namespace).is_some() {
+        let why = "is the name of the Application that runs this namespace's plain objects: use another one";
+        return refuse("metadata.name", why.to_owned());
+    }
+    if old.is_some_and(|old| manifests_of(old) == manifests_of(object)) {
+        return Ok(());
+    }
+    let group = catalog.group_of(&app_of(namespace));
+    let taken = lent::manifests(object).find(|(kind, name, _)| {
+        let key = records::object_key(kind.plural, namespace, name);
+        catalog.host.get(group, &key).is_some()
+    });
+    taken.map_or(Ok(()), |(_, _, manifest)| {
+        let why = format!(
+            "{} is a plain object of this namespace: delete it first, or use another name",
+            title(manifest)
+        );
+        refuse("spec.source.manifests", why)
+    })
+}
+
+/// Refuses to delete an Application that still has plain objects to run.
+pub(crate) fn check_deletion(catalog: &Catalog, application: &Value) -> Result<(), ApiError> {
+    let namespace = names(application).0;
+    let is_needed = is_composed(application) && !is_deleted(application);
+    match is_needed
+        .then(|| stored::example(catalog, namespace))
+        .flatten()
+    {
+        Some(example) => Err(ApiError::forbidden(format!(
+            "the Application {APP} runs the plain objects of {namespace}, such as {example}: delete those, or the namespace"
+        ))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,311 @@
+//! Writes the plain objects of each namespace into its Application, at the leader of their shard.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::StreamExt as _;
+use krake_consensus::{Batch, Change, Command, Entry, Expect, Operation};
+use krake_kube_api::store::revision_of;
+use krake_kube_api::{ApiError, Kind, Store as _, marked};
+use krake_model::GroupId;
+use krake_model::plain::{APP, KINDS, app_of};
+use krake_owner::status::EventDraft;
+use krake_placement::spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
+use krake_plain::compose::{self, Contents, Step};
+use krake_plain::{bundle, is_deleted};
+use krake_workload::shipped::manifest_of;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::{admission, stored};
+use crate::catalog::{self, Catalog, PATIENCE, put};
+use crate::clock::now;
+use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
+use crate::records::{self, OBJECTS};
+use crate::store::CatalogStore;
+use crate::tasks::Tasks;
+
+/// How long no object must have changed. Clients write the objects of one version one by one.
+const QUIET: Duration = Duration::from_millis(500);
+/// The longest time that a change waits for others.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// The pause after a write has failed.
+const RETRY: Duration = Duration::from_secs(1);
+/// Namespaces that are worked on at once.
+const AT_ONCE: usize = 32;
+/// Objects that one command deletes.
+const DELETED_MAX: usize = 20;
+/// The user in the history of the Application.
+const USER: &str = "krake:composer";
+
+const APPLICATIONS: &str = "applications/";
+const NAMESPACES: &str = "namespaces/";
+const RIGHTS: [&str; 2] = ["roles/", "rolebindings/"];
+
+struct Composer {
+    catalog: Catalog,
+    store: Arc<CatalogStore>,
+    applications: Kind,
+    /// For each namespace that needs a look: since when, and when it is due.
+    waiting: Mutex<BTreeMap<String, (Instant, Instant)>>,
+    wake: Notify,
+}
+
+/// Starts the tasks, which run until the program ends.
+pub(crate) fn start(tasks: &Tasks, catalog: &Catalog, store: &Arc<CatalogStore>) {
+    let composer = Arc::new(Composer {
+        catalog: catalog.clone(),
+        store: Arc::clone(store),
+        applications: kinds::application(),
+        waiting: Mutex::default(),
+        wake: Notify::new(),
+    });
+    tasks.spawn("composer::follow", Arc::clone(&composer).follow());
+    tasks.spawn("composer::work", composer.work());
+}
+
+/// Whether a change of a plain object is more than a new status.
+fn is_news(change: &Change) -> bool {
+    let sent = |entry: &Entry| {
+        let object: Value = catalog::parse(&change.key, entry)?;
+        Some(bundle::is_sent(&object).then(|| manifest_of(&object)))
+    };
+    change.previous.as_ref().map(sent) != change.entry.as_ref().map(sent)
+}
+
+impl Composer {
+    fn leads(&self, namespace: &str) -> bool {
+        let group = self.catalog.group_of(&app_of(namespace));
+        self.catalog.host.leads(group)
+    }
+
+    /// Plans a look at a namespace. A look that is planned already waits, too.
+    fn look_after(&self, namespace: String, pause: Duration) {
+        let (mut waiting, now) = (self.waiting.lock(), Instant::now());
+        let (since, due) = waiting.entry(namespace).or_insert((now, now));
+        *due = (now + pause).max(*due).min(*since + WAIT_MAX);
+        self.wake.notify_one();
+    }
+
+    /// Plans a look at all namespaces that have plain objects or their Application in a shard.
+    fn look_at_all(&self, group: GroupId) {
+        let mut found = BTreeSet::new();
+        for kind in &KINDS {
+            let prefix = records::kind_prefix(kind.plural);
+            found.extend(self.catalog.namespaces_under(group, &prefix));
+        }
+        let others = self.catalog.namespaces_under(group, APPLICATIONS);
+        found.extend(others.into_iter().filter(|namespace| {
+            let key = records::app_key(&app_of(namespace));
+            self.catalog.host.get(group, &key).is_some()
+        }));
+        for namespace in found {
+            self.look_after(namespace, QUIET);
+        }
+    }
+
+    fn take(&self, batch: &Batch) {
+        if batch.group != GroupId::META && !self.catalog.host.leads(batch.group) {
+            return;
+        }
+        for change in batch.changes.iter() {
+            let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
+            let is_written = records::plain_kind(key).is_some_and(|kind| kind.is_written);
+            if key.starts_with(APPLICATIONS) && name == APP {
+                self.look_after(namespace, Duration::ZERO);
+            } else if key.starts_with(NAMESPACES) {
+                self.look_after(name, Duration::ZERO);
+            } else if RIGHTS.iter().any(|prefix| key.starts_with(prefix))
+                || (is_written && is_news(change))
+            {
+                self.look_after(namespace, QUIET);
+            }
+        }
+    }
+
+    async fn follow(self: Arc<Self>) {
+        let host = &self.catalog.host;
+        let mut batches = host.watch(&[OBJECTS, APPLICATIONS, NAMESPACES, RIGHTS[0], RIGHTS[1]]);
+        let (mut status, mut led) = (host.status(), BTreeSet::new());
+        status.mark_changed();
+        loop {
+            let has_missed = tokio::select! {
+                round = batches.recv() => match round {
+                    Ok(round) => {
+                        round.iter().for_each(|batch| self.take(batch));
+                        round.iter().any(|batch| batch.reset)
+                    }
+                    Err(RecvError::Lagged(_)) => true,
+                    Err(RecvError::Closed) => return,
+                },
+                changed = status.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let before = std::mem::take(&mut led);
+                    let groups = status.borrow_and_update().clone().into_values();
+                    led.extend(groups.filter(|one| one.leads).map(|one| one.group));
+                    led.difference(&before).for_each(|group| self.look_at_all(*group));
+                    false
+                }
+            };
+            for group in led.iter().filter(|_| has_missed) {
+                self.look_at_all(*group);
+            }
+        }
+    }
+
+    async fn work(self: Arc<Self>) {
+        loop {
+            let (due, next) = {
+                let (mut waiting, now) = (self.waiting.lock(), Instant::now());
+                let due = waiting.extract_if(.., |_, (_, due)| *due <= now);
+                let due: Vec<String> = due.map(|(namespace, _)| namespace).collect();
+                (due, waiting.values().map(|(_, due)| *due).min())
+            };
+            let looks = futures::stream::iter(due);
+            looks
+                .for_each_concurrent(AT_ONCE, |namespace| self.look_or_retry(namespace))
+                .await;
+            match next {
+                Some(next) => drop(tokio::time::timeout_at(next, self.wake.notified()).await),
+                None => self.wake.notified().await,
+            }
+        }
+    }
+
+    async fn look_or_retry(&self, namespace: String) {
+        if self.leads(&namespace)
+            && let Err(error) = self.look(&namespace).await
+        {
+            debug!(namespace, %error, "the plain objects are composed later");
+            // A conflict has planned an earlier look already.
+            if !self.waiting.lock().contains_key(&namespace) {
+                self.look_after(namespace, RETRY);
+            }
+        }
+    }
+
+    async fn look(&self, namespace: &str) -> anyhow::Result<()> {
+        let catalog = &self.catalog;
+        let application = stored::application(catalog, namespace);
+        let entries = stored::entries(catalog, namespace, |kind| kind.is_written);
+        let contents = Contents {
+            objects: stored::parse(&entries)?,
+            rights: stored::rights(catalog, namespace)?,
+            application,
+            is_deleted: stored::is_ending(catalog, namespace),
+        };
+        if contents.is_deleted {
+            let objects = entries.iter().zip(&contents.objects);
+            let living = objects.filter(|(_, object)| !is_deleted(object));
+            let deletions = living.map(|(stored, object)| deletion(stored, object));
+            let deletions = deletions.collect::<Result<Vec<_>, _>>()?;
+            if !deletions.is_empty() {
+                return self.propose(namespace, &deletions).await;
+            }
+        }
+        if entries.is_empty() {
+            let derived = stored::entries(catalog, namespace, |kind| !kind.is_written);
+            self.propose(namespace, &Vec::from_iter(derived.iter().map(removal)))
+                .await?;
+        }
+        match compose::next(namespace, &contents, &now().to_seconds_string()) {
+            Step::Nothing => Ok(()),
+            Step::Create(mut new) => {
+                new["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
+                new["metadata"]["finalizers"] = json!([FINALIZER]);
+                // Without manifests it keeps every limit, and can show why they are held back.
+                let mut empty = new.clone();
+                empty["spec"]["source"]["manifests"] = json!([]);
+                let written = self.write(new, None).await;
+                if written.as_ref().is_err_and(|error| error.code == 403) {
+                    self.write(empty, None).await?;
+                }
+                Ok(written?)
+            }
+            Step::Update(new) => {
+                let old = contents.application.as_ref();
+                let written = self.write(new, old).await;
+                if let (Err(error), Some(old)) = (&written, old)
+                    && error.code == 403
+                {
+                    self.tell(namespace, old, &error.message).await?;
+                }
+                Ok(written?)
+            }
+        }
+    }
+
+    /// Stores the Application as a client would, so with its history and within its quotas.
+    async fn write(&self, mut new: Value, old: Option<&Value>) -> Result<(), ApiError> {
+        let (count, bytes) = (manifests_of(&new).len(), bundle::bytes(manifests_of(&new)));
+        if count > PLAIN_OBJECTS_MAX || bytes > MANIFEST_BYTES_MAX {
+            return Err(ApiError::forbidden(format!(
+                "the namespace has {count} objects with {bytes} bytes, which is too much: delete some"
+            )));
+        }
+        if old.is_none_or(|old| old["spec"] != new["spec"]) {
+            new["metadata"]["annotations"][CHANGED_BY] = USER.into();
+        }
+        let (store, kind) = (&self.store, &self.applications);
+        match old {
+            Some(old) => store.update(kind, new, revision_of(old)).await.map(drop),
+            None => store.create(kind, new).await.map(drop),
+        }
+    }
+
+    /// Says in an event why the sites do not get the newest objects.
+    async fn tell(&self, namespace: &str, application: &Value, why: &str) -> anyhow::Result<()> {
+        let (app, name) = (app_of(namespace), format!("{APP}.held-back"));
+        let key = records::object_key("events", namespace, &name);
+        let draft = EventDraft {
+            kind: "Warning",
+            reason: "HeldBack",
+            message: format!("the sites do not get the newest plain objects: {why}"),
+        };
+        let told = self
+            .catalog
+            .read::<Value>(self.catalog.group_of(&app), &key);
+        if told.is_some_and(|(event, _)| event["message"] == draft.message) {
+            return Ok(());
+        }
+        let uid = application["metadata"]["uid"].as_str();
+        let uid = uid.and_then(|uid| uid.parse().ok()).context("no UID")?;
+        let event = records::write(&kinds::event(&app, uid, &draft, &name));
+        self.propose(namespace, &[put(key, event, Expect::Any)])
+            .await
+    }
+
+    async fn propose(&self, namespace: &str, operations: &[Operation]) -> anyhow::Result<()> {
+        let group = self.catalog.group_of(&app_of(namespace));
+        for some in operations.chunks(DELETED_MAX) {
+            let command = Command::new(some.to_vec());
+            self.catalog.host.propose(group, command, PATIENCE).await?;
+        }
+        Ok(())
+    }
+}
+
+fn removal((key, entry): &(String, Entry)) -> Operation {
+    Operation::Delete {
+        key: key.clone(),
+        expect: Expect::Revision(entry.modified),
+    }
+}
+
+/// Deletes a plain object as a client would.
+fn deletion(stored: &(String, Entry), object: &Value) -> Result<Operation, ApiError> {
+    let hold = admission::hold(object, &Value::Null)?;
+    if hold.finalizers.is_empty() && krake_kube_api::finalizers(object).is_empty() {
+        return Ok(removal(stored));
+    }
+    let marked = records::write(&marked(object, &hold, jiff::Timestamp::now()));
+    Ok(put(&stored.0, marked, Expect::Revision(stored.1.modified)))
+}

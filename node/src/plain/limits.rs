@@ -1,0 +1,78 @@
+//! Keeps the plain objects of a namespace within its size and its quotas.
+//!
+//! A write is checked against the objects that exist, so writes at the same time can exceed a limit
+//! together. The composer then holds them back from the sites.
+
+use krake_kube_api::{ApiError, Kind};
+use krake_model::plain::app_of;
+use krake_placement::spec::PLAIN_OBJECTS_MAX;
+use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
+use serde_json::{Value, json};
+
+use super::stored;
+use crate::catalog::{Catalog, PATIENCE};
+use crate::quota::Quotas;
+use crate::records;
+use crate::store::read_error;
+
+/// Refuses an object with which its namespace would grow beyond a limit.
+pub(super) async fn check(
+    (catalog, quotas): (&Catalog, &Quotas),
+    kind: &Kind,
+    (namespace, name): (&str, &str),
+    object: &Value,
+) -> Result<(), ApiError> {
+    let (app, has_quota) = (app_of(namespace), quotas.apply_to(namespace));
+    if has_quota {
+        // The client's last write may not have reached this replica yet.
+        let groups = [catalog.group_of(&app)];
+        let read = catalog.host.read_barrier(&groups, PATIENCE).await;
+        read.map_err(|error| read_error(&error))?;
+    }
+    let key = records::object_key(&kind.plural, namespace, name);
+    let entries = stored::entries(catalog, namespace, |kind| kind.is_written);
+    let own = entries.iter().position(|(other, _)| *other == key);
+    let before: usize = entries.iter().map(|(_, entry)| entry.value.len()).sum();
+    let after = before - own.map_or(0, |at| entries[at].1.value.len()) + object.to_string().len();
+    let refuse = |why: String| {
+        let text = format!("{} {name:?} is forbidden: {why}", kind.plural);
+        Err(ApiError::forbidden(text).about(&kind.group, &kind.plural, name))
+    };
+    if after > before.max(STORED_BYTES_MAX) {
+        return refuse(format!(
+            "the namespace would store {after} bytes with Helm's releases, the limit is {STORED_BYTES_MAX}: keep fewer releases (helm upgrade --history-max), or use another namespace"
+        ));
+    }
+    let is_small = after <= BYTES_MAX && entries.len() < PLAIN_OBJECTS_MAX / 2;
+    if !bundle::is_sent(object) || (is_small && !has_quota) {
+        return Ok(());
+    }
+    let unread = |error: records::RecordError| ApiError::internal(error.to_string());
+    let mut objects = stored::parse(&entries).map_err(unread)?;
+    let sent = stored::application(catalog, namespace).unwrap_or_default();
+    let old = bundle::of(&objects, crate::kinds::manifests_of(&sent));
+    match own {
+        Some(at) => objects[at] = object.clone(),
+        None => objects.push(object.clone()),
+    }
+    let new = bundle::of(&objects, &old);
+    let count = new.len() + stored::rights(catalog, namespace).map_err(unread)?.len();
+    if own.is_none() && count > PLAIN_OBJECTS_MAX {
+        return refuse(format!(
+            "a namespace has at most {PLAIN_OBJECTS_MAX} objects: delete some, or use another namespace"
+        ));
+    }
+    let bytes = bundle::bytes(&new);
+    if bytes > BYTES_MAX && bytes > bundle::bytes(&old) {
+        return refuse(format!(
+            "the objects of the namespace would have {bytes} bytes, the limit is {BYTES_MAX}: put large files into an image, or use another namespace"
+        ));
+    }
+    // The status says which Jobs have completed.
+    let [old, new] = [old, new]
+        .map(|all| json!({"spec": {"source": {"manifests": all}}, "status": sent["status"]}));
+    let old = Some(&old).filter(|_| !entries.is_empty() || !sent.is_null());
+    quotas
+        .refusal_of_change(&app, old, &new)
+        .map_or(Ok(()), refuse)
+}

@@ -1,0 +1,79 @@
+//! Reads what this node's replica has of a namespace's plain objects.
+
+use krake_consensus::Entry;
+use krake_kube_api::store::set_revision;
+use krake_model::GroupId;
+use krake_model::plain::{KINDS, PlainKind, app_of};
+use krake_plain::{is_composed, is_deleted};
+use serde_json::Value;
+
+use crate::catalog::Catalog;
+use crate::kinds::access::{ROLE_BINDINGS, ROLES};
+use crate::records::{self, RecordError};
+
+/// The entries of the objects whose kind is chosen, in the order of kinds and names.
+pub(super) fn entries(
+    catalog: &Catalog,
+    namespace: &str,
+    is_chosen: impl Fn(&PlainKind) -> bool,
+) -> Vec<(String, Entry)> {
+    let group = catalog.group_of(&app_of(namespace));
+    let kinds = KINDS.iter().filter(|kind| is_chosen(kind));
+    let prefixes = kinds.map(|kind| records::object_key(kind.plural, namespace, ""));
+    prefixes
+        .flat_map(|prefix| catalog.host.list(group, &prefix).0)
+        .collect()
+}
+
+/// Reads entries. One that cannot be read is an error: its sites would delete it (I11).
+pub(super) fn parse(entries: &[(String, Entry)]) -> Result<Vec<Value>, RecordError> {
+    let read = |(key, entry): &(String, Entry)| records::read(key, &entry.value);
+    entries.iter().map(read).collect()
+}
+
+/// The roles and bindings that go to the sites.
+pub(super) fn rights(catalog: &Catalog, namespace: &str) -> Result<Vec<Value>, RecordError> {
+    let [roles, bindings] = [ROLES, ROLE_BINDINGS].map(|plural| {
+        let prefix = records::object_key(plural, namespace, "");
+        parse(&catalog.host.list(GroupId::META, &prefix).0)
+    });
+    Ok(krake_plain::rights::manifests(&roles?, &bindings?))
+}
+
+/// The Application with the name of the one that runs the plain objects.
+pub(super) fn application(catalog: &Catalog, namespace: &str) -> Option<Value> {
+    let app = app_of(namespace);
+    let (mut object, entry) = catalog.read(catalog.group_of(&app), &records::app_key(&app))?;
+    set_revision(&mut object, entry.modified.number());
+    Some(object)
+}
+
+/// Whether the namespace is being deleted.
+pub(super) fn is_ending(catalog: &Catalog, namespace: &str) -> bool {
+    let key = records::object_key("namespaces", "", namespace);
+    let object = catalog.read::<Value>(GroupId::META, &key);
+    object.is_some_and(|(object, _)| is_deleted(&object))
+}
+
+/// One of the objects that clients have written, as `KIND/NAME`.
+pub(crate) fn example(catalog: &Catalog, namespace: &str) -> Option<String> {
+    let group = catalog.group_of(&app_of(namespace));
+    KINDS
+        .iter()
+        .filter(|kind| kind.is_written)
+        .find_map(|kind| {
+            let prefix = records::object_key(kind.plural, namespace, "");
+            let key = catalog.host.next_key(group, &prefix, None)?;
+            Some(format!("{}/{}", kind.kind, records::object_names(&key).1))
+        })
+}
+
+/// Whether a namespace has the Application for plain objects.
+pub(crate) fn has_application(catalog: &Catalog, namespace: &str) -> bool {
+    application(catalog, namespace).is_some_and(|object| is_composed(&object))
+}
+
+/// Whether a namespace has plain objects, or their Application.
+pub(crate) fn has_any(catalog: &Catalog, namespace: &str) -> bool {
+    example(catalog, namespace).is_some() || has_application(catalog, namespace)
+}

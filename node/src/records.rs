@@ -524,6 +524,7 @@ mod tests {
             waits: false,
             claims: BTreeSet::new(),
             daemons: BTreeMap::new(),
+            objects: BTreeMap::new(),
             completed: BTreeSet::new(),
             replicas: BTreeMap::new(),
         };

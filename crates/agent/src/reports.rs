@@ -56,6 +56,7 @@ impl Reports<'_> {
                 .collect(),
             claims: observed.claims.clone(),
             completed: observed.completed.clone(),
+            objects: observed.objects.clone(),
             ..self.state(state, observed.message.clone())
         }
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
+use krake_model::assignment::ObjectReport;
 use krake_model::traffic::{Mirrors, Wiring};
 use krake_model::volume::{Keeping, KeptVolume};
 use krake_model::{AppKey, AppUid, Epoch, Resources};
@@ -206,6 +207,9 @@ pub struct Observed {
     /// Another apply would get further now, for example because the last one has stopped at a
     /// component that had to end first. The node applies it again.
     pub continues: bool,
+    /// The components that are plain objects, by kind and name. One that the workload has dropped
+    /// stays among them until it is removed.
+    pub objects: BTreeMap<String, ObjectReport>,
 }
 
 impl Observed {
@@ -229,6 +233,7 @@ impl Observed {
             homeless: false,
             drifted: false,
             continues: false,
+            objects: BTreeMap::new(),
         }
     }
 }
@@ -398,7 +403,8 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// # Errors
     /// The first component that could not be applied. Those already applied stay, and the next call
-    /// completes the rest.
+    /// completes the rest. The refusal of a plain object is no error: it stops no other, and is in
+    /// [`Observed::objects`].
     async fn apply(&self, workload: &Workload) -> Result<(), BackendError>;
 
     /// Observes every application that Krake has applied here, including those this node does not

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use krake_lease::Terms;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::application::{CopyRole, CopyState};
 use crate::decision::Target;
@@ -236,6 +237,31 @@ pub struct CopyReport {
     /// The number of pods of each DaemonSet, such as `DaemonSet/log`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub daemons: BTreeMap<String, u32>,
+    /// The plain objects that the site has or refuses, by kind and name, such as `Deployment/web`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub objects: BTreeMap<String, ObjectReport>,
+}
+
+/// A plain object at a site.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ObjectReport {
+    /// The UID of the plain object. Empty while the site does not see its own object.
+    pub uid: String,
+    /// The generation of the plain object that the site's object has.
+    pub generation: i64,
+    /// Whether the status is about an earlier generation.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_behind: bool,
+    /// The status of the site's object.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub status: Value,
+    /// The fields of its spec that the site's cluster may set, such as `clusterIP`.
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub spec: Value,
+    /// Why the site refuses the newest version. An earlier one may run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
 }
 
 impl CopyReport {
@@ -267,6 +293,7 @@ impl CopyReport {
             claims: BTreeSet::new(),
             completed: BTreeSet::new(),
             daemons: BTreeMap::new(),
+            objects: BTreeMap::new(),
         }
     }
 }

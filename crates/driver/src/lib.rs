@@ -207,8 +207,7 @@ pub struct Observed {
     /// Another apply would get further now, for example because the last one has stopped at a
     /// component that had to end first. The node applies it again.
     pub continues: bool,
-    /// The components that are plain objects, by kind and name. One that the workload has dropped
-    /// stays among them until it is removed.
+    /// The components that are plain objects, by kind and name.
     pub objects: BTreeMap<String, ObjectReport>,
 }
 
@@ -503,6 +502,12 @@ pub trait Backend: Send + Sync + 'static {
         namespace: Option<&str>,
         name: Option<&str>,
     ) -> Result<Vec<Instance>, BackendError>;
+
+    /// A number that changes when [`Backend::list_instances`] may answer differently. It costs the
+    /// backend nothing. `None` if the driver cannot tell.
+    fn instances_version(&self) -> Option<u64> {
+        None
+    }
 
     /// Passes a user's request on to an instance. `part` is `events`, or `log`, `exec`, `attach` or
     /// `portforward` with the query and the protocols that Kubernetes has for them.

@@ -13,6 +13,8 @@ mod names;
 mod namespaces;
 mod objects;
 mod observe;
+mod plain;
+mod plain_reports;
 mod pods;
 mod probes;
 mod projects;
@@ -38,6 +40,7 @@ use krake_model::volume::KeptVolume;
 use krake_model::{AppKey, AppUid, Epoch, FederationId};
 use krake_workload::hooks::Chart;
 use krake_workload::is_custom;
+use krake_workload::shipped::is_refused;
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
 use parking_lot::{Mutex, RwLock};
@@ -142,6 +145,8 @@ struct Known {
     podless: BTreeMap<ObjectRef, Podless>,
     /// The last hook that the watch has shown at its end. The cluster may have removed it since.
     ended_hook: Option<Arc<Value>>,
+    /// Set once this process has applied the application as plain objects.
+    plain: Option<plain::Plain>,
 }
 
 impl Known {
@@ -163,6 +168,7 @@ impl Known {
             begun_at: None,
             podless: BTreeMap::new(),
             ended_hook: None,
+            plain: None,
         }
     }
 }
@@ -268,15 +274,22 @@ impl KubernetesBackend {
         }
     }
 
-    /// Checks the site's policy for the namespace and the kinds of a workload.
-    async fn admit_objects(&self, inner: &Inner, workload: &Workload) -> Result<(), BackendError> {
+    /// Checks the site's policy for a workload as a whole. Returns whether it is here already.
+    async fn admit_copy(&self, inner: &Inner, workload: &Workload) -> Result<bool, BackendError> {
         admit_namespace(&self.admitted, &workload.app.namespace)?;
         // A copy that runs stays, and gets new versions.
         let is_known = inner.known.lock().contains_key(&workload.uid);
         if workload.exclusive.is_some() && !is_known {
             leases::require_guard(&inner.cluster).await?;
         }
-        for manifest in Chart::of(&workload.components).all() {
+        Ok(is_known)
+    }
+
+    /// Checks the site's policy for the namespace and the kinds of a workload.
+    async fn admit_objects(&self, inner: &Inner, workload: &Workload) -> Result<(), BackendError> {
+        self.admit_copy(inner, workload).await?;
+        let chart = Chart::of(&workload.components);
+        for manifest in chart.all().filter(|manifest| !is_refused(manifest)) {
             let object = reference(manifest)?;
             let found = inner
                 .cluster
@@ -532,6 +545,13 @@ impl Backend for KubernetesBackend {
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
         let inner = &self.inner();
         let workload = &*self.rendered(workload)?;
+        if plain::is_plain(workload) {
+            inner.load().await?;
+            if self.admit_copy(inner, workload).await? {
+                // The apply reports a refusal for its object, and the others stay here.
+                return inner.probe(workload).await.or(Ok(()));
+            }
+        }
         self.admit_objects(inner, workload).await?;
         inner.probe(workload).await
     }
@@ -587,9 +607,14 @@ impl Backend for KubernetesBackend {
         let inner = &self.inner();
         inner.load().await?;
         let workload = &*self.rendered(workload)?;
-        self.admit_objects(inner, workload).await?;
-        inner.require_disks(workload).await?;
-        let result = inner.apply(workload).await;
+        let result = if plain::is_plain(workload) {
+            self.admit_copy(inner, workload).await?;
+            inner.apply_plain(workload).await
+        } else {
+            self.admit_objects(inner, workload).await?;
+            inner.require_disks(workload).await?;
+            inner.apply(workload).await
+        };
         if !Arc::ptr_eq(inner, &self.inner()) {
             return Err(BackendError::new(
                 Code::Busy,
@@ -803,6 +828,11 @@ impl Backend for KubernetesBackend {
         name: Option<&str>,
     ) -> Result<Vec<Instance>, BackendError> {
         self.inner().pods(namespace, name).await
+    }
+
+    fn instances_version(&self) -> Option<u64> {
+        let changes = self.inner().capacity.get()?.pod_changes()?;
+        Some(self.begun.load(Ordering::Relaxed) << 48 | changes)
     }
 
     async fn proxy(

@@ -115,6 +115,8 @@ struct State {
     volumes: Part<BTreeMap<String, String>>,
     troubled: Option<mpsc::Sender<Changed>>,
     used: Used,
+    /// Counts the changes of pods in the namespaces of applications.
+    pod_changes: u64,
 }
 
 impl State {
@@ -123,6 +125,13 @@ impl State {
     }
 
     fn take_pod(&mut self, news: &News) {
+        self.pod_changes += u64::from(match news {
+            Ok(Event::Apply(pod) | Event::Delete(pod)) => {
+                let namespace = pod.metadata.namespace.as_ref();
+                namespace.is_some_and(|name| self.used.lock().contains(name))
+            }
+            _ => true,
+        });
         if let (Ok(Event::Apply(pod)), Some(troubled)) = (news, &self.troubled) {
             let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
             let before = self
@@ -268,6 +277,12 @@ impl Capacity {
             .addressed
             .synced
             .then(|| look(&state.addressed.known, &state.pods.known))
+    }
+
+    /// How often pods of applications have changed. `None` until the pods have been read.
+    pub(crate) fn pod_changes(&self) -> Option<u64> {
+        let state = self.state.borrow();
+        state.pods.synced.then_some(state.pod_changes)
     }
 
     /// Whether the claims have been read.

@@ -246,7 +246,7 @@ pub struct CopyReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ObjectReport {
-    /// The UID of the plain object. Empty while the site does not see its own object.
+    /// The UID of the plain object.
     pub uid: String,
     /// The generation of the plain object that the site's object has.
     pub generation: i64,

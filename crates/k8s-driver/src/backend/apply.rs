@@ -173,7 +173,11 @@ impl Inner {
     /// The objects of a later version are written to the ledger before they are applied. For a
     /// first version, the caller writes the ledger at the same time as the objects: see
     /// [`Begun::is_unnoted`].
-    async fn begin(&self, workload: &Workload, chart: &Chart<'_>) -> Result<Begun, BackendError> {
+    pub(super) async fn begin(
+        &self,
+        workload: &Workload,
+        chart: &Chart<'_>,
+    ) -> Result<Begun, BackendError> {
         let objects: Vec<ObjectRef> = chart.all().map(reference).collect::<Result<_, _>>()?;
         let before = self.known_with_data(workload.uid);
         // An application keeps its namespace even if the template has changed. Otherwise it would
@@ -240,13 +244,14 @@ impl Inner {
         // The guard only sees what is in a ledger, and hooks run only once for each version.
         let is_unnoted = before.is_none() && !noted.exclusive && noted.release.is_none();
         // An object that was refused before is in the ledger, too, so only applied ones need no
-        // check.
+        // check. Plain objects are checked one by one.
+        let is_plain = super::plain::is_plain(workload);
         let applied = before.as_ref().map(|known| &known.applied);
         let is_ours =
             |object: &&ObjectRef| applied.is_some_and(|applied| applied.contains_key(*object));
         let checks: Vec<BoxFuture<'_, _>> = objects
             .iter()
-            .filter(|object| !is_ours(object))
+            .filter(|object| !is_ours(object) && !is_plain)
             .map(|object| {
                 let is_new = !old.contains(object);
                 let check = self.check_owner(workload, object, &namespace, is_new);
@@ -339,12 +344,12 @@ pub(super) struct Begun {
     /// The digests of the manifests that were applied before.
     pub(super) unchanged: BTreeMap<ObjectRef, String>,
     /// Objects of the previous version that this one lacks.
-    dropped: Vec<ObjectRef>,
+    pub(super) dropped: Vec<ObjectRef>,
     /// The ledger is that of a first version, and is written while its objects are applied.
     ///
     /// This is safe, because no earlier objects have to be remembered. If the apply is interrupted,
     /// the node still has the assignment and passes it to [`krake_driver::Backend::adopt`].
-    is_unnoted: bool,
+    pub(super) is_unnoted: bool,
 }
 
 /// The Lease of an application that was exclusive until now.

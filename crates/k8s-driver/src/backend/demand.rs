@@ -6,6 +6,7 @@ use std::sync::Arc;
 use krake_driver::{BackendError, Code, Workload};
 use krake_workload::digest;
 use krake_workload::hooks::Chart;
+use krake_workload::shipped::is_refused;
 use serde_json::Value;
 use tracing::debug;
 
@@ -118,6 +119,7 @@ impl Inner {
         };
         let plain = chart.plain.iter().copied().filter(runs);
         plain
+            .filter(|manifest| !is_refused(manifest))
             .chain(hooks::pending(release.as_ref(), &chart))
             .collect()
     }

@@ -37,7 +37,7 @@ fn version_of(manifests: &[Value]) -> String {
 pub(super) fn release(before: Option<&Known>, workload: &Workload) -> Option<Release> {
     let chart = Chart::of(&workload.components);
     let last = before.and_then(|known| known.ledger.release.as_ref());
-    if chart.hooks.is_empty() && last.is_none() {
+    if chart.hooks.is_empty() && (last.is_none() || super::plain::is_plain(workload)) {
         return None;
     }
     let version = version_of(&workload.components);

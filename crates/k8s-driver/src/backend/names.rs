@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use krake_driver::{BackendError, Workload};
+use krake_workload::shipped::is_refused;
 use serde_json::Value;
 
 use super::Inner;
 use super::objects::taken;
+use super::plain::is_plain;
 use crate::ledger::ObjectRef;
 
 impl Inner {
@@ -18,7 +20,12 @@ impl Inner {
         promised: &[Arc<Workload>],
     ) -> Result<(), BackendError> {
         let place = self.place_of(workload);
-        let own = workload.components.iter().filter_map(ObjectRef::of);
+        if is_plain(workload) && self.known.lock().contains_key(&workload.uid) {
+            // The apply refuses the one object, and the others stay here.
+            return Ok(());
+        }
+        let own = workload.components.iter().filter(|one| !is_refused(one));
+        let own = own.filter_map(ObjectRef::of);
         let own: Vec<ObjectRef> = own.collect();
         // Names nearly always differ, so they are compared before anything is copied.
         let is_namesake = |manifest: &&Value| {

@@ -7,6 +7,7 @@ use krake_driver::{Observed, Phase};
 use krake_workload::data::{CLAIM, is_numbered, mounted_by, templates_of};
 use krake_workload::is_custom;
 use krake_workload::pods::spec_in;
+use krake_workload::shipped::{has_ended, is_shipped};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -47,7 +48,7 @@ fn replicas_of(object: &ObjectRef, found: &Value) -> Option<(String, u32)> {
 
 impl Known {
     /// Whether another client has changed an object after it was applied.
-    fn has_changed(&self, object: &ObjectRef, value: &Value) -> bool {
+    pub(super) fn has_changed(&self, object: &ObjectRef, value: &Value) -> bool {
         let applied = self.applied.get(object);
         let is_later = applied.is_some_and(|applied| applied.is_before(&fingerprint(value)));
         is_later && value.pointer("/metadata/deletionTimestamp").is_none()
@@ -68,7 +69,9 @@ impl Known {
         // The watch may still show the previous version.
         let applied = self.applied.get(object);
         let is_old = applied.is_some_and(|applied| fingerprint(value).is_before(applied));
-        let end = readiness::end_of(value).filter(|_| runs_once && !is_old);
+        let has_ended = is_shipped(value) && has_ended(&object.kind, value);
+        let end = readiness::end_of(value).or(has_ended.then_some(End::Bad));
+        let end = end.filter(|_| runs_once && !is_old);
         let (Some(end), Some(digest)) = (end, self.manifests.get(object)) else {
             return;
         };
@@ -191,6 +194,9 @@ impl Inner {
     fn health_of(&self, known: &Known, object: &ObjectRef, found: Option<Arc<Value>>) -> Health {
         let (api, kind) = (&object.api_version, &object.kind);
         let ledger = &known.ledger;
+        if let Some(health) = known.plain_health(object) {
+            return health;
+        }
         let unobserved = || Health::waiting("it is not observed yet");
         let Some(value) = found else {
             return if ledger.has_finished(object) {
@@ -342,6 +348,14 @@ impl Inner {
     }
 
     pub(super) fn observe_known(&self, known: &Known) -> Observed {
+        let mut observed = self.observe_objects(known);
+        if known.ledger.app.name == krake_model::plain::APP {
+            self.observe_plain(known, &mut observed);
+        }
+        observed
+    }
+
+    fn observe_objects(&self, known: &Known) -> Observed {
         let ledger = &known.ledger;
         let (mut ready, mut wanted, mut all, mut broken) = (0_u32, 0_u32, true, false);
         let mut message = None;
@@ -360,11 +374,9 @@ impl Inner {
             let pods = found.as_deref();
             let pods = pods.and_then(|it| replicas_of(object, it));
             replicas.extend(pods);
-            if ledger
-                .release
-                .as_ref()
-                .is_some_and(|release| release.hooks.contains(object))
-            {
+            let release = ledger.release.as_ref();
+            let is_hook = release.is_some_and(|release| release.hooks.contains(object));
+            if is_hook || !known.counts(object, found.is_some()) {
                 continue;
             }
             let health = self.health_of(known, object, found);
@@ -386,7 +398,7 @@ impl Inner {
                 let why = capacity.and_then(|capacity| capacity.why_unplaced(object, namespace));
                 let is_machine = object.api_version == kubevirt::VERSION;
                 let why = why.filter(|why| !(is_machine && kubevirt::waits_for_disk(why)));
-                homeless |= why.is_some() || health.refused;
+                homeless |= why.is_some() || health.refused && known.plain.is_none();
                 message.get_or_insert_with(|| {
                     let trouble = capacity.and_then(|all| all.trouble(object, namespace));
                     // The status of a machine may repeat the scheduler's words.
@@ -441,6 +453,7 @@ impl Inner {
             homeless,
             drifted: known.drifted,
             continues: continues || known.rewirings > 0,
+            objects: BTreeMap::new(),
         }
     }
 }

@@ -1,0 +1,299 @@
+//! Applies the plain objects of a namespace. Each one stands alone: it is applied only if it has
+//! changed, and its refusal stops no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use futures::future::{BoxFuture, FutureExt, join_all};
+use futures::stream::{self, StreamExt};
+use krake_driver::{BackendError, Code, Workload};
+use krake_model::plain::APP;
+use krake_workload::data::CLAIM;
+use krake_workload::digest;
+use krake_workload::hooks::Chart;
+use krake_workload::shipped::{is_refused, is_shipped, origin};
+use serde_json::{Value, json};
+
+use super::apply::Begun;
+use super::mirrors::is_service;
+use super::objects::{Fingerprint, reference, taken, uid, waves};
+use super::{AT_ONCE, Inner, Known};
+use crate::cluster::call;
+use crate::leases;
+use crate::ledger::{Ledger, ObjectRef};
+
+/// The pause after the first failure of an object. It doubles with each further one.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+/// The longest pause while an object waits for the cluster, or is being removed.
+const WAIT_MAX: Duration = Duration::from_secs(4);
+/// The longest pause after a refusal.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Whether a workload consists of plain objects. It is empty after the last one was deleted.
+pub(super) fn is_plain(workload: &Workload) -> bool {
+    workload.app.name == APP && workload.components.iter().all(is_shipped)
+}
+
+/// Why a version of a plain object is not applied.
+#[derive(Debug, Clone)]
+pub(super) struct Setback {
+    pub(super) error: BackendError,
+    /// The UID of the plain object.
+    pub(super) uid: String,
+    /// Whether the federation knows that no copy has this version.
+    pub(super) is_known: bool,
+    digest: String,
+    tries: u32,
+    due: Instant,
+}
+
+impl Setback {
+    fn new(error: BackendError, manifest: &Value, before: Option<&Self>) -> Self {
+        let own = origin(manifest).unwrap_or_default().0.to_owned();
+        let before = before.filter(|before| before.uid == own);
+        let tries = before.map_or(0, |before| before.tries.min(10));
+        let most = match error.code.is_temporary() {
+            true => WAIT_MAX,
+            false => PAUSE_MAX,
+        };
+        Self {
+            error,
+            uid: own,
+            is_known: is_refused(manifest),
+            digest: digest(manifest),
+            tries: tries + 1,
+            due: Instant::now() + most.min(PAUSE_MIN * 2_u32.pow(tries)),
+        }
+    }
+
+    /// Whether the cluster refuses the object. The first answer does not count: a new namespace
+    /// refuses pods until it has its service account.
+    pub(super) const fn is_refusal(&self) -> bool {
+        !self.error.code.is_temporary() && self.tries > 1
+    }
+}
+
+/// The result of the last apply of plain objects.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Plain {
+    pub(super) setbacks: BTreeMap<ObjectRef, Setback>,
+    /// Dropped objects that still exist.
+    pub(super) going: BTreeSet<ObjectRef>,
+    /// When another apply may get further.
+    pub(super) due: Option<Instant>,
+}
+
+/// What became of one object. An object that has ended may have no fingerprint.
+type Outcome = Result<Option<Fingerprint>, Setback>;
+
+impl Inner {
+    /// Applies the objects that have changed, and removes those that were dropped.
+    pub(super) async fn apply_plain(&self, workload: &Workload) -> Result<(), BackendError> {
+        let before = self.known.lock().get(&workload.uid).cloned();
+        let (mut chart, mut outcomes) = (Chart::default(), BTreeMap::new());
+        for manifest in &workload.components {
+            let object = reference(manifest)?;
+            if let Some(error) = self.conflict(workload, &object) {
+                let last = setback_of(before.as_ref(), &object);
+                outcomes.insert(object, Err(Setback::new(error, manifest, last)));
+            } else {
+                chart.plain.push(manifest);
+            }
+        }
+        let result = async {
+            let begun = self.begin(workload, &chart).await?;
+            let ledger = &begun.ledger;
+            if begun.is_unnoted {
+                self.note(ledger, true).await?;
+            }
+            if ledger.exclusive {
+                let (namespace, objects) = (&ledger.namespace, &ledger.objects);
+                leases::restart(&self.cluster, ledger.uid, namespace, objects).await?;
+            }
+            // Dropped objects go first, because a new one may need their port or their quota.
+            let (ledger, going) = self.prune(begun).await?;
+            for wave in waves(&chart.plain) {
+                let calls: Vec<BoxFuture<'_, _>> = wave
+                    .into_iter()
+                    .map(|one| self.settle(workload, one, &ledger, before.as_ref()).boxed())
+                    .collect();
+                let results: Vec<_> = stream::iter(calls).buffered(AT_ONCE).collect().await;
+                for result in results {
+                    outcomes.extend([result?]);
+                }
+            }
+            Ok((ledger, going))
+        }
+        .await;
+        if result.is_err() {
+            // The namespace may have been removed in the meantime.
+            let namespace = self.place_of(workload);
+            self.namespaces.lock().remove(&namespace);
+        }
+        let mut known = self.known.lock();
+        let Some(entry) = known.get_mut(&workload.uid) else {
+            return result.map(drop);
+        };
+        entry.applying = false;
+        let (ledger, going) = result?;
+        entry.ledger.objects = ledger.objects;
+        let rewired = before.map_or(0, |before| before.rewirings);
+        entry.rewirings = entry.rewirings.saturating_sub(rewired);
+        self.take_outcomes(entry, workload, outcomes, going);
+        Ok(())
+    }
+
+    fn take_outcomes(
+        &self,
+        entry: &mut Known,
+        workload: &Workload,
+        mut outcomes: BTreeMap<ObjectRef, Outcome>,
+        going: BTreeSet<ObjectRef>,
+    ) {
+        let mut setbacks = BTreeMap::new();
+        entry.applied.clear();
+        entry.manifests.clear();
+        for manifest in &workload.components {
+            match ObjectRef::of(manifest).and_then(|object| outcomes.remove_entry(&object)) {
+                Some((object, Ok(fingerprint))) => {
+                    entry.manifests.insert(object.clone(), digest(manifest));
+                    entry.applied.extend(fingerprint.map(|one| (object, one)));
+                }
+                Some((object, Err(setback))) => drop(setbacks.insert(object, setback)),
+                None => {}
+            }
+        }
+        let removals = (!going.is_empty()).then(|| Instant::now() + WAIT_MAX);
+        let due = setbacks.values().map(|one| one.due).chain(removals).min();
+        if let Some(due) = due {
+            let (changes, uid) = (self.changes.clone(), workload.uid);
+            tokio::spawn(async move {
+                tokio::time::sleep_until(due.into()).await;
+                // An error only means that there is no receiver.
+                let _ = changes.send(uid);
+            });
+        }
+        entry.plain = Some(Plain {
+            setbacks,
+            going,
+            due,
+        });
+        self.look_back(entry);
+    }
+
+    /// The refusal of an object whose name another application has here.
+    fn conflict(&self, workload: &Workload, object: &ObjectRef) -> Option<BackendError> {
+        let place = self.place_of(workload);
+        let known = self.known.lock();
+        let has = |ledger: &Ledger| ledger.objects.iter().any(|one| one.is(object));
+        if known.get(&workload.uid).is_some_and(|own| has(&own.ledger)) {
+            return None;
+        }
+        let mut ledgers = known.values().map(|known| &known.ledger);
+        let other = ledgers.find(|ledger| ledger.namespace == place && has(ledger))?;
+        Some(taken(object, &other.app.to_string()))
+    }
+
+    /// Deletes the dropped objects. Returns the ledger, and those that it still lists.
+    async fn prune(&self, begun: Begun) -> Result<(Ledger, BTreeSet<ObjectRef>), BackendError> {
+        let (mut ledger, mut going) = (begun.ledger, BTreeSet::new());
+        let listed = ledger.objects.len();
+        for objects in begun.dropped.chunks(AT_ONCE) {
+            let remove = |object| self.remove_one(ledger.uid, object, &ledger.namespace);
+            let results = join_all(objects.iter().map(remove)).await;
+            for (object, result) in objects.iter().zip(results) {
+                match result {
+                    Ok(true) => ledger.objects.retain(|one| one != object),
+                    Err(error) if error.code == Code::Unreachable => return Err(error),
+                    _ => drop(going.insert(object.clone())),
+                }
+            }
+        }
+        if ledger.objects.len() < listed {
+            self.write_ledger(&ledger, false).await?;
+        }
+        Ok((ledger, going))
+    }
+
+    /// Applies one object unless that is needless. Fails only if the cluster does not answer.
+    async fn settle(
+        &self,
+        workload: &Workload,
+        manifest: &Value,
+        ledger: &Ledger,
+        before: Option<&Known>,
+    ) -> Result<(ObjectRef, Outcome), BackendError> {
+        let version = (reference(manifest)?, digest(manifest));
+        let (object, digest) = &version;
+        let has_ended = ledger.finished.contains(&version) || ledger.failed.contains(&version);
+        let applied = before.and_then(|known| known.applied.get(object));
+        let found = self.cache.get(ledger.uid, object, &ledger.namespace);
+        let is_current = before.zip(found.as_ref()).is_some_and(|(known, found)| {
+            known.manifests.get(object) == Some(digest)
+                && applied.is_some_and(|applied| applied.uid == uid(found))
+                && !known.has_changed(object, found)
+                && (known.rewirings == 0 || !is_service(object))
+        });
+        let last = setback_of(before, object);
+        let waits = last.filter(|last| last.digest == *digest && Instant::now() < last.due);
+        // Each copy of an exclusive application gives its pods another number.
+        let outcome = if has_ended || is_current && !ledger.exclusive {
+            Ok(applied.cloned())
+        } else if let Some(last) = waits {
+            Err(last.clone())
+        } else {
+            let own = |object| origin(object).map(|(uid, _)| uid);
+            let is_there = applied.is_some() && found.as_deref().and_then(own) == own(manifest);
+            let is_changed = before.is_some_and(|known| {
+                known.plain.is_some() && known.manifests.get(object) != Some(digest)
+            });
+            let written = async {
+                if !is_there {
+                    self.make_way(workload, manifest, ledger).await?;
+                }
+                // Pods that the cluster refuses would make the whole copy unfit for its site.
+                if (is_changed || is_refused(manifest)) && object.kind != "Pod" {
+                    self.probe_change(workload, manifest).await?;
+                }
+                self.apply_one(workload, manifest, ledger).await
+            };
+            match written.await {
+                Ok(written) => Ok(written.map(|(_, fingerprint)| fingerprint)),
+                Err(error) if error.code == Code::Unreachable => return Err(error),
+                Err(error) => Err(Setback::new(error, manifest, last)),
+            }
+        };
+        Ok((version.0, outcome))
+    }
+
+    /// Checks that the name of an object is free, and removes an earlier plain object of that name.
+    async fn make_way(
+        &self,
+        workload: &Workload,
+        manifest: &Value,
+        ledger: &Ledger,
+    ) -> Result<(), BackendError> {
+        let (object, namespace) = (reference(manifest)?, &ledger.namespace);
+        self.check_owner(workload, &object, namespace, true).await?;
+        // Another UID is not the user's word to delete data: a rollback brings one, too.
+        if object.kind == CLAIM {
+            return Ok(());
+        }
+        let (version, kind) = (&object.api_version, &object.kind);
+        let (resource, _) = self.cluster.resource(version, kind).await?;
+        let api = self.api(&resource, Some(namespace));
+        let found = json!(call(&object.to_string(), api.get_opt(&object.name)).await?);
+        let is_earlier = origin(&found)
+            .zip(origin(manifest))
+            .is_some_and(|(found, own)| found.0 != own.0);
+        if is_earlier && !self.remove_one(ledger.uid, &object, namespace).await? {
+            let message = format!("the earlier {object} is still being removed");
+            return Err(BackendError::new(Code::Busy, message));
+        }
+        Ok(())
+    }
+}
+
+fn setback_of<'a>(known: Option<&'a Known>, object: &ObjectRef) -> Option<&'a Setback> {
+    known?.plain.as_ref()?.setbacks.get(object)
+}

@@ -1,0 +1,116 @@
+//! What the driver observes of plain objects.
+
+use std::time::Instant;
+
+use krake_driver::Observed;
+use krake_model::assignment::ObjectReport;
+use krake_workload::list;
+use krake_workload::shipped::origin;
+use serde_json::{Map, Value, json};
+
+use super::{Inner, Known};
+use crate::ledger::ObjectRef;
+use crate::readiness::Health;
+
+/// The largest status that is reported whole, in bytes.
+const STATUS_BYTES_MAX: usize = 16 * 1024;
+/// The longest refusal, in bytes. A cluster may quote a whole object in it.
+const REFUSAL_BYTES_MAX: usize = 1024;
+/// Kinds whose controllers say which generation they have seen.
+const OBSERVED: [&str; 4] = [
+    "DaemonSet",
+    "Deployment",
+    "PodDisruptionBudget",
+    "StatefulSet",
+];
+
+/// The fields of a spec that the cluster may have set.
+fn assigned(kind: &str, spec: &Value) -> Value {
+    let keys: &[&str] = match kind {
+        "Service" => &["clusterIP", "clusterIPs"],
+        "PersistentVolumeClaim" => &["volumeName"],
+        "Deployment" | "StatefulSet" => &["replicas"],
+        _ => return Value::Null,
+    };
+    let field = |key: &&str| Some(((*key).to_owned(), spec.get(key)?.clone()));
+    let mut fields: Map<String, Value> = keys.iter().filter_map(field).collect();
+    if kind == "Service" {
+        fields.insert("ports".to_owned(), json!(list(spec, "ports")));
+    }
+    fields.into()
+}
+
+fn report_of(kind: &str, found: &Value) -> Option<ObjectReport> {
+    let (uid, generation) = origin(found)?;
+    let mut status = found["status"].clone();
+    let is_large = status.to_string().len() > STATUS_BYTES_MAX;
+    if let Some(fields) = status.as_object_mut() {
+        // Metrics change all the time, and do not belong in the catalog.
+        fields.remove("currentMetrics");
+        fields.retain(|key, value| {
+            !is_large || key == "conditions" || value.to_string().len() < REFUSAL_BYTES_MAX
+        });
+    }
+    let seen = status["observedGeneration"].as_i64();
+    Some(ObjectReport {
+        uid: uid.to_owned(),
+        generation,
+        is_behind: OBSERVED.contains(&kind) && seen < found["metadata"]["generation"].as_i64(),
+        spec: assigned(kind, &found["spec"]),
+        status,
+        refusal: None,
+    })
+}
+
+impl Known {
+    /// Whether an object counts for the state of the copy. A plain one does not while it is being
+    /// removed, or while the federation knows that it is refused and no earlier version `exists`.
+    pub(super) fn counts(&self, object: &ObjectRef, exists: bool) -> bool {
+        self.plain.as_ref().is_none_or(|plain| {
+            let is_left_out = plain.setbacks.get(object).is_some_and(|one| one.is_known);
+            !plain.going.contains(object) && (exists || !is_left_out)
+        })
+    }
+
+    /// The health of a plain object that is not applied or has ended. A failed Job is its user's
+    /// concern, and no reason to move the others.
+    pub(super) fn plain_health(&self, object: &ObjectRef) -> Option<Health> {
+        let setback = self.plain.as_ref()?.setbacks.get(object);
+        match setback.filter(|setback| !setback.is_known) {
+            Some(setback) => Some(Health::waiting(&setback.error.message)),
+            None => self.ledger.has_failed(object).then(Health::done),
+        }
+    }
+}
+
+impl Inner {
+    /// Adds the plain objects to the observation of their application.
+    pub(super) fn observe_plain(&self, known: &Known, observed: &mut Observed) {
+        let ledger = &known.ledger;
+        let title = |object: &ObjectRef| format!("{}/{}", object.kind, object.name);
+        let find = |object: &ObjectRef| self.cache.get(ledger.uid, object, &ledger.namespace);
+        let reports = ledger.objects.iter().filter_map(|object| {
+            let found = find(object)?;
+            Some((title(object), report_of(&object.kind, &found)?))
+        });
+        observed.objects = reports.collect();
+        let Some(plain) = &known.plain else {
+            return;
+        };
+        for (object, setback) in plain.setbacks.iter().filter(|(_, one)| one.is_refusal()) {
+            let report = observed.objects.entry(title(object)).or_default();
+            if report.uid != setback.uid {
+                *report = ObjectReport::default();
+                report.uid.clone_from(&setback.uid);
+            }
+            let why = &setback.error.message;
+            let why = &why[..why.floor_char_boundary(REFUSAL_BYTES_MAX)];
+            report.refusal = Some(why.to_owned());
+            observed.message.get_or_insert_with(|| why.to_owned());
+        }
+        let failed = ledger.failed.iter().map(|(_, digest)| digest.clone());
+        observed.completed.extend(failed);
+        observed.continues |= plain.due.is_some_and(|due| due <= Instant::now())
+            || plain.going.iter().any(|object| find(object).is_none());
+    }
+}

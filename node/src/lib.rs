@@ -24,6 +24,7 @@ pub mod owner;
 pub mod pods;
 pub mod quota;
 pub mod records;
+mod reflect;
 pub mod reload;
 mod restart;
 pub mod rpc;

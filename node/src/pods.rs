@@ -1,7 +1,8 @@
 //! The pods of all sites, in one place.
 //!
-//! Pods are not in the catalog. When a user asks, this node collects those of the namespace from
-//! the sites with its applications, and mirrors them in memory, where lists and watches find them.
+//! The catalog has only the pods that users have created. When a user asks, this node collects the
+//! pods of the namespace from the sites with its applications, and mirrors both in memory, where
+//! lists and watches find them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,17 +12,20 @@ use axum::body::Body;
 use futures::future::join_all;
 use http::{Request, Response};
 use hyper_util::rt::TokioIo;
+use krake_consensus::Entry;
 use krake_kube_api::store::revision_of;
 use krake_kube_api::{ApiError, Freshness, Kind, MemoryStore, Scope, Store as _};
 use krake_model::{AppKey, NodeId};
+use krake_workload::shipped::{OBJECT, has_ended};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::clock::now;
 use crate::federation::Federation;
 use crate::kinds::access::{APP_LABEL, SITE_LABEL, pod};
-use crate::records::{ASSIGN, Assigned};
+use crate::records::{self, ASSIGN, Assigned};
 use crate::site::pods::{Listed, SitePods, shown_names};
 
 /// The annotation of a mirrored pod with its [`Origin`].
@@ -110,6 +114,33 @@ fn named(pods: Vec<(Origin, Value)>) -> BTreeMap<(String, String), Value> {
     named.collect()
 }
 
+/// Adds a pod of the catalog. If a site runs it, both are one pod, with the site's spec and status.
+fn join(pods: &mut BTreeMap<(String, String), Value>, mut stored: Value) {
+    let key = (text(&stored, "namespace"), text(&stored, "name"));
+    let uid = text(&stored, "uid");
+    let is_it = |pod: &Value| pod["metadata"]["annotations"][OBJECT] == uid;
+    let mut namesakes = pods.range(key.clone()..);
+    let found = namesakes.find(|((namespace, _), pod)| *namespace == key.0 && is_it(pod));
+    let found = found.map(|(key, _)| key.clone());
+    if let Some(mut running) = found.and_then(|key| pods.remove(&key)) {
+        let (own, theirs) = (&mut stored["metadata"], &running["metadata"]);
+        for (part, key) in [
+            ("labels", APP_LABEL),
+            ("labels", SITE_LABEL),
+            ("annotations", ORIGIN),
+        ] {
+            own[part][key] = theirs[part][key].clone();
+        }
+        // While its site does not answer, the next look finds it in the mirror by this.
+        own["annotations"][OBJECT] = uid.into();
+        stored["spec"] = running["spec"].take();
+        if !has_ended(&stored) {
+            stored["status"] = running["status"].take();
+        }
+    }
+    pods.insert(key, stored);
+}
+
 impl Pods {
     /// Makes an empty mirror. `own` serves the pods of this node's site.
     pub fn new(federation: Federation, own: SitePods) -> Self {
@@ -149,7 +180,11 @@ impl Pods {
 
     async fn list_at(&self, node: NodeId, namespace: Option<&str>) -> Result<Listed, String> {
         let query = serde_urlencoded::to_string([("namespace", namespace)]).unwrap_or_default();
-        let request = Request::get(format!("/pods?{query}")).body(Body::empty());
+        self.read_at(node, &format!("/pods?{query}")).await
+    }
+
+    async fn read_at<T: DeserializeOwned>(&self, node: NodeId, path: &str) -> Result<T, String> {
+        let request = Request::get(path).body(Body::empty());
         let work = async {
             let answer = self
                 .ask(node, request.map_err(|error| error.to_string())?)
@@ -172,6 +207,28 @@ impl Pods {
         copies
             .map(|copy| (copy.target.node, copy.target.site))
             .collect()
+    }
+
+    /// The pods in the catalog, with their revisions.
+    fn stored(&self, namespace: Option<&str>) -> Vec<(String, Value, Entry)> {
+        let catalog = &self.federation.catalog;
+        let prefix = records::object_key("pods", namespace.unwrap_or_default(), "");
+        let groups = catalog.shard_groups().into_iter();
+        groups
+            .flat_map(|group| catalog.read_all(group, &prefix))
+            .collect()
+    }
+
+    /// A value that stays the same while the pods of a namespace, or of all, do. It costs the
+    /// clusters nothing. `None` if a site cannot tell.
+    pub async fn version(&self, namespace: Option<&str>) -> Option<Value> {
+        let sites = self.sites(namespace);
+        let asked = sites.keys().map(|node| self.read_at(*node, "/versions"));
+        let answers = join_all(asked).await.into_iter();
+        let versions: Vec<Vec<u64>> = answers.collect::<Result<_, _>>().ok()?;
+        let stored = self.stored(namespace).into_iter();
+        let stored: Vec<u64> = stored.map(|(.., entry)| entry.modified.number()).collect();
+        Some(json!([Vec::from_iter(sites.values()), versions, stored]))
     }
 
     /// The mirrored pods of a namespace, and the mirror's revision.
@@ -242,7 +299,11 @@ impl Pods {
                 }));
             }
         }
-        self.replace(before, named(pods)).await;
+        let mut pods = named(pods);
+        for (_, stored, _) in self.stored(namespace) {
+            join(&mut pods, stored);
+        }
+        self.replace(before, pods).await;
         *collected = Some((begun, warnings.clone()));
         Ok(warnings)
     }

@@ -470,7 +470,8 @@ async fn compose(
     tasks.spawn("audit", trail.keep());
     tasks.spawn("pods", pods.forget());
     agent.start(&tasks);
-    owner.start(&tasks, owner_reports);
+    let reports = crate::reflect::start(&tasks, federation.catalog.clone(), owner_reports);
+    owner.start(&tasks, reports);
     traffic::start(&tasks, &federation, &owner);
     savings::start(&tasks, &federation, &agent, self::defaults(config), config);
     // Before the first report, which waits for their answers.

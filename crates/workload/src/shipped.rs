@@ -1,17 +1,24 @@
 //! Plain objects on their way to a site, and the marks by which the site knows them.
 
-use krake_model::plain::{NODE_PORTS, OBJECT};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::list;
+use crate::needs::kind_of;
 
+/// The annotation of a shipped manifest with the UID of its plain object.
+pub const OBJECT: &str = "krake.dev/object";
 /// The annotation of a shipped manifest with the generation of its plain object.
 const GENERATION: &str = "krake.dev/generation";
 /// The annotation of a plain object that its sites refuse, with their reason. Such an object keeps
 /// no copy from being admitted or ready, because no copy that runs has it.
 pub const REFUSED: &str = "krake.dev/refused";
+/// The annotation of a plain object with the fields that show the values of a site, as a JSON
+/// object. Its keys are fields of the spec, and `nodePorts`.
+pub const ASSIGNED: &str = "krake.dev/assigned";
 /// The annotation of a Deployment, and of its ReplicaSets, with the number of the rollout.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
+/// The finalizer that keeps a deleted plain object until live sites have removed it.
+pub const FINALIZER: &str = "krake.dev/copies";
 
 /// The UID and the generation of the plain object behind a manifest, or behind an object at a site.
 pub fn origin(manifest: &Value) -> Option<(&str, i64)> {
@@ -32,7 +39,12 @@ pub fn is_refused(manifest: &Value) -> bool {
 }
 
 /// Whether a Job or a Pod has succeeded or failed permanently.
-pub fn has_ended(kind: &str, object: &Value) -> bool {
+pub fn has_ended(object: &Value) -> bool {
+    has_ended_as(object["kind"].as_str().unwrap_or_default(), object)
+}
+
+/// The same for an item of a list, which lacks its kind.
+pub fn has_ended_as(kind: &str, object: &Value) -> bool {
     let status = &object["status"];
     match kind {
         "Job" => list(status, "conditions").iter().any(|condition| {
@@ -51,40 +63,33 @@ pub fn has_ended(kind: &str, object: &Value) -> bool {
     }
 }
 
-/// The node ports of a plain Service that a site has chosen.
-pub fn chosen_ports(service: &Value) -> Vec<Value> {
-    let noted = service["metadata"]["annotations"][NODE_PORTS].as_str();
-    let ports = noted.unwrap_or_default().split(',');
-    ports
-        .filter_map(|port| Some(port.parse::<u16>().ok()?.into()))
-        .collect()
+/// The content of a plain object's annotation [`ASSIGNED`].
+pub fn assigned(object: &Value) -> Value {
+    let noted = object["metadata"]["annotations"][ASSIGNED].as_str();
+    let noted = noted.and_then(|text| serde_json::from_str(text).ok());
+    Value::Object(noted.unwrap_or_default())
 }
 
-/// Removes the fields of a spec that each site sets by itself, or that the federation carries out.
-fn drop_assigned(object: &Value, spec: &mut Map<String, Value>) {
-    let own = &object["spec"];
-    let dropped: &[&str] = match object["kind"].as_str() {
-        Some("Service") if own["clusterIP"] != "None" => &["clusterIP", "clusterIPs"],
-        Some("PersistentVolumeClaim") => &["volumeName"],
-        // A site might remove a Job before it has reported the end.
-        Some("Job") if own["manualSelector"] == true => &["ttlSecondsAfterFinished"],
-        Some("Job") => &["ttlSecondsAfterFinished", "selector"],
-        _ => &[],
+/// Removes the values that a site has assigned from the spec of a plain object.
+fn drop_assigned(object: &mut Value) {
+    let noted = assigned(object);
+    let Some(Value::Object(spec)) = object.get_mut("spec") else {
+        return;
     };
-    spec.retain(|key, _| !dropped.contains(&key.as_str()));
-    let chosen = chosen_ports(object);
+    spec.retain(|key, value| noted.get(key) != Some(value));
     let ports = spec.get_mut("ports").and_then(Value::as_array_mut);
     for port in ports.into_iter().flatten().filter_map(Value::as_object_mut) {
-        port.retain(|key, value| key != "nodePort" || !chosen.contains(value));
+        port.retain(|key, value| key != "nodePort" || !list(&noted, "nodePorts").contains(value));
     }
 }
 
 /// The manifest that sites get of a stored plain object.
 pub fn manifest_of(object: &Value) -> Value {
     let mut manifest = object.clone();
+    drop_assigned(&mut manifest);
     let own = manifest["metadata"].take();
     let mut annotations = own["annotations"].as_object().cloned().unwrap_or_default();
-    annotations.remove(NODE_PORTS);
+    annotations.remove(ASSIGNED);
     annotations.remove(REVISION);
     annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     // Another wording of the refusal must not cause another apply.
@@ -98,8 +103,10 @@ pub fn manifest_of(object: &Value) -> Value {
     if let Some(labels) = own.get("labels") {
         manifest["metadata"]["labels"] = labels.clone();
     }
-    if let Some(Value::Object(spec)) = manifest.get_mut("spec") {
-        drop_assigned(object, spec);
+    let is_job = kind_of(object) == crate::jobs::JOB;
+    if let (true, Some(Value::Object(spec))) = (is_job, manifest.get_mut("spec")) {
+        // The federation removes the Job. Its site might do so before it has reported the end.
+        spec.remove("ttlSecondsAfterFinished");
     }
     if let Some(fields) = manifest.as_object_mut() {
         fields.remove("status");
@@ -113,9 +120,10 @@ mod tests {
 
     #[test]
     fn a_site_gets_what_the_user_wrote_and_not_what_another_site_assigned() {
+        let assigned = json!({"clusterIP": "10.0.0.1", "nodePorts": [31000]}).to_string();
         let service = json!({"apiVersion": "v1", "kind": "Service",
             "metadata": {"name": "web", "namespace": "shop", "uid": "u", "generation": 3,
-                "finalizers": ["a"], "annotations": {NODE_PORTS: "31000", REFUSED: "why"}},
+                "finalizers": [FINALIZER], "annotations": {ASSIGNED: assigned, REFUSED: "why"}},
             "spec": {"clusterIP": "10.0.0.1",
                 "ports": [{"port": 1, "nodePort": 31000}, {"port": 2, "nodePort": 30002}]},
             "status": {"loadBalancer": {}}});
@@ -133,11 +141,8 @@ mod tests {
     #[test]
     fn a_pod_that_always_restarts_has_no_end() {
         let ends = ["Never", "Always"].map(|policy| {
-            has_ended(
-                "Pod",
-                &json!({"spec": {"restartPolicy": policy},
-                "status": {"phase": "Failed"}}),
-            )
+            has_ended(&json!({"kind": "Pod", "spec": {"restartPolicy": policy},
+                "status": {"phase": "Failed"}}))
         });
         assert_eq!(ends, [true, false]);
     }

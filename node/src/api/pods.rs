@@ -16,7 +16,7 @@ use krake_kube_api::service::asked::Asked;
 use krake_kube_api::{
     AdmitAll, ApiError, FieldValidation, MemoryStore, Registry, Service, Store, Waiting,
 };
-use krake_model::AppKey;
+use krake_model::{AppKey, plain};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
@@ -24,13 +24,17 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Shared;
 use super::guard::Admitted;
 use super::limits::hold;
-use crate::kinds::{self, ADVICE};
 use crate::pods::{Origin, Pods};
 use crate::site::pods::{PRINCIPAL, SHELLS, negotiating, relay, right_to, shown_names};
 use crate::store::write_error;
+use crate::{kinds, records};
 
 /// The shortest time between two looks at the sites for a watch.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest time for which a watch believes the sites that no pod has changed.
+const BELIEVED_TIME: Duration = Duration::from_secs(30);
+/// How long a request waits for the newest state of the pods in the catalog.
+const FRESH_TIME: Duration = Duration::from_secs(1);
 /// The pause after a look is at least this many times as long as the look took.
 const DUTY: u32 = 5;
 /// The most logs, shells and forwarded connections of one user at one node.
@@ -124,6 +128,19 @@ impl PodApi {
     }
 }
 
+/// Whether a request names a pod that a user has created. A request within one namespace then also
+/// sees all pods that were created before it.
+async fn is_stored(shared: &Shared, admitted: &Admitted) -> bool {
+    let (catalog, wanted) = (&shared.parts.federation.catalog, &admitted.wanted);
+    let group = catalog.group_of(&plain::app_of(&wanted.namespace));
+    if !wanted.namespace.is_empty() {
+        // Without a majority, the pods of sites are still shown.
+        let _ = catalog.host.read_barrier(&[group], FRESH_TIME).await;
+    }
+    let key = records::object_key("pods", &wanted.namespace, &wanted.name);
+    catalog.host.get(group, &key).is_some()
+}
+
 /// Answers a request for pods.
 pub(super) async fn answer(
     shared: &Shared,
@@ -143,8 +160,23 @@ pub(super) async fn answer(
     } else if !asked.subresource.is_empty() {
         return enter(shared, admitted, asked, request).await;
     }
+    let is_stored = is_stored(shared, admitted).await;
     if request.method() != Method::GET {
-        return Err(ApiError::method_not_allowed(ADVICE));
+        let (namespace, name) = (&admitted.wanted.namespace, &admitted.wanted.name);
+        if !is_stored
+            && asked.verb != "create"
+            && !name.is_empty()
+            && api.find(namespace, name).await.is_ok()
+        {
+            return Err(ApiError::method_not_allowed(format!(
+                "pod `{name}` belongs to a controller at its site, or to an Application: change that, for example with `kubectl rollout restart`"
+            )));
+        }
+        return Ok(shared.parts.service.handle(request).await);
+    }
+    if is_stored && asked.verb == "get" {
+        // Its resourceVersion must be the one that an update is checked against.
+        return Ok(shared.parts.service.handle(request).await);
     }
     let warnings = api.pods.refresh(namespace, Instant::now()).await?;
     let (_, newest) = api.pods.mirrored(Some("")).await?;
@@ -172,13 +204,28 @@ pub(super) async fn answer(
     }
     let (pods, namespace) = (Arc::clone(&api.pods), asked.namespace.clone());
     let looking = AbortOnDropHandle::new(tokio::spawn(async move {
-        let mut pause = WATCH_INTERVAL;
+        let (mut pause, mut seen) = (WATCH_INTERVAL, None);
+        let mut last: Option<(Value, Instant)> = None;
         loop {
-            let since = Instant::now();
+            let slept = Instant::now();
             tokio::time::sleep(pause).await;
+            let version = pods.version(namespace.as_deref()).await;
+            if last.as_ref().is_some_and(|(last, at)| {
+                version.as_ref() == Some(last) && at.elapsed() < BELIEVED_TIME
+            }) {
+                continue;
+            }
+            // Watches share a look. One from before the version does not settle it.
             let begun = Instant::now();
+            let is_repeated = version.is_some() && version == seen;
+            let since = if is_repeated { begun } else { slept };
             // The watch gets the changes from the mirror.
-            let _ = pods.refresh(namespace.as_deref(), since).await;
+            let warnings = pods.refresh(namespace.as_deref(), since).await;
+            let is_whole = warnings.is_ok_and(|warnings| warnings.is_empty());
+            last = version
+                .clone()
+                .zip((is_repeated && is_whole).then_some(begun));
+            seen = version;
             pause = WATCH_INTERVAL.max(begun.elapsed() * DUTY);
         }
     }));

@@ -1,7 +1,8 @@
 //! Serves the pods of this site to the nodes of the federation, as HTTP through a tunnel.
 //!
-//! `/pods` lists them. `/pods/BACKEND/NAMESPACE/NAME/PART` reaches one, if the principal in the
-//! request has the right to and the site's operator allows it.
+//! `/pods` lists them, and `/versions` changes when they may have changed.
+//! `/pods/BACKEND/NAMESPACE/NAME/PART` reaches one, if the principal in the request has the right
+//! to and the site's operator allows it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -162,6 +163,7 @@ impl SitePods {
         };
         let router = Router::new()
             .route("/pods", get(list))
+            .route("/versions", get(versions))
             .route("/pods/{backend}/{namespace}/{name}/{part}", any(reach));
         Self(router.with_state(Arc::new(site)))
     }
@@ -196,6 +198,11 @@ async fn list(State(site): State<Arc<Site>>, Query(scope): Query<Scope>) -> Resp
         }
     }
     Json(listed).into_response()
+}
+
+async fn versions(State(site): State<Arc<Site>>) -> Json<Option<Vec<u64>>> {
+    let backends = site.backends.iter();
+    Json(backends.map(|one| one.driver.instances_version()).collect())
 }
 
 impl Site {

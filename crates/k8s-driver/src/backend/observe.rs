@@ -7,7 +7,7 @@ use krake_driver::{Observed, Phase};
 use krake_workload::data::{CLAIM, is_numbered, mounted_by, templates_of};
 use krake_workload::is_custom;
 use krake_workload::pods::spec_in;
-use krake_workload::shipped::{has_ended, is_shipped};
+use krake_workload::shipped::{has_ended_as, is_shipped};
 use serde_json::Value;
 use tokio::sync::mpsc;
 
@@ -69,7 +69,7 @@ impl Known {
         // The watch may still show the previous version.
         let applied = self.applied.get(object);
         let is_old = applied.is_some_and(|applied| fingerprint(value).is_before(applied));
-        let has_ended = is_shipped(value) && has_ended(&object.kind, value);
+        let has_ended = is_shipped(value) && has_ended_as(&object.kind, value);
         let end = readiness::end_of(value).or(has_ended.then_some(End::Bad));
         let end = end.filter(|_| runs_once && !is_old);
         let (Some(end), Some(digest)) = (end, self.manifests.get(object)) else {

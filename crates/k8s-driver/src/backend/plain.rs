@@ -69,7 +69,7 @@ impl Setback {
     /// Whether the cluster refuses the object. The first answer does not count: a new namespace
     /// refuses pods until it has its service account.
     pub(super) const fn is_refusal(&self) -> bool {
-        !self.error.code.is_temporary() && self.tries > 1
+        !self.error.code.is_temporary() && (self.tries > 1 || self.is_known)
     }
 }
 

@@ -6,12 +6,13 @@ use futures::future::join_all;
 use krake_agent::orders::{LAST, Run};
 use krake_agent::volumes::{Chore, Disposal, Published, Reuse, Volumes, chores};
 use krake_driver::{BackendError, Claim, Code, VolumeChange};
-use krake_model::AppKey;
 use krake_model::application::Assignment;
 use krake_model::decision::Target;
 use krake_model::volume::KeptVolume;
+use krake_model::{AppKey, plain};
 use krake_owner::world::{Liveness, World as _};
-use krake_workload::data::Claims;
+use krake_workload::data::{CLAIM, Claims};
+use serde_json::Value;
 use tracing::{debug, info};
 
 use super::reconcile::workload_of;
@@ -71,6 +72,18 @@ impl Agent {
         Ok(())
     }
 
+    /// Whether a claim is a plain object that its user has deleted. A claim that the catalog only
+    /// lacks is not: the catalog may have been restored from a backup (I13).
+    fn is_deleted(&self, app: &AppKey, claim: &Claim) -> bool {
+        if app.name != plain::APP || claim.source != format!("{CLAIM}/{}", claim.name) {
+            return false;
+        }
+        let catalog = &self.inner.federation.catalog;
+        let key = records::object_key("persistentvolumeclaims", &app.namespace, &claim.name);
+        let stored = catalog.read::<Value>(catalog.group_of(app), &key);
+        stored.is_some_and(|(claim, _)| claim["metadata"]["deletionTimestamp"].is_string())
+    }
+
     /// Keeps the claims that the next manifests lack, and decides about kept ones that they name.
     pub(super) async fn prepare_volumes(
         &self,
@@ -80,7 +93,9 @@ impl Agent {
     ) -> Result<(), BackendError> {
         let (federation, assignment) = (&self.inner.federation, &run.assignment);
         let wanted = Claims::of(&assignment.manifests);
-        let claims = backend.driver.claims(assignment.uid).await?;
+        let mut claims = backend.driver.claims(assignment.uid).await?;
+        // The apply deletes the claims that are not kept.
+        claims.retain(|claim| !self.is_deleted(&assignment.app, claim));
         if claims.is_empty() && !wanted.has_data() && wanted.custom.is_empty() {
             return Ok(());
         }

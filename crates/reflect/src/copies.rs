@@ -1,0 +1,81 @@
+//! Which copies an object shows.
+
+use std::collections::BTreeMap;
+
+use krake_model::application::{CopyRole, CopyState};
+use krake_model::assignment::ObjectReport;
+use krake_workload::title;
+use serde_json::Value;
+
+/// A copy of the namespace's Application.
+#[derive(Clone, Copy, Debug)]
+pub struct SiteCopy<'a> {
+    /// The name of its site.
+    pub site: &'a str,
+    /// Its role.
+    pub role: CopyRole,
+    /// Its state.
+    pub state: CopyState,
+    /// What its site has last reported, if this leader has heard from it.
+    pub objects: Option<&'a BTreeMap<String, ObjectReport>>,
+    /// Whether that report is about the newest assignment.
+    pub has_newest: bool,
+}
+
+impl<'a> SiteCopy<'a> {
+    pub(crate) fn is_live(&self, role: CopyRole) -> bool {
+        self.role == role && self.state != CopyState::Unknown
+    }
+
+    /// The report about this object, and not about an earlier one of its name.
+    pub(crate) fn report(&self, object: &Value) -> Option<&'a ObjectReport> {
+        let report = self.objects?.get(&title(object));
+        report.filter(|report| object["metadata"]["uid"] == report.uid)
+    }
+}
+
+/// What the copies that count say about one object.
+pub(crate) struct Seen<'a> {
+    /// The reports of live copies that have the object.
+    pub(crate) live: Vec<&'a ObjectReport>,
+    /// The last reports of lost copies.
+    pub(crate) lost: Vec<&'a ObjectReport>,
+    /// Whether there is a live copy, and all of them have the newest generation.
+    pub(crate) is_current: bool,
+}
+
+/// Whether a report is about the newest generation of an object.
+pub(crate) fn is_current(report: &ObjectReport, object: &Value) -> bool {
+    report.generation == object["metadata"]["generation"].as_i64().unwrap_or(0)
+}
+
+/// The active copies count. During a move, an outgoing copy stands in for one that is not ready.
+/// `None` while a copy that runs has not reported to this leader.
+pub(crate) fn seen<'a>(object: &Value, copies: &[SiteCopy<'a>]) -> Option<Seen<'a>> {
+    let outgoing = copies.iter().filter(|one| one.is_live(CopyRole::Outgoing));
+    let is_unheard = |copy: &SiteCopy<'_>| {
+        copy.objects.is_none() && matches!(copy.state, CopyState::Ready | CopyState::Degraded)
+    };
+    if copies.iter().any(is_unheard) {
+        return None;
+    }
+    let mut outgoing = outgoing
+        .filter_map(|copy| copy.report(object))
+        .filter(|report| is_current(report, object));
+    let (mut live, mut lost, mut lacks) = (Vec::new(), Vec::new(), false);
+    for copy in copies.iter().filter(|copy| copy.role == CopyRole::Active) {
+        let own = copy.report(object);
+        let is_up = copy.state == CopyState::Ready && own.is_some();
+        match (if is_up { None } else { outgoing.next() }, own) {
+            (None, own) if copy.state == CopyState::Unknown => lost.extend(own),
+            (Some(report), _) | (None, Some(report)) => live.push(report),
+            (None, None) => lacks = true,
+        }
+    }
+    let has_seen = |report: &&ObjectReport| is_current(report, object) && !report.is_behind;
+    Some(Seen {
+        is_current: !lacks && !live.is_empty() && live.iter().all(has_seen),
+        live,
+        lost,
+    })
+}

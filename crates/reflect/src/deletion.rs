@@ -1,0 +1,50 @@
+//! When objects go: deleted ones after their sites have removed them, and Jobs after their time.
+
+use krake_model::Timestamp;
+use krake_model::application::{CopyRole, CopyState};
+use krake_workload::list;
+use krake_workload::shipped::{FINALIZER, has_ended, origin};
+use serde_json::Value;
+
+use crate::Namespace;
+use crate::copies::SiteCopy;
+
+fn is_deleted(object: &Value) -> bool {
+    object["metadata"]["deletionTimestamp"].is_string()
+}
+
+/// Removes the finalizer of a deleted object that no live site has any more. Returns whether that
+/// was its last one.
+pub(crate) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
+    let mut shipped = namespace.manifests.iter().filter_map(origin);
+    let may_have_it = |copy: &SiteCopy<'_>| {
+        let is_live = copy.is_live(CopyRole::Active) || copy.is_live(CopyRole::Outgoing);
+        let may_get_it = !copy.has_newest && copy.state != CopyState::Failed;
+        is_live && (may_get_it || copy.report(object).is_some())
+    };
+    if !is_deleted(object)
+        || shipped.any(|(uid, _)| object["metadata"]["uid"] == uid)
+        || namespace.copies.iter().any(may_have_it)
+    {
+        return false;
+    }
+    let Some(Value::Array(finalizers)) = object.pointer_mut("/metadata/finalizers") else {
+        return false;
+    };
+    finalizers.retain(|finalizer| finalizer != FINALIZER);
+    finalizers.is_empty()
+}
+
+/// When a Job with `ttlSecondsAfterFinished` is removed. A finalizer keeps it.
+pub(crate) fn end_of_life(job: &Value) -> Option<Timestamp> {
+    let seconds = job["spec"]["ttlSecondsAfterFinished"].as_i64()?;
+    if !has_ended(job) || !list(&job["metadata"], "finalizers").is_empty() {
+        return None;
+    }
+    let time = |one: &Value| serde_json::from_value(one["lastTransitionTime"].clone()).ok();
+    let ended: Timestamp = list(&job["status"], "conditions")
+        .iter()
+        .filter_map(time)
+        .max()?;
+    Some(ended.plus_millis(seconds.saturating_mul(1000)))
+}

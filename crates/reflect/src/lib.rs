@@ -1,0 +1,109 @@
+//! Brings what sites report back into the plain objects of a namespace.
+//!
+//! [`reflect`] does what the controllers of a cluster do for their objects: it makes the status,
+//! shows the values that a site has assigned, keeps the history of rollouts, and lets deleted
+//! objects go. It never raises a generation, and a second call changes nothing.
+
+mod assigned;
+mod copies;
+mod deletion;
+mod refusals;
+mod rollouts;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use krake_model::Timestamp;
+use krake_workload::shipped::has_ended;
+use serde_json::Value;
+
+pub use crate::copies::SiteCopy;
+
+/// What is known of a namespace.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Namespace<'a> {
+    /// Its plain objects, as they are stored.
+    pub objects: &'a [Value],
+    /// The manifests of their Application.
+    pub manifests: &'a [Value],
+    /// The copies of that Application.
+    pub copies: &'a [SiteCopy<'a>],
+}
+
+/// The changes to the objects of a namespace.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// Objects to write. New ones have no UID yet.
+    pub written: Vec<Value>,
+    /// Objects to remove.
+    pub removed: Vec<Value>,
+    /// The objects that sites have begun to refuse, each with the reason.
+    pub refusals: Vec<(Value, String)>,
+    /// When something is due without another report.
+    pub again: Option<Timestamp>,
+}
+
+/// Compares the stored plain objects of a namespace with their copies.
+pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
+    let (objects, copies) = (namespace.objects, namespace.copies);
+    let mut changes = Changes::default();
+    let (derived, own): (Vec<&Value>, Vec<&Value>) = objects
+        .iter()
+        .partition(|object| matches!(kind(object), "ReplicaSet" | "ControllerRevision"));
+    let is_of = |one: &Value, owner: &Value| {
+        one["metadata"]["ownerReferences"][0]["uid"] == owner["metadata"]["uid"]
+    };
+    for &stored in &own {
+        let mut object = stored.clone();
+        if deletion::release(&mut object, namespace) {
+            changes.removed.push(object);
+            continue;
+        }
+        if let Some(seen) = copies::seen(stored, copies) {
+            assigned::show(&mut object, &seen, objects);
+            status::show(&mut object, &seen, now);
+            if let Some(why) = refusals::show(&mut object, copies, now) {
+                changes.refusals.push((object.clone(), why));
+            }
+        }
+        let history = derived.iter().copied().filter(|one| is_of(one, stored));
+        rollouts::keep(&mut object, history.collect(), &mut changes);
+        let end = deletion::end_of_life(&object);
+        if end.is_some_and(|end| end <= now) && has_ended(stored) {
+            changes.removed.push(object);
+            continue;
+        }
+        changes.again = changes.again.into_iter().chain(end).min();
+        if object != *stored {
+            changes.written.push(object);
+        }
+    }
+    let orphans = derived
+        .into_iter()
+        .filter(|one| !own.iter().any(|owner| is_of(one, owner)));
+    changes.removed.extend(orphans.cloned());
+    changes
+}
+
+fn kind(object: &Value) -> &str {
+    object["kind"].as_str().unwrap_or_default()
+}
+
+/// Sets or removes an annotation.
+fn annotate(object: &mut Value, key: &str, text: Option<String>) {
+    let metadata = &mut object["metadata"];
+    if let Some(text) = text {
+        metadata["annotations"][key] = text.into();
+    } else if let Some(Value::Object(all)) = metadata.get_mut("annotations")
+        && all.remove(key).is_some()
+        && all.is_empty()
+    {
+        remove(metadata, "annotations");
+    }
+}
+
+fn remove(object: &mut Value, key: &str) {
+    if let Some(fields) = object.as_object_mut() {
+        fields.remove(key);
+    }
+}

@@ -1,0 +1,174 @@
+//! The status of an object, from those of its copies.
+
+use krake_model::Timestamp;
+use krake_model::assignment::ObjectReport;
+use krake_workload::list;
+use krake_workload::shipped::{has_ended, has_ended_as};
+use serde_json::{Value, json};
+
+use crate::copies::Seen;
+use crate::{kind, remove};
+
+/// The numbers of pods that work. Those of a lost site count as zero.
+const READY: [&str; 4] = [
+    "availableReplicas",
+    "numberAvailable",
+    "numberReady",
+    "readyReplicas",
+];
+/// The other numbers of pods.
+const COUNTS: [&str; 9] = [
+    "currentNumberScheduled",
+    "currentReplicas",
+    DESIRED,
+    "numberMisscheduled",
+    "numberUnavailable",
+    "replicas",
+    "unavailableReplicas",
+    "updatedNumberScheduled",
+    "updatedReplicas",
+];
+const DESIRED: &str = "desiredNumberScheduled";
+const OBSERVED: &str = "observedGeneration";
+
+/// Writes the status of an object.
+pub(crate) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
+    let before = &object["status"];
+    let mut status = match kind(object) {
+        "Deployment" | "StatefulSet" | "DaemonSet" => summed(object, seen, now),
+        "Job" | "Pod" if has_ended(object) => return,
+        "Job" | "Pod" => of_run(object, seen, now),
+        _ => of_any(before, seen),
+    };
+    if status.is_null() {
+        return;
+    }
+    // A site counts its own generations.
+    let observed = match seen.is_current {
+        true => object["metadata"].get("generation"),
+        false => before.get(OBSERVED),
+    };
+    let translate = |part: &mut Value| match observed {
+        Some(observed) if part.get(OBSERVED).is_some() => part[OBSERVED] = observed.clone(),
+        _ => remove(part, OBSERVED),
+    };
+    if let Some(observed) = before.get(OBSERVED) {
+        status[OBSERVED] = observed.clone();
+    }
+    translate(&mut status);
+    let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
+    conditions.into_iter().flatten().for_each(translate);
+    // That condition is the federation's own.
+    if let Some(stalled) = condition(before, crate::refusals::STALLED) {
+        put_condition(&mut status, stalled.clone());
+    }
+    object["status"] = status;
+}
+
+pub(crate) fn number(status: &Value, key: &str) -> u64 {
+    status[key].as_u64().unwrap_or(0)
+}
+
+/// Whether a copy has exactly the pods that it should have, and all of them are ready.
+fn is_settled(report: &ObjectReport) -> bool {
+    let count = |key| number(&report.status, key);
+    let (wanted, counts) = match report.spec["replicas"].as_u64() {
+        Some(wanted) => (wanted, ["replicas", "updatedReplicas", "readyReplicas"]),
+        None => (
+            count(DESIRED),
+            [DESIRED, "updatedNumberScheduled", "numberReady"],
+        ),
+    };
+    !report.is_behind && counts.map(count) == [wanted; 3]
+}
+
+/// Adds up the pods. All else is from the copy that is least far.
+fn summed(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
+    let before = &object["status"];
+    let live = seen.live.iter().filter(|one| one.status.is_object());
+    let shown = live.clone().min_by_key(|one| is_settled(one));
+    let mut status = shown.map_or(before, |one| &one.status).clone();
+    let all = live.clone().chain(&seen.lost);
+    for key in READY.into_iter().chain(COUNTS) {
+        let has = |status: &Value| status.get(key).is_some();
+        if has(&status) || all.clone().any(|one| has(&one.status)) {
+            let lost = seen.lost.iter().filter(|_| !READY.contains(&key));
+            let counts = live.clone().chain(lost).map(|one| number(&one.status, key));
+            status[key] = counts.fold(0, u64::saturating_add).into();
+        }
+    }
+    if !seen.is_current && number(before, DESIRED) > number(&status, DESIRED) {
+        // A DaemonSet that wants no pods would count as ready.
+        status[DESIRED] = before[DESIRED].clone();
+    }
+    let wanted = object["spec"]["replicas"].as_u64().unwrap_or(u64::MAX);
+    let is_done = seen.live.len() > 1 && seen.live.iter().all(|one| is_settled(one));
+    if is_done && number(&status, "replicas") > wanted {
+        // Each site runs all replicas. Helm and Flux would wait for the surplus to terminate.
+        status["replicas"] = wanted.into();
+    }
+    if shown.is_none() {
+        withdraw(&mut status, "Available", now);
+    }
+    status
+}
+
+/// A Job or a Pod has ended when all copies have, and has failed if one has.
+fn of_run(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
+    let rank = |report: &&&ObjectReport| {
+        let status = &report.status;
+        let spec = json!({"restartPolicy": object["spec"]["restartPolicy"]});
+        let has_ended = has_ended_as(kind(object), &json!({"spec": spec, "status": status}));
+        let has_failed = status["phase"] == "Failed" || condition(status, "Failed").is_some();
+        (has_ended, !has_failed)
+    };
+    let live = seen.live.iter().filter(|one| one.status.is_object());
+    if let Some(shown) = live.min_by_key(rank) {
+        return shown.status.clone();
+    }
+    let mut status = object["status"].clone();
+    remove(&mut status, "ready");
+    withdraw(&mut status, "Ready", now);
+    status
+}
+
+/// The status of the first copy, with the addresses of all.
+fn of_any(before: &Value, seen: &Seen<'_>) -> Value {
+    let live = seen.live.iter().filter(|one| one.status.is_object());
+    let mut status = live
+        .clone()
+        .next()
+        .map_or(before, |one| &one.status)
+        .clone();
+    let addresses = live.flat_map(|one| list(&one.status["loadBalancer"], "ingress"));
+    let addresses: Vec<&Value> = addresses.collect();
+    if !addresses.is_empty() {
+        status["loadBalancer"]["ingress"] = json!(addresses);
+    }
+    status
+}
+
+pub(crate) fn condition<'a>(status: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut all = list(status, "conditions").iter();
+    all.find(|condition| condition["type"] == name)
+}
+
+/// Adds a condition, or replaces the one of its type.
+pub(crate) fn put_condition(status: &mut Value, new: Value) {
+    let mut all = list(status, "conditions").to_vec();
+    match all.iter_mut().find(|old| old["type"] == new["type"]) {
+        Some(old) => *old = new,
+        None => all.push(new),
+    }
+    status["conditions"] = all.into();
+}
+
+/// Makes a condition false, because no live site has the object.
+fn withdraw(status: &mut Value, name: &str, now: Timestamp) {
+    if condition(status, name).is_some_and(|old| old["status"] == "True") {
+        let new = json!({"type": name, "status": "False", "reason": "NoLiveCopy",
+            "message": "no live site runs it: see `krakectl why objects`",
+            "lastTransitionTime": now.to_seconds_string()});
+        put_condition(status, new);
+    }
+}

@@ -1,0 +1,213 @@
+use std::collections::BTreeMap;
+
+use krake_model::Timestamp;
+use krake_model::application::CopyRole::{self, Active, Outgoing};
+use krake_model::application::CopyState::{self, Progressing, Ready, Unknown};
+use krake_model::assignment::ObjectReport;
+use krake_workload::shipped::{FINALIZER, REFUSED, REVISION, manifest_of};
+use krake_workload::title;
+use serde_json::{Value, json};
+
+use super::{Changes, Namespace, SiteCopy};
+
+const NOW: Timestamp = Timestamp::from_millis(1_000_000);
+
+fn reflect(objects: &[Value], copies: &[SiteCopy<'_>], now: Timestamp) -> Changes {
+    let namespace = Namespace {
+        objects,
+        copies,
+        ..Namespace::default()
+    };
+    super::reflect(namespace, now)
+}
+
+fn object(kind: &str, spec: &Value) -> Value {
+    json!({"apiVersion": "v1", "kind": kind, "spec": spec,
+        "metadata": {"name": "web", "namespace": "shop", "uid": "u", "generation": 2}})
+}
+
+fn deployment(image: &str) -> Value {
+    let template = json!({"metadata": {"labels": {"app": "web"}},
+        "spec": {"containers": [{"image": image}]}});
+    let spec = json!({"replicas": 2, "selector": {"matchLabels": {"app": "web"}},
+        "template": template});
+    object("Deployment", &spec)
+}
+
+fn report(generation: i64, status: Value, spec: Value) -> ObjectReport {
+    ObjectReport {
+        uid: "u".to_owned(),
+        generation,
+        status,
+        spec,
+        ..ObjectReport::default()
+    }
+}
+
+fn running(generation: i64, ready: u64) -> ObjectReport {
+    let status = json!({"observedGeneration": 77, "replicas": 2, "updatedReplicas": 2,
+        "readyReplicas": ready, "conditions": [{"type": "Available", "status": "True"}]});
+    report(generation, status, json!({"replicas": 2}))
+}
+
+/// Stores the changes that follow from reports about the first object, and checks that nothing
+/// else follows, and that sites get the same manifest unless a refusal has come or gone.
+fn play(objects: &mut Vec<Value>, sites: &[(CopyRole, CopyState, ObjectReport)]) -> Changes {
+    let reports = sites.iter();
+    let reports: Vec<_> = reports
+        .map(|(.., one)| BTreeMap::from([(title(&objects[0]), one.clone())]))
+        .collect();
+    let copies: Vec<_> = (sites.iter().zip(&reports))
+        .map(|((role, state, _), objects)| SiteCopy {
+            site: "oslo",
+            role: *role,
+            state: *state,
+            objects: Some(objects),
+            has_newest: true,
+        })
+        .collect();
+    let (changes, shipped) = (reflect(objects, &copies, NOW), manifest_of(&objects[0]));
+    objects.retain(|one| changes.removed.iter().all(|gone| title(gone) != title(one)));
+    for new in &changes.written {
+        match objects.iter_mut().find(|old| title(old) == title(new)) {
+            Some(old) => *old = new.clone(),
+            None => objects.push(new.clone()),
+        }
+    }
+    assert_eq!(reflect(objects, &copies, NOW).written, [] as [Value; 0]);
+    if let Some(first) = objects.first() {
+        assert_eq!(manifest_of(first)["spec"], shipped["spec"]);
+    }
+    changes
+}
+
+#[test]
+fn a_generation_is_observed_when_all_live_copies_have_it_and_lost_ones_count_as_not_ready() {
+    let mut objects = vec![deployment("a")];
+    let mut shown = |second: (CopyState, i64)| {
+        let other = (Active, second.0, running(second.1, 2));
+        play(&mut objects, &[(Active, Ready, running(2, 2)), other]);
+        ["observedGeneration", "readyReplicas"].map(|key| objects[0]["status"][key].as_u64())
+    };
+    assert_eq!(shown((Ready, 1)), [None, Some(4)]);
+    assert_eq!(shown((Ready, 2)), [Some(2), Some(4)]);
+    assert_eq!(shown((Unknown, 2)), [Some(2), Some(2)]);
+    play(&mut objects, &[(Active, Unknown, running(2, 2))]);
+    assert_eq!(objects[0]["status"]["readyReplicas"], 0);
+    assert_eq!(objects[0]["status"]["conditions"][0]["status"], "False");
+}
+
+#[test]
+fn a_move_shows_the_copy_that_serves_and_a_new_leader_waits_for_reports() {
+    let mut objects = vec![deployment("a")];
+    let new = (Active, Progressing, running(2, 0));
+    play(&mut objects, &[new, (Outgoing, Ready, running(2, 2))]);
+    assert_eq!(objects[0]["status"]["readyReplicas"], 2);
+    let unheard = SiteCopy {
+        site: "oslo",
+        role: Active,
+        state: Ready,
+        objects: None,
+        has_newest: false,
+    };
+    assert_eq!(reflect(&objects, &[unheard], NOW), Changes::default());
+}
+
+#[test]
+fn each_template_has_a_replica_set_and_one_that_comes_back_gets_a_new_number() {
+    let mut objects = vec![deployment("a")];
+    let sites = [(Active, Ready, running(2, 2))];
+    for image in ["a", "b", "a"] {
+        objects[0]["spec"] = deployment(image)["spec"].take();
+        play(&mut objects, &sites);
+    }
+    let sets = objects.iter().map(|one| {
+        let revision = &one["metadata"]["annotations"][REVISION];
+        json!([revision, one["status"]["readyReplicas"]])
+    });
+    assert_eq!(
+        Value::from_iter(sets),
+        json!([["3", 2], ["3", 2], ["2", 0]])
+    );
+    assert_eq!(reflect(&objects[1..], &[], NOW).removed.len(), 2);
+}
+
+#[test]
+fn a_refusal_is_told_once_and_never_lets_a_move_lose_the_object() {
+    let mut objects = vec![deployment("a")];
+    let refused = ObjectReport {
+        refusal: Some("no".to_owned()),
+        ..running(1, 2)
+    };
+    let new = (Active, Progressing, refused);
+    let moving = [new.clone(), (Outgoing, Ready, running(2, 2))];
+    let told = [&moving[..], &moving[..1], &moving[..1]]
+        .map(|sites| play(&mut objects, sites).refusals.len());
+    assert_eq!(told, [0, 1, 0]);
+    let annotations = &objects[0]["metadata"]["annotations"];
+    assert_eq!(annotations[REFUSED], "oslo refuses it: no");
+    assert_eq!(objects[0]["status"]["conditions"][1]["type"], "Stalled");
+    play(&mut objects, &[(Active, Ready, running(2, 2))]);
+    assert!(!objects[0].to_string().contains("refuse"), "{}", objects[0]);
+}
+
+#[test]
+fn a_service_shows_the_address_and_ports_of_its_present_site() {
+    let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30002}]);
+    let mut objects = vec![object("Service", &json!({"ports": ports}))];
+    for (address, port) in [("10.0.0.1", 31000), ("10.9.0.1", 32000)] {
+        let spec = json!({"clusterIP": address,
+            "ports": [{"port": 1, "nodePort": port}, {"port": 2, "nodePort": 30002}]});
+        let site = (Active, Ready, report(2, json!({}), spec.clone()));
+        play(&mut objects, &[site]);
+        assert_eq!(objects[0]["spec"], spec);
+    }
+}
+
+#[test]
+fn the_end_of_a_job_stays_until_its_time_is_over() {
+    let mut objects = vec![object("Job", &json!({"ttlSecondsAfterFinished": 60}))];
+    let done = json!({"conditions": [{"type": "Complete", "status": "True",
+        "lastTransitionTime": NOW.to_seconds_string()}]});
+    for status in [done.clone(), json!({"active": 1})] {
+        let site = (Active, Ready, report(2, status, Value::Null));
+        assert_eq!(
+            play(&mut objects, &[site]).again,
+            Some(NOW.plus_millis(60_000))
+        );
+        assert_eq!(objects[0]["status"], done);
+    }
+    assert_eq!(
+        reflect(&objects, &[], NOW.plus_millis(60_000)).removed,
+        objects
+    );
+}
+
+#[test]
+fn a_deleted_claim_stays_while_a_live_site_has_it_or_may_get_it() {
+    let mut claim = object("PersistentVolumeClaim", &json!({}));
+    claim["metadata"]["deletionTimestamp"] = NOW.to_seconds_string().into();
+    claim["metadata"]["finalizers"] = json!([FINALIZER]);
+    let has_it = BTreeMap::from([(title(&claim), report(2, Value::Null, Value::Null))]);
+    let (lacks_it, shipped) = (BTreeMap::new(), [manifest_of(&claim)]);
+    let goes = |state, objects, has_newest, manifests| {
+        let copy = SiteCopy {
+            site: "oslo",
+            role: Active,
+            state,
+            objects: Some(objects),
+            has_newest,
+        };
+        let namespace = Namespace {
+            objects: std::slice::from_ref(&claim),
+            manifests,
+            copies: &[copy],
+        };
+        !super::reflect(namespace, NOW).removed.is_empty()
+    };
+    assert!(!goes(Ready, &has_it, true, &[]));
+    assert!(!goes(Ready, &lacks_it, false, &[]));
+    assert!(!goes(Ready, &lacks_it, true, &shipped));
+    assert!(goes(Ready, &lacks_it, true, &[]));
+    assert!(goes(Unknown, &has_it, true, &[]));
+}

@@ -1,0 +1,381 @@
+//! Writes what sites report into the plain objects of the shards that this node leads.
+//! [`krake_reflect`] decides what.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_consensus::{Batch, Command, Expect, Operation, ProposeError};
+use krake_model::application::CopyStatus;
+use krake_model::plain::{self, KINDS};
+use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
+use krake_owner::status::EventDraft;
+use krake_reflect::{Changes, Namespace, SiteCopy, reflect};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
+use tracing::debug;
+
+use crate::catalog::{Catalog, PATIENCE, put};
+use crate::clock::now;
+use crate::kinds::event;
+use crate::records::{self, CopyReport, ReportedState};
+use crate::tasks::Tasks;
+use crate::work_queue::{self, WorkQueue};
+
+/// Namespaces that are worked on at once.
+const AT_ONCE: usize = 16;
+/// The pause after a namespace was written, so that the changes of a rollout share writes.
+const WRITE_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a look that has written nothing.
+const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// The most operations in one command.
+const OPERATIONS_MAX: usize = 100;
+/// A command takes no further object once it has this many bytes.
+const COMMAND_BYTES: usize = 512 * 1024;
+/// The most events about refusals that a namespace keeps.
+const EVENTS_MAX: usize = 16;
+/// Reports that wait for the owner.
+const REPORTS_MAX: usize = 64;
+
+/// The last report of each backend that has observed the objects of a namespace.
+type Reports = BTreeMap<(NodeId, String), Arc<CopyReport>>;
+
+/// The parts of an Application that say what its sites get, and which copies count.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Application {
+    metadata: Value,
+    spec: Value,
+    status: Copies,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Copies {
+    copies: Vec<CopyStatus>,
+}
+
+struct Reflector {
+    catalog: Catalog,
+    reports: Mutex<BTreeMap<String, Reports>>,
+    queue: Mutex<WorkQueue<String>>,
+    wake: Notify,
+}
+
+/// Starts the reflector. It reads the reports of sites on their way to the owner, which gets them
+/// from the returned receiver.
+pub(crate) fn start(
+    tasks: &Tasks,
+    catalog: Catalog,
+    mut reports: mpsc::Receiver<CopyReport>,
+) -> mpsc::Receiver<CopyReport> {
+    let reflector = Arc::new(Reflector {
+        catalog,
+        reports: Mutex::default(),
+        queue: Mutex::default(),
+        wake: Notify::new(),
+    });
+    let (owner, passed) = mpsc::channel(REPORTS_MAX);
+    let reader = Arc::clone(&reflector);
+    tasks.spawn("reflect::follow_reports", async move {
+        while let Some(mut report) = reports.recv().await {
+            reader.take_report(&mut report);
+            if owner.send(report).await.is_err() {
+                return;
+            }
+        }
+    });
+    tasks.spawn("reflect::follow_catalog", Arc::clone(&reflector).follow());
+    tasks.spawn("reflect::dispatch", reflector.dispatch());
+    passed
+}
+
+impl Reflector {
+    fn group(&self, namespace: &str) -> GroupId {
+        self.catalog.group_of(&plain::app_of(namespace))
+    }
+
+    fn leads(&self, namespace: &str) -> bool {
+        self.catalog.host.leads(self.group(namespace))
+    }
+
+    fn look_at(&self, namespace: String) {
+        self.queue.lock().add(namespace);
+        self.wake.notify_one();
+    }
+
+    /// Takes the objects out of a report. The owner does not need them.
+    fn take_report(&self, report: &mut CopyReport) {
+        let namespace = report.app.namespace.clone();
+        if report.app.name != plain::APP || !self.leads(&namespace) {
+            return;
+        }
+        let objects = std::mem::take(&mut report.objects);
+        let mut all = self.reports.lock();
+        let own = all.entry(namespace.clone()).or_default();
+        let place = (report.node, report.backend.clone());
+        if matches!(report.state, ReportedState::Deleting | ReportedState::Gone) {
+            own.remove(&place);
+        } else if report.namespace.is_some() {
+            // Only a report with a namespace is an observation.
+            let report = report.clone();
+            own.insert(place, Arc::new(CopyReport { objects, ..report }));
+        }
+        drop(all);
+        self.look_at(namespace);
+    }
+
+    fn look_at_group(&self, group: GroupId) {
+        let (entries, _) = self.catalog.host.list(group, records::OBJECTS);
+        for (key, _) in entries {
+            self.look_at(records::object_names(&key).0);
+        }
+    }
+
+    fn take_batch(&self, batch: &Batch) {
+        if batch.reset {
+            return self.look_at_group(batch.group);
+        }
+        for change in &*batch.changes {
+            let is_plain = change.key.starts_with(records::OBJECTS);
+            if is_plain || change.key.starts_with("applications/") {
+                let (namespace, name) = records::object_names(&change.key);
+                if is_plain || name == plain::APP {
+                    self.look_at(namespace);
+                }
+            }
+        }
+    }
+
+    async fn follow(self: Arc<Self>) {
+        let host = &self.catalog.host;
+        let mut batches = host.watch(&[records::OBJECTS, "applications/"]);
+        let (mut status, mut led) = (host.status(), BTreeSet::new());
+        status.mark_changed();
+        loop {
+            tokio::select! {
+                round = batches.recv() => match round {
+                    Ok(round) => {
+                        let own = round.iter().filter(|batch| led.contains(&batch.group));
+                        own.for_each(|batch| self.take_batch(batch));
+                    }
+                    Err(RecvError::Lagged(_)) => {
+                        for group in &led {
+                            self.look_at_group(*group);
+                        }
+                    }
+                    Err(RecvError::Closed) => return,
+                },
+                changed = status.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    let now: BTreeSet<GroupId> = (status.borrow_and_update().values())
+                        .filter_map(|group| group.leads.then_some(group.group))
+                        .collect();
+                    if !led.is_subset(&now) {
+                        self.reports.lock().retain(|namespace, _| self.leads(namespace));
+                    }
+                    now.difference(&led).for_each(|group| self.look_at_group(*group));
+                    led = now;
+                }
+            }
+        }
+    }
+
+    async fn dispatch(self: Arc<Self>) {
+        let next = || self.queue.lock().next(Instant::now());
+        let work = |namespace: String| {
+            let reflector = Arc::clone(&self);
+            async move {
+                let (pause, due) = reflector.work_on(&namespace).await.unwrap_or_else(|error| {
+                    debug!(
+                        namespace,
+                        error, "the status of plain objects is written later"
+                    );
+                    (WRITE_PAUSE / 4, Some(now()))
+                });
+                tokio::spawn(async move {
+                    tokio::time::sleep(pause).await;
+                    let wait = due.map(|due| Duration::from_millis(due.millis_since(now())));
+                    let again = wait.and_then(|wait| Instant::now().checked_add(wait));
+                    reflector.queue.lock().done(&namespace, again);
+                    reflector.wake.notify_one();
+                });
+            }
+        };
+        work_queue::dispatch(AT_ONCE, &self.wake, next, work).await;
+    }
+
+    /// Returns the pause before the next look, and when one is due without a change.
+    async fn work_on(&self, namespace: &str) -> Result<(Duration, Option<Timestamp>), String> {
+        if !self.leads(namespace) {
+            return Ok((Duration::ZERO, None));
+        }
+        let (app, group) = (plain::app_of(namespace), self.group(namespace));
+        let (mut objects, mut revisions) = (Vec::new(), BTreeMap::new());
+        for kind in &KINDS {
+            let prefix = records::object_key(kind.plural, namespace, "");
+            for (key, object, entry) in self.catalog.read_all::<Value>(group, &prefix) {
+                revisions.insert(key, entry.modified);
+                objects.push(object);
+            }
+        }
+        let changes = self.changes(&app, &objects)?;
+        let again = changes.again;
+        let operations = self.operations(&app, changes, &revisions);
+        let pause = match operations.is_empty() {
+            true => LOOK_PAUSE,
+            false => WRITE_PAUSE,
+        };
+        let (host, mut failed) = (&self.catalog.host, None);
+        for (is_new, operations) in commands(operations) {
+            let command = Command::new(operations);
+            // A full shard still takes a status, but no further objects.
+            let written = match is_new {
+                true => host.submit(group, command, PATIENCE).await,
+                false => host.propose(group, command, PATIENCE).await,
+            };
+            match written {
+                Ok(_) | Err(ProposeError::Full { .. }) => {}
+                Err(error @ ProposeError::Conflict { .. }) => failed = Some(error.to_string()),
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        failed.map_or(Ok((pause, again)), Err)
+    }
+
+    fn changes(&self, app: &AppKey, objects: &[Value]) -> Result<Changes, String> {
+        let group = self.catalog.group_of(app);
+        let found = self.catalog.find(group, &records::app_key(app))?;
+        if found.is_none() {
+            self.reports.lock().remove(&app.namespace);
+        }
+        let Application {
+            metadata,
+            spec,
+            status,
+        } = found.map(|(app, _)| app).unwrap_or_default();
+        let reports = self.reports.lock().get(&app.namespace).cloned();
+        let mut reports = reports.unwrap_or_default();
+        reports.retain(|_, report| metadata["uid"] == report.uid.to_string());
+        let members = self.catalog.members();
+        let copies = status.copies.iter().map(|copy| {
+            let member = members.iter().find(|member| member.site.name == copy.site);
+            let report = member.and_then(|one| reports.get(&(one.node, copy.backend.clone())));
+            SiteCopy {
+                site: &copy.site,
+                role: copy.role,
+                state: copy.state,
+                objects: report.map(|report| &report.objects),
+                has_newest: report.is_some_and(|report| report.epoch >= copy.epoch),
+            }
+        });
+        let namespace = Namespace {
+            objects,
+            manifests: krake_workload::list(&spec["source"], "manifests"),
+            copies: &copies.collect::<Vec<_>>(),
+        };
+        Ok(reflect(namespace, now()))
+    }
+
+    fn operations(
+        &self,
+        app: &AppKey,
+        changes: Changes,
+        revisions: &BTreeMap<String, Revision>,
+    ) -> Vec<Operation> {
+        let place = |object: &Value| {
+            let kind = plain::kind_named(object["kind"].as_str()?)?;
+            let name = object["metadata"]["name"].as_str()?;
+            let key = records::object_key(kind.plural, &app.namespace, name);
+            let read = revisions.get(&key).copied();
+            Some((key, read.map_or(Expect::Absent, Expect::Revision)))
+        };
+        let written = changes.written.into_iter().filter_map(|mut object| {
+            let (key, expect) = place(&object)?;
+            if object["metadata"].get("uid").is_none() {
+                object["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
+                object["metadata"]["creationTimestamp"] = now().to_seconds_string().into();
+            }
+            Some(put(key, records::write(&object), expect))
+        });
+        let removed = changes.removed.iter().filter_map(place);
+        let removed = removed.map(|(key, expect)| Operation::Delete { key, expect });
+        let events = self.events(app, changes.refusals);
+        written.chain(removed).chain(events).collect()
+    }
+
+    /// Writes an event for each refusal, and deletes the oldest ones.
+    fn events(&self, app: &AppKey, refusals: Vec<(Value, String)>) -> Vec<Operation> {
+        let (mut operations, expect) = (Vec::new(), Expect::Any);
+        let begin = format!("{}.refused-", app.name);
+        let key = |name: &str| records::object_key("events", &app.namespace, name);
+        for (object, message) in refusals.into_iter().take(EVENTS_MAX) {
+            let name = format!("{begin}{}", uuid::Uuid::new_v4().simple());
+            let metadata = &object["metadata"];
+            let Some(uid) = metadata["uid"].as_str().and_then(|uid| uid.parse().ok()) else {
+                continue;
+            };
+            let draft = EventDraft {
+                kind: "Warning",
+                reason: "Refused",
+                message,
+            };
+            let mut event = event(app, uid, &draft, &name);
+            let about = &mut event["involvedObject"];
+            about["apiVersion"] = object["apiVersion"].clone();
+            about["kind"] = object["kind"].clone();
+            about["name"] = metadata["name"].clone();
+            operations.push(put(key(&name), records::write(&event), expect));
+        }
+        if !operations.is_empty() {
+            let group = self.catalog.group_of(app);
+            let (mut known, _) = self.catalog.host.list(group, &key(&begin));
+            known.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.created));
+            let oldest = known.into_iter().skip(EVENTS_MAX - operations.len());
+            operations.extend(oldest.map(|(key, _)| Operation::Delete { key, expect }));
+        }
+        operations
+    }
+}
+
+/// Splits operations into commands, and says of each whether it creates objects.
+fn commands(operations: Vec<Operation>) -> Vec<(bool, Vec<Operation>)> {
+    let creates = |one: &Operation| {
+        matches!(
+            one,
+            Operation::Put {
+                expect: Expect::Absent,
+                ..
+            }
+        )
+    };
+    let (new, others): (Vec<_>, Vec<_>) = operations.into_iter().partition(creates);
+    let (mut commands, mut bytes) = (Vec::<(bool, Vec<Operation>)>::new(), 0);
+    for operation in new.into_iter().chain(others) {
+        let size = match &operation {
+            Operation::Put { value, .. } => value.len(),
+            _ => 0,
+        };
+        match commands.last_mut() {
+            Some((is_new, last))
+                if *is_new == creates(&operation)
+                    && last.len() < OPERATIONS_MAX
+                    && bytes < COMMAND_BYTES =>
+            {
+                last.push(operation);
+                bytes += size;
+            }
+            _ => {
+                commands.push((creates(&operation), vec![operation]));
+                bytes = size;
+            }
+        }
+    }
+    commands
+}

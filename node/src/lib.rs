@@ -25,6 +25,7 @@ mod plain;
 pub mod pods;
 pub mod quota;
 pub mod records;
+mod reflect;
 pub mod reload;
 mod restart;
 pub mod rpc;

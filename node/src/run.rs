@@ -472,6 +472,8 @@ async fn compose(
     agent.start(&tasks);
     owner.start(&tasks, owner_reports);
     crate::plain::composer::start(&tasks, &federation.catalog, &store);
+    let reports = crate::reflect::start(&tasks, federation.catalog.clone(), owner_reports);
+    owner.start(&tasks, reports);
     traffic::start(&tasks, &federation, &owner);
     savings::start(&tasks, &federation, &agent, self::defaults(config), config);
     // Before the first report, which waits for their answers.

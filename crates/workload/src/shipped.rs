@@ -40,14 +40,19 @@ pub fn is_refused(manifest: &Value) -> bool {
 
 /// Whether a Job or a Pod has succeeded or failed permanently.
 pub fn has_ended(object: &Value) -> bool {
+    has_ended_as(object["kind"].as_str().unwrap_or_default(), object)
+}
+
+/// The same for an item of a list, which lacks its kind.
+pub fn has_ended_as(kind: &str, object: &Value) -> bool {
     let status = &object["status"];
-    match object["kind"].as_str() {
-        Some("Job") => list(status, "conditions").iter().any(|condition| {
+    match kind {
+        "Job" => list(status, "conditions").iter().any(|condition| {
             matches!(condition["type"].as_str(), Some("Complete" | "Failed"))
                 && condition["status"] == "True"
         }),
         // A pod that always restarts was only stopped, such as by a drain.
-        Some("Pod") => {
+        "Pod" => {
             matches!(status["phase"].as_str(), Some("Succeeded" | "Failed"))
                 && matches!(
                     object["spec"]["restartPolicy"].as_str(),
@@ -58,12 +63,17 @@ pub fn has_ended(object: &Value) -> bool {
     }
 }
 
+/// The content of a plain object's annotation [`ASSIGNED`].
+pub fn assigned(object: &Value) -> Value {
+    let noted = object["metadata"]["annotations"][ASSIGNED].as_str();
+    let noted = noted.and_then(|text| serde_json::from_str(text).ok());
+    Value::Object(noted.unwrap_or_default())
+}
+
 /// Removes the values that a site has assigned from the spec of a plain object.
-pub fn drop_assigned(object: &mut Value) {
-    let annotations = object.pointer_mut("/metadata/annotations");
-    let noted = annotations.and_then(|all| all.as_object_mut()?.remove(ASSIGNED));
-    let noted: Option<Value> = noted.and_then(|text| serde_json::from_str(text.as_str()?).ok());
-    let (Some(noted), Some(Value::Object(spec))) = (noted, object.get_mut("spec")) else {
+fn drop_assigned(object: &mut Value) {
+    let noted = assigned(object);
+    let Some(Value::Object(spec)) = object.get_mut("spec") else {
         return;
     };
     spec.retain(|key, value| noted.get(key) != Some(value));
@@ -79,6 +89,7 @@ pub fn manifest_of(object: &Value) -> Value {
     drop_assigned(&mut manifest);
     let own = manifest["metadata"].take();
     let mut annotations = own["annotations"].as_object().cloned().unwrap_or_default();
+    annotations.remove(ASSIGNED);
     annotations.remove(REVISION);
     annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
     // Another wording of the refusal must not cause another apply.

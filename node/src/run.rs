@@ -470,7 +470,6 @@ async fn compose(
     tasks.spawn("audit", trail.keep());
     tasks.spawn("pods", pods.forget());
     agent.start(&tasks);
-    owner.start(&tasks, owner_reports);
     crate::plain::composer::start(&tasks, &federation.catalog, &store);
     let reports = crate::reflect::start(&tasks, federation.catalog.clone(), owner_reports);
     owner.start(&tasks, reports);

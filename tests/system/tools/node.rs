@@ -17,7 +17,7 @@ fn can(program: &std::path::Path, node: &Site) {
     succeeded(&ask(&["can-i", "create", "applications"]));
     succeeded(&ask(&["can-i", "*", "*"]));
     refused(
-        &ask(&["can-i", "create", "deployments"]),
+        &ask(&["can-i", "create", "limitranges"]),
         &["krakectl apply"],
     );
     refused(&ask(&["can-i", "create", "sites"]), &["by joining"]);

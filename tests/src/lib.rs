@@ -10,6 +10,7 @@ pub mod apps;
 pub mod bad_manifests;
 pub mod contract;
 pub mod differential;
+pub mod helm;
 mod kubectl;
 pub mod lab;
 pub mod npm;

@@ -475,7 +475,7 @@ impl Admission for AccessAdmission {
                     .map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
             }
             plural if kind_of_plural(plural).is_some() => {
-                let parts = (&self.federation, &*self.store.quotas);
+                let parts = (&self.federation, &self.inner.defaults, &*self.store.quotas);
                 plain::admit(parts, kind, old, object, dry_run).await
             }
             plural

@@ -1,6 +1,7 @@
 //! Requests to a node that is alone in its federation.
 
 mod dashboard;
+mod plain;
 mod rights;
 
 use std::collections::BTreeMap;

@@ -3,9 +3,9 @@
 use krake_kube_api::{ApiError, Cause, Hold, Kind};
 use krake_model::ids::is_dns_label;
 use krake_model::plain::{APP, app_of};
+use krake_placement::spec::{Defaults, resolve};
 use krake_plain::{bundle, is_composed, is_deleted, lent};
 use krake_workload::data::CLAIM;
-use krake_workload::needs::needs_of;
 use krake_workload::{full_names, shipped, title};
 use serde_json::{Value, json};
 
@@ -66,9 +66,40 @@ fn keep_annotations(old: Option<&Value>, object: &mut Value) {
     }
 }
 
+/// The errors that an object would add to the spec of its Application. The owner would then change
+/// nothing in the whole namespace.
+fn conflicts(
+    federation: &Federation,
+    defaults: &Defaults,
+    old: Option<&Value>,
+    object: &Value,
+) -> Vec<Cause> {
+    let namespace = names(object).0;
+    let mut spec = stored::settings(&federation.catalog, namespace);
+    let mut errors = |object: Option<&Value>| {
+        spec.source.manifests = bundle::of(object, &[]);
+        resolve(&spec, namespace, &federation.definitions(), defaults).2
+    };
+    let (known, all) = (errors(old), errors(Some(object)));
+    let new = all.into_iter().filter(|error| !known.contains(error));
+    new.map(
+        |error| match error.path.strip_prefix("spec.source.manifests[0].") {
+            Some(field) => Cause::new(field, error.message),
+            None => {
+                let (path, why) = (error.path, error.message);
+                Cause::new(
+                    "spec",
+                    format!("does not suit {path} of the Application {APP}: {why}"),
+                )
+            }
+        },
+    )
+    .collect()
+}
+
 /// Checks and completes a plain object. `old` is the object that it replaces.
 pub(crate) async fn admit(
-    (federation, quotas): (&Federation, &Quotas),
+    (federation, defaults, quotas): (&Federation, &Defaults, &Quotas),
     kind: &Kind,
     old: Option<&Value>,
     object: &mut Value,
@@ -82,20 +113,9 @@ pub(crate) async fn admit(
     krake_kube_kinds::admit(kind, old, object)?;
     keep_annotations(old, object);
     let (namespace, name) = names(object);
-    // The owner could not count such an object, and would stop at it for the whole namespace.
-    if let Err(errors) = needs_of(std::slice::from_ref(object)) {
-        let causes = errors.into_iter().map(|(path, message)| {
-            Cause::new(
-                path.trim_start_matches("spec.source.manifests[0]."),
-                message,
-            )
-        });
-        return Err(ApiError::invalid(
-            &kind.group,
-            &kind.kind,
-            name,
-            causes.collect(),
-        ));
+    let causes = conflicts(federation, defaults, old, object);
+    if !causes.is_empty() {
+        return Err(ApiError::invalid(&kind.group, &kind.kind, name, causes));
     }
     if kind.kind == "Ingress" {
         let whole = |one: &Value| json!({"spec": {"source": {"manifests": [one]}}});

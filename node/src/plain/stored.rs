@@ -2,13 +2,15 @@
 
 use krake_consensus::Entry;
 use krake_kube_api::store::set_revision;
-use krake_model::GroupId;
+use krake_model::application::WholeNamespace;
 use krake_model::plain::{KINDS, PlainKind, app_of};
+use krake_model::{ApplicationSpec, GroupId};
 use krake_plain::{is_composed, is_deleted};
 use serde_json::Value;
 
 use crate::catalog::Catalog;
 use crate::kinds::access::{ROLE_BINDINGS, ROLES};
+use crate::kinds::spec_of;
 use crate::records::{self, RecordError};
 
 /// The entries of the objects whose kind is chosen, in the order of kinds and names.
@@ -46,6 +48,17 @@ pub(super) fn application(catalog: &Catalog, namespace: &str) -> Option<Value> {
     let (mut object, entry) = catalog.read(catalog.group_of(&app), &records::app_key(&app))?;
     set_revision(&mut object, entry.modified.number());
     Some(object)
+}
+
+/// The spec of the Application without its manifests, or the one that it would get.
+pub(super) fn settings(catalog: &Catalog, namespace: &str) -> ApplicationSpec {
+    let stored = application(catalog, namespace).map(|mut object| {
+        object["spec"]["source"]["manifests"] = Value::Array(Vec::new());
+        spec_of(&object).0
+    });
+    let mut spec = stored.unwrap_or_default();
+    spec.source.namespace = Some(WholeNamespace {});
+    spec
 }
 
 /// Whether the namespace is being deleted.

@@ -5,4 +5,5 @@ mod embedded;
 mod kube_api;
 mod metrics;
 mod node;
+mod plain;
 mod quotas;

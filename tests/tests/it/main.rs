@@ -17,6 +17,7 @@ mod metrics;
 mod moves;
 mod open_files;
 mod operators;
+mod plain;
 mod recovery;
 mod restart;
 mod savings;

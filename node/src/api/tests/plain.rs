@@ -1,0 +1,182 @@
+//! What the API accepts and refuses of plain objects.
+
+use super::rights::object;
+use super::*;
+use crate::level;
+
+const CORE: &str = "/api/v1/namespaces/own";
+const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/own/rolebindings";
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/own/deployments";
+const OWN_APPS: &str = "/apis/krake.dev/v1/namespaces/own/applications";
+
+fn core(kind: &str, name: &str, field: &str, value: &Value) -> Value {
+    json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, field: value})
+}
+
+fn deployment(name: &str, replicas: u32) -> Value {
+    let labels = json!({"app": name});
+    json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
+        "spec": {"replicas": replicas, "selector": {"matchLabels": labels}, "template": {
+            "metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "web"}]}}}})
+}
+
+impl Node {
+    async fn set_level(&self, level: u32) {
+        let command = Command::new(vec![put(level::KEY, records::write(&level), Expect::Any)]);
+        let host = &self.shared.parts.federation.catalog.host;
+        host.propose(GroupId::META, command, LIMIT).await.unwrap();
+    }
+
+    async fn with_plain_objects() -> Self {
+        let node = Self::with_users().await;
+        node.set_level(level::NEWEST).await;
+        node
+    }
+
+    async fn refuses(&self, method: Method, path: &str, body: &Value, says: &str) {
+        let answer = self.ask(method, path, body).await;
+        assert!(
+            answer.status.is_client_error() && answer.text.contains(says),
+            "{says}: {}",
+            answer.text
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bad_input_is_refused_with_what_to_do() {
+    let node = Node::with_plain_objects().await;
+    let refuses = async |path: &str, body: &Value, says: &str| {
+        node.refuses(Method::POST, path, body, says).await;
+    };
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    refuses(definitions, &json!({}), "--skip-crds").await;
+    let mut typo = deployment("web", 1);
+    typo["spec"]["replica"] = 2.into();
+    refuses(DEPLOYMENTS, &typo, "spec.replica").await;
+
+    let (maps, half) = (
+        format!("{CORE}/configmaps"),
+        json!({"a": "x".repeat(400_000)}),
+    );
+    node.create(&maps, &core("ConfigMap", "one", "data", &half))
+        .await;
+    refuses(
+        &maps,
+        &core("ConfigMap", "two", "data", &half),
+        "another namespace",
+    )
+    .await;
+    let mut release = core("Secret", "release", "stringData", &half);
+    release["type"] = "helm.sh/release.v1".into();
+    node.create(&format!("{CORE}/secrets"), &release).await;
+
+    let quota = core(
+        "ResourceQuota",
+        "small",
+        "spec",
+        &json!({"hard": {"pods": "3"}}),
+    );
+    node.create(&format!("{CORE}/resourcequotas"), &quota).await;
+    node.create(DEPLOYMENTS, &deployment("web", 2)).await;
+    refuses(DEPLOYMENTS, &deployment("more", 2), "exceeded quota").await;
+
+    let account = json!({"kind": "ServiceAccount", "name": "web", "namespace": "own"});
+    let mut binding = rights::binding("web", "n", "view", true);
+    binding["subjects"]
+        .as_array_mut()
+        .unwrap()
+        .push(account.clone());
+    refuses(BINDINGS, &binding, "two bindings").await;
+    binding["subjects"] = json!([account]);
+    assert_eq!(
+        node.ask_as('e', "POST", BINDINGS, &binding).await.status,
+        403
+    );
+    assert_eq!(
+        node.ask_as('a', "POST", BINDINGS, &binding).await.status,
+        201
+    );
+
+    let source = json!({"source": {"namespace": {}, "manifests": [deployment("other", 1)]}});
+    refuses(
+        OWN_APPS,
+        &object("Application", "all", &source),
+        "must be `objects`",
+    )
+    .await;
+    refuses(
+        OWN_APPS,
+        &object("Application", "objects", &source),
+        "leave this list empty",
+    )
+    .await;
+
+    node.set_level(level::FIRST).await;
+    refuses(DEPLOYMENTS, &deployment("early", 1), "upgrade finish").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objects_of_an_application_are_read_and_watched_but_not_written() {
+    let node = Node::with_plain_objects().await;
+    let app = |name: &str| {
+        let spec = json!({"source": {"manifests": [deployment(name, 2)]}});
+        object("Application", &format!("{name}-app"), &spec)
+    };
+    node.create(DEPLOYMENTS, &deployment("plain", 1)).await;
+    let before = node.get(DEPLOYMENTS).await.json()["metadata"]["resourceVersion"].take();
+    node.create(OWN_APPS, &app("lent")).await;
+
+    let one = format!("{DEPLOYMENTS}/lent");
+    assert_eq!(node.get(&one).await.json()["spec"]["replicas"], 2);
+    let page = node.get(&format!("{DEPLOYMENTS}?limit=1")).await.json();
+    assert_eq!(page["items"][0]["metadata"]["name"], "lent");
+    let next = page["metadata"]["continue"].as_str().unwrap();
+    let page = node
+        .get(&format!("{DEPLOYMENTS}?limit=1&continue={next}"))
+        .await;
+    assert_eq!(page.json()["items"][0]["metadata"]["name"], "plain");
+    let from = before.as_str().unwrap();
+    let watch = format!("{DEPLOYMENTS}?watch=true&timeoutSeconds=1&resourceVersion={from}");
+    until("the watch has the object", async || {
+        node.get(&watch).await.text.contains("ADDED").then_some(())
+    })
+    .await;
+
+    let (lent, named) = (deployment("lent", 3), "the Application lent-app");
+    node.refuses(Method::POST, DEPLOYMENTS, &lent, named).await;
+    node.refuses(Method::PUT, &one, &lent, named).await;
+    node.refuses(Method::DELETE, &one, &Value::Null, named)
+        .await;
+    node.refuses(Method::POST, OWN_APPS, &app("plain"), "is a plain object")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_viewer_finds_no_secret_in_the_application_or_its_history() {
+    let node = Node::with_plain_objects().await;
+    let parts = &node.shared.parts;
+    let tasks = crate::tasks::Tasks::default();
+    crate::plain::composer::start(&tasks, &parts.federation.catalog, &parts.store);
+    let secrets = format!("{CORE}/secrets");
+    let secret = core("Secret", "db", "data", &json!({"password": "c3dvcmRmaXNo"}));
+    node.create(&secrets, &secret).await;
+    node.create(DEPLOYMENTS, &deployment("web", 1)).await;
+    for path in [OWN_APPS, "/v1/revisions/own/objects", &secrets] {
+        until(path, async || {
+            let seen = node.ask_as('e', "GET", path, &Value::Null).await;
+            seen.text.contains("c3dvcmRmaXNo").then_some(())
+        })
+        .await;
+        let seen = node.ask_as('v', "GET", path, &Value::Null).await;
+        assert!(!seen.text.contains("c3dvcmRmaXNo"), "{}", seen.text);
+    }
+    let application = format!("{OWN_APPS}/objects");
+    node.refuses(
+        Method::DELETE,
+        &application,
+        &Value::Null,
+        "such as Secret/db",
+    )
+    .await;
+}

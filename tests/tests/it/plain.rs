@@ -1,0 +1,53 @@
+//! Plain objects run at a site without an Application of their user, and show its status.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::time::Duration;
+
+use krake_tests::apps::{app, ctl, node, runs_only_at, says};
+use krake_tests::{Testnet, succeeded, wait_for};
+use serde_json::{Value, json};
+
+const SOON: Duration = Duration::from_secs(120);
+
+fn in_cluster(net: &Testnet, site: &str, plural: &str, name: &str) -> Option<Value> {
+    net.site(site)
+        .cluster_get(&[plural, name, "-n", "krake-default"])
+}
+
+#[test]
+fn plain_objects_are_placed_together_move_and_go_with_their_volume() {
+    let net = Testnet::up(&["--sites", "3"]);
+    let node = node(&net);
+    let settings = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "web"}});
+    succeeded(&node.apply(&settings));
+    says(&net, "objects", "no site is chosen yet");
+
+    succeeded(&node.apply(&app("web", "10m", "carbon")["spec"]["source"]["manifests"][0]));
+    runs_only_at(&net, "objects", "stockholm");
+    wait_for("the Deployment shows its pod", SOON, || {
+        let web = node.get(&["deployments", "web"])?;
+        (web["status"]["readyReplicas"] == 1).then_some(())
+    });
+
+    succeeded(&ctl(&net, "move objects --to paris"));
+    runs_only_at(&net, "objects", "paris");
+    assert!(in_cluster(&net, "paris", "configmaps", "web").is_some());
+
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
+    let volume = || in_cluster(&net, "paris", "persistentvolumeclaims", "data");
+    succeeded(&node.apply(&claim));
+    wait_for("the site has the claim", SOON, volume);
+    node.delete(&["persistentvolumeclaims", "data"]);
+    wait_for("the volume is deleted", SOON, || {
+        volume().is_none().then_some(())
+    });
+
+    node.delete(&["configmaps", "web"]);
+    node.delete(&["deployments", "web"]);
+    wait_for("the site has removed the Deployment", SOON, || {
+        in_cluster(&net, "paris", "deployments", "web")
+            .is_none()
+            .then_some(())
+    });
+}

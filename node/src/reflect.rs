@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use krake_consensus::{Batch, Command, Expect, Operation, ProposeError};
 use krake_model::application::CopyStatus;
+use krake_model::decision::Outcome;
 use krake_model::plain::{self, KINDS};
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
 use krake_owner::status::EventDraft;
@@ -22,7 +23,7 @@ use tracing::debug;
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
 use crate::kinds::event;
-use crate::records::{self, CopyReport, ReportedState};
+use crate::records::{self, CopyReport, PlacementStatus, ReportedState};
 use crate::tasks::Tasks;
 use crate::work_queue::{self, WorkQueue};
 
@@ -57,6 +58,11 @@ struct Application {
 #[serde(default)]
 struct Copies {
     copies: Vec<CopyStatus>,
+}
+
+#[derive(Deserialize)]
+struct Placement {
+    status: PlacementStatus,
 }
 
 struct Reflector {
@@ -275,7 +281,15 @@ impl Reflector {
                 has_newest: report.is_some_and(|report| report.epoch >= copy.epoch),
             }
         });
+        let key = records::object_key("placements", &app.namespace, &app.name);
+        let placement = self.catalog.read::<Placement>(group, &key);
+        let decision = placement.and_then(|(placement, _)| placement.status.decision);
+        let failed = decision.filter(|decision| {
+            decision.outcome == Outcome::Unplaceable
+                && metadata["generation"] == decision.generation
+        });
         let namespace = Namespace {
+            unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
             objects,
             manifests: krake_workload::list(&spec["source"], "manifests"),
             copies: &copies.collect::<Vec<_>>(),

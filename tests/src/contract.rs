@@ -9,6 +9,7 @@ mod deleting;
 mod fitting;
 mod observing;
 mod owning;
+mod plain;
 mod stopping;
 mod support;
 
@@ -92,6 +93,11 @@ const CASES: &[Case] = cases![
         what_never_got_a_volume_has_no_data,
         a_claim_without_a_class_gets_a_volume,
         what_is_paused_or_suspended_is_ready,
+    ],
+    plain: [
+        only_a_changed_plain_object_is_applied,
+        a_refused_plain_object_stops_no_other,
+        a_plain_hook_runs_once_for_each_uid,
     ],
     stopping: [
         an_exclusive_app_stops_without_loss_and_starts_again,

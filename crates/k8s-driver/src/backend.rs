@@ -300,7 +300,8 @@ impl KubernetesBackend {
                 (Err(error), Some(namespaced)) if error.code == Code::Unsupported => namespaced,
                 (Err(error), _) => return Err(error),
             };
-            inner.admit_kind(&object, namespaced)?;
+            let admitted = inner.admit_kind(&object, namespaced);
+            admitted.map_err(|error| plain::blamed(Some(manifest), error))?;
         }
         Ok(())
     }
@@ -553,7 +554,8 @@ impl Backend for KubernetesBackend {
             }
         }
         self.admit_objects(inner, workload).await?;
-        inner.probe(workload).await
+        let probed = inner.probe(workload).await;
+        probed.map_err(|error| plain::blamed(plain::named_in(&error, workload), error))
     }
 
     async fn check_capacity(

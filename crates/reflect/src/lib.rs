@@ -14,6 +14,7 @@ mod status;
 mod tests;
 
 use krake_model::Timestamp;
+use krake_model::decision::Candidate;
 use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
@@ -28,6 +29,8 @@ pub struct Namespace<'a> {
     pub manifests: &'a [Value],
     /// The copies of that Application.
     pub copies: &'a [SiteCopy<'a>],
+    /// The sites, if the owner has found none for these manifests.
+    pub unsuitable: &'a [Candidate],
 }
 
 /// The changes to the objects of a namespace.
@@ -62,7 +65,7 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
         if let Some(seen) = copies::seen(stored, copies) {
             assigned::show(&mut object, &seen, objects);
             status::show(&mut object, &seen, now);
-            if let Some(why) = refusals::show(&mut object, copies, now) {
+            if let Some(why) = refusals::show(&mut object, namespace, now) {
                 changes.refusals.push((object.clone(), why));
             }
         }

@@ -2,12 +2,13 @@
 
 use krake_model::Timestamp;
 use krake_model::application::CopyRole;
-use krake_workload::shipped::REFUSED;
+use krake_model::decision::{Candidate, Filter};
+use krake_workload::shipped::{BLAME, REFUSED, blame};
 use serde_json::{Value, json};
 
-use crate::copies::{SiteCopy, is_current};
+use crate::copies::is_current;
 use crate::status::{condition, put_condition};
-use crate::{annotate, kind, remove};
+use crate::{Namespace, annotate, kind, remove};
 
 /// The condition of a refused object. Helm and Flux stop waiting for an object that has it.
 pub(crate) const STALLED: &str = "Stalled";
@@ -22,7 +23,8 @@ const WITHOUT_CONDITIONS: [&str; 6] = [
 ];
 
 /// Notes or removes the refusal of an object. Returns it if it is new.
-pub(crate) fn show(object: &mut Value, copies: &[SiteCopy<'_>], now: Timestamp) -> Option<String> {
+pub(crate) fn show(object: &mut Value, namespace: Namespace<'_>, now: Timestamp) -> Option<String> {
+    let copies = namespace.copies;
     let reports = |role| {
         let live = copies.iter().filter(move |copy| copy.is_live(role));
         live.filter_map(|copy| Some((copy.site, copy.report(object)?)))
@@ -34,10 +36,31 @@ pub(crate) fn show(object: &mut Value, copies: &[SiteCopy<'_>], now: Timestamp) 
     let why = match refusal {
         // With the note, the new copy would become ready without it, and replace one that has it.
         Some(_) if has_it(CopyRole::Outgoing) => return None,
-        None if !has_it(CopyRole::Active) => return None,
+        None if has_it(CopyRole::Active) => None,
+        None if has_it(CopyRole::Outgoing) => return None,
+        None => Some(by_all(object, namespace.unsuitable)?),
         why => why,
     };
     note(object, why, now)
+}
+
+/// The refusal of an object that keeps the others from being placed. There is none while a site
+/// may still take all of them.
+fn by_all(object: &Value, sites: &[Candidate]) -> Option<String> {
+    let (words, mut found) = (blame(object), None);
+    for site in sites {
+        for rejection in &site.rejections {
+            match (rejection.filter, rejection.message.split_once(&words)) {
+                (Filter::Refused, Some((_, why))) => {
+                    found.get_or_insert_with(|| format!("{} refuses it: {why}", site.target.site));
+                }
+                (Filter::Refused, None) if rejection.message.contains(BLAME) => {}
+                (Filter::Refused | Filter::Capacity | Filter::Stale, _) => return None,
+                _ => {}
+            }
+        }
+    }
+    found
 }
 
 fn note(object: &mut Value, why: Option<String>, now: Timestamp) -> Option<String> {

@@ -202,6 +202,7 @@ fn a_deleted_claim_stays_while_a_live_site_has_it_or_may_get_it() {
             objects: std::slice::from_ref(&claim),
             manifests,
             copies: &[copy],
+            unsuitable: &[],
         };
         !super::reflect(namespace, NOW).removed.is_empty()
     };

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::list;
 use crate::needs::kind_of;
+use crate::{list, title};
 
 /// The annotation of a shipped manifest with the UID of its plain object.
 pub const OBJECT: &str = "krake.dev/object";
@@ -19,6 +19,8 @@ pub const ASSIGNED: &str = "krake.dev/assigned";
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// The finalizer that keeps a deleted plain object until live sites have removed it.
 pub const FINALIZER: &str = "krake.dev/copies";
+/// The end of a [`blame`].
+pub const BLAME: &str = " is refused: ";
 
 /// The UID and the generation of the plain object behind a manifest, or behind an object at a site.
 pub fn origin(manifest: &Value) -> Option<(&str, i64)> {
@@ -36,6 +38,11 @@ pub fn is_shipped(manifest: &Value) -> bool {
 /// Whether the sites of a plain object have refused it.
 pub fn is_refused(manifest: &Value) -> bool {
     manifest["metadata"]["annotations"][REFUSED].is_string()
+}
+
+/// The words with which a site begins when it turns a new copy down because of this plain object.
+pub fn blame(manifest: &Value) -> String {
+    format!("{}{BLAME}", title(manifest))
 }
 
 /// Whether a Job or a Pod has succeeded or failed permanently.

@@ -9,9 +9,9 @@ use futures::stream::{self, StreamExt};
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::plain::APP;
 use krake_workload::data::CLAIM;
-use krake_workload::digest;
 use krake_workload::hooks::Chart;
-use krake_workload::shipped::{is_refused, is_shipped, origin};
+use krake_workload::shipped::{blame, is_refused, is_shipped, origin};
+use krake_workload::{digest, title};
 use serde_json::{Value, json};
 
 use super::apply::Begun;
@@ -32,6 +32,22 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Whether a workload consists of plain objects. It is empty after the last one was deleted.
 pub(super) fn is_plain(workload: &Workload) -> bool {
     workload.app.name == APP && workload.components.iter().all(is_shipped)
+}
+
+/// The manifest that an error of a probe is about.
+pub(super) fn named_in<'a>(error: &BackendError, workload: &'a Workload) -> Option<&'a Value> {
+    let words: Vec<&str> = error.message.split([' ', ':']).collect();
+    let mut manifests = workload.components.iter();
+    manifests.find(|manifest| words.contains(&title(manifest).as_str()))
+}
+
+/// Names the plain object for which a new copy is turned down, so that the others can run without
+/// it if no site admits it.
+pub(super) fn blamed(manifest: Option<&Value>, mut error: BackendError) -> BackendError {
+    if let Some(manifest) = manifest.filter(|manifest| is_shipped(manifest)) {
+        error.message.insert_str(0, &blame(manifest));
+    }
+    error
 }
 
 /// Why a version of a plain object is not applied.

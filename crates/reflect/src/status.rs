@@ -103,9 +103,15 @@ fn summed(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
     }
     let wanted = object["spec"]["replicas"].as_u64().unwrap_or(u64::MAX);
     let is_done = seen.live.len() > 1 && seen.live.iter().all(|one| is_settled(one));
-    if is_done && number(&status, "replicas") > wanted {
-        // Each site runs all replicas. Helm and Flux would wait for the surplus to terminate.
-        status["replicas"] = wanted.into();
+    // If each site runs all replicas, Helm and Flux would wait for the surplus to terminate.
+    let exact: &[&str] = match kind(object) {
+        "StatefulSet" => &["replicas", "readyReplicas"],
+        _ => &["replicas"],
+    };
+    for key in exact {
+        if is_done && number(&status, key) > wanted {
+            status[key] = wanted.into();
+        }
     }
     if shown.is_none() {
         withdraw(&mut status, "Available", now);

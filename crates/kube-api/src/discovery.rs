@@ -1,11 +1,13 @@
 //! Discovery: which groups and kinds exist, and their schemas. Clients ask for this first.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::kinds::{Kind, Registry};
 use crate::review::Review;
+use crate::types::{self, schemas::Style};
 
 /// Answers `GET /api`: the versions of the core group.
 pub fn core_versions(registry: &Registry) -> Value {
@@ -89,13 +91,29 @@ pub fn resources(registry: &Registry, group: &str, version: &str) -> Option<Valu
             "shortNames": kind.short_names,
             "categories": kind.categories,
         }));
+        let part_verbs = if kind.read_only {
+            vec!["get"]
+        } else {
+            vec!["get", "patch", "update"]
+        };
+        if kind.scales() {
+            list.push(json!({
+                "name": format!("{}/scale", kind.plural),
+                "singularName": "",
+                "namespaced": kind.namespaced,
+                "group": "autoscaling",
+                "version": "v1",
+                "kind": "Scale",
+                "verbs": part_verbs,
+            }));
+        }
         if kind.status {
             list.push(json!({
                 "name": format!("{}/status", kind.plural),
                 "singularName": "",
                 "namespaced": kind.namespaced,
                 "kind": kind.kind,
-                "verbs": if kind.read_only { vec!["get"] } else { vec!["get", "patch", "update"] },
+                "verbs": part_verbs,
             }));
         }
     }
@@ -117,11 +135,18 @@ fn path_of(kind: &Kind) -> String {
 
 /// Answers `GET /openapi/v3`: a list of all documents.
 pub fn openapi_index(registry: &Registry) -> Value {
-    let mut paths = BTreeMap::new();
+    // Clients ask for this often, so the hashes come from the sources of the documents.
+    static TYPES: LazyLock<blake3::Hash> = LazyLock::new(|| blake3::hash(types::TABLE.as_bytes()));
+    let mut hashes = BTreeMap::new();
     for kind in registry.all() {
-        let path = path_of(&kind);
-        let document = openapi_document(registry, &kind.group, &kind.version);
-        let hash = blake3::hash(document.to_string().as_bytes()).to_hex();
+        let hasher = hashes.entry(path_of(&kind));
+        let hasher = hasher.or_insert_with(|| blake3::Hasher::new_keyed(TYPES.as_bytes()));
+        let source = json!([kind.kind, kind.plural, kind.namespaced, kind.schema]);
+        hasher.update(source.to_string().as_bytes());
+    }
+    let mut paths = BTreeMap::new();
+    for (path, hasher) in hashes {
+        let hash = hasher.finalize().to_hex();
         paths.insert(
             path.trim_start_matches('/').to_owned(),
             json!({"serverRelativeURL": format!("/openapi/v3{path}?hash={}", &hash[..32])}),
@@ -133,29 +158,20 @@ pub fn openapi_index(registry: &Registry) -> Value {
 /// Answers `GET /openapi/v3/apis/{group}/{version}`. The document has all schemas, and as much of
 /// the paths as `kubectl explain` and kubectl's test for server-side validation need.
 pub fn openapi_document(registry: &Registry, group: &str, version: &str) -> Value {
-    let mut schemas = BTreeMap::new();
+    let mut schemas = Map::new();
     let mut paths = BTreeMap::new();
     for kind in registry.all() {
         if kind.group != group || kind.version != version {
             continue;
         }
         let gvk = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
-        let name = schema_name(&kind);
-        let mut schema = kind.schema.clone().unwrap_or_else(
-            || json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
-        );
-        if schema.get("properties").is_some() {
-            for (field, text) in [
-                ("apiVersion", "The version of the schema of this object."),
-                ("kind", "What this object is."),
-            ] {
-                schema["properties"][field] = json!({"type": "string", "description": text});
-            }
-            schema["properties"]["metadata"] =
-                json!({"type": "object", "description": "Standard object metadata."});
-        }
-        schema["x-kubernetes-group-version-kind"] = json!([gvk]);
-        schemas.insert(name.clone(), schema);
+        let name = if let Some(found) = kind.schema.as_ref().and_then(types::of_schema) {
+            types::schemas::publish(found, Style::V3, &mut schemas);
+            types::schemas::published_name(found.name)
+        } else {
+            schemas.insert(schema_name(&kind), own_schema(&kind, &gvk));
+            schema_name(&kind)
+        };
         let content = json!({"application/json": {"schema": {"$ref": format!("#/components/schemas/{name}")}}});
         let operation = |action: &str| {
             json!({
@@ -195,7 +211,25 @@ pub fn openapi_document(registry: &Registry, group: &str, version: &str) -> Valu
     })
 }
 
-fn schema_name(kind: &Kind) -> String {
+/// The published schema of a kind that is not built in.
+fn own_schema(kind: &Kind, gvk: &Value) -> Value {
+    let any = || json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let mut schema = kind.schema.clone().unwrap_or_else(any);
+    if schema.get("properties").is_some() {
+        for (field, text) in [
+            ("apiVersion", "The version of the schema of this object."),
+            ("kind", "What this object is."),
+        ] {
+            schema["properties"][field] = json!({"type": "string", "description": text});
+        }
+        schema["properties"]["metadata"] =
+            json!({"type": "object", "description": "Standard object metadata."});
+    }
+    schema["x-kubernetes-group-version-kind"] = json!([gvk]);
+    schema
+}
+
+pub(crate) fn schema_name(kind: &Kind) -> String {
     let mut parts: Vec<&str> = kind.group.split('.').filter(|p| !p.is_empty()).collect();
     parts.reverse();
     parts.push(&kind.version);

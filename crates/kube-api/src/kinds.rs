@@ -135,6 +135,15 @@ impl Kind {
         !crate::strategic::is_supported(self.schema.as_ref())
     }
 
+    /// Whether the kind has the subresource `scale`: it is built in, and has `spec.replicas`.
+    pub fn scales(&self) -> bool {
+        let schema = self.schema.as_ref();
+        schema
+            .filter(|schema| crate::types::of_schema(schema).is_some())
+            .and_then(|schema| crate::schema::property(schema, "spec"))
+            .is_some_and(|spec| crate::schema::property(spec, "replicas").is_some())
+    }
+
     /// Why clients cannot write objects of a kind that is `read_only`.
     pub(crate) fn only_read(&self) -> String {
         format!(

@@ -7,6 +7,7 @@
 //! - A [`Store`] keeps the objects. [`MemoryStore`] is one for tests and for the embedded
 //!   Kubernetes.
 //! - An [`Admission`] checks and completes what clients write.
+//! - [`types`] has the schemas of Kubernetes' built-in kinds.
 //! - [`serve`] accepts connections, with and without TLS.
 
 mod discovery;
@@ -25,10 +26,12 @@ pub mod service;
 pub mod store;
 mod strategic;
 pub mod table;
+pub mod types;
 mod write;
 
 pub use crate::error::{ApiError, Cause};
 pub use crate::kinds::{Column, Compute, Kind, Registry};
+pub use crate::metadata::{is_domain_label, is_key, is_word};
 pub use crate::review::Rights;
 pub use crate::service::{Admission, AdmitAll, FieldValidation, Hold, Service, Waiting};
 pub use crate::store::{

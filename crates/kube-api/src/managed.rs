@@ -41,7 +41,7 @@ struct Entry {
 pub struct Writer {
     /// The name of the field manager.
     pub manager: String,
-    /// The subresource: `status`, or empty.
+    /// The subresource: `status`, `scale`, or empty.
     pub subresource: String,
     /// The part of the object that such a write does not change.
     pub leaves_alone: Option<&'static str>,

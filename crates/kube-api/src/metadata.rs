@@ -349,7 +349,7 @@ fn is_alphanumeric(byte: u8) -> bool {
 }
 
 /// Whether the text is a label of a domain name, such as `web-1`.
-fn is_domain_label(text: &str) -> bool {
+pub fn is_domain_label(text: &str) -> bool {
     let good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bytes = text.as_bytes();
     bytes.iter().all(|byte| good(*byte) || *byte == b'-')
@@ -368,7 +368,7 @@ pub(crate) fn is_path_segment(text: &str) -> bool {
 }
 
 /// Whether the text is valid as a label's value, or as a key without its domain.
-pub(crate) fn is_word(text: &str) -> bool {
+pub fn is_word(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.len() <= WORD_BYTES_MAX
         && bytes
@@ -379,7 +379,7 @@ pub(crate) fn is_word(text: &str) -> bool {
 }
 
 /// Whether the text is a valid key, such as `app` or `example.org/app`.
-pub(crate) fn is_key(text: &str) -> bool {
+pub fn is_key(text: &str) -> bool {
     match text.split_once('/') {
         Some((domain, word)) => is_subdomain(domain) && is_word(word),
         None => is_word(text),

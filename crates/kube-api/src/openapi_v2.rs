@@ -1,15 +1,17 @@
-//! `GET /openapi/v2`: an OpenAPI document of version 2 without definitions.
+//! `GET /openapi/v2`: an OpenAPI document of version 2 with the built-in types.
 //!
-//! kubectl needs this document to validate a `v1` List, and fails without it. It checks the List
-//! itself, and leaves objects without a definition to the server (`k8s.io/kubectl/pkg/validation`).
-//! The server checks more rules and suggests the field that was probably meant. All schemas are in
-//! version 3, under `/openapi/v3`.
+//! kubectl validates a `v1` List with it, and Argo CD finds there how lists merge. The definition of
+//! any other kind allows everything, and so leaves its objects to the server, which checks more
+//! rules and suggests the field that was probably meant. Version 3 has the schemas of all kinds.
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Response, header};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
+use crate::discovery::schema_name;
+use crate::kinds::Registry;
 use crate::service::respond;
+use crate::types::{self, schemas::Style};
 
 const PROTOBUF: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 const TITLE: &str = "Krake";
@@ -17,49 +19,100 @@ const TITLE: &str = "Krake";
 const VERSION: &str = "v1";
 
 /// Answers in the format that the client accepts. kubectl only accepts protobuf.
-pub(crate) fn answer(headers: &HeaderMap) -> Response<Body> {
+pub(crate) fn answer(registry: &Registry, headers: &HeaderMap) -> Response<Body> {
     let accept = headers
         .get(header::ACCEPT)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
+    let definitions = definitions(registry);
     if !accept.contains("proto-openapi.spec.v2") {
-        return respond(
-            200,
-            &json!({"swagger": "2.0", "info": {"title": TITLE, "version": VERSION}, "paths": {}, "definitions": {}}),
-        );
+        let info = json!({"title": TITLE, "version": VERSION});
+        let mut document = json!({"swagger": "2.0", "info": info, "paths": {}});
+        document["definitions"] = definitions.into();
+        return respond(200, &document);
     }
-    let mut response = Response::new(Body::from(document()));
+    let mut response = Response::new(Body::from(document(&definitions)));
     response
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
     response
 }
 
+fn definitions(registry: &Registry) -> Map<String, Value> {
+    let mut definitions = Map::new();
+    for kind in registry.all() {
+        if let Some(found) = types::of_kind(&kind.api_version(), &kind.kind) {
+            types::schemas::publish(found, Style::V2, &mut definitions);
+        } else {
+            let gvk = json!([{"group": kind.group, "version": kind.version, "kind": kind.kind}]);
+            let any = json!({"x-kubernetes-group-version-kind": gvk});
+            definitions.insert(schema_name(&kind), any);
+        }
+    }
+    definitions
+}
+
 /// Encodes the message `openapi.v2.Document` (github.com/google/gnostic-models,
 /// `openapiv2/OpenAPIv2.proto`) with fields 1 `swagger`, 2 `info` (1 `title`, 2 `version`), 8
 /// `paths` and 9 `definitions`.
-fn document() -> Vec<u8> {
+fn document(definitions: &Map<String, Value>) -> Vec<u8> {
     let info = [text(1, TITLE), text(2, VERSION)].concat();
     [
         text(1, "2.0"),
         field(2, &info),
         field(8, &[]),
-        field(9, &[]),
+        field(9, &named_schemas(definitions)),
     ]
     .concat()
 }
 
-fn text(number: u8, text: &str) -> Vec<u8> {
+/// Encodes `Definitions` or `Properties`: a list of names with schemas.
+fn named_schemas(schemas: &Map<String, Value>) -> Vec<u8> {
+    let entries = schemas.iter();
+    let entries = entries.map(|(name, value)| field(1, &named(name, &schema(value))));
+    entries.collect::<Vec<_>>().concat()
+}
+
+fn named(name: &str, content: &[u8]) -> Vec<u8> {
+    [text(1, name), field(2, content)].concat()
+}
+
+/// Encodes a `Schema`. It has only the keywords that [`types::schemas`] uses.
+fn schema(schema_json: &Value) -> Vec<u8> {
+    // An `Any` holds YAML, and JSON is valid YAML.
+    let any = |value: &Value| text(2, &value.to_string());
+    let mut bytes = Vec::new();
+    for (keyword, value) in schema_json.as_object().into_iter().flatten() {
+        bytes.extend(match (keyword.as_str(), value) {
+            ("$ref", Value::String(name)) => text(1, name),
+            ("format", Value::String(name)) => text(2, name),
+            ("default", _) => field(5, &any(value)),
+            ("additionalProperties", _) => field(21, &field(1, &schema(value))),
+            ("type", Value::String(name)) => field(22, &text(1, name)),
+            ("items", _) => field(23, &field(1, &schema(value))),
+            ("properties", Value::Object(schemas)) => field(25, &named_schemas(schemas)),
+            (extension, _) => field(31, &named(extension, &any(value))),
+        });
+    }
+    bytes
+}
+
+fn text(number: usize, text: &str) -> Vec<u8> {
     field(number, text.as_bytes())
 }
 
-/// Encodes a field with a length. Number and length are small and take one byte each.
-fn field(number: u8, content: &[u8]) -> Vec<u8> {
+/// Encodes a field with a length.
+fn field(number: usize, content: &[u8]) -> Vec<u8> {
     /// The wire type of fields that contain their length.
-    const WITH_LENGTH: u8 = 2;
-    let length = u8::try_from(content.len()).ok().filter(|n| *n < 0x80);
-    let length = length.expect("the document's texts are shorter than 128 bytes");
-    let mut bytes = vec![number << 3 | WITH_LENGTH, length];
+    const WITH_LENGTH: usize = 2;
+    let mut bytes = Vec::with_capacity(content.len() + 6);
+    for mut varint in [number << 3 | WITH_LENGTH, content.len()] {
+        while varint >= 0x80 {
+            bytes.push(varint as u8 | 0x80);
+            varint >>= 7;
+        }
+        bytes.push(varint as u8);
+    }
     bytes.extend_from_slice(content);
     bytes
 }
@@ -72,6 +125,7 @@ mod tests {
     fn the_document_is_the_message_that_kubectl_reads() {
         // The output of `protoc --encode=openapi.v2.Document`.
         let wanted = b"\x0a\x032.0\x12\x0b\x0a\x05Krake\x12\x02v1\x42\x00\x4a\x00";
-        assert_eq!(document(), wanted);
+        assert_eq!(document(&Map::new()), wanted);
+        assert_eq!(field(25, &[0; 300])[..4], [0xca, 0x01, 0xac, 0x02]);
     }
 }

@@ -1,178 +1,22 @@
-//! Reads the objects that Go programs send in Kubernetes' protobuf format, such as `kubectl create
-//! namespace` and `kubectl auth`. Answers are always JSON, which these programs accept too.
+//! Reads the objects that Go programs send in Kubernetes' protobuf format. Answers are always JSON,
+//! which these programs accept too.
 //!
 //! A body is the magic bytes, and a `runtime.Unknown` with the type and the encoded object. The
-//! field numbers are those of Kubernetes' `generated.proto` files, which never change. Fields that
-//! only a server sets are left out.
+//! field numbers are in [`crate::types`].
 
-use serde_json::{Map, Value};
+use base64::Engine as _;
+use serde_json::{Map, Value, json};
 
 use crate::error::ApiError;
+use crate::types::{self, Field, Item, STRUCTS_MAX, Shape, Type};
 
 /// The media type of these bodies.
 pub(crate) const MEDIA: &str = "application/vnd.kubernetes.protobuf";
 /// The first bytes of each body.
 const MAGIC: &[u8] = b"k8s\0";
 
-/// A field of a message, by its number.
-type Field = (u32, &'static str, Form);
-
-/// The JSON form of a field.
-#[derive(Clone, Copy)]
-enum Form {
-    Text,
-    Integer,
-    Flag,
-    /// A list of texts.
-    Texts,
-    /// A map from texts to texts.
-    Labels,
-    /// A map from texts to quantities.
-    Amounts,
-    Message(&'static [Field]),
-    /// A list of messages.
-    Messages(&'static [Field]),
-}
-
-const TYPE: &[Field] = &[(1, "apiVersion", Form::Text), (2, "kind", Form::Text)];
-
-const OWNER: &[Field] = &[
-    (1, "kind", Form::Text),
-    (3, "name", Form::Text),
-    (4, "uid", Form::Text),
-    (5, "apiVersion", Form::Text),
-    (6, "controller", Form::Flag),
-    (7, "blockOwnerDeletion", Form::Flag),
-];
-
-const METADATA: Field = (
-    1,
-    "metadata",
-    Form::Message(&[
-        (1, "name", Form::Text),
-        (2, "generateName", Form::Text),
-        (3, "namespace", Form::Text),
-        (5, "uid", Form::Text),
-        (6, "resourceVersion", Form::Text),
-        (11, "labels", Form::Labels),
-        (12, "annotations", Form::Labels),
-        (13, "ownerReferences", Form::Messages(OWNER)),
-        (14, "finalizers", Form::Texts),
-    ]),
-);
-
-const NAMESPACE: &[Field] = &[
-    METADATA,
-    (2, "spec", Form::Message(&[(1, "finalizers", Form::Texts)])),
-];
-
-const RESOURCE: &[Field] = &[
-    (1, "namespace", Form::Text),
-    (2, "verb", Form::Text),
-    (3, "group", Form::Text),
-    (4, "version", Form::Text),
-    (5, "resource", Form::Text),
-    (6, "subresource", Form::Text),
-    (7, "name", Form::Text),
-];
-
-const ACCESS: &[Field] = &[
-    METADATA,
-    (
-        2,
-        "spec",
-        Form::Message(&[
-            (1, "resourceAttributes", Form::Message(RESOURCE)),
-            (
-                2,
-                "nonResourceAttributes",
-                Form::Message(&[(1, "path", Form::Text), (2, "verb", Form::Text)]),
-            ),
-        ]),
-    ),
-];
-
-const RULES: &[Field] = &[
-    METADATA,
-    (2, "spec", Form::Message(&[(1, "namespace", Form::Text)])),
-];
-
-const ROLE: &[Field] = &[
-    METADATA,
-    (
-        2,
-        "rules",
-        Form::Messages(&[
-            (1, "verbs", Form::Texts),
-            (2, "apiGroups", Form::Texts),
-            (3, "resources", Form::Texts),
-            (4, "resourceNames", Form::Texts),
-            (5, "nonResourceURLs", Form::Texts),
-        ]),
-    ),
-    (3, "aggregationRule", Form::Message(&[])),
-];
-
-const BINDING: &[Field] = &[
-    METADATA,
-    (
-        2,
-        "subjects",
-        Form::Messages(&[
-            (1, "kind", Form::Text),
-            (2, "apiGroup", Form::Text),
-            (3, "name", Form::Text),
-            (4, "namespace", Form::Text),
-        ]),
-    ),
-    (
-        3,
-        "roleRef",
-        Form::Message(&[
-            (1, "apiGroup", Form::Text),
-            (2, "kind", Form::Text),
-            (3, "name", Form::Text),
-        ]),
-    ),
-];
-
-const QUOTA: &[Field] = &[
-    METADATA,
-    (
-        2,
-        "spec",
-        Form::Message(&[(1, "hard", Form::Amounts), (2, "scopes", Form::Texts)]),
-    ),
-];
-
-const DELETE: &[Field] = &[
-    (1, "gracePeriodSeconds", Form::Integer),
-    (
-        2,
-        "preconditions",
-        Form::Message(&[(1, "uid", Form::Text), (2, "resourceVersion", Form::Text)]),
-    ),
-    (3, "orphanDependents", Form::Flag),
-    (4, "propagationPolicy", Form::Text),
-    (5, "dryRun", Form::Texts),
-];
-
-/// The fields of a kind that can be read.
-fn fields_of(kind: &str) -> Option<&'static [Field]> {
-    match kind {
-        "Namespace" => Some(NAMESPACE),
-        "SelfSubjectAccessReview" => Some(ACCESS),
-        "SelfSubjectRulesReview" => Some(RULES),
-        "SelfSubjectReview" => Some(&[METADATA]),
-        "Role" | "ClusterRole" => Some(ROLE),
-        "RoleBinding" | "ClusterRoleBinding" => Some(BINDING),
-        "ResourceQuota" => Some(QUOTA),
-        "DeleteOptions" => Some(DELETE),
-        _ => None,
-    }
-}
-
 /// A value as it is encoded.
+#[derive(Clone, Copy)]
 enum Encoded<'a> {
     Number(u64),
     Bytes(&'a [u8]),
@@ -215,106 +59,205 @@ fn next<'a>(bytes: &mut &'a [u8]) -> Option<(u32, Encoded<'a>)> {
     Some((u32::try_from(key >> 3).ok()?, value))
 }
 
-fn text(bytes: &[u8]) -> Option<Value> {
-    std::str::from_utf8(bytes).ok().map(Value::from)
-}
-
-/// Adds an item to the list or map in a field. The first item creates it.
-fn slot<'a>(object: &'a mut Map<String, Value>, name: &str, empty: Value) -> &'a mut Value {
-    object.entry(name).or_insert(empty)
-}
-
-/// Reads a message. Unknown fields are skipped, as is usual in protobuf. `None`: it is damaged.
-fn message(mut bytes: &[u8], fields: &[Field]) -> Option<Value> {
-    let mut object = Map::new();
+/// The last value of each of the fields 1 to `N` in a message.
+fn first_fields<const N: usize>(mut bytes: &[u8]) -> Option<[Option<Encoded<'_>>; N]> {
+    let mut found = [None; N];
     while !bytes.is_empty() {
         let (number, value) = next(&mut bytes)?;
-        let Some((_, name, form)) = fields.iter().find(|field| field.0 == number) else {
-            continue;
-        };
-        match (form, value) {
-            // Go sends empty texts, which JSON omits.
-            (Form::Text, Encoded::Bytes([])) => {}
-            (Form::Text, Encoded::Bytes(bytes)) => {
-                object.insert((*name).to_owned(), text(bytes)?);
-            }
-            (Form::Integer, Encoded::Number(number)) => {
-                object.insert((*name).to_owned(), number.cast_signed().into());
-            }
-            (Form::Flag, Encoded::Number(number)) => {
-                object.insert((*name).to_owned(), (number != 0).into());
-            }
-            (Form::Message(fields), Encoded::Bytes(bytes)) => {
-                object.insert((*name).to_owned(), message(bytes, fields)?);
-            }
-            (Form::Texts | Form::Messages(_), Encoded::Bytes(bytes)) => {
-                let item = match form {
-                    Form::Messages(fields) => message(bytes, fields)?,
-                    _ => text(bytes)?,
-                };
-                let list = slot(&mut object, name, Value::Array(Vec::new()));
-                list.as_array_mut()?.push(item);
-            }
-            (Form::Labels, Encoded::Bytes(bytes)) => {
-                const PAIR: &[Field] = &[(1, "key", Form::Text), (2, "value", Form::Text)];
-                let pair = message(bytes, PAIR)?;
-                let part = |name: &str| pair[name].as_str().unwrap_or_default().to_owned();
-                let map = slot(&mut object, name, Value::Object(Map::new()));
-                map.as_object_mut()?
-                    .insert(part("key"), part("value").into());
-            }
-            (Form::Amounts, Encoded::Bytes(bytes)) => {
-                const AMOUNT: Form = Form::Message(&[(1, "string", Form::Text)]);
-                let pair = message(bytes, &[(1, "key", Form::Text), (2, "value", AMOUNT)])?;
-                let map = slot(&mut object, name, Value::Object(Map::new()));
-                let key = pair["key"].as_str()?.to_owned();
-                map.as_object_mut()?
-                    .insert(key, pair["value"]["string"].clone());
-            }
-            _ => return None,
+        if let Some(slot) = found.get_mut(usize::try_from(number).ok()?.checked_sub(1)?) {
+            *slot = Some(value);
         }
     }
-    Some(Value::Object(object))
+    Some(found)
+}
+
+/// The text in a field, which is empty if the field is missing. `None`: it has another type.
+fn text(value: Option<Encoded<'_>>) -> Option<&str> {
+    match value {
+        None => Some(""),
+        Some(Encoded::Bytes(bytes)) => std::str::from_utf8(bytes).ok(),
+        Some(_) => None,
+    }
+}
+
+/// Like [`text`], for a number.
+const fn integer(value: Option<Encoded<'_>>) -> Option<i64> {
+    match value {
+        None => Some(0),
+        Some(Encoded::Number(number)) => Some(number.cast_signed()),
+        Some(_) => None,
+    }
+}
+
+/// Reads a value that is not a struct. `None`: it is damaged.
+fn scalar(item: Item, value: Encoded<'_>) -> Option<Value> {
+    Some(match (item, value) {
+        (Item::String, _) => text(Some(value))?.into(),
+        (Item::Bool, _) => (integer(Some(value))? != 0).into(),
+        (Item::Int32 | Item::Int64, _) => integer(Some(value))?.into(),
+        (Item::Bytes, Encoded::Bytes(bytes)) => {
+            let engine = base64::engine::general_purpose::STANDARD;
+            engine.encode(bytes).into()
+        }
+        (Item::Time | Item::MicroTime | Item::Json, Encoded::Bytes([])) => Value::Null,
+        (Item::Time | Item::MicroTime, Encoded::Bytes(bytes)) => {
+            let [seconds, nanos] = first_fields(bytes)?;
+            let nanos = i32::try_from(integer(nanos)?).ok()?;
+            let time = jiff::Timestamp::new(integer(seconds)?, nanos).ok()?;
+            let digits = if item == Item::Time { 0 } else { 6 };
+            format!("{time:.digits$}").into()
+        }
+        (Item::Quantity, Encoded::Bytes(bytes)) => text(first_fields::<1>(bytes)?[0])?.into(),
+        (Item::IntOrString, Encoded::Bytes(bytes)) => {
+            let [is_text, number, word] = first_fields(bytes)?;
+            match integer(is_text)? {
+                0 => integer(number)?.into(),
+                _ => text(word)?.into(),
+            }
+        }
+        (Item::Json, Encoded::Bytes(bytes)) => {
+            crate::json::parse(text(first_fields::<1>(bytes)?[0])?).ok()?
+        }
+        _ => return None,
+    })
+}
+
+fn damaged() -> ApiError {
+    ApiError::bad_request("the body is not an object in Kubernetes' protobuf format")
+}
+
+struct Reader {
+    /// How many structs the object had so far.
+    structs: usize,
+}
+
+impl Reader {
+    fn message(
+        &mut self,
+        found: &Type,
+        mut bytes: &[u8],
+        object: &mut Map<String, Value>,
+    ) -> Result<(), ApiError> {
+        self.structs += 1;
+        if self.structs > STRUCTS_MAX {
+            let message = format!("the object has more than {STRUCTS_MAX} parts; split it");
+            return Err(ApiError::bad_request(message));
+        }
+        while !bytes.is_empty() {
+            let (number, value) = next(&mut bytes).ok_or_else(damaged)?;
+            let field = found.fields.iter().find(|field| field.number == number);
+            match (field, value) {
+                (Some(field), _) => self.field(field, value, object)?,
+                // Go sends most fields even if they are not set, also those of other versions.
+                (None, Encoded::Number(0) | Encoded::Bytes([])) => {}
+                (None, _) => {
+                    return Err(ApiError::bad_request(format!(
+                        "strict decoding error: unknown field number {number} of {}; remove the \
+                         field that a newer Kubernetes has added, or send JSON to see its name",
+                        found.name
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn field(
+        &mut self,
+        field: &Field,
+        value: Encoded<'_>,
+        object: &mut Map<String, Value>,
+    ) -> Result<(), ApiError> {
+        if let (Some(inner), Encoded::Bytes(bytes)) = (field.inline(), value) {
+            return self.message(inner, bytes, object);
+        }
+        match (field.shape, value) {
+            (Shape::Plain | Shape::Pointer, _) => {
+                let value = self.item(field.item, value)?;
+                let is_unset = field.shape == Shape::Plain && field.item.is_omitted(&value);
+                if !is_unset && !value.is_null() {
+                    object.insert(field.name.to_owned(), value);
+                }
+            }
+            (Shape::List, _) => {
+                let item = self.item(field.item, value)?;
+                let list = object.entry(field.name).or_insert_with(|| json!([]));
+                list.as_array_mut().ok_or_else(damaged)?.push(item);
+            }
+            (Shape::Map, Encoded::Bytes(bytes)) => {
+                let [key, value] = first_fields(bytes).ok_or_else(damaged)?;
+                let key = text(key).ok_or_else(damaged)?;
+                let map = object.entry(field.name).or_insert_with(|| json!({}));
+                map[key] = match value {
+                    Some(value) => self.item(field.item, value)?,
+                    None => types::zero(field.item),
+                };
+            }
+            (Shape::Map, _) => return Err(damaged()),
+        }
+        Ok(())
+    }
+
+    fn item(&mut self, item: Item, value: Encoded<'_>) -> Result<Value, ApiError> {
+        let (Item::Struct(name), Encoded::Bytes(bytes)) = (item, value) else {
+            return scalar(item, value).ok_or_else(damaged);
+        };
+        let mut object = Map::new();
+        self.message(types::named(name), bytes, &mut object)?;
+        Ok(Value::Object(object))
+    }
+}
+
+/// The `apiVersion`, the `kind` and the encoded object in a body.
+fn envelope(bytes: &[u8]) -> Option<(&str, &str, &[u8])> {
+    match first_fields(bytes.strip_prefix(MAGIC)?)? {
+        [Some(Encoded::Bytes(about)), Some(Encoded::Bytes(raw))] => {
+            let [api_version, kind] = first_fields(about)?;
+            Some((text(api_version)?, text(kind)?, raw))
+        }
+        _ => None,
+    }
 }
 
 /// Reads a body. An empty one becomes null.
 ///
 /// # Errors
-/// 415 when it has a kind that is only read as JSON, 400 when it is damaged.
+/// 415 when it has a kind that is only read as JSON, 400 when it is damaged or sets an unknown
+/// field.
 pub(crate) fn read(bytes: &[u8]) -> Result<Value, ApiError> {
-    const DAMAGED: &str = "the body is not an object in Kubernetes' protobuf format";
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
-    let damaged = || ApiError::bad_request(DAMAGED);
-    let mut rest = bytes.strip_prefix(MAGIC).ok_or_else(damaged)?;
-    let (mut about, mut raw) = (Value::Null, None);
-    while !rest.is_empty() {
-        match next(&mut rest).ok_or_else(damaged)? {
-            (1, Encoded::Bytes(bytes)) => about = message(bytes, TYPE).ok_or_else(damaged)?,
-            (2, Encoded::Bytes(bytes)) => raw = Some(bytes),
-            _ => {}
-        }
-    }
-    let kind = about["kind"].as_str().unwrap_or_default();
-    let fields = fields_of(kind).ok_or_else(|| {
+    let (api_version, kind, raw) = envelope(bytes).ok_or_else(damaged)?;
+    let found = match kind {
+        // A client sends these in the version of the object that it deletes.
+        "DeleteOptions" => types::of_kind("meta.k8s.io/v1", kind),
+        _ => types::of_kind(api_version, kind),
+    };
+    let found = found.ok_or_else(|| {
         ApiError::unsupported_media_type(format!(
-            "`{MEDIA}` is not supported for `{}`: send JSON or YAML",
-            kind.escape_debug()
+            "`{MEDIA}` is not supported for `{}` of `{}`: send JSON or YAML",
+            kind.escape_debug(),
+            api_version.escape_debug()
         ))
     })?;
-    let object = raw.and_then(|raw| message(raw, fields));
-    let mut object = object.ok_or_else(damaged)?;
-    for name in ["apiVersion", "kind"] {
-        object[name] = about[name].clone();
-    }
-    Ok(object)
+    let mut object = Map::new();
+    Reader { structs: 0 }.message(found, raw, &mut object)?;
+    // Go always sends a status, also for a kind whose schema here has none.
+    object.retain(|name, value| name != "status" || !is_hollow(value));
+    object.insert("apiVersion".to_owned(), api_version.into());
+    object.insert("kind".to_owned(), kind.into());
+    Ok(Value::Object(object))
+}
+
+/// Whether a value consists of empty maps only.
+fn is_hollow(value: &Value) -> bool {
+    let map = value.as_object();
+    map.is_some_and(|map| map.values().all(is_hollow))
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     /// A field of text or of a message.
@@ -332,7 +275,6 @@ mod tests {
     #[test]
     fn objects_are_read_as_if_they_were_sent_in_json() {
         let label = [field(1, b"team"), field(2, b"a")].concat();
-        // The last field is a number that the server sets itself.
         let metadata = [
             field(1, b"shop"),
             field(2, b""),
@@ -343,7 +285,7 @@ mod tests {
         ];
         let namespace = body("v1", "Namespace", &field(1, &metadata.concat()));
         let expected = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {
-            "name": "shop", "labels": {"team": "a"}, "finalizers": ["one", "two"]}});
+            "name": "shop", "generation": 128, "labels": {"team": "a"}, "finalizers": ["one", "two"]}});
         assert_eq!(read(&namespace).unwrap(), expected);
 
         let options = body("v1", "DeleteOptions", &[1 << 3, 0, 3 << 3, 0]);
@@ -351,6 +293,27 @@ mod tests {
         assert_eq!(read_options["gracePeriodSeconds"], 0);
         assert_eq!(read_options["orphanDependents"], false);
         assert_eq!(read(b"").unwrap(), Value::Null);
+    }
+
+    #[test]
+    fn zero_is_a_value_only_behind_a_pointer() {
+        // `replicas` is a pointer, and `minReadySeconds` is not.
+        let surge = field(2, &[vec![1 << 3, 1], field(3, b"25%")].concat());
+        let spec = [vec![1 << 3, 0, 5 << 3, 0], field(4, &field(2, &surge))].concat();
+        let deployment = read(&body("apps/v1", "Deployment", &field(2, &spec))).unwrap();
+        let wanted = json!({"replicas": 0, "strategy": {"rollingUpdate": {"maxSurge": "25%"}}});
+        assert_eq!(deployment["spec"], wanted);
+    }
+
+    #[test]
+    fn an_unknown_field_is_refused_if_it_is_set() {
+        let with = |content: &[u8]| read(&body("v1", "Namespace", &field(2, &field(9, content))));
+        assert!(with(b"").is_ok());
+        let error = with(b"x").unwrap_err().message;
+        assert!(
+            error.contains("number 9 of core.v1.NamespaceSpec"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -365,6 +328,6 @@ mod tests {
             let error = read(&body("v1", "Namespace", object)).unwrap_err();
             assert_eq!(error.code, 400, "{object:?}");
         }
-        assert_eq!(read(&body("v1", "Pod", b"")).unwrap_err().code, 415);
+        assert_eq!(read(&body("v1", "Gear", b"")).unwrap_err().code, 415);
     }
 }

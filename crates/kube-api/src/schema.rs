@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 
 use crate::error::{ApiError, Cause};
 use crate::metadata::{self, Empty};
+use crate::types::schemas::resolve;
 
 /// The reason of a cause when a value has a wrong type.
 pub(crate) const WRONG_TYPE: &str = "FieldValueTypeInvalid";
@@ -60,6 +61,12 @@ pub(crate) fn property<'a>(schema: &'a Value, key: &str) -> Option<&'a Value> {
                 .get("additionalProperties")
                 .filter(|additional| additional.is_object())
         })
+        .map(resolve)
+}
+
+/// The schema of a list's items.
+pub(crate) fn item_schema(schema: &Value) -> Option<&Value> {
+    schema.get("items").map(resolve)
 }
 
 fn extension<'a>(schema: &'a Value, name: &str) -> Option<&'a str> {
@@ -92,13 +99,13 @@ pub(crate) fn list_keys(schema: &Value) -> Vec<&str> {
 
 /// The extension of a list that merges by keys, but may have several items with the same ones, such
 /// as `env` in a container. Kubernetes refuses them only in an apply.
-pub const MAY_REPEAT: &str = "x-krake-may-repeat";
+pub(crate) const MAY_REPEAT: &str = "x-krake-may-repeat";
 
 /// Finds items with the same keys in a list with [`MAY_REPEAT`]. Returns the message of Kubernetes.
 pub(crate) fn repeated(schema: &Value, value: &Value, path: &str) -> Option<String> {
     match value {
         Value::Object(map) => map.iter().find_map(|(key, value)| {
-            let inner = schema.get("properties")?.get(key)?;
+            let inner = property(schema, key)?;
             repeated(inner, value, &format!("{path}.{key}"))
         }),
         Value::Array(items) => {
@@ -115,7 +122,7 @@ pub(crate) fn repeated(schema: &Value, value: &Value, path: &str) -> Option<Stri
             {
                 return Some(format!("{path}: duplicate entries for key [{name}]"));
             }
-            let inner = schema.get("items")?;
+            let inner = item_schema(schema)?;
             let mut items = items.iter();
             items.find_map(|item| repeated(inner, item, &format!("{path}[{}]", keys_of(item))))
         }
@@ -176,7 +183,7 @@ fn prune(schema: &Value, value: &mut Value, path: &str, unknown: &mut Vec<Cause>
             }
         }
         Value::Array(items) => {
-            if let Some(schema) = schema.get("items") {
+            if let Some(schema) = item_schema(schema) {
                 for (index, item) in items.iter_mut().enumerate() {
                     prune(schema, item, &format!("{path}[{index}]"), unknown);
                 }
@@ -278,7 +285,7 @@ fn check_bounds(schema: &Value, value: &Value, path: &str, causes: &mut Vec<Caus
 }
 
 fn check_items(schema: &Value, items: &[Value], path: &str, causes: &mut Vec<Cause>) {
-    let inner = schema.get("items");
+    let inner = item_schema(schema);
     let has_keys = !list_keys(schema).is_empty();
     let is_unique = schema[MAY_REPEAT] != true && (has_keys || merges_items(schema));
     if is_unique && items.len() > MERGED_ITEMS_MAX {
@@ -318,7 +325,7 @@ fn identity(schema: &Value, item: &Value) -> Option<String> {
 
 /// The most items of a list that merges, such as `metadata.finalizers`. Merging compares the items
 /// of two lists with each other.
-const MERGED_ITEMS_MAX: usize = 1000;
+pub(crate) const MERGED_ITEMS_MAX: usize = 1000;
 
 fn too_many(path: &str, count: usize) -> Cause {
     let message = format!("Too many: {count}: must have at most {MERGED_ITEMS_MAX} items");
@@ -382,7 +389,7 @@ pub(crate) fn clean_embedded(
             }
         }
         Value::Array(items) => {
-            if let Some(schema) = schema.get("items") {
+            if let Some(schema) = item_schema(schema) {
                 for (index, item) in items.iter_mut().enumerate() {
                     unknown.extend(clean_embedded(schema, item, &format!("{path}[{index}]"))?);
                 }
@@ -436,7 +443,7 @@ pub(crate) fn drop_nulls(schema: &Value, value: &mut Value) {
             }
         }
         Value::Array(items) => {
-            if let Some(inner) = schema.get("items") {
+            if let Some(inner) = item_schema(schema) {
                 for item in items {
                     drop_nulls(inner, item);
                 }
@@ -467,7 +474,7 @@ pub fn fill_defaults(schema: &Value, value: &mut Value) {
             }
         }
         Value::Array(items) => {
-            if let Some(inner) = schema.get("items") {
+            if let Some(inner) = item_schema(schema) {
                 for item in items {
                     fill_defaults(inner, item);
                 }

@@ -5,6 +5,7 @@ pub mod body;
 mod form;
 mod list;
 pub mod query;
+mod scale;
 #[cfg(test)]
 mod tests;
 mod waiting;
@@ -42,7 +43,7 @@ use crate::write::{self, Change};
 #[async_trait]
 pub trait Admission: Send + Sync + 'static {
     /// Called before an object is written. `old` is the object that it replaces. `subresource` is
-    /// `status` or empty.
+    /// `status` or empty: a write to `scale` arrives as a change of the whole object.
     ///
     /// # Errors
     /// Why the object is refused.
@@ -233,7 +234,7 @@ impl Service {
         let segments = segments(&path);
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         if parts.method == Method::GET && segments == ["openapi", "v2"] {
-            return Ok(openapi_v2::answer(&parts.headers));
+            return Ok(openapi_v2::answer(&self.registry, &parts.headers));
         }
         if parts.method == Method::GET
             && let Some(document) = self.document(&segments)
@@ -256,6 +257,9 @@ impl Service {
         }
         if let Some(review) = Review::of(&target.kind) {
             return self.review(&parts, &target, &query, body, review).await;
+        }
+        if target.subresource == "scale" && target.kind.scales() {
+            return self.scale(&parts, &target, &query, body).await;
         }
         if !matches!(target.subresource.as_str(), "" | "status")
             || (target.subresource == "status" && !target.kind.status)

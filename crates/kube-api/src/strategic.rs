@@ -6,13 +6,16 @@
 //! `x-kubernetes-patch-strategy: merge`: by `x-kubernetes-patch-merge-key`, or by value if there is
 //! none.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
 use crate::error::ApiError;
-use crate::{metadata, schema};
+use crate::metadata;
+use crate::schema::{self, MERGED_ITEMS_MAX};
 
-const STRATEGY: &str = "x-kubernetes-patch-strategy";
-const MERGE_KEY: &str = "x-kubernetes-patch-merge-key";
+pub(crate) const STRATEGY: &str = "x-kubernetes-patch-strategy";
+pub(crate) const MERGE_KEY: &str = "x-kubernetes-patch-merge-key";
 const ORDER: &str = "$setElementOrder/";
 const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 const RETAIN: &str = "$retainKeys";
@@ -81,32 +84,54 @@ fn merge_map(
         _ => {}
     }
     if let Some(keys) = patch.get(RETAIN).and_then(Value::as_array) {
+        let keys = limited(keys)?;
         map.retain(|key, _| keys.iter().any(|kept| kept == key));
     }
+    let schema_of = |key: &str| match key {
+        "metadata" if depth == 0 => Some(metadata::schema()),
+        _ => schema.and_then(|schema| schema::property(schema, key)),
+    };
     for (key, list) in patch {
         if let Some(field) = key.strip_prefix(DELETE_PRIMITIVES)
             && let (Some(Value::Array(items)), Some(gone)) = (map.get_mut(field), list.as_array())
         {
+            let gone = limited(gone)?;
             items.retain(|item| !gone.contains(item));
         }
     }
-    for (key, value) in patch.iter().filter(|(key, _)| !key.starts_with('$')) {
-        let inner = if depth == 0 && key == "metadata" {
-            Some(metadata::schema())
-        } else {
-            schema.and_then(|schema| schema::property(schema, key))
-        };
-        merge_field(inner, map, key, value, depth)?;
-    }
-    for (key, order) in patch {
-        if let Some(field) = key.strip_prefix(ORDER)
-            && let (Some(Value::Array(items)), Some(order)) = (map.get_mut(field), order.as_array())
+    let fields: BTreeSet<&str> = patch
+        .keys()
+        .map(|key| key.strip_prefix(ORDER).unwrap_or(key))
+        .filter(|key| !key.starts_with('$'))
+        .collect();
+    for field in fields {
+        let inner = schema_of(field);
+        let before = map.get(field).filter(|_| inner.is_some_and(is_merged_list));
+        let before = before.and_then(Value::as_array).cloned();
+        if let Some(value) = patch.get(field) {
+            if schema.is_some_and(|schema| schema["properties"][field][STRATEGY] == "replace") {
+                map.remove(field);
+            }
+            merge_field(inner, map, field, value, depth)?;
+        }
+        let order = patch.get(&format!("{ORDER}{field}")).or(patch.get(field));
+        if let (Some(before), Some(Value::Array(order)), Some(Value::Array(items))) =
+            (before, order, map.get_mut(field))
         {
-            let inner = schema.and_then(|schema| schema::property(schema, field));
-            sort(items, order, merge_key(inner));
+            sort(items, limited(order)?, &before, merge_key(inner));
         }
     }
     Ok(())
+}
+
+/// Refuses a list that is too long to compare each of its items with those of another list.
+fn limited(items: &[Value]) -> Result<&[Value], ApiError> {
+    if items.len() > MERGED_ITEMS_MAX {
+        return Err(ApiError::bad_request(format!(
+            "a list that merges has at most {MERGED_ITEMS_MAX} items"
+        )));
+    }
+    Ok(items)
 }
 
 fn merge_field(
@@ -143,7 +168,7 @@ fn merge_field(
                 *list = Value::Array(Vec::new());
             }
             if let Value::Array(list) = list {
-                merge_list(schema, list, patch, depth)?;
+                merge_list(schema, list, limited(patch)?, depth)?;
             }
         }
         other => {
@@ -177,7 +202,7 @@ fn merge_list(
         }
         return Ok(());
     };
-    let inner = schema.and_then(|schema| schema.get("items"));
+    let inner = schema.and_then(schema::item_schema);
     let replaces = |item: &Value| item.get(DIRECTIVE) == Some(&Value::from("replace"));
     if patch.iter().any(replaces) {
         *list = patch.iter().filter(|i| !replaces(i)).cloned().collect();
@@ -209,18 +234,25 @@ fn merge_list(
     Ok(())
 }
 
-/// Sorts items into the order in `order`. All others follow after them.
-fn sort(items: &mut [Value], order: &[Value], key: Option<&str>) {
-    let place = |item: &Value| {
-        let position = match key {
-            Some(key) => order
-                .iter()
-                .position(|named| named.get(key) == item.get(key)),
-            None => order.iter().position(|named| named == item),
-        };
-        position.unwrap_or(usize::MAX)
+/// Sorts the items that `order` names into that order. Each other item stays before the first named
+/// one, if it preceded that in `before`. So a new item comes first, unless the patch says otherwise.
+fn sort(items: &mut Vec<Value>, order: &[Value], before: &[Value], key: Option<&str>) {
+    let place = |list: &[Value], item: &Value| match key {
+        Some(key) => list.iter().position(|own| own.get(key) == item.get(key)),
+        None => list.iter().position(|own| own == item),
     };
-    items.sort_by_key(place);
+    let (mut named, others): (Vec<Value>, Vec<Value>) = std::mem::take(items)
+        .into_iter()
+        .partition(|item| place(order, item).is_some());
+    named.sort_by_cached_key(|item| place(order, item));
+    let mut others = others.into_iter().peekable();
+    for item in named {
+        let own = place(before, &item);
+        let precedes = |other: &Value| place(before, other).zip(own).is_some_and(|(a, b)| a < b);
+        items.extend(std::iter::from_fn(|| others.next_if(precedes)));
+        items.push(item);
+    }
+    items.extend(others);
 }
 
 #[cfg(test)]
@@ -255,7 +287,7 @@ mod tests {
         );
         assert_eq!(
             spec["containers"],
-            json!([{"name": "a", "image": "x:2", "env": [1]}, {"name": "b", "image": "y"}, {"name": "c"}])
+            json!([{"name": "a", "image": "x:2", "env": [1]}, {"name": "c"}, {"name": "b", "image": "y"}])
         );
         assert_eq!(spec["words"], json!(["one", "two", "three"]));
         assert_eq!(spec["atomic"], json!([3]));

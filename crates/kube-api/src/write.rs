@@ -4,6 +4,7 @@ mod checks;
 mod delete;
 mod patch;
 mod races;
+pub(crate) mod scale;
 
 use std::sync::Arc;
 
@@ -130,7 +131,7 @@ pub(crate) fn question(
     drop_nulls(schema, &mut object);
     let warnings = check_fields(service, query, kind, schema, &mut object, Empty::Dropped)?;
     name_in_place(target, &mut object)?;
-    check_types(kind, &object)?;
+    check_types(target, &object)?;
     check_depth(&object)?;
     Ok((object, warnings))
 }
@@ -164,7 +165,7 @@ async fn prepare_new(
     let kind = &target.kind;
     let schema = kind.schema.as_ref();
     let warnings = check_fields(service, query, kind, schema, &mut object, Empty::Dropped)?;
-    fill_defaults(schema, &mut object);
+    fill_defaults(schema, &mut object, "")?;
     name_in_place(target, &mut object)?;
     if kind.status
         && let Some(map) = object.as_object_mut()
@@ -245,7 +246,7 @@ fn prepare(
             }
             let warnings = check_fields(service, query, kind, schema, &mut object, Empty::Kept)?;
             // Its name is checked later, in the merged object.
-            check_types(kind, &object)?;
+            check_types(target, &object)?;
             if let Some(error) = schema.and_then(|schema| schema::repeated(schema, &object, "")) {
                 let message = format!("failed to create typed patch object: {error}");
                 return Err(ApiError::internal(message));
@@ -473,40 +474,12 @@ async fn update(
     }
     // Fill in defaults after the patch. A field that an apply leaves out keeps its value, and
     // defaults have no owner.
-    fill_defaults(schema, &mut object);
+    fill_defaults(schema, &mut object, &target.subresource).map_err(|error| match change {
+        Change::Replace(_) | Change::Apply(_) => error,
+        _ => malformed_patch(error),
+    })?;
     name_in_place(target, &mut object)?;
-    let expected = revision_of(old);
-    if let Some(uid) = text(&object, "/metadata/uid").filter(|uid| !uid.is_empty())
-        && Some(uid) != text(old, "/metadata/uid")
-        && matches!(change, Change::Replace(_))
-    {
-        let name = target.name.as_deref().unwrap_or_default();
-        let message = format!(
-            "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
-            text(old, "/metadata/uid").unwrap_or_default()
-        );
-        return Err(ApiError::conflict(message).about(&kind.group, &kind.plural, name));
-    }
-    let given = text(&object, "/metadata/resourceVersion").unwrap_or_default();
-    if given.is_empty() && kind.is_custom() {
-        let cause = Cause::new(
-            "metadata.resourceVersion".to_owned(),
-            "must be specified for an update".to_owned(),
-        );
-        let name = target.name.as_deref().unwrap_or_default();
-        return Err(ApiError::invalid(
-            &kind.group,
-            &kind.plural,
-            name,
-            vec![cause],
-        ));
-    }
-    if !given.is_empty() && given != expected.to_string() {
-        return Err(crate::store::modified(
-            kind,
-            target.name.as_deref().unwrap_or_default(),
-        ));
-    }
+    check_preconditions(target, change, old, &object)?;
     let changes = if target.subresource.is_empty() {
         object_metadata::check_change(old, &object)
     } else {
@@ -549,6 +522,49 @@ async fn update(
         managed::record_update(kind.schema.as_ref(), Some(old), &mut object, writer);
     }
     finish(service, target, query, old, object, change_warnings).await
+}
+
+/// Checks that the UID and the revision that the client has named are those of the stored object.
+fn check_preconditions(
+    target: &Target,
+    change: &Change,
+    old: &Value,
+    object: &Value,
+) -> Result<(), ApiError> {
+    let kind = &target.kind;
+    let expected = revision_of(old);
+    if let Some(uid) = text(object, "/metadata/uid").filter(|uid| !uid.is_empty())
+        && Some(uid) != text(old, "/metadata/uid")
+        && matches!(change, Change::Replace(_))
+    {
+        let name = target.name.as_deref().unwrap_or_default();
+        let message = format!(
+            "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
+            text(old, "/metadata/uid").unwrap_or_default()
+        );
+        return Err(ApiError::conflict(message).about(&kind.group, &kind.plural, name));
+    }
+    let given = text(object, "/metadata/resourceVersion").unwrap_or_default();
+    if given.is_empty() && kind.is_custom() {
+        let cause = Cause::new(
+            "metadata.resourceVersion".to_owned(),
+            "must be specified for an update".to_owned(),
+        );
+        let name = target.name.as_deref().unwrap_or_default();
+        return Err(ApiError::invalid(
+            &kind.group,
+            &kind.plural,
+            name,
+            vec![cause],
+        ));
+    }
+    if !given.is_empty() && given != expected.to_string() {
+        return Err(crate::store::modified(
+            kind,
+            target.name.as_deref().unwrap_or_default(),
+        ));
+    }
+    Ok(())
 }
 
 async fn finish(

@@ -1,247 +1,229 @@
-//! Checks objects.
+//! Checks the names and selectors in an object.
 
 use std::collections::BTreeSet;
 
-use base64::Engine as _;
-use krake_kube_api::{ApiError, Cause, Kind};
-use serde_json::{Value, json};
+use krake_kube_api::{Cause, is_domain_label, is_key, is_word};
+use serde_json::{Map, Value};
 
-use crate::object::{list, name, selects, text};
+use crate::object::{field_at, list, name, number, pod_spec_at, selects, text};
 
-fn invalid(kind: &Kind, object: &Value, field: &str, message: impl Into<String>) -> ApiError {
-    let cause = Cause::new(field.to_owned(), message.into());
-    ApiError::invalid(&kind.group, &kind.kind, name(object), vec![cause])
-}
+/// The longest label of a domain name, in bytes.
+const LABEL_MAX: usize = 63;
+/// The longest name of a `CronJob`. Its Jobs have 11 more characters.
+const CRON_JOB_MAX: usize = 52;
+/// The longest key of a `ConfigMap` or `Secret`.
+const DATA_KEY_MAX: usize = 253;
 
-fn is_label(text: &str) -> bool {
-    let ends = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-    text.len() <= 63
-        && ends(text.chars().next())
-        && ends(text.chars().last())
-        && text
-            .chars()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
-}
-
-fn check_name(kind: &Kind, object: &Value) -> Result<(), ApiError> {
-    let name = name(object);
-    let good = match kind.kind.as_str() {
-        "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => return Ok(()),
-        "Namespace" => is_label(name),
-        "Service" => is_label(name) && name.starts_with(|c: char| c.is_ascii_lowercase()),
-        _ => name.len() <= 253 && name.split('.').all(is_label),
-    };
-    if good {
-        return Ok(());
-    }
-    Err(invalid(
-        kind,
+/// Returns everything that is wrong in an object.
+pub(crate) fn check(kind: &str, object: &Value) -> Vec<Cause> {
+    let mut checks = Checks {
         object,
-        "metadata.name",
-        format!(
-            "Invalid value: \"{name}\": must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character"
-        ),
-    ))
-}
-
-/// Checks that all containers have names and images, and that the names are unique.
-fn check_pod(kind: &Kind, object: &Value, at: &str) -> Result<(), ApiError> {
-    let field = |path: &str| format!("{}.{path}", at.trim_start_matches('/').replace('/', "."));
-    let containers = list(object, &format!("{at}/containers"));
-    if containers.is_empty() {
-        return Err(invalid(
-            kind,
-            object,
-            &field("containers"),
-            "Required value",
-        ));
-    }
-    let mut names = BTreeSet::new();
-    for (index, container) in containers.iter().enumerate() {
-        let place = field(&format!("containers[{index}]"));
-        let own = text(container, "/name");
-        if !is_label(own) {
-            let message = format!("Invalid value: \"{own}\": must be a lowercase RFC 1123 label");
-            return Err(invalid(kind, object, &format!("{place}.name"), message));
-        }
-        if !names.insert(own) {
-            let message = format!("Duplicate value: \"{own}\"");
-            return Err(invalid(kind, object, &format!("{place}.name"), message));
-        }
-        if text(container, "/image").is_empty() {
-            return Err(invalid(
-                kind,
-                object,
-                &format!("{place}.image"),
-                "Required value",
-            ));
-        }
-    }
-    let volumes: BTreeSet<&str> = list(object, &format!("{at}/volumes"))
-        .iter()
-        .map(|volume| text(volume, "/name"))
-        .collect();
-    for (index, container) in containers.iter().enumerate() {
-        for (mount, volume) in list(container, "/volumeMounts").iter().enumerate() {
-            let wanted = text(volume, "/name");
-            if !volumes.contains(wanted) && kind.kind != "StatefulSet" {
-                let place = field(&format!("containers[{index}].volumeMounts[{mount}].name"));
-                return Err(invalid(
-                    kind,
-                    object,
-                    &place,
-                    format!("Not found: \"{wanted}\""),
-                ));
-            }
-        }
-    }
-    Ok(())
-}
-
-fn check_workload(kind: &Kind, old: Option<&Value>, object: &Value) -> Result<(), ApiError> {
-    let none = json!({});
-    let labels = object
-        .pointer("/spec/template/metadata/labels")
-        .unwrap_or(&none);
-    match object.pointer("/spec/selector") {
-        None | Some(Value::Null) => {
-            return Err(invalid(kind, object, "spec.selector", "Required value"));
-        }
-        Some(selector) if selector.as_object().is_some_and(serde_json::Map::is_empty) => {
-            let message = "Invalid value: empty selector is invalid";
-            return Err(invalid(kind, object, "spec.selector", message));
-        }
-        Some(selector) if !selects(selector, labels) => {
-            return Err(invalid(
-                kind,
-                object,
-                "spec.template.metadata.labels",
-                "Invalid value: `selector` does not match template `labels`",
-            ));
-        }
-        Some(_) => {}
-    }
-    unchanged(kind, old, object, &["/spec/selector"])?;
-    if kind.kind == "StatefulSet" {
-        let fixed = [
-            "/spec/serviceName",
-            "/spec/volumeClaimTemplates",
-            "/spec/podManagementPolicy",
-        ];
-        unchanged(kind, old, object, &fixed)?;
-    }
-    check_pod(kind, object, "/spec/template/spec")
-}
-
-fn unchanged(
-    kind: &Kind,
-    old: Option<&Value>,
-    object: &Value,
-    fields: &[&str],
-) -> Result<(), ApiError> {
-    let Some(old) = old else {
-        return Ok(());
+        causes: Vec::new(),
     };
-    for field in fields {
-        if old.pointer(field) != object.pointer(field) {
-            let place = field.trim_start_matches('/').replace('/', ".");
-            return Err(invalid(
-                kind,
-                object,
-                &place,
-                "Invalid value: field is immutable",
-            ));
-        }
+    checks.name(kind);
+    if let Some(at) = pod_spec_at(kind) {
+        checks.pod(kind, at);
     }
-    Ok(())
+    match kind {
+        "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet" => checks.workload(),
+        "Job" if object["spec"]["manualSelector"] == true => checks.workload(),
+        "PodDisruptionBudget" => checks.selector("/spec/selector"),
+        "NetworkPolicy" => checks.selector("/spec/podSelector"),
+        "Service" => checks.service(),
+        "ConfigMap" | "Secret" => checks.data_keys(),
+        _ => {}
+    }
+    checks.causes
 }
 
-/// Checks an update of a running pod: in its spec, only images may change.
-fn check_running(kind: &Kind, old: &Value, object: &Value) -> Result<(), ApiError> {
-    let fixed = |pod: &Value| {
-        let mut spec = pod.get("spec").cloned().unwrap_or_default();
-        for field in ["containers", "initContainers"] {
-            let list = spec.get_mut(field).and_then(Value::as_array_mut);
-            for container in list.into_iter().flatten() {
-                container["image"] = Value::Null;
-            }
-        }
-        for field in [
-            "tolerations",
-            "activeDeadlineSeconds",
-            "terminationGracePeriodSeconds",
-        ] {
-            spec[field] = Value::Null;
-        }
-        spec
-    };
-    if fixed(old) == fixed(object) {
-        return Ok(());
-    }
-    Err(invalid(
-        kind,
-        object,
-        "spec",
-        "Forbidden: pod updates may not change fields other than images, tolerations and deadlines",
-    ))
+struct Checks<'a> {
+    object: &'a Value,
+    causes: Vec<Cause>,
 }
 
-fn complete_secret(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
-    if let Some(Value::Object(plain)) = object.get_mut("stringData").map(Value::take) {
-        for (key, value) in plain {
-            let bytes = value.as_str().unwrap_or_default();
-            let encoded = base64::engine::general_purpose::STANDARD.encode(bytes);
-            if !object.get("data").is_some_and(Value::is_object) {
-                object["data"] = json!({});
-            }
-            object["data"][key] = encoded.into();
+impl<'a> Checks<'a> {
+    fn invalid(&mut self, field: impl Into<String>, value: &str, rule: &str) {
+        let message = format!("Invalid value: \"{value}\": {rule}");
+        self.causes.push(Cause::new(field, message));
+    }
+
+    fn entries(&self, at: &str) -> impl Iterator<Item = (&'a String, &'a Value)> + use<'a> {
+        let map = self.object.pointer(at).and_then(Value::as_object);
+        map.into_iter().flat_map(Map::iter)
+    }
+
+    /// Checks that a name is a label of a domain name.
+    fn label(&mut self, field: &str, name: &str) {
+        if name.is_empty() {
+            self.causes.push(Cause::required(field));
+        } else if name.len() > LABEL_MAX || !is_domain_label(name) {
+            let rule = "must be a lowercase RFC 1123 label: at most 63 letters, digits and `-`, \
+                        with a letter or digit at both ends";
+            self.invalid(field, name, rule);
         }
     }
-    if let Some(map) = object.as_object_mut() {
-        map.remove("stringData");
-        map.entry("type").or_insert_with(|| "Opaque".into());
+
+    /// Checks the kinds whose names are more limited than those of all others.
+    fn name(&mut self, kind: &str) {
+        const FIELD: &str = "metadata.name";
+        let name = name(self.object);
+        match kind {
+            "Service" if name.starts_with(|c: char| c.is_ascii_digit()) => {
+                self.invalid(FIELD, name, "must start with a letter");
+            }
+            "Namespace" | "Service" | "StatefulSet" => self.label(FIELD, name),
+            "CronJob" if name.len() > CRON_JOB_MAX => {
+                self.invalid(FIELD, name, "must have at most 52 characters");
+            }
+            "Job" if name.len() > LABEL_MAX && self.object["spec"]["manualSelector"] != true => {
+                self.invalid(FIELD, name, "must have at most 63 characters");
+            }
+            _ => {}
+        }
     }
-    let data = object.get("data").and_then(Value::as_object);
-    for (key, value) in data.into_iter().flatten() {
-        let text = value.as_str().unwrap_or_default();
-        if base64::engine::general_purpose::STANDARD
-            .decode(text)
-            .is_err()
+
+    fn labels(&mut self, at: &str, field: &str) {
+        for (key, value) in self.entries(at) {
+            let value = value.as_str().unwrap_or_default();
+            if !is_key(key) {
+                self.invalid(field, key, "is not a valid label key");
+            }
+            if !value.is_empty() && !is_word(value) {
+                let rule = "a label value has at most 63 letters, digits, `-`, `_` and `.`, with \
+                            a letter or digit at both ends";
+                self.invalid(field, value, rule);
+            }
+        }
+    }
+
+    fn selector(&mut self, at: &str) {
+        let labels = format!("{at}/matchLabels");
+        self.labels(&labels, &field_at(&labels));
+        let at = format!("{at}/matchExpressions");
+        for (index, term) in list(self.object, &at).iter().enumerate() {
+            let field = |name: &str| format!("{}[{index}].{name}", field_at(&at));
+            if !is_key(text(term, "/key")) {
+                self.invalid(field("key"), text(term, "/key"), "is not a valid label key");
+            }
+            match (text(term, "/operator"), list(term, "/values")) {
+                ("In" | "NotIn", []) => self.causes.push(Cause::required(field("values"))),
+                ("In" | "NotIn", _) | ("Exists" | "DoesNotExist", []) => {}
+                ("Exists" | "DoesNotExist", _) => {
+                    let message = "Forbidden: this operator takes no values";
+                    let cause = Cause::new(field("values"), message);
+                    self.causes.push(cause.because("FieldValueForbidden"));
+                }
+                (other, _) => {
+                    let rule = "must be In, NotIn, Exists or DoesNotExist";
+                    self.invalid(field("operator"), other, rule);
+                }
+            }
+        }
+    }
+
+    /// Checks an object that selects the pods of its template.
+    fn workload(&mut self) {
+        let spec = &self.object["spec"];
+        if let Some(count) = number(spec, "/replicas").filter(|count| *count < 0) {
+            self.invalid("spec.replicas", &count.to_string(), "must be at least 0");
+        }
+        let before = self.causes.len();
+        self.selector("/spec/selector");
+        let selector = &spec["selector"];
+        if selector.is_null() {
+            self.causes.push(Cause::required("spec.selector"));
+        } else if selector.as_object().is_some_and(Map::is_empty) {
+            let message = "Invalid value: an empty selector would select all pods";
+            self.causes.push(Cause::new("spec.selector", message));
+        } else if self.causes.len() == before
+            && !selects(selector, &spec["template"]["metadata"]["labels"])
         {
-            return Err(ApiError::bad_request(format!(
-                "{} cannot be handled: data.{key} is not base64",
-                kind.kind
-            )));
+            let message = "Invalid value: `selector` does not match template `labels`";
+            let cause = Cause::new("spec.template.metadata.labels", message);
+            self.causes.push(cause);
         }
     }
-    Ok(())
-}
 
-fn check_frozen(kind: &Kind, old: Option<&Value>, object: &Value) -> Result<(), ApiError> {
-    let frozen = |old: &Value| old.get("immutable").and_then(Value::as_bool) == Some(true);
-    if old.is_some_and(frozen) {
-        unchanged(kind, old, object, &["/data", "/binaryData", "/immutable"])?;
+    /// Checks that the items of a list have names that are not yet in `names`, and adds them.
+    fn unique_names(&mut self, at: &str, names: &mut BTreeSet<&'a str>) {
+        for (index, item) in list(self.object, at).iter().enumerate() {
+            let (field, name) = (
+                format!("{}[{index}].name", field_at(at)),
+                text(item, "/name"),
+            );
+            self.label(&field, name);
+            if !names.insert(name) {
+                let cause = Cause::new(field, format!("Duplicate value: \"{name}\""));
+                self.causes.push(cause.because("FieldValueDuplicate"));
+            }
+        }
     }
-    Ok(())
-}
 
-pub(crate) fn admit(kind: &Kind, old: Option<&Value>, object: &mut Value) -> Result<(), ApiError> {
-    check_name(kind, object)?;
-    match kind.kind.as_str() {
-        "Secret" => {
-            complete_secret(kind, object)?;
-            check_frozen(kind, old, object)?;
-            unchanged(kind, old, object, &["/type"])
+    fn pod(&mut self, kind: &str, at: &str) {
+        let (object, field) = (self.object, field_at(at));
+        if let Some(template) = at.strip_suffix("/spec").filter(|at| !at.is_empty()) {
+            let labels = format!("{}.labels", field_at(template));
+            self.labels(&format!("{template}/metadata/labels"), &labels);
         }
-        "ConfigMap" => check_frozen(kind, old, object),
-        "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet" => {
-            check_workload(kind, old, object)
+        if list(object, &format!("{at}/containers")).is_empty() {
+            self.causes
+                .push(Cause::required(format!("{field}.containers")));
         }
-        "Job" => check_pod(kind, object, "/spec/template/spec"),
-        "Pod" => {
-            check_pod(kind, object, "/spec")?;
-            old.map_or(Ok(()), |old| check_running(kind, old, object))
+        let restarts = text(object, &format!("{at}/restartPolicy"));
+        if matches!(kind, "Job" | "CronJob") && !matches!(restarts, "Never" | "OnFailure") {
+            let message = "Required value: must be \"OnFailure\" or \"Never\"";
+            let cause = Cause::new(format!("{field}.restartPolicy"), message);
+            self.causes.push(cause.because("FieldValueRequired"));
         }
-        _ => Ok(()),
+        let (mut volumes, mut names) = (BTreeSet::new(), BTreeSet::new());
+        self.unique_names(&format!("{at}/volumes"), &mut volumes);
+        let claims = list(object, "/spec/volumeClaimTemplates");
+        volumes.extend(claims.iter().map(name));
+        for containers in ["containers", "initContainers"] {
+            let at = format!("{at}/{containers}");
+            self.unique_names(&at, &mut names);
+            for (index, container) in list(object, &at).iter().enumerate() {
+                self.container(
+                    &format!("{field}.{containers}[{index}]"),
+                    container,
+                    &volumes,
+                );
+            }
+        }
+    }
+
+    fn container(&mut self, field: &str, container: &Value, volumes: &BTreeSet<&str>) {
+        if text(container, "/image").is_empty() {
+            self.causes.push(Cause::required(format!("{field}.image")));
+        }
+        for (index, mount) in list(container, "/volumeMounts").iter().enumerate() {
+            let wanted = text(mount, "/name");
+            if !volumes.contains(wanted) {
+                let field = format!("{field}.volumeMounts[{index}].name");
+                let cause = Cause::new(field, format!("Not found: \"{wanted}\""));
+                self.causes.push(cause.because("FieldValueNotFound"));
+            }
+        }
+    }
+
+    fn service(&mut self) {
+        self.labels("/spec/selector", "spec.selector");
+        let spec = &self.object["spec"];
+        let has_address = spec["type"] != "ExternalName" && spec["clusterIP"] != "None";
+        if has_address && list(spec, "/ports").is_empty() {
+            self.causes.push(Cause::required("spec.ports"));
+        }
+    }
+
+    /// The keys become the names of files.
+    fn data_keys(&mut self) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+        for (key, _) in self.entries("/data").chain(self.entries("/binaryData")) {
+            let is_name = !matches!(key.as_str(), "" | ".") && !key.starts_with("..");
+            if !is_name || key.len() > DATA_KEY_MAX || !key.chars().all(is_allowed) {
+                let rule = "a key is a file name of at most 253 letters, digits, `-`, `_` and `.`";
+                self.invalid(format!("data[{key}]"), key, rule);
+            }
+        }
     }
 }

@@ -3,13 +3,14 @@
 use krake_kube_api::Column;
 use serde_json::Value;
 
-use super::object::{list, number, text};
+use crate::object::{is_dying, is_true, list, number, text};
 
 fn age() -> Column {
     Column::new("Age", ".metadata.creationTimestamp", "Its age.").date()
 }
 
-pub(crate) fn age_only() -> Vec<Column> {
+/// The columns of a kind that has none of its own.
+pub fn age_only() -> Vec<Column> {
     vec![age()]
 }
 
@@ -62,7 +63,7 @@ pub(crate) fn namespace() -> Vec<Column> {
 
 pub(crate) fn node() -> Vec<Column> {
     let status = |node: &Value| {
-        let ready = super::object::is_true(node, "Ready");
+        let ready = is_true(node, "Ready");
         let word = if ready { "Ready" } else { "NotReady" };
         if node.pointer("/spec/unschedulable").and_then(Value::as_bool) == Some(true) {
             return format!("{word},SchedulingDisabled").into();
@@ -91,7 +92,7 @@ fn pod_ready(pod: &Value) -> Value {
 }
 
 fn pod_status(pod: &Value) -> Value {
-    if super::object::is_dying(pod) {
+    if is_dying(pod) {
         return "Terminating".into();
     }
     let reason = list(pod, "/status/containerStatuses")
@@ -148,9 +149,24 @@ fn ports(service: &Value) -> Value {
     or_none(&ports.join(","))
 }
 
+/// The addresses and host names of a load balancer.
+fn balancer(object: &Value) -> String {
+    let entries = list(object, "/status/loadBalancer/ingress").iter();
+    let addresses = entries.filter_map(|entry| entry["ip"].as_str().or(entry["hostname"].as_str()));
+    addresses.collect::<Vec<_>>().join(",")
+}
+
+/// A map of labels as `a=b,c=d`.
+fn pairs(labels: &Value) -> Value {
+    let pairs = labels.as_object().into_iter().flatten();
+    let pairs = pairs.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+    or_none(&pairs.collect::<Vec<_>>().join(","))
+}
+
 fn external(service: &Value) -> Value {
     match text(service, "/spec/type") {
-        "LoadBalancer" => "<pending>".into(),
+        "LoadBalancer" if balancer(service).is_empty() => "<pending>".into(),
+        "LoadBalancer" => balancer(service).into(),
         "ExternalName" => text(service, "/spec/externalName").into(),
         _ => "<none>".into(),
     }
@@ -165,6 +181,10 @@ pub(crate) fn service() -> Vec<Column> {
         Column::computed("External-IP", "Its address outside.", external),
         Column::computed("Port(s)", "Its ports.", ports),
         age(),
+        Column::computed("Selector", "Its pods.", |service| {
+            pairs(&service["spec"]["selector"])
+        })
+        .wide(),
     ]
 }
 
@@ -188,12 +208,32 @@ pub(crate) fn secret() -> Vec<Column> {
     ]
 }
 
+fn access_modes(claim: &Value) -> Value {
+    let modes = list(claim, "/status/accessModes").iter();
+    let short = modes.filter_map(Value::as_str).map(|mode| match mode {
+        "ReadWriteOnce" => "RWO",
+        "ReadOnlyMany" => "ROX",
+        "ReadWriteMany" => "RWX",
+        "ReadWriteOncePod" => "RWOP",
+        other => other,
+    });
+    short.collect::<Vec<_>>().join(",").into()
+}
+
 pub(crate) fn claim() -> Vec<Column> {
     vec![
-        Column::new("Status", ".status.phase", "Its phase."),
+        Column::computed("Status", "Its phase.", |claim| {
+            let phase = text(claim, "/status/phase");
+            if is_dying(claim) {
+                "Terminating"
+            } else {
+                phase
+            }
+            .into()
+        }),
         Column::new("Volume", ".spec.volumeName", "Its volume."),
         Column::new("Capacity", ".status.capacity.storage", "Its size."),
-        Column::new("Access Modes", ".status.accessModes", "How it is used."),
+        Column::computed("Access Modes", "How it is used.", access_modes),
         Column::new("StorageClass", ".spec.storageClassName", "Its class."),
         age(),
     ]
@@ -281,14 +321,7 @@ pub(crate) fn daemon_set() -> Vec<Column> {
         count("Up-to-date", updated_scheduled),
         count("Available", number_available),
         Column::computed("Node Selector", "Which nodes.", |object| {
-            let selector = object.pointer("/spec/template/spec/nodeSelector");
-            let pairs: Vec<String> = selector
-                .and_then(Value::as_object)
-                .into_iter()
-                .flatten()
-                .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
-                .collect();
-            or_none(&pairs.join(","))
+            pairs(&object["spec"]["template"]["spec"]["nodeSelector"])
         }),
         age(),
     ]
@@ -301,7 +334,7 @@ pub(crate) fn job() -> Vec<Column> {
             ("Failed", "Failed"),
             ("Suspended", "Suspended"),
         ] {
-            if super::object::is_true(job, condition) {
+            if is_true(job, condition) {
                 return word.into();
             }
         }
@@ -347,7 +380,7 @@ pub(crate) fn ingress() -> Vec<Column> {
                 hosts.join(",").into()
             }
         }),
-        Column::new("Address", ".status.loadBalancer.ingress[*].ip", "Address."),
+        Column::computed("Address", "Address.", |ingress| balancer(ingress).into()),
         Column::computed("Ports", "Ports.", |ingress| {
             if list(ingress, "/spec/tls").is_empty() {
                 "80".into()
@@ -382,12 +415,16 @@ pub(crate) fn autoscaler() -> Vec<Column> {
     ]
 }
 
-pub(crate) fn definition() -> Vec<Column> {
-    vec![Column::new(
-        "Created At",
-        ".metadata.creationTimestamp",
-        "When.",
-    )]
+pub(crate) fn revision() -> Vec<Column> {
+    vec![
+        Column::computed("Controller", "Its owner.", |revision| {
+            let owner = &revision["metadata"]["ownerReferences"][0];
+            let kind = text(owner, "/kind").to_ascii_lowercase();
+            format!("{kind}.apps/{}", text(owner, "/name")).into()
+        }),
+        integer("Revision", ".revision"),
+        age(),
+    ]
 }
 
 pub(crate) fn lease() -> Vec<Column> {

@@ -1,28 +1,46 @@
 //! The built-in kinds of Kubernetes, for an API that is served with `krake-kube-api`.
+//!
+//! [`all`] and [`find`] give the kinds, and [`admit`] completes and checks their objects. It checks
+//! names, selectors and immutable fields, which is far less than a cluster does: the cluster that
+//! runs an object has the last word.
 
 mod checks;
-mod columns;
+pub mod columns;
+mod defaults;
+mod immutable;
+mod kept;
 mod kinds;
-mod object;
-mod schemas;
+pub mod object;
+#[cfg(test)]
+mod tests;
 
 use krake_kube_api::{ApiError, Kind};
 use serde_json::Value;
 
-/// All built-in kinds.
-pub fn all() -> Vec<Kind> {
-    kinds::builtin()
-}
+pub use crate::defaults::fill_cluster_defaults;
+pub use crate::kinds::{all, find};
 
-/// The built-in kind with a name such as `Deployment`.
-pub fn find(kind: &str) -> Option<Kind> {
-    all().into_iter().find(|known| known.kind == kind)
-}
-
-/// Completes and checks an object that a client writes. `old` is the object that it replaces.
+/// Completes and checks an object that a client writes. `old` is the object that it replaces. Do
+/// not call it for a write to the status.
 ///
 /// # Errors
 /// 422 with the fields that are wrong.
 pub fn admit(kind: &Kind, old: Option<&Value>, object: &mut Value) -> Result<(), ApiError> {
-    checks::admit(kind, old, object)
+    /// How many errors are reported.
+    const CAUSES_MAX: usize = 20;
+    defaults::fill(&kind.kind, object);
+    match old {
+        Some(old) => kept::keep_assigned(&kind.kind, old, object),
+        None => defaults::fill_status(kind, object)?,
+    }
+    let mut causes = checks::check(&kind.kind, object);
+    if let Some(old) = old {
+        causes.extend(immutable::check(kind, old, object));
+    }
+    if causes.is_empty() {
+        return Ok(());
+    }
+    causes.truncate(CAUSES_MAX);
+    let name = object::name(object);
+    Err(ApiError::invalid(&kind.group, &kind.kind, name, causes))
 }

@@ -1,9 +1,9 @@
-//! Reads objects.
+//! Reads objects of built-in kinds.
 
 use serde_json::Value;
 
 /// The text at a pointer; empty if there is none.
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object
         .pointer(pointer)
         .and_then(Value::as_str)
@@ -11,39 +11,42 @@ pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
 }
 
 /// The number at a pointer.
-pub(crate) fn number(object: &Value, pointer: &str) -> Option<i64> {
+pub fn number(object: &Value, pointer: &str) -> Option<i64> {
     object.pointer(pointer).and_then(Value::as_i64)
 }
 
 /// The list at a pointer; empty if there is none.
-pub(crate) fn list<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
+pub fn list<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
     object
         .pointer(pointer)
         .and_then(Value::as_array)
         .map_or(&[], Vec::as_slice)
 }
 
-pub(crate) fn name(object: &Value) -> &str {
+/// The name of an object.
+pub fn name(object: &Value) -> &str {
     text(object, "/metadata/name")
 }
 
-pub(crate) fn is_dying(object: &Value) -> bool {
+/// Whether an object is being deleted.
+pub fn is_dying(object: &Value) -> bool {
     object.pointer("/metadata/deletionTimestamp").is_some()
 }
 
 /// The condition of type `kind` in a status.
-pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
+pub fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     list(object, "/status/conditions")
         .iter()
         .find(|condition| text(condition, "/type") == kind)
 }
 
-pub(crate) fn is_true(object: &Value, kind: &str) -> bool {
+/// Whether the condition of type `kind` is true.
+pub fn is_true(object: &Value, kind: &str) -> bool {
     condition(object, kind).is_some_and(|condition| text(condition, "/status") == "True")
 }
 
 /// Whether a label selector (`matchLabels`, `matchExpressions`) selects these labels.
-pub(crate) fn selects(selector: &Value, labels: &Value) -> bool {
+pub fn selects(selector: &Value, labels: &Value) -> bool {
     let label = |key: &str| labels.get(key).and_then(Value::as_str);
     let pairs = selector.get("matchLabels").and_then(Value::as_object);
     let pairs = pairs
@@ -63,4 +66,40 @@ pub(crate) fn selects(selector: &Value, labels: &Value) -> bool {
                 _ => false,
             }
         })
+}
+
+/// Whether a Service's type has node ports.
+pub fn has_node_ports(service: &Value) -> bool {
+    matches!(text(service, "/spec/type"), "NodePort" | "LoadBalancer")
+}
+
+/// The items of the list at a pointer; none if there is no list.
+pub(crate) fn items_mut<'a>(
+    object: &'a mut Value,
+    pointer: &str,
+) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+    let items = object.pointer_mut(pointer).and_then(Value::as_array_mut);
+    items.into_iter().flatten()
+}
+
+/// Takes a field out of a map.
+pub(crate) fn remove(map: &mut Value, field: &str) -> Option<Value> {
+    map.as_object_mut()?.remove(field)
+}
+
+/// How errors name the field at a pointer: `spec.selector`.
+pub(crate) fn field_at(pointer: &str) -> String {
+    pointer.trim_start_matches('/').replace('/', ".")
+}
+
+/// The pointer to the pod spec in objects of a kind.
+pub(crate) fn pod_spec_at(kind: &str) -> Option<&'static str> {
+    match kind {
+        "Pod" => Some("/spec"),
+        "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet" | "Job" => {
+            Some("/spec/template/spec")
+        }
+        "CronJob" => Some("/spec/jobTemplate/spec/template/spec"),
+        _ => None,
+    }
 }

@@ -48,7 +48,7 @@ pub(crate) fn kinds(definition: &Value) -> Vec<Kind> {
 fn columns(version: &Value) -> Vec<Column> {
     let given = list(version, "/additionalPrinterColumns");
     if given.is_empty() {
-        return super::columns::age_only();
+        return krake_kube_kinds::columns::age_only();
     }
     given
         .iter()

@@ -6,10 +6,9 @@
 //! (`simulate`). A journal keeps the objects across restarts; all pods then start again, as after a
 //! power failure.
 //!
-//! Unsupported requests (logs, exec, binding, eviction, scale, most protobuf, `CronJob`) get an
-//! error (405, 415 or 501) with an explanation, and never a success. There are only Kubernetes' own
-//! priority classes: for pods with another one, controllers report the error of the real API
-//! server.
+//! Unsupported requests (logs, exec, binding, eviction, `CronJob`) get an error (405, 415 or 501)
+//! with an explanation, and never a success. There are only Kubernetes' own priority classes: for
+//! pods with another one, controllers report the error of the real API server.
 //!
 //! Two annotations of a pod template let pods fail or start slowly:
 //!
@@ -19,17 +18,14 @@
 //! | `testnet.krake.dev/fail: CrashLoopBackOff` | never ready, for this reason; a job's pods fail |
 
 mod admission;
-mod columns;
 mod controller;
 mod crds;
 mod garbage;
 mod journal;
 mod kinds;
 mod object;
-mod schemas;
 mod server;
 mod simulate;
-mod typed;
 mod view;
 
 use std::net::SocketAddr;

@@ -1,5 +1,8 @@
 //! Helpers to read Kubernetes objects, which are stored as JSON.
 
+pub(crate) use krake_kube_kinds::object::{
+    condition, is_dying, is_true, list, name, number, selects, text,
+};
 use serde_json::{Value, json};
 
 /// Group and plural of a kind.
@@ -11,31 +14,6 @@ pub(crate) type Key = (Resource, String, String);
 /// A resource from its parts.
 pub(crate) fn resource(group: &str, plural: &str) -> Resource {
     (group.to_owned(), plural.to_owned())
-}
-
-/// The text at a pointer; empty if there is none.
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object
-        .pointer(pointer)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-}
-
-/// The number at a pointer.
-pub(crate) fn number(object: &Value, pointer: &str) -> Option<i64> {
-    object.pointer(pointer).and_then(Value::as_i64)
-}
-
-/// The list at a pointer; empty if there is none.
-pub(crate) fn list<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
-    object
-        .pointer(pointer)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
-}
-
-pub(crate) fn name(object: &Value) -> &str {
-    text(object, "/metadata/name")
 }
 
 pub(crate) fn namespace(object: &Value) -> &str {
@@ -54,10 +32,6 @@ pub(crate) fn key(resource: &Resource, object: &Value) -> Key {
     )
 }
 
-pub(crate) fn is_dying(object: &Value) -> bool {
-    object.pointer("/metadata/deletionTimestamp").is_some()
-}
-
 pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object
         .get("metadata")?
@@ -68,17 +42,6 @@ pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
 
 pub(crate) fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object.get("metadata")?.get("labels")?.get(key)?.as_str()
-}
-
-/// The condition of type `kind` in a status.
-pub(crate) fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    list(object, "/status/conditions")
-        .iter()
-        .find(|condition| text(condition, "/type") == kind)
-}
-
-pub(crate) fn is_true(object: &Value, kind: &str) -> bool {
-    condition(object, kind).is_some_and(|condition| text(condition, "/status") == "True")
 }
 
 /// A condition for a new status. The transition time only changes when the condition's status does.
@@ -115,29 +78,6 @@ pub(crate) fn controller(object: &Value) -> Option<&str> {
 pub(crate) fn owned_by(owner: &Value) -> Value {
     json!([{"apiVersion": text(owner, "/apiVersion"), "kind": text(owner, "/kind"), "name": name(owner),
         "uid": uid(owner), "controller": true, "blockOwnerDeletion": true}])
-}
-
-/// Whether a label selector (`matchLabels`, `matchExpressions`) selects these labels.
-pub(crate) fn selects(selector: &Value, labels: &Value) -> bool {
-    let label = |key: &str| labels.get(key).and_then(Value::as_str);
-    let pairs = selector.get("matchLabels").and_then(Value::as_object);
-    let pairs = pairs
-        .into_iter()
-        .flatten()
-        .all(|(key, value)| label(key) == value.as_str());
-    pairs
-        && list(selector, "/matchExpressions").iter().all(|term| {
-            let found = label(text(term, "/key"));
-            let listed =
-                found.is_some_and(|found| list(term, "/values").iter().any(|value| value == found));
-            match text(term, "/operator") {
-                "In" => listed,
-                "NotIn" => !listed,
-                "Exists" => found.is_some(),
-                "DoesNotExist" => found.is_none(),
-                _ => false,
-            }
-        })
 }
 
 /// A number, or a percentage of `of`, as in `maxSurge`.

@@ -113,7 +113,7 @@ pub(super) fn inner<'a>(
     match element.strip_prefix("f:") {
         Some("metadata") if path.is_empty() => Some(metadata::schema()),
         Some(key) => schema.and_then(|schema| schema::property(schema, key)),
-        None => schema.and_then(|schema| schema.get("items")),
+        None => schema.and_then(schema::item_schema),
     }
 }
 

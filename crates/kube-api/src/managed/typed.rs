@@ -86,7 +86,7 @@ fn collect(schema: Option<&Value>, value: &Value, path: &mut Path, into: &mut BT
         Shape::List if schema.is_some_and(schema::merges_items) => {
             let items = items_of(Some(value));
             let names: Vec<String> = items.iter().map(|item| element(schema, item)).collect();
-            let inner = schema.and_then(|schema| schema.get("items"));
+            let inner = schema.and_then(schema::item_schema);
             for (item, name) in items.iter().zip(&names) {
                 path.push(name.clone());
                 // An item that appears twice has no fields of its own.
@@ -112,10 +112,7 @@ fn element(schema: Option<&Value>, item: &Value) -> String {
     let named: BTreeMap<&str, &Value> = keys
         .into_iter()
         .filter_map(|key| {
-            let default = || {
-                let pointer = format!("/items/properties/{key}/default");
-                schema.and_then(|schema| schema.pointer(&pointer))
-            };
+            let default = || schema::property(schema::item_schema(schema?)?, key)?.get("default");
             Some((key, item.get(key).or_else(default)?))
         })
         .collect();
@@ -214,7 +211,7 @@ impl Comparison {
         new: &[Value],
         path: &mut Path,
     ) {
-        let inner = schema.and_then(|schema| schema.get("items"));
+        let inner = schema.and_then(schema::item_schema);
         let mut named: BTreeMap<String, [Vec<&Value>; 2]> = BTreeMap::new();
         for (side, items) in [old, new].into_iter().enumerate() {
             for item in items {
@@ -283,7 +280,7 @@ fn merge_items(
     new: &[Value],
     path: &mut Path,
 ) -> Vec<Value> {
-    let inner = schema.and_then(|schema| schema.get("items"));
+    let inner = schema.and_then(schema::item_schema);
     let named = |items: &[Value]| -> Vec<String> {
         items.iter().map(|item| element(schema, item)).collect()
     };
@@ -359,7 +356,7 @@ pub(super) fn without(
         return Value::Null;
     }
     if shape == Shape::List {
-        let inner = schema.and_then(|schema| schema.get("items"));
+        let inner = schema.and_then(schema::item_schema);
         let items: Vec<Value> = items_of(Some(value))
             .iter()
             .filter_map(|item| kept(inner, item, element(schema, item), gone, path))

@@ -1,4 +1,4 @@
-//! Reads request bodies within limits: JSON, YAML, and some kinds in protobuf.
+//! Reads request bodies within limits: JSON, YAML, and built-in kinds in protobuf.
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ pub(super) async fn delete_options(
 /// Reads a body. An empty one becomes null.
 pub(super) async fn parse_body(headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
     if media_type(headers) == protobuf::MEDIA {
-        return protobuf::read(&read_bytes(body).await?);
+        return without_overlong_lists(protobuf::read(&read_bytes(body).await?)?);
     }
     parse(&read_body(headers, body).await?)
 }
@@ -174,15 +174,19 @@ pub fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
     } else {
         yaml(|options| serde_saphyr::from_str_with_options(text, options))
     };
-    let mut value = value?;
-    if let Some(cause) = crate::schema::overlong_list(&value) {
-        let text = |pointer| value.pointer(pointer).and_then(Value::as_str);
-        let (kind, name) = (text("/kind"), text("/metadata/name"));
-        let (kind, name) = (kind.unwrap_or("object"), name.unwrap_or_default());
-        return Err(ApiError::invalid("", kind, name, vec![cause]));
-    }
+    let mut value = without_overlong_lists(value?)?;
     whole_numbers(&mut value);
     Ok(value)
+}
+
+fn without_overlong_lists(value: Value) -> Result<Value, ApiError> {
+    let Some(cause) = crate::schema::overlong_list(&value) else {
+        return Ok(value);
+    };
+    let text = |pointer| value.pointer(pointer).and_then(Value::as_str);
+    let (kind, name) = (text("/kind"), text("/metadata/name"));
+    let (kind, name) = (kind.unwrap_or("object"), name.unwrap_or_default());
+    Err(ApiError::invalid("", kind, name, vec![cause]))
 }
 
 /// Parses YAML with any number of documents, within the limits of [`parse`].

@@ -9,6 +9,7 @@ use crate::metadata::{self as object_metadata, Empty};
 use crate::schema;
 use crate::service::query::Query;
 use crate::service::{FieldValidation, Service, Target};
+use crate::types;
 
 /// How many errors are reported. An object full of nonsense must not get megabytes back.
 const CAUSES_MAX: usize = 20;
@@ -82,15 +83,29 @@ pub(super) fn name_in_place(target: &Target, object: &mut Value) -> Result<(), A
 }
 
 pub(super) fn drop_nulls(schema: Option<&Value>, object: &mut Value) {
-    if let Some(schema) = schema {
+    // In a map of a built-in type, null is an empty value and not a missing one.
+    if let Some(schema) = schema.filter(|schema| !is_builtin(schema)) {
         schema::drop_nulls(schema, object);
     }
 }
 
-pub(super) fn fill_defaults(schema: Option<&Value>, object: &mut Value) {
-    if let Some(schema) = schema {
-        schema::fill_defaults(schema, object);
+/// Fills in the schema's defaults. An object of a built-in type also gets its normal form.
+pub(super) fn fill_defaults(
+    schema: Option<&Value>,
+    object: &mut Value,
+    subresource: &str,
+) -> Result<(), ApiError> {
+    match schema {
+        Some(schema) if is_builtin(schema) => types::normalize(schema, object, subresource)?,
+        Some(schema) => schema::fill_defaults(schema, object),
+        None => {}
     }
+    Ok(())
+}
+
+/// Whether the schema is that of a built-in type, whose values are checked as they are normalized.
+fn is_builtin(schema: &Value) -> bool {
+    types::of_schema(schema).is_some()
 }
 
 pub(super) fn check_fields(
@@ -102,6 +117,8 @@ pub(super) fn check_fields(
     empty: Empty,
 ) -> Result<Vec<Cause>, ApiError> {
     let mode = match query.get("fieldValidation") {
+        // Only an apply keeps empty fields. Kubernetes cannot apply unknown ones to its own types.
+        _ if empty == Empty::Kept && schema.is_some_and(is_builtin) => FieldValidation::Strict,
         None => service.field_validation,
         Some("Ignore") => FieldValidation::Ignore,
         Some("Warn") => FieldValidation::Warn,
@@ -151,7 +168,7 @@ pub(super) fn validate(
     let metadata = object.get("metadata").unwrap_or(&Value::Null);
     let mut causes = object_metadata::check(kind, metadata, "metadata");
     causes.extend(changes);
-    if let Some(wanted) = schema {
+    if let Some(wanted) = schema.filter(|schema| !is_builtin(schema)) {
         causes.extend(schema::check(wanted, object));
     }
     if causes.is_empty() {
@@ -168,8 +185,11 @@ pub(super) fn validate(
 }
 
 /// Checks the types in an applied object. A value of a wrong type would get lost in the merge.
-pub(super) fn check_types(kind: &Kind, object: &Value) -> Result<(), ApiError> {
-    let schema = kind.schema.as_ref();
+pub(super) fn check_types(target: &Target, object: &Value) -> Result<(), ApiError> {
+    let (kind, schema) = (&target.kind, target.kind.schema.as_ref());
+    if let Some(schema) = schema.filter(|schema| is_builtin(schema)) {
+        return types::normalize(schema, &mut object.clone(), &target.subresource);
+    }
     let causes: Vec<Cause> = schema.map_or_else(Vec::new, |schema| {
         let mut causes = schema::check(schema, object);
         // These values merge with anything.

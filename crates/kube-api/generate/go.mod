@@ -1,0 +1,3 @@
+module krake.dev/kube-api/generate
+
+go 1.25.0

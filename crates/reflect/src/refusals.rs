@@ -10,7 +10,7 @@ use crate::copies::is_current;
 use crate::status::{condition, put_condition};
 use crate::{Namespace, annotate, kind, remove};
 
-/// The condition of a refused object. Helm and Flux stop waiting for an object that has it.
+/// The condition of a refused object. Flux counts an object that has it as failed.
 pub(crate) const STALLED: &str = "Stalled";
 /// The kinds whose status has no conditions.
 const WITHOUT_CONDITIONS: [&str; 6] = [

@@ -174,8 +174,11 @@ pub(super) async fn answer(
         }
         return Ok(shared.parts.service.handle(request).await);
     }
-    if is_stored && asked.verb == "get" {
-        // Its resourceVersion must be the one that an update is checked against.
+    let accepted = request.headers().get(header::ACCEPT);
+    let is_table =
+        accepted.is_some_and(|all| all.to_str().is_ok_and(|all| all.contains("as=Table")));
+    if is_stored && asked.verb == "get" && !is_table {
+        // A client may write this object back, so it needs the catalog's spec and revision.
         return Ok(shared.parts.service.handle(request).await);
     }
     let warnings = api.pods.refresh(namespace, Instant::now()).await?;

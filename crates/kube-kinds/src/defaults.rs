@@ -123,6 +123,11 @@ fn network_policy(spec: &mut Value) {
         json!(["Ingress", "Egress"])
     };
     add(spec, &json!({"policyTypes": types}));
+    for direction in ["/ingress", "/egress"] {
+        for port in items_mut(spec, direction).flat_map(|rule| items_mut(rule, "/ports")) {
+            add(port, &json!({"protocol": "TCP"}));
+        }
+    }
 }
 
 fn secret(object: &mut Value) {
@@ -159,8 +164,8 @@ pub fn fill_cluster_defaults(kind: &str, object: &mut Value) {
         "PersistentVolumeClaim" => add_at(object, "/spec", &claim),
         "StatefulSet" => {
             for template in items_mut(object, "/spec/volumeClaimTemplates") {
-                let own = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim"});
-                add(template, &own);
+                template["apiVersion"] = "v1".into();
+                template["kind"] = "PersistentVolumeClaim".into();
                 add(&mut template["spec"], &claim);
                 add(&mut template["status"], &json!({"phase": "Pending"}));
             }
@@ -177,6 +182,9 @@ fn pod(spec: &mut Value) {
         items_mut(spec, containers).for_each(container);
     }
     for volume in items_mut(spec, "/volumes") {
+        if volume.as_object().is_some_and(|fields| fields.len() == 1) {
+            volume["emptyDir"] = json!({});
+        }
         for source in ["/configMap", "/secret", "/downwardAPI", "/projected"] {
             add_at(volume, source, &json!({"defaultMode": 0o644}));
         }

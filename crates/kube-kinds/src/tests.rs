@@ -62,3 +62,20 @@ fn a_bound_claim_may_only_ask_for_another_size() {
     assert_eq!(larger.unwrap()["spec"]["volumeName"], "v");
     assert_eq!(changed(json!({"volumeName": "w"})).unwrap_err(), ["spec"]);
 }
+
+#[test]
+fn selectors_read_as_in_kubernetes() {
+    use object::selects;
+    let labels = json!({"app": "web", "tier": "a"});
+    assert!(selects(&json!({"matchLabels": {"app": "web"}}), &labels));
+    assert!(!selects(&json!({"matchLabels": {"app": "x"}}), &labels));
+    let term = |operator: &str| json!({"matchExpressions": [{"key": "tier", "operator": operator, "values": ["a", "b"]}]});
+    assert!(selects(&term("In"), &labels) && selects(&term("Exists"), &labels));
+    assert!(!selects(&term("NotIn"), &labels) && !selects(&term("DoesNotExist"), &labels));
+}
+
+#[test]
+fn the_name_of_a_job_must_fit_in_a_label() {
+    let object = json!({"metadata": {"name": "a".repeat(64)}});
+    assert_eq!(checks::check("Job", &object)[0].field, "metadata.name");
+}

@@ -1,8 +1,6 @@
 //! Helpers to read Kubernetes objects, which are stored as JSON.
 
-pub(crate) use krake_kube_kinds::object::{
-    condition, is_dying, is_true, list, name, number, selects, text,
-};
+pub(crate) use krake_kube_kinds::object::{condition, is_dying, is_true, list, name, number, text};
 use serde_json::{Value, json};
 
 /// Group and plural of a kind.
@@ -111,13 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_and_shares_read_as_in_kubernetes() {
-        let labels = json!({"app": "web", "tier": "a"});
-        assert!(selects(&json!({"matchLabels": {"app": "web"}}), &labels));
-        assert!(!selects(&json!({"matchLabels": {"app": "x"}}), &labels));
-        let term = |operator: &str| json!({"matchExpressions": [{"key": "tier", "operator": operator, "values": ["a", "b"]}]});
-        assert!(selects(&term("In"), &labels) && selects(&term("Exists"), &labels));
-        assert!(!selects(&term("NotIn"), &labels) && !selects(&term("DoesNotExist"), &labels));
+    fn shares_read_as_in_kubernetes() {
         assert_eq!(share(Some(&json!("25%")), 3, "", true), 1);
         assert_eq!(share(Some(&json!("25%")), 3, "", false), 0);
         assert_eq!(share(Some(&json!(2)), 3, "", false), 2);

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use axum::extract::Request as HttpRequest;
 use http::Method;
 use krake_kube_api::{
-    AdmitAll, Column, FieldValidation, Kind, MemoryStore, Registry, Service, Waiting,
+    Admission, AdmitAll, Column, FieldValidation, Kind, MemoryStore, Registry, Service, Waiting,
 };
 use krake_testnet::kube::RealCluster;
 use krake_tests::differential::{
@@ -319,11 +319,11 @@ fn kinds() -> Vec<Kind> {
     kinds
 }
 
-async fn own(kinds: Vec<Kind>) -> Client {
+pub(crate) async fn own(kinds: Vec<Kind>, admission: Arc<dyn Admission>) -> Client {
     let service = Arc::new(Service {
         registry: Arc::new(Registry::new(kinds)),
         store: Arc::new(MemoryStore::default()),
-        admission: Arc::new(AdmitAll),
+        admission,
         version: json!({}),
         // The default of a real API server.
         field_validation: FieldValidation::Warn,
@@ -339,7 +339,7 @@ async fn own(kinds: Vec<Kind>) -> Client {
     Client::try_from(Config::new(url.parse().unwrap())).unwrap()
 }
 
-async fn client(cluster: &RealCluster) -> Client {
+pub(crate) async fn client(cluster: &RealCluster) -> Client {
     let file = Kubeconfig::read_from(&cluster.kubeconfig).unwrap();
     let options = KubeConfigOptions::default();
     let config = Config::from_custom_kubeconfig(file, &options)
@@ -706,7 +706,7 @@ async fn kube_api_answers_as_a_real_api_server() {
     let kinds = kinds();
     let mut pair = Pair {
         real: Server::new(client(&cluster).await),
-        own: Server::new(own(kinds.clone()).await),
+        own: Server::new(own(kinds.clone(), Arc::new(AdmitAll)).await),
         runs: 0,
         requests: 0,
         met: vec![BTreeSet::new(); DELIBERATE.len()],

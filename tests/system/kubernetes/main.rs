@@ -3,6 +3,7 @@
 mod admission;
 mod contract;
 mod differential;
+mod differential_builtin;
 mod federation;
 mod placement;
 mod restart;

@@ -148,7 +148,7 @@ fn kubectl_applies_rolls_out_scales_and_deletes() {
     cluster.ok("rollout status deploy/web --timeout=30s");
     let images = "get pods -o jsonpath={.items[*].spec.containers[*].image}";
     assert_eq!(cluster.ok(images), "x:3 x:3");
-    cluster.ok(r#"patch deploy web -p {"spec":{"replicas":4}}"#);
+    cluster.ok("scale deploy web --replicas=4");
     cluster.ok("rollout status deploy/web --timeout=30s");
     assert_eq!(cluster.ok("get pods -o name").lines().count(), 4);
     cluster.ok("rollout undo deploy/web");
@@ -157,6 +157,30 @@ fn kubectl_applies_rolls_out_scales_and_deletes() {
     cluster.ok("delete deploy,svc web --timeout=30s");
     cluster.ok("wait --for=delete pod -l app=web --timeout=30s");
     assert_eq!(cluster.ok("get rs,pods,endpoints -o name"), "");
+}
+
+#[test]
+fn kubectl_creates_in_protobuf_and_reads_the_schemas() {
+    let scratch = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(&scratch.path().join("graz"));
+    cluster.ok("create deployment web --image=x:1 --port=80 --replicas=0");
+    cluster.ok("create secret generic web --from-literal=key=abc");
+    let fields = "{.spec.replicas}/{..ports[0].containerPort}";
+    assert_eq!(
+        cluster.ok(&format!("get deploy web -o jsonpath={fields}")),
+        "0/80"
+    );
+    assert_eq!(cluster.ok("get secret web -o jsonpath={.data.key}"), "YWJj");
+    // With a precondition, kubectl replaces the Scale instead of patching it.
+    cluster.ok("scale deploy web --current-replicas=0 --replicas=1");
+    for version in ["plaintext", "plaintext-openapiv2"] {
+        let field = "deploy.spec.template.spec.containers";
+        let text = cluster.ok(&format!("explain {field} -o {version}"));
+        assert!(text.contains("imagePullPolicy"), "{text}");
+    }
+    // kubectl validates a List with the document of version 2.
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": [service()]});
+    cluster.ok(&format!("apply -f {}", cluster.file("list", &[list])));
 }
 
 #[test]
@@ -301,12 +325,6 @@ fn what_is_not_offered_is_said_and_never_a_success() {
     cluster.ok(&format!("apply -f {file}"));
     cluster.ok("rollout status deploy/web --timeout=30s");
     cluster.refused("logs deploy/web", "no subresource log");
-    cluster.refused("scale deploy web --replicas=1", "no subresource scale");
-    // kubectl creates deployments in protobuf.
-    cluster.refused(
-        "create deployment x --image=x:1",
-        "protobuf` is not supported",
-    );
     let template = deployment("x:1", &json!({}))["spec"]["template"].take();
     let cron = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "c"},
         "spec": {"schedule": "@daily", "jobTemplate": {"spec": {"template": template}}}});

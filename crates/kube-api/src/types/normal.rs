@@ -88,16 +88,13 @@ impl Walk {
 
     /// Returns whether the object keeps the field.
     fn value(&mut self, field: &Field, value: &mut Value) -> Result<bool, Wrong> {
-        let is_empty = match (field.shape, value) {
+        Ok(match (field.shape, value) {
             (Shape::Plain, value) => {
                 self.item(field.item, value)?;
-                if value.is_null() {
-                    return Ok(false);
-                }
-                field.item.is_omitted(value)
+                !value.is_null() && (field.flags.has("always") || !field.item.is_omitted(value))
             }
-            (_, Value::Null) => return Ok(false),
-            (Shape::Pointer, value) => self.item(field.item, value).map(|()| false)?,
+            (_, Value::Null) => false,
+            (Shape::Pointer, value) => self.item(field.item, value).map(|()| true)?,
             (Shape::List, Value::Array(items)) => {
                 let merges = field.flags.has("set") || field.flags.get("keys").is_some();
                 if merges && items.len() > MERGED_ITEMS_MAX {
@@ -108,19 +105,18 @@ impl Walk {
                     let done = self.item(field.item, item);
                     done.map_err(|wrong| wrong.below(&format!("[{index}]")))?;
                 }
-                items.is_empty()
+                !items.is_empty()
             }
             (Shape::Map, Value::Object(map)) => {
                 for (key, item) in map.iter_mut() {
                     let done = self.item(field.item, item);
                     done.map_err(|wrong| wrong.below(&format!(".{key}")))?;
                 }
-                map.is_empty()
+                !map.is_empty()
             }
             (Shape::List, _) => return Err(Wrong::new("must be a list")),
             (Shape::Map, _) => return Err(Wrong::new("must be a map")),
-        };
-        Ok(!is_empty || field.flags.has("always"))
+        })
     }
 
     fn item(&mut self, item: Item, value: &mut Value) -> Result<(), Wrong> {

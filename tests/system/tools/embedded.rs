@@ -111,7 +111,9 @@ fn service() -> Value {
 fn kubectl_applies_rolls_out_scales_and_deletes() {
     let scratch = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&scratch.path().join("dresden"));
-    let first = cluster.file("first", &[deployment("x:1", &json!({})), service()]);
+    // An empty map is not stored, so kubectl would send it again with each apply.
+    let notes = json!({"note": "first"});
+    let first = cluster.file("first", &[deployment("x:1", &notes), service()]);
     assert!(
         cluster
             .ok(&format!("apply -f {first}"))

@@ -25,7 +25,11 @@ pub(crate) fn check(kind: &str, object: &Value) -> Vec<Cause> {
         checks.pod(kind, at);
     }
     match kind {
-        "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet" => checks.workload(),
+        "Deployment" | "StatefulSet" => {
+            checks.workload();
+            checks.strategy();
+        }
+        "ReplicaSet" | "DaemonSet" => checks.workload(),
         "Job" if object["spec"]["manualSelector"] == true => checks.workload(),
         "PodDisruptionBudget" => checks.selector("/spec/selector"),
         "NetworkPolicy" => checks.selector("/spec/podSelector"),
@@ -141,6 +145,19 @@ impl<'a> Checks<'a> {
             let message = "Invalid value: `selector` does not match template `labels`";
             let cause = Cause::new("spec.template.metadata.labels", message);
             self.causes.push(cause);
+        }
+    }
+
+    /// An apply that changes the strategy leaves the defaults of the old one, which have no owner.
+    fn strategy(&mut self) {
+        for field in ["strategy", "updateStrategy"] {
+            let strategy = &self.object["spec"][field];
+            if strategy.get("rollingUpdate").is_some() && strategy["type"] != "RollingUpdate" {
+                let message = "Forbidden: only the type RollingUpdate has this field; remove it \
+                               with `kubectl patch` or `kubectl edit` as you change the type";
+                let cause = Cause::new(format!("spec.{field}.rollingUpdate"), message);
+                self.causes.push(cause.because("FieldValueForbidden"));
+            }
         }
     }
 

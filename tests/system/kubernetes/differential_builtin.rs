@@ -209,6 +209,8 @@ fn invalid() -> Value {
             "1GB"
         ],
         ["Deployment", format!("{MAIN}/volumeMounts/0/name"), "other"],
+        ["Deployment", "/spec/strategy/type", "Recreate"],
+        ["StatefulSet", "/spec/updateStrategy", {"type": "OnDelete", "rollingUpdate": {}}],
         ["StatefulSet", "/metadata/name", "a.b"],
         ["Job", "/spec/template/spec/restartPolicy", null],
         ["CronJob", "/metadata/name", "a".repeat(53)],

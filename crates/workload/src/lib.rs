@@ -9,12 +9,14 @@ pub mod jobs;
 pub mod machines;
 pub mod needs;
 pub mod outline;
+pub mod patch;
 pub mod pods;
 pub mod requests;
 pub mod scalers;
 pub mod secrets;
 pub mod services;
 pub mod shipped;
+pub mod variant;
 
 use serde_json::Value;
 

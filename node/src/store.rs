@@ -49,6 +49,9 @@ const KEPT_OF_GROUP_MIN: Room = Room {
     bytes: 2 * 1024 * 1024,
 };
 
+/// How long a list of one plain object waits for the newest state, although it accepts any.
+const CUT_TIME: Duration = Duration::from_secs(2);
+
 /// Adds data to objects that is not committed, such as a site's newest report.
 pub trait Overlay: Send + Sync + 'static {
     /// Changes a copy of the committed object for display.
@@ -693,6 +696,14 @@ impl Store for CatalogStore {
                 self.freshen(&groups, freshness).await?;
                 let (listed, revision) = self.catalog.host.list_part(group, range.part());
                 (vec![listed], revision)
+            }
+            // `kubectl rollout status` asks for any state of one object, right after it has changed
+            // it. This node's list over all shards may be a second old.
+            _ if as_it_is && lent::has(kind) && scope.name.is_some() => {
+                match tokio::time::timeout(CUT_TIME, self.cut(&groups, range.part())).await {
+                    Ok(Ok(found)) => found,
+                    _ => self.local(&groups, range.part()).await?,
+                }
             }
             _ if as_it_is => self.local(&groups, range.part()).await?,
             _ => self.cut(&groups, range.part()).await?,

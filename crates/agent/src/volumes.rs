@@ -165,9 +165,7 @@ impl Volumes<'_> {
         for volume in namesakes.clone().filter(|volume| is_in_place(volume)) {
             let is_allowed = match reuse {
                 Reuse::Nothing | Reuse::Undecided => false,
-                Reuse::Inherited => {
-                    volume.keeping.reason == KeptReason::Deleted && volume.keeping.uid != *uid
-                }
+                Reuse::Inherited => volume.keeping.is_left_to(*uid),
                 Reuse::Last | Reuse::Any => true,
             };
             let volume = volume.clone();

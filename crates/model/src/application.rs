@@ -102,10 +102,11 @@ pub struct Source {
     /// that others depend on, such as ConfigMaps and Secrets, are applied first.
     ///
     /// The list is atomic: a client that uses server-side apply owns all of it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "manifests")]
     pub manifests: Vec<Value>,
     /// Set to `{}` in the Application `objects`, which runs the plain objects of its namespace. The
-    /// federation then writes `manifests`, and clients leave that list empty.
+    /// federation then writes `manifests`, and clients leave that field out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<WholeNamespace>,
 }

@@ -47,6 +47,17 @@ pub struct Keeping {
     pub until: Option<Timestamp>,
 }
 
+impl Keeping {
+    /// Whether an earlier application of the same name has left the volume to the one with `uid`.
+    /// Plain objects are deleted one by one, so their volumes are removed before their Application.
+    pub fn is_left_to(&self, uid: AppUid) -> bool {
+        let is_plain = self.app.name == crate::plain::APP;
+        self.uid != uid
+            && (self.reason == KeptReason::Deleted
+                || (is_plain && self.reason == KeptReason::Removed))
+    }
+}
+
 /// A kept volume as its backend sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

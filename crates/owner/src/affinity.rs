@@ -38,10 +38,7 @@ fn data_at(app: &StoredApp) -> Option<&Target> {
 /// data of its own.
 pub(crate) fn inherited(app: &StoredApp) -> Option<&Target> {
     let has_own = app.active().is_some() || data_at(app).is_some();
-    let deleted = namesakes(app).filter(|kept| {
-        let keeping = &kept.volume.keeping;
-        !has_own && keeping.reason == KeptReason::Deleted && keeping.uid != app.uid
-    });
+    let deleted = namesakes(app).filter(|kept| !has_own && kept.volume.keeping.is_left_to(app.uid));
     deleted
         .max_by_key(|kept| kept.volume.keeping.epoch)
         .map(|kept| &kept.target)

@@ -1,5 +1,7 @@
 //! The next step for the Application that runs the plain objects of a namespace.
 
+use std::borrow::Cow;
+
 use krake_model::plain::APP;
 use krake_model::volume::KEEP_VOLUMES;
 use krake_workload::list;
@@ -67,6 +69,15 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
         true => Step::Nothing,
         false => Step::Update(new),
     }
+}
+
+/// What a write of an Application would store: that of plain objects keeps its manifests.
+pub fn as_written<'a>(application: &'a Value, stored: Option<&Value>) -> Cow<'a, Value> {
+    let mut written = Cow::Borrowed(application);
+    if let Some(stored) = stored.filter(|stored| is_composed(stored) && is_composed(application)) {
+        written.to_mut()["spec"]["source"]["manifests"] = manifests_of(stored).into();
+    }
+    written
 }
 
 fn with_manifests(old: &Value, contents: &Contents, now: &str) -> Value {

@@ -391,9 +391,10 @@ fn question(
         caller.require(&wanted.of(&app.namespace, &app.name))?;
     }
     let definitions = parts.federation.definitions();
-    let (spec, resolved) = checked(parts, &app, index, object)?;
     let catalog = &parts.federation.catalog;
     let stored = stored(catalog, &app);
+    let object = &*krake_plain::compose::as_written(object, stored.as_ref());
+    let (spec, resolved) = checked(parts, &app, index, object)?;
     let trigger = if changes(stored.as_ref(), &spec) {
         Trigger::SpecChanged
     } else {

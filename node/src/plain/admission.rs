@@ -176,7 +176,7 @@ pub(crate) fn application(
             );
         }
         if !given.is_empty() && given != kept {
-            let why = "are the plain objects of the namespace: change those with kubectl or Helm, and leave this list empty";
+            let why = "are the plain objects of the namespace: change those with kubectl or Helm, and leave this field out";
             return refuse("spec.source.manifests", why.to_owned());
         }
         object["spec"]["source"]["manifests"] = kept.into();

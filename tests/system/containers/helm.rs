@@ -47,10 +47,12 @@ fn a_chart_is_installed_upgraded_rolled_back_and_uninstalled() {
     let net = Testnet::up(&["--kube", "containers", "--sites", "3"]);
     let node = net.site(HOME);
     for (name, _) in RELEASES {
-        succeeded(&node.apply(&json!({"apiVersion": "krake.dev/v1", "kind": "Application",
+        succeeded(
+            &node.apply(&json!({"apiVersion": "krake.dev/v1", "kind": "Application",
             "metadata": {"name": "objects", "namespace": name},
-            "spec": {"source": {"namespace": {}, "manifests": []}, "failover": {"detectAfter": "5s"},
-                "placement": {"home": [BEST, NEXT], "reschedule": {"holdFor": "1h"}}}})));
+            "spec": {"source": {"namespace": {}}, "failover": {"detectAfter": "5s"},
+                "placement": {"home": [BEST, NEXT], "reschedule": {"holdFor": "1h"}}}})),
+        );
     }
     both(
         node,

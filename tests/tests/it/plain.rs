@@ -51,3 +51,34 @@ fn plain_objects_are_placed_together_move_and_go_with_their_volume() {
             .then_some(())
     });
 }
+
+#[test]
+fn a_stateful_set_that_is_created_again_gets_its_kept_volume() {
+    let net = Testnet::up(&["--sites", "1"]);
+    let node = &net.sites()[0];
+    let mut set = app("db", "10m", "carbon")["spec"]["source"]["manifests"][0].take();
+    set["kind"] = "StatefulSet".into();
+    set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}}]);
+    let start = || {
+        succeeded(&node.apply(&set));
+        wait_for("the StatefulSet is ready", SOON, || {
+            (node.get(&["statefulsets", "db"])?["status"]["readyReplicas"] == 1).then_some(())
+        });
+        let claim = in_cluster(&net, &node.name, "persistentvolumeclaims", "data-db-0");
+        claim.unwrap()["metadata"]["uid"].take()
+    };
+    let count = |plural: &str, count: usize| {
+        wait_for(&format!("there are {count} {plural}"), SOON, || {
+            (node.get(&[plural])?["items"].as_array()?.len() == count).then_some(())
+        });
+    };
+    let settings = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "db"}});
+    succeeded(&node.apply(&settings));
+    let first = start();
+    node.delete(&["statefulsets", "db"]);
+    count("volumes", 1);
+    node.delete(&["configmaps", "db"]);
+    count("applications", 0);
+    assert_eq!(start(), first);
+}

@@ -108,7 +108,7 @@ async fn bad_input_is_refused_with_what_to_do() {
     refuses(
         OWN_APPS,
         &object("Application", "objects", &source),
-        "leave this list empty",
+        "leave this field out",
     )
     .await;
 

@@ -263,7 +263,10 @@ impl Lab {
         assert!(std::fs::read(self.laptop.home.join("back")).unwrap() == content);
         let failing = self.kubectl(&format!("exec {pod} -- {EXITS_WITH_2}"));
         assert_eq!(failing.status.code(), Some(2), "{failing:?}");
-        refused(&self.kubectl(&format!("delete pod {pod}")), &["Forbidden"]);
+        refused(
+            &self.kubectl(&format!("delete pod {pod}")),
+            &["belongs to a controller"],
+        );
         let forward = format!("--kubeconfig kubeconfig port-forward {pod} :8080");
         let kubectl = krake_tests::kubectl();
         self.leads_to(&Running::start(&mut command(

@@ -203,10 +203,6 @@ fn refusal(service: &Service, wanted: &Value) -> Option<String> {
             _ => format!("the API does not serve {resource}.{group}"),
         });
     };
-    // A node has no Secret objects, but this right decides about those in applications.
-    if (resource, verb) == ("secrets", "get") {
-        return None;
-    }
     if let Some(advice) = service.registry.advice(kind) {
         return Some(advice.to_owned());
     }

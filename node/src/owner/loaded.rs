@@ -204,7 +204,11 @@ pub(super) fn load(
     let (spec, unread) = spec_of(&object);
     // No site is chosen for the plain objects of a namespace before the composer knows their pods.
     let is_empty = spec.source.namespace.is_some() && spec.source.manifests.is_empty();
-    let is_placed = || catalog.host.get(group, &records::assign_key(app)).is_some();
+    let is_placed = || {
+        let keys = [records::assign_key(app), records::coordination_key(app)];
+        keys.iter()
+            .any(|key| catalog.host.get(group, key).is_some())
+    };
     if is_empty && !krake_plain::is_deleted(&object) && !is_placed() {
         return None;
     }

@@ -63,6 +63,7 @@ impl Reports<'_> {
                 .iter()
                 .map(|job| self.source_of(job))
                 .collect(),
+            objects: observed.objects.clone(),
             ..self.state(state, observed.message.clone())
         }
     }

@@ -386,13 +386,20 @@ impl Check {
         } else if claims.has_data() && placement.volumes.is_none() {
             self.error(at("volumes"), "the application has volumes, and Krake does not copy data between sites. If each site has its own data, write `volumes: each`; otherwise use one site");
         }
+        // The plain objects of a namespace come and go, so its keys may be set beforehand.
+        let is_whole = spec.source.namespace.is_none();
+        if is_whole && placement.volumes.is_some() && !claims.has_data() && claims.custom.is_empty()
+        {
+            self.error(at("volumes"), "has no effect without volumes: leave it out");
+        }
         let has_pods = |one: &&Value| matches!(pods_of(one), Ok(Some(_)));
         let runs_more = manifests.iter().filter(has_pods).any(|one| !is_job(one));
         match (manifests.iter().find(|one| is_job(one)), placement.jobs) {
             (Some(job), None) => self.error(at("jobs"), format!(
                 "say where {} runs: `jobs: once` at one of the sites, or `jobs: each` at all of them", title(job)
             )),
-            (Some(_), Some(JobsAt::Once)) if !runs_more => {
+            (None, Some(_)) if is_whole => self.error(at("jobs"), "has no effect without a Job or CronJob: leave it out"),
+(Some(_), Some(JobsAt::Once)) if is_whole && !runs_more => {
                 self.error(at("jobs"), "with `once`, the other sites would run nothing: write `each`, or use one site");
             }
             _ => {}
@@ -411,7 +418,7 @@ impl Check {
                 "cannot divide {}/{}, whose autoscaler sets the number of pods at each site",
                 scaler.target.0, scaler.target.1
             )
-        } else if !manifests.is_empty() && !manifests.iter().any(is_divisible) {
+        } else if is_whole && !manifests.iter().any(is_divisible) {
             "has no effect without a Deployment or ReplicaSet".to_owned()
         } else {
             return;
@@ -512,6 +519,12 @@ mod tests {
                 plain,
                 "pin: names one",
             ),
+            (
+                json!({"sites": 2, "volumes": "each"}),
+                plain,
+                "without volumes",
+            ),
+            (json!({"sites": 2, "jobs": "each"}), plain, "without a Job"),
             (json!({"sites": 2}), set, "`volumes: each`"),
             (
                 json!({"sites": 2, "volumes": "each", "replicas": "divide"}),

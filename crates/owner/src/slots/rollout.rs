@@ -67,7 +67,7 @@ impl Round<'_> {
         };
         let (is_ready, runs) = (
             self.seats.iter().any(is_up),
-            self.seats.iter().any(|seat| seat.state.is_some()),
+            self.seats.iter().any(Seat::has_copy),
         );
         let record = &mut self.record;
         record

@@ -257,7 +257,8 @@ impl Seat {
 
     pub(super) fn is_moving(&self) -> bool {
         let is_at_rest = |phase| matches!(phase, Phase::Running(_) | Phase::Unplaced);
-        self.asked().is_some() || !self.assignment().map(Phase::of).is_none_or(is_at_rest)
+        (self.state.is_some() && self.asked().is_some())
+            || !self.assignment().map(Phase::of).is_none_or(is_at_rest)
     }
 
     /// Whether it has a copy, or is between two.

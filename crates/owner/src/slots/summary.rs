@@ -192,10 +192,9 @@ impl Round<'_> {
                 .join(", ")
         };
         let serving = sites(&|seat| all.get(&seat.number).is_some_and(serves));
-        let is_searching = self.members().any(|seat| {
-            let is_new = seat.state.is_none() && seat.place().is_none();
-            is_new && (seat.asked().is_some() || !self.members().any(Seat::is_stuck))
-        });
+        // A slot that has found no site is a broken wish, also while it asks again.
+        let is_searching =
+            self.members().any(|seat| !seat.has_copy()) && !self.members().any(Seat::is_stuck);
         let unplaced: Vec<&ApplicationStatus> = self
             .members()
             .filter_map(|seat| all.get(&seat.number))

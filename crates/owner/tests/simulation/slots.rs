@@ -229,7 +229,7 @@ impl Simulation {
         let nodes: Vec<_> = nodes.flatten().collect();
         let is_unique = BTreeSet::from_iter(&nodes).len() == nodes.len();
         require(is_unique, || {
-            format!("a node is in two slots of {name} at {now:?}")
+            format!("I15: a node is in two slots of {name} at {now:?}")
         })?;
         if self.weather != Weather::Changes || self.checks.stage == 0 {
             return Ok(());

@@ -1,6 +1,6 @@
 //! The shares of slots. They follow from stored numbers, never from a report (I12).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::decision::Target;
 use krake_model::several::{Division, Part, SlotNumber, Variant};
@@ -113,13 +113,13 @@ impl Round<'_> {
     /// Gives each slot its share, and the Jobs that run once. A share falls only when the pods that
     /// replace it are ready (I14).
     pub(super) fn give_shares(&mut self) {
-        let bundles = [self.record.good.clone(), self.stored.newest.0.clone()];
-        let all = bundles.clone().map(|bundle| self.shares(Some(&bundle)));
+        let bundles = BTreeSet::from_iter(self.members().map(|seat| seat.variant.bundle.clone()));
+        let of = |bundle: Option<String>| (bundle.clone(), self.shares(bundle.as_ref()));
+        let all: BTreeMap<_, _> = bundles.into_iter().map(of).collect();
         let has_division = self.record.division.is_some();
         for at in self.positions() {
             let seat = &mut self.seats[at];
-            let shares = &all[usize::from(seat.variant.bundle.as_ref() != Some(&bundles[0]))];
-            if let Some(shares) = shares.get(&seat.number) {
+            if let Some(shares) = all[&seat.variant.bundle].get(&seat.number) {
                 seat.variant.shares.clone_from(shares);
             } else if !has_division {
                 seat.variant.shares.clear();

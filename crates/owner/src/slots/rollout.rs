@@ -78,17 +78,43 @@ impl Round<'_> {
             // There is no working version to protect.
             record.good.clone_from(newest);
         }
+        if let Some(bundle) = self.superseded_everywhere() {
+            self.record.good = bundle;
+        }
         let mut tried = match self.is_rolling() {
             true => self.advance(resumed_at),
             false => Vec::new(),
         };
         tried.retain(|_| self.is_rolling());
+        let is_rolling = self.is_rolling();
         for at in self.positions() {
             let seat = &mut self.seats[at];
             let is_tried = tried.contains(&at);
-            seat.variant.bundle = Some(if is_tried { newest } else { &self.record.good }.clone());
+            // A superseded bundle that works stays until the newest one comes. A site that went back
+            // meanwhile would run a version that is older than its user has seen there.
+            let works = !matches!(seat.state, None | Some(State::Failed | State::NotReady))
+                && !seat.is_lost();
+            let stays = is_rolling && works && seat.variant.bundle.as_ref() != Some(newest);
+            if !stays || is_tried {
+                seat.variant.bundle =
+                    Some(if is_tried { newest } else { &self.record.good }.clone());
+            }
             seat.crew.trial.take_if(|_| !is_tried);
         }
+    }
+
+    /// The bundle that was up at all sites when a newer one came, before its last wave had ended.
+    fn superseded_everywhere(&self) -> Option<String> {
+        let mut placed = self
+            .members()
+            .filter(|seat| seat.place().is_some())
+            .peekable();
+        let bundle = placed.peek()?.variant.bundle.clone()?;
+        let runs_it = |seat: &Seat| {
+            seat.state == Some(State::Up) && seat.variant.bundle.as_ref() == Some(&bundle)
+        };
+        (self.is_rolling() && bundle != self.stored.newest.0 && placed.all(runs_it))
+            .then_some(bundle)
     }
 
     /// Continues the rollout, or ends it. Returns the slots that have the newest bundle then.

@@ -98,7 +98,7 @@ impl Round<'_> {
                 .clone(),
             decision: app.decision.as_ref().map(|decision| decision.id.clone()),
             last_ready: self.last_ready(&all),
-            sites: Some(format!("{ready}/{}", self.wanted)),
+            sites: (!app.deleting).then(|| format!("{ready}/{}", self.wanted)),
             rollout: rollout.map(Box::new),
             ..ApplicationStatus::default()
         };

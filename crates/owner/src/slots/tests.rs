@@ -359,6 +359,26 @@ fn a_revision_goes_to_one_site_and_then_in_waves_also_under_a_new_leader() {
 }
 
 #[test]
+fn a_revision_that_is_superseded_takes_no_site_back() {
+    let spec = json!({"placement": {"sites": 3}, "rollout": {"readyFor": "10s"}});
+    let mut tour = Tour::new(&spec);
+    tour.pass(0).edit("two", &spec);
+    assert_eq!(tour.pass(0).pass(10_000).copies(), "1:two 2:two 3:one");
+    tour.edit("three", &spec);
+    assert_eq!(tour.pass(0).copies(), "1:three 2:two 3:one");
+    assert_eq!(
+        tour.pass(10_000).pass(10_000).copies(),
+        "1:three 2:three 3:three"
+    );
+    // It has been up everywhere, so it is the one to return to.
+    tour.edit("bad", &spec);
+    assert_eq!(
+        tour.pass(0).pass(61_000).copies(),
+        "1:three 2:three 3:three"
+    );
+}
+
+#[test]
 fn a_bad_revision_stays_at_one_site_and_is_tried_again_only_at_its_users_word() {
     let mut spec = json!({"placement": {"sites": 2}});
     let mut tour = placed(&spec["placement"]);

@@ -66,9 +66,13 @@ impl Services {
                 let giving_votes = self.federation.giving_votes.lock();
                 Reply::Noted(vec![giving_votes.contains(&node)])
             }
-            Request::Reserve(request) => self.agent.reserve(request).await,
+            Request::Reserve(request) => {
+                self.agent
+                    .bid_apart(request, Default::default(), Vec::new())
+                    .await
+            }
             Request::AskRoom(request) => self.agent.ask_room(request).await,
-            Request::Bid(request, terms) => self.agent.bid(request, terms).await,
+            Request::Bid(request, terms) => self.agent.bid_apart(request, terms, Vec::new()).await,
             Request::BidApart(request, terms, names) => {
                 self.agent.bid_apart(request, terms, names).await
             }

@@ -237,6 +237,11 @@ fn in_the_way(app: &StoredApp, target: &Target) -> Option<String> {
     }
     let stuck = namesakes(app).find(|kept| kept.target == *target && !kept.volume.can_set_aside)?;
     let (name, volume) = (&app.app.name, stuck.name());
+    if app.order.is_some() {
+        return Some(format!(
+            "it keeps volume {volume} with older data, and cannot set it aside. A new copy can start there after `krakectl delete volume {volume}`"
+        ));
+    }
     Some(format!(
         "it keeps volume {volume} with older data, and cannot set it aside. `krakectl move {name} --to {} --use-kept-volumes` starts with that data; `--abandon-data` starts with empty volumes at another site, or here after `krakectl delete volume {volume}`",
         target.site

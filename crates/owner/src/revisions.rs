@@ -94,6 +94,7 @@ pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     let is_run_once = |job: &&String| {
         let earlier = app.earlier.as_ref();
         app.outline.run_once.contains(*job)
+            || (app.order.as_ref()).is_some_and(|order| order.good.outline.run_once.contains(*job))
             || earlier.is_some_and(|one| one.outline.run_once.contains(*job))
     };
     all.filter(is_run_once).cloned().collect()

@@ -24,7 +24,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use krake_model::application::{ApplicationStatus, CopyRole};
+use krake_model::application::{ApplicationStatus, CopyRole, MigrationStrategy};
 use krake_model::assignment::{Assigned, Tombstone};
 use krake_model::decision::{Target, Verdict};
 use krake_model::several::{Coordination, SlotNumber, Strict, Variant};
@@ -36,6 +36,7 @@ pub use self::preview::{Preview, preview};
 use self::seat::{Asking, Seat};
 pub(crate) use self::seat::{Crew, Order};
 pub use self::stored::{Change, Commit, Shape, Slots, StoredSlot};
+use crate::classify::State;
 use crate::plan::runs_unseen;
 use crate::status::{EventDraft, assign_event};
 use crate::world::World;
@@ -232,27 +233,37 @@ impl<'a> Round<'a> {
 
     /// Why a slot does not leave a site that suits it.
     fn stays(&self, seat: &Seat) -> Option<&'static str> {
-        let mut others = self
-            .seats
-            .iter()
-            .filter(|other| other.number != seat.number);
         if self.is_everywhere() {
             Some("with `sites: all`, each copy stays at its site")
         } else if self.is_rolling() {
             Some("no copy moves during a rollout")
         } else {
-            let is_busy = |other: &Seat| other.is_moving() || other.is_retiring(&self.record);
-            others
-                .any(is_busy)
-                .then_some("another copy is moving, and one moves at a time")
+            let is_due = self
+                .seats
+                .iter()
+                .any(|other| other.is_retiring(&self.record))
+                || self.another_moves(seat);
+            is_due.then_some("another copy is moving, and one moves at a time")
         }
+    }
+
+    fn another_moves(&self, seat: &Seat) -> bool {
+        self.members()
+            .any(|other| other.number != seat.number && other.is_moving())
     }
 
     /// Gives a slot its order, and lets it decide again if that is news.
     fn instruct(&mut self, at: usize) {
         let seat = &self.seats[at];
         let is_new = seat.variant.bundle.as_ref() != Some(&self.record.good);
+        // A copy that stops before it moves would leave no copy running if all did so together.
+        let is_queued = self.app.policy.migration_strategy == MigrationStrategy::Recreate
+            && seat.state == Some(State::Up)
+            && self.another_moves(seat);
         let order = Order {
+            good: Arc::clone(self.stored.shape(Some(&self.record.good))),
+            is_changed: seat.crew.decided != Some(self.app.generation),
+            stays_anyway: is_queued || self.is_everywhere(),
             company: self.company(Some(seat.number)),
             variant: seat.variant.clone(),
             shape: Arc::clone(self.stored.shape(seat.variant.bundle.as_ref())),
@@ -318,6 +329,14 @@ impl<'a> Round<'a> {
         let (world, seat) = (self.world, &mut self.seats[at]);
         let number = seat.number;
         let step = plan(&seat.view, &mut seat.crew.memory, world);
+        let is_free = seat
+            .view
+            .order
+            .as_ref()
+            .is_some_and(|order| order.stays.is_none() || order.is_pinned);
+        if is_free && !matches!(step, Step::Reserve(..) | Step::FindClaims) {
+            seat.crew.decided = Some(seat.view.generation);
+        }
         let variant = |target: &Target| seat.sought_at(world, target);
         match step {
             Step::Wait(until) => self.due = self.due.min(until),
@@ -360,6 +379,7 @@ impl<'a> Round<'a> {
     fn assign(&mut self, at: usize, next: Assigned, decision: Option<Box<DecisionRecord>>) {
         let seat = &mut self.seats[at];
         seat.next = Some(next.clone());
+        seat.crew.assigned_at = Some(self.world.steady());
         self.changes
             .insert(seat.number, Change::Assign(Box::new(next), decision));
     }

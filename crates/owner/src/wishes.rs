@@ -56,13 +56,16 @@ pub(crate) fn obey(app: &StoredApp, problem: &mut Problem) {
     // The coordinator knows how much a slot grows. Its last decision does not.
     problem.growth = order.growth;
     problem.needs.resources = problem.needs.resources.saturating_add(&order.growth);
+    if order.is_changed && problem.trigger == Trigger::Timer {
+        problem.trigger = Trigger::SpecChanged;
+    }
     let Some(current) = problem.current.clone() else {
         for site in &mut problem.sites {
             site.refusals.extend(order.waits.clone());
         }
         return;
     };
-    if !order.is_pinned && !may_stay(problem) {
+    if !order.stays_anyway && !may_stay(problem) {
         return;
     }
     let lack = |site: &SiteState| {

@@ -55,6 +55,9 @@ pub struct Several {
     pub strict: BTreeSet<Strict>,
     /// The sites that each override means.
     pub overrides: Vec<Vec<Home>>,
+    /// Whether a revision goes to the sites in stages. The plain objects of a namespace do so only
+    /// at their user's word, because one broken object would take back the changes of all others.
+    pub is_staged: bool,
     /// The waves of a rollout.
     pub waves: Vec<Home>,
     /// How long a wave must stay ready.
@@ -125,6 +128,12 @@ fn keys(placement: &PlacementSpec) -> [(&'static str, bool); 8] {
     ]
 }
 
+/// Whether a user has described a rollout. `krakectl rollout` sets the other fields, and a later
+/// manifest does not remove them.
+fn has_stages(rollout: &RolloutSpec) -> bool {
+    !rollout.waves.is_empty() || rollout.ready_for.is_some()
+}
+
 fn at(key: &str) -> String {
     format!("spec.placement.{key}")
 }
@@ -158,6 +167,9 @@ impl Check {
             apart: placement.apart.clone(),
             strict: placement.strict.iter().copied().collect(),
             overrides: self.overrides(spec, definitions),
+            is_staged: spec.source.namespace.is_none()
+                || has_stages(&rollout)
+                || rollout.paused == Some(true),
             waves: self.entries("spec.rollout.waves", &rollout.waves, definitions),
             ready_for: self.duration("spec.rollout.readyFor", rollout.ready_for, overlap, 0),
             paused: rollout.paused == Some(true),
@@ -172,12 +184,10 @@ impl Check {
                 .into_iter()
                 .take(4)
                 .filter(|(_, is_set)| *is_set);
-            // `krakectl rollout` sets the other fields, and a later manifest does not remove them.
-            let is_staged = |one: &&RolloutSpec| !one.waves.is_empty() || one.ready_for.is_some();
             let rollout = spec
                 .rollout
                 .as_ref()
-                .filter(is_staged)
+                .filter(|one| has_stages(one))
                 .map(|_| "spec.rollout".to_owned());
             for path in set.map(|(key, _)| at(key)).chain(rollout) {
                 self.error(path, "has no effect at one site: leave it out, or set `placement.sites` to 2 or more");
@@ -266,7 +276,11 @@ impl Check {
                     "all entries must hold, and no site has two names: write `site in (A, B)`",
                 );
             }
-            if let Err(message) = patch::check(&spec.source.manifests, &entry.patch) {
+            if let Err(message) = patch::check(
+                &spec.source.manifests,
+                &entry.patch,
+                spec.source.namespace.is_none(),
+            ) {
                 self.error(format!("{path}.patch"), message);
             }
         }

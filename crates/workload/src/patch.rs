@@ -84,15 +84,16 @@ fn containers(manifest: &Value) -> Vec<&Value> {
     all.flatten().map(|container| &container["name"]).collect()
 }
 
-/// Checks a patch against the manifests that it is for.
+/// Checks a patch against the manifests that it is for. It must have an effect if they are
+/// `is_whole`; plain objects come and go.
 ///
 /// # Errors
 /// A message that says what is wrong, and what to do.
-pub fn check(manifests: &[Value], patch: &Value) -> Result<(), String> {
+pub fn check(manifests: &[Value], patch: &Value, is_whole: bool) -> Result<(), String> {
     if !patch["kind"].is_string() {
         return Err("needs the `kind` of the object that it changes, such as `kind: Deployment`, and usually its `metadata.name`".to_owned());
     }
-    if !manifests.iter().any(|manifest| means(patch, manifest)) {
+    if is_whole && !manifests.iter().any(|manifest| means(patch, manifest)) {
         let known: Vec<String> = manifests.iter().take(10).map(title).collect();
         return Err(format!(
             "applies to no manifest: check its kind, apiVersion and metadata.name. The application has {}",
@@ -132,7 +133,7 @@ pub fn check(manifests: &[Value], patch: &Value) -> Result<(), String> {
             ));
         }
     }
-    if patched == manifests {
+    if is_whole && patched == manifests {
         return Err("changes nothing: the manifests have these values already".to_owned());
     }
     let is_same = needs_of(&patched) == needs_of(manifests)
@@ -164,7 +165,8 @@ mod tests {
     fn named_items_are_merged_and_other_lists_replaced() {
         let patch = with_pod(&json!({"hostname": null, "containers": [
             {"name": "main", "image": "de/web", "args": ["b"], "env": [{"name": "B", "value": "2"}]}]}));
-        assert_eq!(check(&[web()], &patch), Ok(()));
+        assert_eq!(check(&[web()], &patch, true), Ok(()));
+        assert_eq!(check(&[], &patch, false), Ok(()));
         let mut patched = web();
         apply(&mut patched, &patch);
         let env = json!([{"name": "A", "value": "1"}, {"name": "B", "value": "2"}]);
@@ -203,7 +205,7 @@ mod tests {
             ),
             (with_pod(&json!({"volumes": claim})), "its claims"),
         ] {
-            let error = check(&[web()], &patch).unwrap_err();
+            let error = check(&[web()], &patch, true).unwrap_err();
             assert!(error.contains(why), "{error}");
         }
     }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::catalog::Catalog;
 use crate::federation::Federation;
-use crate::records;
+use crate::{records, volumes};
 
 /// The most applications that the search for a circle reads.
 const FOLLOWED_MAX: usize = 200;
@@ -38,24 +38,53 @@ fn is_unknown_site(federation: &Federation, entry: &str) -> bool {
     federation.catalog.host.get(GroupId::META, &key).is_none()
 }
 
-/// The applications by way of which `app` would follow itself.
-fn circle(catalog: &Catalog, app: &AppKey, placement: &Value) -> Option<Vec<String>> {
+/// The chain of `with` from a placement to the first application that `is_goal`, by its name and its
+/// own placement.
+fn followed(
+    catalog: &Catalog,
+    namespace: &str,
+    placement: &Value,
+    is_goal: impl Fn(&str, &Value) -> bool,
+) -> Option<Vec<String>> {
     let mut paths: Vec<Vec<String>> = texts(placement, "with")
         .map(|name| vec![name.to_owned()])
         .collect();
     let mut seen = BTreeSet::new();
     while let Some(path) = paths.pop().filter(|_| seen.len() < FOLLOWED_MAX) {
         let last = path.last()?;
-        if *last == app.name {
-            return Some(path);
-        }
         if seen.insert(last.clone()) {
-            let next = application(catalog, &app.namespace, last).unwrap_or_default();
-            let names = texts(&next["spec"]["placement"], "with");
-            paths.extend(names.map(|name| [&path[..], &[name.to_owned()]].concat()));
+            let next = application(catalog, namespace, last).unwrap_or_default();
+            let next = &next["spec"]["placement"];
+            if is_goal(last, next) {
+                return Some(path);
+            }
+            paths.extend(texts(next, "with").map(|name| [&path[..], &[name.to_owned()]].concat()));
         }
     }
     None
+}
+
+/// An application that follows another one, which avoids it. The two would move without end.
+fn chase(catalog: &Catalog, app: &AppKey, placement: &Value) -> Option<(String, String)> {
+    let (namespace, own) = (&app.namespace, &app.name);
+    let avoids = |_: &str, other: &Value| texts(other, "apart").any(|name| name == own);
+    let follows = |name: &&str| {
+        let other = application(catalog, namespace, name).unwrap_or_default();
+        followed(
+            catalog,
+            namespace,
+            &other["spec"]["placement"],
+            |name, _| name == own,
+        )
+        .is_some()
+    };
+    match followed(catalog, namespace, placement, avoids) {
+        Some(mut path) => Some((own.clone(), path.pop()?)),
+        None => Some((
+            texts(placement, "apart").find(follows)?.to_owned(),
+            own.clone(),
+        )),
+    }
 }
 
 /// Refuses wishes that contradict other applications, and new weights for unknown sites.
@@ -70,7 +99,10 @@ pub(crate) fn check(
     if placement == before {
         return Ok(());
     }
-    if let Some(path) = circle(&federation.catalog, app, placement) {
+    let catalog = &federation.catalog;
+    if let Some(path) = followed(catalog, &app.namespace, placement, |name, _| {
+        name == app.name
+    }) {
         let message = format!(
             "{} would follow itself (with {}): one of these applications has to choose the site, so remove its `with`",
             app.name,
@@ -81,6 +113,12 @@ pub(crate) fn check(
     if texts(placement, "apart").any(|name| name == app.name) {
         let message = "names the application itself. Its copies are at different sites anyway, and `spread` keeps them further apart";
         return Err(Cause::new("spec.placement.apart", message));
+    }
+    if let Some((follower, avoider)) = chase(catalog, app, placement) {
+        let message = format!(
+            "{follower} would follow {avoider}, which avoids it: remove the `with` of {follower}, or the `apart` of {avoider}"
+        );
+        return Err(Cause::new("spec.placement", message));
     }
     let mut weights = placement["replicas"]
         .as_object()
@@ -131,6 +169,21 @@ pub(crate) fn warnings(
     };
     if old.is_some_and(|old| has_data(old) && count(object) < count(old)) {
         warnings.push("each site has data of its own. Those that are given up keep their volumes until you delete them: see `krakectl get volumes`".to_owned());
+    }
+    if old.is_some_and(|old| count(object) > count(old))
+        && !volumes::usable(catalog, app).is_empty()
+    {
+        warnings.push("new sites start with empty volumes, also where older ones are kept (`krakectl get volumes`)".to_owned());
+    }
+    let sets_hosts = |entry: &Value| {
+        entry["patch"]["kind"] == "Ingress" && !entry["patch"]["spec"]["rules"].is_null()
+    };
+    if list(spec, "overrides").iter().any(sets_hosts)
+        && list(spec, "expose")
+            .iter()
+            .any(|one| !one["ingress"].is_null())
+    {
+        warnings.push("gateways take the hosts of an Ingress from the manifests, so an override must keep those. A host that it adds is served only by that site's own ingress controller".to_owned());
     }
     warnings
 }

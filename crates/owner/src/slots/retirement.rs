@@ -1,7 +1,7 @@
 //! The end of slots that are no longer wanted, and the way back to a single site.
 
 use krake_model::application::CopyRole;
-use krake_model::assignment::{Assigned, Fallback};
+use krake_model::assignment::Assigned;
 
 use super::seat::Seat;
 use super::{CHANGES_MAX, Change, Next, Round, runs};
@@ -123,7 +123,9 @@ impl Round<'_> {
         });
         let mut next = last.view.next_assignment();
         let is_at_rest = matches!(Phase::of(&next), Phase::Running(_) | Phase::Unplaced);
-        if is_many
+        // Only a slot can keep the good bundle while the spec has one that has failed.
+        let is_needed = is_many || self.record.failed.is_some();
+        if is_needed
             || !self.changes.is_empty()
             || !is_shown
             || !is_at_rest
@@ -140,13 +142,6 @@ impl Round<'_> {
         next.generation = self.app.generation;
         next.variant = None;
         crate::variant::set(&single, self.world, &mut next);
-        let good = &self.stored.shape(Some(&self.record.good)).outline.digest;
-        let has_failed = self.record.failed.is_some() && *good != self.app.outline.digest;
-        next.legacy.fallback = has_failed.then(|| Fallback {
-            revision: good.clone(),
-            instead_of: self.app.outline.digest.clone(),
-            is_untried: false,
-        });
         let mut decision = last.view.decision.clone().map(Box::new);
         if let Some(decision) = &mut decision {
             (decision.slot, decision.needs) = (None, self.app.needs.resources);

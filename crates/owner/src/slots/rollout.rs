@@ -3,7 +3,7 @@
 //! The stage follows from the assignments, so a new leader continues. It only watches the slots that
 //! have the newest bundle for the whole time again.
 
-use krake_model::assignment::ReportedState;
+use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::decision::{Outcome, Target, Trigger};
 use krake_model::several::{FailedRollout, Variant};
 use krake_model::{Resources, Steady};
@@ -11,7 +11,7 @@ use krake_placement::decide::decide;
 
 use super::Round;
 use super::seat::Seat;
-use crate::classify::{State, has_died};
+use crate::classify::{State, has_died, is_up};
 use crate::placement::problem_for;
 use crate::status::{EventDraft, ROLLED_BACK};
 use crate::world::Liveness;
@@ -34,15 +34,6 @@ enum Verdict {
     Failed(String),
 }
 
-/// Whether the pods of a slot serve, as far as that is known. A copy that is broken already says
-/// nothing about a new revision.
-fn is_healthy(seat: &Seat) -> bool {
-    seat.report().is_none_or(|report| match report.state {
-        ReportedState::Progressing => report.ready > 0 || report.works,
-        state => state == ReportedState::Ready,
-    })
-}
-
 impl Round<'_> {
     /// Whether the newest bundle is on its way.
     pub(super) fn is_rolling(&self) -> bool {
@@ -55,6 +46,20 @@ impl Round<'_> {
             == Some(&self.stored.newest.0)
     }
 
+    /// Whether the pods of a slot serve, or still have time to. A copy that is broken already says
+    /// nothing about a new revision.
+    fn is_healthy(&self, at: usize) -> bool {
+        let (seat, now) = (&self.seats[at], self.world.steady());
+        let serves = |report: &CopyReport| {
+            is_up(report) || (report.ready > 0 && report.state != ReportedState::Failed)
+        };
+        seat.report().is_none_or(serves)
+            || seat
+                .crew
+                .assigned_at
+                .is_some_and(|since| now - since <= self.app.policy.ready_timeout)
+    }
+
     /// Gives each slot its bundle.
     pub(super) fn roll_out(&mut self) {
         let newest = &self.stored.newest.0;
@@ -62,11 +67,11 @@ impl Round<'_> {
             .several
             .as_ref()
             .and_then(|several| several.resumed_at.clone());
-        let is_up = |seat: &Seat| {
+        let runs_good = |seat: &Seat| {
             seat.state == Some(State::Up) && seat.variant.bundle.as_ref() == Some(&self.record.good)
         };
         let (is_ready, runs) = (
-            self.seats.iter().any(is_up),
+            self.seats.iter().any(runs_good),
             self.seats.iter().any(Seat::has_copy),
         );
         let record = &mut self.record;
@@ -74,8 +79,13 @@ impl Round<'_> {
             .failed
             .take_if(|failed| failed.bundle != *newest || failed.resumed_at != resumed_at);
         record.is_proven = (record.is_proven || is_ready) && (runs || record.good == *newest);
-        if !record.is_proven {
-            // There is no working version to protect.
+        // Until a bundle has been ready, there is no working version to protect.
+        if !record.is_proven
+            || self
+                .several
+                .as_ref()
+                .is_some_and(|several| !several.is_staged)
+        {
             record.good.clone_from(newest);
         }
         if let Some(bundle) = self.superseded_everywhere() {
@@ -143,12 +153,12 @@ impl Round<'_> {
         }
         let mut rest = self.in_order();
         rest.retain(|at| !tried.contains(at) && self.seats[*at].place().is_some());
-        if passed > 0 || rest.iter().any(|at| is_healthy(&self.seats[*at])) {
-            rest.retain(|at| is_healthy(&self.seats[*at]));
+        if passed > 0 || rest.iter().any(|at| self.is_healthy(*at)) {
+            rest.retain(|at| self.is_healthy(*at));
         }
         let is_paused = self.several.as_ref().is_some_and(|several| several.paused);
         match rest.first().map(|at| self.wave(&self.seats[*at])) {
-            None if passed > 0 => {
+            None if passed > 0 && (!is_paused || tried.len() == self.members().count()) => {
                 self.record.good.clone_from(&self.stored.newest.0);
                 self.tell(
                     "Normal",

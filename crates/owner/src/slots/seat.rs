@@ -28,10 +28,16 @@ pub(crate) struct Order {
     pub(crate) variant: Variant,
     /// The bundle of that variant.
     pub(crate) shape: Arc<Shape>,
+    /// The bundle that it would return to.
+    pub(crate) good: Arc<Shape>,
+    /// Whether the spec has changed since its last decision, so that it need not wait for a move.
+    pub(crate) is_changed: bool,
     /// How much more room its next revision needs.
     pub(crate) growth: Resources,
     /// Why it does not leave a site that suits it.
     pub(crate) stays: Option<&'static str>,
+    /// Whether it also stays at a site that does not suit it.
+    pub(crate) stays_anyway: bool,
     /// Whether it never leaves its site.
     pub(crate) is_pinned: bool,
     /// Whether its revision is on trial.
@@ -54,6 +60,10 @@ pub(crate) struct Crew {
     pub(crate) asking: Option<Asking>,
     /// A hash of its last order.
     pub(super) order: u64,
+    /// The newest generation for which it has been free to decide.
+    pub(super) decided: Option<i64>,
+    /// When it last got an assignment.
+    pub(super) assigned_at: Option<Steady>,
     pub(super) trial: Option<Trial>,
     /// When the present step of its retirement began.
     pub(super) leaving_since: Option<(CopyRole, Steady)>,
@@ -109,6 +119,11 @@ impl Seat {
             view.status.clone_from(&slot.record.status);
             view.decision.clone_from(&slot.record.decision);
         }
+        // A slot runs its bundle, whatever the generation. So a new one needs no assignment.
+        if let Some((assign, _)) = &mut view.assign {
+            assign.generation = view.generation;
+        }
+        crew.decided = crew.decided.or(view.status.observed_generation);
         let is_own =
             |report: &CopyReport| view.copies().any(|copy| copy.target.node == report.node);
         crew.memory.copies.reports.retain(is_own);
@@ -148,6 +163,7 @@ impl Seat {
             order.growth == Resources::ZERO,
         )
             .hash(&mut hasher);
+        self.view.generation.hash(&mut hasher);
         if !order.is_pinned || self.state.is_none() {
             let company = &order.company;
             let placed: Vec<_> = company

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use krake_model::NodeId;
-use krake_model::application::CopyRole;
+use krake_model::application::{CopyRole, FailoverMode};
 use krake_model::decision::Target;
 use krake_model::several::{SITES_MAX, SlotNumber};
 use krake_placement::appraisal::{Entry, appraise};
@@ -92,13 +92,32 @@ impl Round<'_> {
         }
         let retiring = &mut self.record.retiring;
         retiring.retain(|number| self.seats.iter().any(|seat| seat.number == *number));
-        if self
+        self.place_jobs();
+    }
+
+    /// Gives the Jobs that run once to another slot if theirs has no site, or none that is alive.
+    /// They wait for a site that has data, as at one site.
+    fn place_jobs(&mut self) {
+        let app = self.app.with_found_data(&Memory::default());
+        let fails_over = app.policy.failover_mode == FailoverMode::Prompt;
+        let is_down = |seat: &Seat| {
+            let is_hopeless = seat.is_stuck() || self.is_everywhere();
+            seat.destination().is_none()
+                && if seat.is_lost() {
+                    fails_over && is_hopeless
+                } else {
+                    seat.is_stuck()
+                }
+        };
+        let holder = self
             .members()
-            .all(|seat| seat.number != self.record.jobs_at)
-        {
-            let next = self.members().min_by_key(|seat| seat.place().is_none());
-            self.record.jobs_at = next.map_or(0, |seat| seat.number);
-        }
+            .find(|seat| seat.number == self.record.jobs_at);
+        let placed = self.members().find(|seat| seat.place().is_some());
+        let next = match holder {
+            None => placed.or(self.members().next()),
+            Some(holder) => placed.filter(|_| is_down(holder)),
+        };
+        self.record.jobs_at = next.map_or(self.record.jobs_at, |seat| seat.number);
     }
 
     /// The decision about a copy, regardless of the others.

@@ -191,7 +191,10 @@ impl Round<'_> {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
-        let serving = sites(&|seat| all.get(&seat.number).is_some_and(serves));
+        // The pods of a copy also serve while it gets another revision or share.
+        let has_pods =
+            |seat: &Seat| !seat.is_lost() && seat.report().is_some_and(|report| report.ready > 0);
+        let serving = sites(&|seat| has_pods(seat) || all.get(&seat.number).is_some_and(serves));
         // A slot that has found no site is a broken wish, also while it asks again.
         let is_searching =
             self.members().any(|seat| !seat.has_copy()) && !self.members().any(Seat::is_stuck);
@@ -242,7 +245,7 @@ impl Round<'_> {
         };
         let available = match serving.is_empty() {
             true => (false, "NoCopyReady", "no copy is ready".to_owned()),
-            false => (true, "Available", format!("ready at {serving}")),
+            false => (true, "Available", format!("serves at {serving}")),
         };
         let mut said = vec![
             ("Ready", ready),

@@ -282,7 +282,7 @@ fn strict_wishes_let_all_slots_wait() {
     tour.world.lost.insert(node(4));
     assert_eq!(tour.pass(0).copies(), "1:one 4:one");
     assert_eq!(tour.app.status.phase, Some(AppPhase::Degraded));
-    assert_eq!(tour.said("Available"), "True Available: ready at site1");
+    assert_eq!(tour.said("Available"), "True Available: serves at site1");
 }
 
 #[test]
@@ -376,6 +376,58 @@ fn a_revision_that_is_superseded_takes_no_site_back() {
         tour.pass(0).pass(61_000).copies(),
         "1:three 2:three 3:three"
     );
+}
+
+#[test]
+fn a_pause_assigns_nothing_and_outlasts_the_loss_of_the_waiting_site() {
+    let mut spec = json!({"placement": {"sites": 2}, "rollout": {"readyFor": "10s"}, "failover": {"mode": "never"}});
+    let mut tour = Tour::new(&spec);
+    tour.pass(0).edit("two", &spec);
+    let commits = tour.pass(0).index;
+    spec["rollout"]["paused"] = json!(true);
+    tour.edit("two", &spec);
+    assert_eq!(tour.pass(0).index, commits);
+    tour.world.lost.insert(node(2));
+    tour.pass(60_000).world.lost.clear();
+    assert_eq!(tour.pass(0).copies(), "1:two 2:one");
+}
+
+#[test]
+fn a_correction_goes_to_the_site_that_is_down() {
+    let spec = json!({"placement": {"sites": 2}});
+    let mut tour = placed(&spec["placement"]);
+    tour.edit("bad", &spec);
+    tour.slow = vec![1];
+    tour.pass(0).edit("two", &spec);
+    assert_eq!(tour.pass(1_000).copies(), "1:two 2:one");
+}
+
+#[test]
+fn copies_that_stop_before_they_move_do_so_in_turn() {
+    let spec = |sites: &str| json!({"placement": {"sites": 2, "require": [sites]}, "migration": {"strategy": "recreate"}});
+    let mut tour = Tour::new(&spec("site in (site1, site2)"));
+    for site in &mut tour.world.sites {
+        site.labels
+            .insert("site".to_owned(), site.target.site.clone());
+    }
+    tour.pass(0).edit("one", &spec("site in (site3, site4)"));
+    tour.slow = vec![3];
+    assert_eq!(tour.pass(0).copies(), "2:one 3:one");
+    tour.slow.clear();
+    assert_eq!(tour.pass(0).copies(), "3:one 4:one");
+}
+
+#[test]
+fn a_changed_spec_moves_at_once_and_jobs_leave_a_lost_site() {
+    let mut tour = placed(&json!({"sites": 2}));
+    tour.edit(
+        "one",
+        &json!({"placement": {"sites": 2, "home": ["site3", "site4"]}}),
+    );
+    assert_eq!(tour.pass(0).copies(), "3:one 4:one");
+    let mut tour = placed(&json!({"sites": "all"}));
+    tour.world.lost.insert(node(1));
+    assert_eq!(tour.pass(0).slots.record.as_ref().unwrap().jobs_at, 1);
 }
 
 #[test]

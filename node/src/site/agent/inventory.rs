@@ -120,17 +120,12 @@ impl Agent {
         assigned.map_or(Resources::ZERO, |assigned| self.share(&assigned))
     }
 
-    /// Answers an owner that asks for capacity.
-    pub async fn reserve(&self, request: Reserve) -> Reply {
-        self.answer(request, Terms::default(), true).await
-    }
-
     /// Answers an owner that asks for capacity on these terms.
     pub async fn bid(&self, request: Reserve, terms: Terms) -> Reply {
         self.answer(request, terms, true).await
     }
 
-    /// Answers as [`Agent::reserve`] does, and reserves nothing.
+    /// Answers as [`Agent::bid`] does, and reserves nothing.
     pub async fn ask_room(&self, request: Reserve) -> Reply {
         self.answer(request, Terms::default(), false).await
     }

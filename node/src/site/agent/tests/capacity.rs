@@ -36,7 +36,7 @@ async fn two_requests_at_once_do_not_get_the_same_room() {
     };
     let (site, _reports) = agent(&federation, directory.path(), with_room(Some(1)), UNLIMITED);
     *site.backends()[0].inventory.lock() = Ok(Inventory::default());
-    let ask = |number| site.reserve(request(number, 0));
+    let ask = |number| site.bid(request(number, 0), Default::default());
     let (one, two) = tokio::join!(ask(1), ask(2));
     assert_eq!(one, Reply::Reserved);
     assert_eq!(two, refused("no machine has 1 CPU free"));
@@ -53,7 +53,7 @@ async fn for_a_backend_that_cannot_tell_the_sums_count() {
     let federation = assigned(directory.path(), None).await;
     let driver = probe(&federation);
     let (site, _reports) = agent(&federation, directory.path(), driver, UNLIMITED);
-    let ask = |number, cpu| site.reserve(request(number, cpu));
+    let ask = |number, cpu| site.bid(request(number, cpu), Default::default());
     let silent = refused("its cluster does not answer: it has not been asked yet");
     assert_eq!(ask(1, 0).await, silent);
     let free = request(1, 1000).needs;
@@ -146,7 +146,10 @@ async fn a_ready_copy_keeps_its_promise_until_the_driver_knows_its_pods() {
     *backend.inventory.lock() = Ok(Inventory::default());
     let keys = [1, 2].map(|number| (request(number, 0).uid, "default".to_owned()));
     for number in [1, 2] {
-        assert_eq!(site.reserve(request(number, 0)).await, Reply::Reserved);
+        assert_eq!(
+            site.bid(request(number, 0), Default::default()).await,
+            Reply::Reserved
+        );
     }
     let ready_since = |since| {
         site.inner.work.lock().settled = keys.clone().map(|key| (key, since)).into();

@@ -165,9 +165,7 @@ impl Volumes<'_> {
         for volume in namesakes.clone().filter(|volume| is_in_place(volume)) {
             let is_allowed = match reuse {
                 Reuse::Nothing | Reuse::Undecided => false,
-                Reuse::Inherited => {
-                    volume.keeping.reason == KeptReason::Deleted && volume.keeping.uid != *uid
-                }
+                Reuse::Inherited => volume.keeping.is_left_to(*uid),
                 Reuse::Last | Reuse::Any => true,
             };
             let volume = volume.clone();
@@ -295,6 +293,7 @@ mod tests {
     use krake_model::application::CopyRole;
 
     use super::*;
+    use crate::orders::Order;
     use crate::testing::{UID, epoch, records, run, target};
 
     const DAY: i64 = 86_400_000;
@@ -354,6 +353,31 @@ mod tests {
         let keeping = Keeping {
             until: None,
             ..kept(KeptReason::Deleted).keeping
+        };
+        assert_eq!(changes, [VolumeChange::Keep("ns/data".to_owned(), keeping)]);
+    }
+
+    #[test]
+    fn a_site_that_is_given_up_keeps_its_volumes_without_end() {
+        let mut records = records(CopyRole::Deleting, &[]);
+        records
+            .assign
+            .as_mut()
+            .unwrap()
+            .0
+            .legacy
+            .retired
+            .insert(records.own);
+        let [(_, Order::Remove(removal))] = &records.orders(&Default::default(), |_| None)[..]
+        else {
+            panic!("the copy is not removed");
+        };
+        let changes = with(&[claim(false)], &[], |all| {
+            all.before_removal(removal.disposal)
+        });
+        let keeping = Keeping {
+            until: None,
+            ..kept(KeptReason::Moved).keeping
         };
         assert_eq!(changes, [VolumeChange::Keep("ns/data".to_owned(), keeping)]);
     }

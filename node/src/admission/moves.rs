@@ -17,7 +17,8 @@ use crate::level;
 use crate::{formats, records, volumes};
 
 /// The fields that older nodes would misread, by the plural of their kind.
-const OF_LEVEL: [(&str, &str); 9] = [
+const OF_LEVEL: [(&str, &str); 10] = [
+    ("applications", "/spec/source/namespace"),
     ("applications", "/spec/expose"),
     ("applications", "/spec/overrides"),
     ("applications", "/spec/rollout"),

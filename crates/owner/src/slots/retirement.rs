@@ -1,7 +1,7 @@
 //! The end of slots that are no longer wanted, and the way back to a single site.
 
 use krake_model::application::CopyRole;
-use krake_model::assignment::{Assigned, Fallback};
+use krake_model::assignment::Assigned;
 
 use super::seat::Seat;
 use super::{CHANGES_MAX, Change, Next, Round, runs};
@@ -22,7 +22,17 @@ impl Round<'_> {
                 return;
             }
             self.due = self.due.min(next_verdict(&seat.view, self.world));
-            let next = self.withdraw(at, assign.clone());
+            let mut next = self.withdraw(at, assign.clone());
+            // While it waits, it takes no part in a rollout, and leaves the Jobs to another slot.
+            let variant = &mut self.seats[at].variant;
+            variant.bundle = Some(self.record.good.clone());
+            variant.without_jobs = self
+                .stored
+                .shape(variant.bundle.as_ref())
+                .without_jobs
+                .is_some();
+            self.instruct(at);
+            crate::variant::set(&self.seats[at].view, self.world, &mut next);
             if next.copies.is_empty() {
                 self.changes.insert(self.seats[at].number, Change::Remove);
             } else if next != assign {
@@ -55,7 +65,9 @@ impl Round<'_> {
         let role = next
             .copy(CopyRole::Active)
             .map_or(CopyRole::Outgoing, |copy| copy.role);
-        seat.crew.leaving_since.take_if(|(known, _)| *known != role);
+        seat.crew
+            .leaving_since
+            .take_if(|(known, _)| *known != role || !any_is_up);
         let (_, since) = *seat.crew.leaving_since.get_or_insert((role, now));
         let end = since
             + if role == CopyRole::Active {
@@ -66,7 +78,7 @@ impl Round<'_> {
         let is_due = match role {
             // One broken copy elsewhere must not keep a site from being emptied.
             CopyRole::Active => all_are_up || (any_is_up && now >= end),
-            _ => now >= end,
+            _ => any_is_up && now >= end,
         };
         if serves && !is_due {
             if end > now {
@@ -111,7 +123,9 @@ impl Round<'_> {
         });
         let mut next = last.view.next_assignment();
         let is_at_rest = matches!(Phase::of(&next), Phase::Running(_) | Phase::Unplaced);
-        if is_many
+        // Only a slot can keep the good bundle while the spec has one that has failed.
+        let is_needed = is_many || self.record.failed.is_some();
+        if is_needed
             || !self.changes.is_empty()
             || !is_shown
             || !is_at_rest
@@ -128,13 +142,6 @@ impl Round<'_> {
         next.generation = self.app.generation;
         next.variant = None;
         crate::variant::set(&single, self.world, &mut next);
-        let good = &self.stored.shape(Some(&self.record.good)).outline.digest;
-        let has_failed = self.record.failed.is_some() && *good != self.app.outline.digest;
-        next.legacy.fallback = has_failed.then(|| Fallback {
-            revision: good.clone(),
-            instead_of: self.app.outline.digest.clone(),
-            is_untried: false,
-        });
         let mut decision = last.view.decision.clone().map(Box::new);
         if let Some(decision) = &mut decision {
             (decision.slot, decision.needs) = (None, self.app.needs.resources);

@@ -98,7 +98,7 @@ impl Round<'_> {
                 .clone(),
             decision: app.decision.as_ref().map(|decision| decision.id.clone()),
             last_ready: self.last_ready(&all),
-            sites: Some(format!("{ready}/{}", self.wanted)),
+            sites: (!app.deleting).then(|| format!("{ready}/{}", self.wanted)),
             rollout: rollout.map(Box::new),
             ..ApplicationStatus::default()
         };
@@ -191,11 +191,13 @@ impl Round<'_> {
                 .collect::<Vec<_>>()
                 .join(", ")
         };
-        let serving = sites(&|seat| all.get(&seat.number).is_some_and(serves));
-        let is_searching = self.members().any(|seat| {
-            let is_new = seat.state.is_none() && seat.place().is_none();
-            is_new && (seat.asked().is_some() || !self.members().any(Seat::is_stuck))
-        });
+        // The pods of a copy also serve while it gets another revision or share.
+        let has_pods =
+            |seat: &Seat| !seat.is_lost() && seat.report().is_some_and(|report| report.ready > 0);
+        let serving = sites(&|seat| has_pods(seat) || all.get(&seat.number).is_some_and(serves));
+        // A slot that has found no site is a broken wish, also while it asks again.
+        let is_searching =
+            self.members().any(|seat| !seat.has_copy()) && !self.members().any(Seat::is_stuck);
         let unplaced: Vec<&ApplicationStatus> = self
             .members()
             .filter_map(|seat| all.get(&seat.number))
@@ -243,7 +245,7 @@ impl Round<'_> {
         };
         let available = match serving.is_empty() {
             true => (false, "NoCopyReady", "no copy is ready".to_owned()),
-            false => (true, "Available", format!("ready at {serving}")),
+            false => (true, "Available", format!("serves at {serving}")),
         };
         let mut said = vec![
             ("Ready", ready),

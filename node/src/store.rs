@@ -201,7 +201,9 @@ impl CatalogStore {
             let at = Revision::from_number(at);
             // This fails only if very much was written meanwhile.
             if let Ok(found) = self.list_at(groups, part, at).await {
-                return Ok((found, at));
+                // Before the first write it is 0, from which Argo CD cannot start a watch. No write
+                // has the revision 1.
+                return Ok((found, at.max(Revision::from_number(1))));
             }
         }
     }

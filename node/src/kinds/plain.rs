@@ -13,10 +13,10 @@ const OF_CLUSTER: &str = "this kind belongs to a whole cluster, and plain object
 pub const ADVICE: &str = "plain objects cannot have this kind. It runs as a part of an Application: `krakectl apply --name NAME -f FILE` makes one of plain manifests";
 
 /// Group, name and plural of the kinds in namespaces that are not served.
+/// Limit ranges are left out: `kubectl describe namespace` accepts only 404 for them.
 #[rustfmt::skip]
-const IN_NAMESPACE: [(&str, &str, &str); 5] = [
+const IN_NAMESPACE: [(&str, &str, &str); 4] = [
     ("",                          "Endpoints",             "endpoints"),
-    ("",                          "LimitRange",            "limitranges"),
     ("",                          "ReplicationController", "replicationcontrollers"),
     ("discovery.k8s.io",          "EndpointSlice",         "endpointslices"),
     ("gateway.networking.k8s.io", "HTTPRoute",             "httproutes"),

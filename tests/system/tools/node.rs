@@ -16,10 +16,7 @@ fn can(program: &std::path::Path, node: &Site) {
     let ask = |arguments: &[&str]| node.kubectl_of(program, &[&["auth"], arguments].concat());
     succeeded(&ask(&["can-i", "create", "applications"]));
     succeeded(&ask(&["can-i", "*", "*"]));
-    refused(
-        &ask(&["can-i", "create", "limitranges"]),
-        &["krakectl apply"],
-    );
+    refused(&ask(&["can-i", "create", "endpoints"]), &["krakectl apply"]);
     refused(&ask(&["can-i", "create", "sites"]), &["by joining"]);
     refused(
         &ask(&["can-i", "delete", "nodes.krake.dev"]),
@@ -32,7 +29,7 @@ fn can(program: &std::path::Path, node: &Site) {
 }
 
 fn kubectl_gets_advice(node: &Site) {
-    let plain = json!({"apiVersion": "v1", "kind": "LimitRange",
+    let plain = json!({"apiVersion": "v1", "kind": "Endpoints",
         "metadata": {"name": "plain", "namespace": "default"}});
     refused(
         &node.kubectl_apply(&plain),

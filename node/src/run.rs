@@ -1,5 +1,6 @@
 //! Puts a node together and takes it apart again.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -376,6 +377,13 @@ pub(crate) fn service(
     })
 }
 
+/// The backends whose operator allows no shells.
+fn without_shells(config: &Config) -> BTreeSet<String> {
+    let backends = config.backends.iter();
+    let closed = backends.filter(|backend| backend.shells == Some(false));
+    closed.map(|backend| backend.name.clone()).collect()
+}
+
 #[allow(clippy::too_many_arguments, reason = "the parts of a node, once")]
 async fn compose(
     config: &Config,
@@ -392,9 +400,7 @@ async fn compose(
     let (owner_sender, owner_reports) = mpsc::channel(4096);
     let id = federation.genesis.federation_id()?.to_string();
     let access = Access::start(federation.catalog.clone(), &id);
-    let closed = config.backends.iter();
-    let closed = closed.filter(|backend| backend.shells == Some(false));
-    let closed = closed.map(|backend| backend.name.clone()).collect();
+    let closed = without_shells(config);
     let site = Arc::clone(&federation.site);
     let own_pods = SitePods::new(site, backends.clone(), closed, access.clone());
     let pods = Arc::new(Pods::new(federation.clone(), own_pods.clone()));

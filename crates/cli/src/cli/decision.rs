@@ -392,6 +392,11 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
     let mut text = match &why.decision {
         _ if !why.slots.is_empty() => slots::why_text(app, why, now),
         Some(record) => explained(app, record, why, now),
+        None if app.name == krake_model::plain::APP => {
+            return format!(
+                "{app} has no placement decision yet; a site is chosen when an object of the namespace has pods\n"
+            );
+        }
         None => {
             return format!(
                 "{app} has no placement decision yet; the owner of its shard makes one within moments\n"

@@ -11,7 +11,7 @@ use krake_model::decision::Outcome;
 use krake_model::plain::{self, KINDS};
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
 use krake_owner::status::EventDraft;
-use krake_reflect::{Changes, Namespace, SiteCopy, reflect};
+use krake_reflect::{Changes, Namespace, SiteCopy, Warning, reflect};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(100);
 const OPERATIONS_MAX: usize = 100;
 /// A command takes no further object once it has this many bytes.
 const COMMAND_BYTES: usize = 512 * 1024;
-/// The most events about refusals that a namespace keeps.
+/// The most events that a namespace keeps about refusals, and about warnings.
 const EVENTS_MAX: usize = 16;
 /// Reports that wait for the owner.
 const REPORTS_MAX: usize = 64;
@@ -321,7 +321,34 @@ impl Reflector {
         let removed = changes.removed.iter().filter_map(place);
         let removed = removed.map(|(key, expect)| Operation::Delete { key, expect });
         let events = self.events(app, changes.refusals);
+        let events = events.into_iter().chain(self.warn(app, changes.warnings));
         written.chain(removed).chain(events).collect()
+    }
+
+    /// Keeps one event for each warning, as long as it holds.
+    fn warn(&self, app: &AppKey, warnings: Vec<Warning>) -> Vec<Operation> {
+        let (mut operations, expect) = (Vec::new(), Expect::Any);
+        let begin = format!("{}.warning-", app.name);
+        let key = |name: &str| records::object_key("events", &app.namespace, name);
+        let group = self.catalog.group_of(app);
+        let known = self.catalog.read_all::<Value>(group, &key(&begin));
+        let known = known.into_iter().map(|(key, event, _)| (key, event));
+        let mut known: BTreeMap<String, Value> = known.collect();
+        for one in warnings.into_iter().take(EVENTS_MAX) {
+            let uid = one.object["metadata"]["uid"].as_str().unwrap_or_default();
+            let name = format!("{begin}{}", uid.replace('-', ""));
+            let told = known.remove(&key(&name));
+            if told.is_none_or(|told| told["message"] != one.message) {
+                let event = event_about(app, &one.object, (one.reason, one.message), &name);
+                operations.extend(event.map(|new| put(key(&name), records::write(&new), expect)));
+            }
+        }
+        operations.extend(
+            known
+                .into_keys()
+                .map(|key| Operation::Delete { key, expect }),
+        );
+        operations
     }
 
     /// Writes an event for each refusal, and deletes the oldest ones.
@@ -331,21 +358,8 @@ impl Reflector {
         let key = |name: &str| records::object_key("events", &app.namespace, name);
         for (object, message) in refusals.into_iter().take(EVENTS_MAX) {
             let name = format!("{begin}{}", uuid::Uuid::new_v4().simple());
-            let metadata = &object["metadata"];
-            let Some(uid) = metadata["uid"].as_str().and_then(|uid| uid.parse().ok()) else {
-                continue;
-            };
-            let draft = EventDraft {
-                kind: "Warning",
-                reason: "Refused",
-                message,
-            };
-            let mut event = event(app, uid, &draft, &name);
-            let about = &mut event["involvedObject"];
-            about["apiVersion"] = object["apiVersion"].clone();
-            about["kind"] = object["kind"].clone();
-            about["name"] = metadata["name"].clone();
-            operations.push(put(key(&name), records::write(&event), expect));
+            let event = event_about(app, &object, ("Refused", message), &name);
+            operations.extend(event.map(|new| put(key(&name), records::write(&new), expect)));
         }
         if !operations.is_empty() {
             let group = self.catalog.group_of(app);
@@ -356,6 +370,27 @@ impl Reflector {
         }
         operations
     }
+}
+
+/// A Warning event about a plain object.
+fn event_about(
+    app: &AppKey,
+    object: &Value,
+    (reason, message): (&'static str, String),
+    name: &str,
+) -> Option<Value> {
+    let uid = object["metadata"]["uid"].as_str()?.parse().ok()?;
+    let draft = EventDraft {
+        kind: "Warning",
+        reason,
+        message,
+    };
+    let mut event = event(app, uid, &draft, name);
+    let about = &mut event["involvedObject"];
+    about["apiVersion"] = object["apiVersion"].clone();
+    about["kind"] = object["kind"].clone();
+    about["name"] = object["metadata"]["name"].clone();
+    Some(event)
 }
 
 /// Splits operations into commands, and says of each whether it creates objects.

@@ -8,7 +8,7 @@ use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
 use krake_workload::scalers::scalers_of;
 use krake_workload::{digest, is_custom, list, machines, title};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The resource that counts applications.
 pub const APPLICATIONS: &str = "count/applications.krake.dev";
@@ -25,6 +25,10 @@ pub struct Demand {
     pub amounts: Amounts,
     /// `cpu` or `memory`, if a container does not request it and so could take any amount.
     pub unstated: BTreeSet<String>,
+    /// For plain objects: the number of such pods by resource, and by a digest of their object's
+    /// title and template. Each of these objects is changed on its own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unstated_pods: BTreeMap<String, BTreeMap<String, u64>>,
     /// Whether it runs at all sites, so that it takes more when a site joins.
     #[serde(default)]
     pub is_everywhere: bool,
@@ -147,8 +151,13 @@ pub fn demand(application: &Value) -> Demand {
         let daemons = status["daemonPods"][title(manifest)].as_u64();
         let count = copies.pods(manifest, scaled.chain(daemons).fold(pods.count, u64::max));
         let lacks = |resource: &&str| count > 0 && !states(&pods.template["spec"], resource);
-        let unstated = [CPU, MEMORY].into_iter().filter(lacks);
-        demand.unstated.extend(unstated.map(str::to_owned));
+        for resource in [CPU, MEMORY].into_iter().filter(lacks) {
+            demand.unstated.insert(resource.to_owned());
+            if application["spec"]["source"]["namespace"].is_object() {
+                let all = demand.unstated_pods.entry(resource.to_owned()).or_default();
+                all.insert(digest(&json!([title(manifest), pods.template])), count);
+            }
+        }
         if !completed.is_empty() && completed.contains(&digest(manifest).into()) {
             continue;
         }
@@ -246,12 +255,23 @@ fn escapes(resource: &str, old: &Demand, new: &Demand) -> bool {
     new.is_everywhere && resource != APPLICATIONS && of(&new.amounts, resource) > before
 }
 
+/// Whether a change brings pods that do not request a resource. Plain objects that were there
+/// before the quota must not keep the others from being corrected or deleted.
+fn hides(resource: &str, old: &Demand, new: &Demand) -> bool {
+    let Some(pods) = new.unstated_pods.get(resource) else {
+        return new.unstated.contains(resource) && new != old;
+    };
+    let before = old.unstated_pods.get(resource);
+    pods.iter()
+        .any(|(key, count)| before.and_then(|before| before.get(key)) < Some(count))
+}
+
 /// Whether an application takes more of a limited resource than before. Only then can it be
 /// refused.
 pub fn grows(limits: &[Limit], old: &Demand, new: &Demand) -> bool {
     limits.iter().any(|Limit { resource, .. }| {
         of(&new.amounts, resource) > of(&old.amounts, resource)
-            || new.unstated.contains(resource) && new != old
+            || hides(resource, old, new)
             || escapes(resource, old, new)
     })
 }
@@ -260,7 +280,7 @@ pub fn grows(limits: &[Limit], old: &Demand, new: &Demand) -> bool {
 pub fn refusal(limits: &[Limit], others: &Amounts, old: &Demand, new: &Demand) -> Option<String> {
     let exceeded = limits.iter().filter_map(|limit| {
         let Limit { quota, key, resource, most } = limit;
-        if new.unstated.contains(resource) && new != old {
+        if hides(resource, old, new) {
             return Some(format!(
                 "failed quota: {quota}: it limits {key}, so every container must request {resource}: set resources.requests.{resource}"
             ));
@@ -283,8 +303,6 @@ pub fn refusal(limits: &[Limit], others: &Amounts, old: &Demand, new: &Demand) -
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn web(replicas: u64, pod: &Value) -> Value {
@@ -365,6 +383,34 @@ mod tests {
             why.ends_with("set spec.placement.sites to a number"),
             "{why}"
         );
+    }
+
+    #[test]
+    fn plain_objects_without_requests_are_corrected_and_deleted_one_by_one() {
+        let limits = limits(&json!({"metadata": {"name": "team"}, "spec": {"hard": {"cpu": 4}}}));
+        let plain = |all: &[(&str, u64, &Value)]| {
+            let manifests = all.iter().map(|(name, count, container)| {
+                let mut one = web(*count, &json!({"containers": [container]}));
+                one["metadata"]["name"] = (*name).into();
+                one
+            });
+            let source = json!({"namespace": {}, "manifests": Value::from_iter(manifests)});
+            demand(&json!({"spec": {"source": source}}))
+        };
+        let (none, other, some) = (&json!({}), &json!({"image": "x"}), &cpu("1"));
+        let old = plain(&[("a", 2, none), ("b", 2, none)]);
+        for (new, is_refused) in [
+            (plain(&[("a", 2, some), ("b", 2, none)]), false),
+            (plain(&[("b", 2, none)]), false),
+            (plain(&[("a", 1, none), ("b", 2, none)]), false),
+            (plain(&[("a", 3, none), ("b", 2, none)]), true),
+            (plain(&[("a", 2, other), ("b", 2, none)]), true),
+            (plain(&[("c", 2, none), ("b", 2, none)]), true),
+        ] {
+            let why = refusal(&limits, &Amounts::new(), &old, &new);
+            assert_eq!(why.is_some(), is_refused, "{new:?}");
+            assert!(!is_refused || grows(&limits, &old, &new));
+        }
     }
 
     #[test]

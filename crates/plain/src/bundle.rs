@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use krake_workload::shipped::{has_ended, manifest_of, origin};
+use krake_workload::shipped::{has_ended, is_protected, manifest_of, origin};
 use serde_json::Value;
 
 use crate::is_deleted;
@@ -20,7 +20,7 @@ pub fn is_release(object: &Value) -> bool {
 
 /// Whether the sites get a plain object.
 pub fn is_sent(object: &Value) -> bool {
-    !is_deleted(object) && !is_release(object)
+    (!is_deleted(object) || is_protected(object)) && !is_release(object)
 }
 
 /// The manifests of these objects. `before` are those that the sites have now.
@@ -55,6 +55,17 @@ mod tests {
         objects[0]["type"] = "helm.sh/release.v1".into();
         objects[1]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         assert_eq!(of(&objects, &[]), [manifest_of(&objects[2])]);
+    }
+
+    #[test]
+    fn a_deleted_claim_stays_at_its_site_while_it_has_a_finalizer_of_its_user() {
+        let mut claim = object("v1", "PersistentVolumeClaim", "data");
+        claim["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        let sent = ["example.org/keep", "kubernetes.io/pvc-protection"].map(|finalizer| {
+            claim["metadata"]["finalizers"] = json!(["krake.dev/copies", finalizer]);
+            is_sent(&claim)
+        });
+        assert_eq!(sent, [true, false]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use krake_model::Timestamp;
 use krake_model::application::{CopyRole, CopyState};
 use krake_workload::list;
-use krake_workload::shipped::{FINALIZER, has_ended, origin};
+use krake_workload::shipped::{has_ended, is_own_finalizer, is_protected, origin};
 use serde_json::Value;
 
 use crate::Namespace;
@@ -13,8 +13,8 @@ fn is_deleted(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
-/// Removes the finalizer of a deleted object that no live site has any more. Returns whether that
-/// was its last one.
+/// Removes the finalizers of Krake and Kubernetes from a deleted object that no live site has any
+/// more. Returns whether it has no others.
 pub(crate) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
     let mut shipped = namespace.manifests.iter().filter_map(origin);
     let may_have_it = |copy: &SiteCopy<'_>| {
@@ -23,6 +23,7 @@ pub(crate) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
         is_live && (may_get_it || copy.report(object).is_some())
     };
     if !is_deleted(object)
+        || is_protected(object)
         || shipped.any(|(uid, _)| object["metadata"]["uid"] == uid)
         || namespace.copies.iter().any(may_have_it)
     {
@@ -31,7 +32,7 @@ pub(crate) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
     let Some(Value::Array(finalizers)) = object.pointer_mut("/metadata/finalizers") else {
         return false;
     };
-    finalizers.retain(|finalizer| finalizer != FINALIZER);
+    finalizers.retain(|finalizer| !is_own_finalizer(finalizer));
     finalizers.is_empty()
 }
 

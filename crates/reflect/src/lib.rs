@@ -12,6 +12,7 @@ mod rollouts;
 mod status;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use krake_model::Timestamp;
 use krake_model::decision::Candidate;
@@ -19,6 +20,7 @@ use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
 pub use crate::copies::SiteCopy;
+pub use crate::warnings::Warning;
 
 /// What is known of a namespace.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,6 +44,8 @@ pub struct Changes {
     pub removed: Vec<Value>,
     /// The objects that sites have begun to refuse, each with the reason.
     pub refusals: Vec<(Value, String)>,
+    /// All problems that only an event shows, also those that were returned before.
+    pub warnings: Vec<Warning>,
     /// When something is due without another report.
     pub again: Option<Timestamp>,
 }
@@ -49,7 +53,10 @@ pub struct Changes {
 /// Compares the stored plain objects of a namespace with their copies.
 pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
     let (objects, copies) = (namespace.objects, namespace.copies);
-    let mut changes = Changes::default();
+    let mut changes = Changes {
+        warnings: warnings::of(namespace),
+        ..Changes::default()
+    };
     let (derived, own): (Vec<&Value>, Vec<&Value>) = objects
         .iter()
         .partition(|object| matches!(kind(object), "ReplicaSet" | "ControllerRevision"));

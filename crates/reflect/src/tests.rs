@@ -212,3 +212,57 @@ fn a_deleted_claim_stays_while_a_live_site_has_it_or_may_get_it() {
     assert!(goes(Ready, &lacks_it, true, &[]));
     assert!(goes(Unknown, &has_it, true, &[]));
 }
+
+#[test]
+fn finalizers_of_kubernetes_go_and_those_of_users_stay() {
+    let deleted = |kind, finalizers: Value| {
+        let mut object = object(kind, &json!({}));
+        object["metadata"]["deletionTimestamp"] = NOW.to_seconds_string().into();
+        object["metadata"]["finalizers"] = finalizers;
+        reflect(&[object], &[], NOW)
+    };
+    let (claim, own) = ("PersistentVolumeClaim", "example.org/keep");
+    let exported = deleted(claim, json!(["kubernetes.io/pvc-protection", FINALIZER]));
+    assert_eq!(exported.removed.len(), 1);
+    let cleanup = "service.kubernetes.io/load-balancer-cleanup";
+    assert_eq!(deleted("Service", json!([cleanup])).removed.len(), 1);
+    let held = deleted("Service", json!([cleanup, own]));
+    assert_eq!(held.written[0]["metadata"]["finalizers"], json!([own]));
+    assert_eq!(deleted(claim, json!([own, FINALIZER])), Changes::default());
+}
+
+#[test]
+fn a_refused_role_and_a_version_for_which_no_site_has_room_get_a_warning() {
+    let manifests = [object("Role", &Value::Null), deployment("a")].map(|one| manifest_of(&one));
+    let full = json!({"verdict": "Filtered", "stickiness": 0, "terms": [], "reportAgeMs": 0,
+        "target": {"node": krake_model::NodeId::from_bytes([1; 32]), "site": "oslo", "backend": "default"},
+        "free": krake_model::Resources::default(),
+        "rejections": [{"filter": "Capacity", "message": "too few cores"}]});
+    let unsuitable = [serde_json::from_value(full).unwrap()];
+    let warned = |generation| {
+        let refused = ObjectReport {
+            refusal: Some("no".to_owned()),
+            ..report(0, Value::Null, Value::Null)
+        };
+        let reports = [refused, running(generation, 2)];
+        let reports: BTreeMap<_, _> = manifests.iter().map(title).zip(reports).collect();
+        let copy = SiteCopy {
+            site: "oslo",
+            role: Active,
+            state: Ready,
+            objects: Some(&reports),
+            has_newest: true,
+        };
+        let namespace = Namespace {
+            objects: &[],
+            manifests: &manifests,
+            copies: &[copy],
+            unsuitable: &unsuitable,
+        };
+        let all = super::reflect(namespace, NOW).warnings.into_iter();
+        Vec::from_iter(all.map(|one| format!("{} {}", title(&one.object), one.message)))
+    };
+    assert_eq!(warned(2), ["Role/web oslo refuses it: no"]);
+    let first = &warned(1)[0];
+    assert!(first.starts_with("Deployment/web no site") && first.ends_with("oslo: too few cores"));
+}

@@ -19,6 +19,13 @@ pub const ASSIGNED: &str = "krake.dev/assigned";
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// The finalizer that keeps a deleted plain object until live sites have removed it.
 pub const FINALIZER: &str = "krake.dev/copies";
+/// The finalizers of a cluster's own controllers. Exported objects have them.
+const OF_KUBERNETES: [&str; 4] = [
+    "batch.kubernetes.io/job-tracking",
+    "foregroundDeletion",
+    "kubernetes.io/pvc-protection",
+    "service.kubernetes.io/load-balancer-cleanup",
+];
 /// The end of a [`blame`].
 pub const BLAME: &str = " is refused: ";
 
@@ -38,6 +45,23 @@ pub fn is_shipped(manifest: &Value) -> bool {
 /// Whether the sites of a plain object have refused it.
 pub fn is_refused(manifest: &Value) -> bool {
     manifest["metadata"]["annotations"][REFUSED].is_string()
+}
+
+/// Whether this is a Role or a RoleBinding. These are stored with the rights of users, and never get
+/// the annotation [`REFUSED`].
+pub fn is_right(manifest: &Value) -> bool {
+    matches!(manifest["kind"].as_str(), Some("Role" | "RoleBinding"))
+}
+
+/// Whether the federation removes this finalizer when no live site has the object any more.
+pub fn is_own_finalizer(finalizer: &Value) -> bool {
+    finalizer == FINALIZER || OF_KUBERNETES.iter().any(|known| finalizer == known)
+}
+
+/// Whether a claim has a user's finalizer. Its volume then stays, also after a deletion.
+pub fn is_protected(object: &Value) -> bool {
+    let finalizers = list(&object["metadata"], "finalizers");
+    object["kind"] == crate::data::CLAIM && !finalizers.iter().all(is_own_finalizer)
 }
 
 /// The words with which a site begins when it turns a new copy down because of this plain object.

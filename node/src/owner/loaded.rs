@@ -165,6 +165,10 @@ fn read(
     stored.deleting = metadata.get("deletionTimestamp").is_some();
     stored.keeps_volumes = keeps_volumes(object);
     stored.status = Deserialize::deserialize(&object["status"]).unwrap_or_default();
+    if spec.source.namespace.is_some() {
+        // One object that never becomes ready would make a failover undo the changes of all others.
+        return Some(stored);
+    }
     let ready = stored
         .status
         .last_ready

@@ -196,11 +196,18 @@ impl Composer {
         let catalog = &self.catalog;
         let application = stored::application(catalog, namespace);
         let entries = stored::entries(catalog, namespace, |kind| kind.is_written);
+        let mut is_ending = stored::is_ending(catalog, namespace);
+        if is_ending {
+            // This replica may not know yet that the namespace has gone and was created again.
+            let read = catalog.host.read_barrier(&[GroupId::META], PATIENCE);
+            read.await?;
+            is_ending = stored::is_ending(catalog, namespace);
+        }
         let contents = Contents {
             objects: stored::parse(&entries)?,
             rights: stored::rights(catalog, namespace)?,
             application,
-            is_deleted: stored::is_ending(catalog, namespace),
+            is_deleted: is_ending,
         };
         if contents.is_deleted {
             let objects = entries.iter().zip(&contents.objects);

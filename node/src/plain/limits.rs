@@ -69,8 +69,10 @@ pub(super) async fn check(
         ));
     }
     // The status says which Jobs have completed.
-    let [old, new] = [old, new]
-        .map(|all| json!({"spec": {"source": {"manifests": all}}, "status": sent["status"]}));
+    let [old, new] = [old, new].map(|all| {
+        json!({"status": sent["status"], "spec": {"placement": sent["spec"]["placement"],
+            "source": {"namespace": {}, "manifests": all}}})
+    });
     let old = Some(&old).filter(|_| !entries.is_empty() || !sent.is_null());
     quotas
         .refusal_of_change(&app, old, &new)

@@ -10,7 +10,7 @@ use krake_driver::{BackendError, Code, Workload};
 use krake_model::plain::APP;
 use krake_workload::data::CLAIM;
 use krake_workload::hooks::Chart;
-use krake_workload::shipped::{blame, is_refused, is_shipped, origin};
+use krake_workload::shipped::{blame, is_refused, is_right, is_shipped, origin};
 use krake_workload::{digest, title};
 use serde_json::{Value, json};
 
@@ -57,7 +57,9 @@ pub(super) struct Setback {
     /// The UID of the plain object.
     pub(super) uid: String,
     /// Whether the federation knows that no copy has this version.
-    pub(super) is_known: bool,
+    is_known: bool,
+    /// Whether it is a Role or a RoleBinding.
+    is_right: bool,
     digest: String,
     tries: u32,
     due: Instant,
@@ -76,6 +78,7 @@ impl Setback {
             error,
             uid: own,
             is_known: is_refused(manifest),
+            is_right: is_right(manifest),
             digest: digest(manifest),
             tries: tries + 1,
             due: Instant::now() + most.min(PAUSE_MIN * 2_u32.pow(tries)),
@@ -83,9 +86,15 @@ impl Setback {
     }
 
     /// Whether the cluster refuses the object. The first answer does not count: a new namespace
-    /// refuses pods until it has its service account.
+    /// refuses pods until it has its service account. A binding whose Role is missing gets "not
+    /// found", so any error counts for rights.
     pub(super) const fn is_refusal(&self) -> bool {
-        !self.error.code.is_temporary() && (self.tries > 1 || self.is_known)
+        (self.is_right || !self.error.code.is_temporary()) && (self.tries > 1 || self.is_known)
+    }
+
+    /// Whether the copy can be ready without this version.
+    pub(super) const fn is_left_out(&self) -> bool {
+        self.is_known || (self.is_right && self.is_refusal())
     }
 }
 
@@ -312,4 +321,23 @@ impl Inner {
 
 fn setback_of<'a>(known: Option<&'a Known>, object: &ObjectRef) -> Option<&'a Setback> {
     known?.plain.as_ref()?.setbacks.get(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rights_are_left_out_without_the_word_of_the_federation() {
+        let left_out = ["Role", "RoleBinding", "Secret"].map(|kind| {
+            let (manifest, error) = (
+                json!({"kind": kind}),
+                BackendError::new(Code::Forbidden, "no"),
+            );
+            let first = Setback::new(error.clone(), &manifest, None);
+            assert!(!first.is_left_out());
+            Setback::new(error, &manifest, Some(&first)).is_left_out()
+        });
+        assert_eq!(left_out, [true, true, false]);
+    }
 }

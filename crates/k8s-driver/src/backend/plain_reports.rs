@@ -8,6 +8,7 @@ use krake_workload::list;
 use krake_workload::shipped::origin;
 use serde_json::{Map, Value, json};
 
+use super::plain::Setback;
 use super::{Inner, Known};
 use crate::ledger::ObjectRef;
 use crate::readiness::Health;
@@ -64,10 +65,10 @@ fn report_of(kind: &str, found: &Value) -> Option<ObjectReport> {
 
 impl Known {
     /// Whether an object counts for the state of the copy. A plain one does not while it is being
-    /// removed, or while the federation knows that it is refused and no earlier version `exists`.
+    /// removed, or while it is left out as refused and no earlier version `exists`.
     pub(super) fn counts(&self, object: &ObjectRef, exists: bool) -> bool {
         self.plain.as_ref().is_none_or(|plain| {
-            let is_left_out = plain.setbacks.get(object).is_some_and(|one| one.is_known);
+            let is_left_out = plain.setbacks.get(object).is_some_and(Setback::is_left_out);
             !plain.going.contains(object) && (exists || !is_left_out)
         })
     }
@@ -76,7 +77,7 @@ impl Known {
     /// concern, and no reason to move the others.
     pub(super) fn plain_health(&self, object: &ObjectRef) -> Option<Health> {
         let setback = self.plain.as_ref()?.setbacks.get(object);
-        match setback.filter(|setback| !setback.is_known) {
+        match setback.filter(|setback| !setback.is_left_out()) {
             Some(setback) => Some(Health::waiting(&setback.error.message)),
             None => self.ledger.has_failed(object).then(Health::done),
         }

@@ -180,3 +180,18 @@ async fn a_viewer_finds_no_secret_in_the_application_or_its_history() {
     )
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_counts_the_pods_of_a_plain_object_at_all_its_sites() {
+    let node = Node::with_plain_objects().await;
+    let objects = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
+        "metadata": {"name": "objects"},
+        "spec": {"source": {"namespace": {}}, "placement": {"sites": 2}}});
+    node.create(OWN_APPS, &objects).await;
+    let hard = json!({"hard": {"pods": "3"}});
+    let quota = core("ResourceQuota", "small", "spec", &hard);
+    node.create(&format!("{CORE}/resourcequotas"), &quota).await;
+    let web = deployment("web", 2);
+    node.refuses(Method::POST, DEPLOYMENTS, &web, "pods=4")
+        .await;
+}

@@ -12,6 +12,7 @@ use krake_model::volume::KeptVolume;
 use krake_model::{AppKey, plain};
 use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::{CLAIM, Claims};
+use krake_workload::shipped::is_protected;
 use serde_json::Value;
 use tracing::{debug, info};
 
@@ -81,7 +82,7 @@ impl Agent {
         let catalog = &self.inner.federation.catalog;
         let key = records::object_key("persistentvolumeclaims", &app.namespace, &claim.name);
         let stored = catalog.read::<Value>(catalog.group_of(app), &key);
-        stored.is_some_and(|(claim, _)| claim["metadata"]["deletionTimestamp"].is_string())
+        stored.is_some_and(|(claim, _)| krake_plain::is_deleted(&claim) && !is_protected(&claim))
     }
 
     /// Keeps the claims that the next manifests lack, and decides about kept ones that they name.

@@ -1,4 +1,5 @@
-//! Plain objects: the checks of their writes, and the composer that hands them to their Application.
+//! Plain objects: the checks of their writes, and the composer that hands them to their
+//! Application.
 
 pub(crate) mod admission;
 pub(crate) mod composer;

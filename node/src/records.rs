@@ -5,7 +5,8 @@
 //!
 //! - `assign/…`: the sites that run an application. The epoch of this entry fences them. Slot N
 //!   of an application at several sites has `/N` behind that key, unless N is 0.
-//! - `coordination/…`, `slots/…/N` and `bundles/…/DIGEST`: the other records of such an application.
+//! - `coordination/…`, `slots/…/N` and `bundles/…/DIGEST`: the other records of such an
+//!   application.
 //! - `objects/GROUP/PLURAL/NAMESPACE/NAME`: plain objects, in the shard of their Application.
 //! - `revisions/…`: the earlier manifests of an application.
 //! - `level`, in the meta group: the level of the federation.

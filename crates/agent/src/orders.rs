@@ -53,7 +53,8 @@ pub struct Records {
     pub incarnation: u32,
     /// The application.
     pub application: Option<Application>,
-    /// Its assignment, with the epoch of that record. Of several, it is the one that names the site.
+    /// Its assignment, with the epoch of that record. Of several, it is the one that names the
+    /// site.
     pub assign: Option<(Assigned, Epoch)>,
     /// The tombstones of deleted applications of this name.
     pub tombstones: Vec<Tombstone>,

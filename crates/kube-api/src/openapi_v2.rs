@@ -1,7 +1,7 @@
 //! `GET /openapi/v2`: an OpenAPI document of version 2 with the built-in types.
 //!
-//! kubectl validates a `v1` List with it, and Argo CD finds there how lists merge. The definition of
-//! any other kind allows everything, and so leaves its objects to the server, which checks more
+//! kubectl validates a `v1` List with it, and Argo CD finds there how lists merge. The definition
+//! of any other kind allows everything, and so leaves its objects to the server, which checks more
 //! rules and suggests the field that was probably meant. Version 3 has the schemas of all kinds.
 
 use axum::body::Body;

@@ -235,7 +235,8 @@ fn merge_list(
 }
 
 /// Sorts the items that `order` names into that order. Each other item stays before the first named
-/// one, if it preceded that in `before`. So a new item comes first, unless the patch says otherwise.
+/// one, if it preceded that in `before`. So a new item comes first, unless the patch says
+/// otherwise.
 fn sort(items: &mut Vec<Value>, order: &[Value], before: &[Value], key: Option<&str>) {
     let place = |list: &[Value], item: &Value| match key {
         Some(key) => list.iter().position(|own| own.get(key) == item.get(key)),

@@ -25,8 +25,8 @@ pub struct Divisible {
 /// The number of pods of each object, by its title.
 pub type Shares = BTreeMap<String, u32>;
 
-/// The shares of each slot. `fixed` is what the other objects need at every site. Each site gets one
-/// pod at least. Pods for which no site has room are divided by weight alone.
+/// The shares of each slot. `fixed` is what the other objects need at every site. Each site gets
+/// one pod at least. Pods for which no site has room are divided by weight alone.
 pub fn divide(
     division: &Division,
     objects: &[Divisible],

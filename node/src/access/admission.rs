@@ -451,7 +451,8 @@ impl Admission for AccessAdmission {
         }
         let invalid = |cause| ApiError::invalid(&kind.group, &kind.kind, &name, vec![cause]);
         if kind.plural == "applications" && subresource.is_empty() {
-            // A client without this right sees `(hidden)` for the values, and would write that back.
+            // A client without this right sees `(hidden)` for the values, and would write that
+            // back.
             if let (Some(caller), true) = (&caller, old.is_some_and(secrets::has_secrets)) {
                 caller.require(&reading_secrets(&namespace))?;
             }

@@ -38,8 +38,8 @@ fn is_unknown_site(federation: &Federation, entry: &str) -> bool {
     federation.catalog.host.get(GroupId::META, &key).is_none()
 }
 
-/// The chain of `with` from a placement to the first application that `is_goal`, by its name and its
-/// own placement.
+/// The chain of `with` from a placement to the first application that `is_goal`, by its name and
+/// its own placement.
 fn followed(
     catalog: &Catalog,
     namespace: &str,

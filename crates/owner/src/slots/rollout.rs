@@ -1,7 +1,7 @@
 //! The staged rollout: which slots get the newest bundle, and when all return to the good one.
 //!
-//! The stage follows from the assignments, so a new leader continues. It only watches the slots that
-//! have the newest bundle for the whole time again.
+//! The stage follows from the assignments, so a new leader continues. It only watches the slots
+//! that have the newest bundle for the whole time again.
 
 use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::decision::{Outcome, Target, Trigger};
@@ -100,8 +100,8 @@ impl Round<'_> {
         for at in self.positions() {
             let seat = &mut self.seats[at];
             let is_tried = tried.contains(&at);
-            // A superseded bundle that works stays until the newest one comes. A site that went back
-            // meanwhile would run a version that is older than its user has seen there.
+            // A superseded bundle that works stays until the newest one comes. A site that went
+            // back meanwhile would run a version that is older than its user has seen there.
             let works = !matches!(seat.state, None | Some(State::Failed | State::NotReady))
                 && !seat.is_lost();
             let stays = is_rolling && works && seat.variant.bundle.as_ref() != Some(newest);
@@ -232,8 +232,8 @@ impl Round<'_> {
             .position(|wave| wave.means(site))
     }
 
-    /// The slots in the order in which they get a revision. Within a wave, a slot that has tried the
-    /// last one goes first, then the one whose Jobs may prepare something for the others.
+    /// The slots in the order in which they get a revision. Within a wave, a slot that has tried
+    /// the last one goes first, then the one whose Jobs may prepare something for the others.
     pub(super) fn in_order(&self) -> Vec<usize> {
         let mut all = self.positions();
         all.sort_by_cached_key(|at| {

@@ -35,8 +35,8 @@ impl Round<'_> {
         Some(self.seats.len() - 1)
     }
 
-    /// Gives a slot to a copy that a restored catalog does not know. If there are too many then, the
-    /// worst one goes. Returns whether there is such a copy.
+    /// Gives a slot to a copy that a restored catalog does not know. If there are too many then,
+    /// the worst one goes. Returns whether there is such a copy.
     pub(super) fn recall(&mut self, memory: &Memory) -> bool {
         let epoch = self.seats.iter().filter_map(|seat| seat.view.epoch()).max();
         let is_named = |node| {

@@ -235,7 +235,8 @@ fn finalizers_of_kubernetes_go_and_those_of_users_stay() {
 fn a_refused_role_and_a_version_for_which_no_site_has_room_get_a_warning() {
     let manifests = [object("Role", &Value::Null), deployment("a")].map(|one| manifest_of(&one));
     let full = json!({"verdict": "Filtered", "stickiness": 0, "terms": [], "reportAgeMs": 0,
-        "target": {"node": krake_model::NodeId::from_bytes([1; 32]), "site": "oslo", "backend": "default"},
+        "target": {"node": krake_model::NodeId::from_bytes([1; 32]),
+            "site": "oslo", "backend": "default"},
         "free": krake_model::Resources::default(),
         "rejections": [{"filter": "Capacity", "message": "too few cores"}]});
     let unsuitable = [serde_json::from_value(full).unwrap()];

@@ -28,7 +28,8 @@ pub(crate) fn of(namespace: Namespace<'_>) -> Vec<Warning> {
     let warning = |manifest: &Value| {
         let (uid, generation) = origin(manifest)?;
         let object = json!({"apiVersion": manifest["apiVersion"], "kind": manifest["kind"],
-            "metadata": {"name": manifest["metadata"]["name"], "uid": uid, "generation": generation}});
+            "metadata": {"name": manifest["metadata"]["name"],
+                "uid": uid, "generation": generation}});
         let refusal = is_right(manifest).then(|| refusal(&object, namespace.copies));
         let (reason, message) = if let Some(why) = refusal.flatten() {
             ("Refused", why)

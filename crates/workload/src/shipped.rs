@@ -47,8 +47,8 @@ pub fn is_refused(manifest: &Value) -> bool {
     manifest["metadata"]["annotations"][REFUSED].is_string()
 }
 
-/// Whether this is a Role or a RoleBinding. These are stored with the rights of users, and never get
-/// the annotation [`REFUSED`].
+/// Whether this is a Role or a RoleBinding. These are stored with the rights of users, and never
+/// get the annotation [`REFUSED`].
 pub fn is_right(manifest: &Value) -> bool {
     matches!(manifest["kind"].as_str(), Some("Role" | "RoleBinding"))
 }

@@ -26,6 +26,7 @@ mod kinds;
 mod object;
 mod server;
 mod simulate;
+mod upgrade;
 mod view;
 
 use std::net::SocketAddr;
@@ -122,7 +123,8 @@ pub async fn serve(options: Options, stop: CancellationToken) -> anyhow::Result<
         .await
         .with_context(|| format!("{} cannot be listened on", options.listen))?;
     let address = listener.local_addr()?;
-    let (journal, held) = FileJournal::open(&dir)?;
+    let (journal, mut held) = FileJournal::open(&dir)?;
+    upgrade::complete(&mut held, &journal).map_err(anyhow::Error::msg)?;
     let journal: Box<dyn Journal> = Box::new(journal);
     let store = MemoryStore::new(Some(journal), held.revision, held.objects);
     let store = Arc::new(store.with_events(EVENTS_MAX));

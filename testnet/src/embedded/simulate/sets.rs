@@ -16,7 +16,7 @@ use super::super::view::View;
 use super::{Clock, Outcome, Write, pod_of, pods, with_status};
 
 /// Label with the version of a pod of a `StatefulSet` or `DaemonSet`.
-const REVISION_LABEL: &str = "controller-revision-hash";
+pub(crate) const REVISION_LABEL: &str = "controller-revision-hash";
 
 pub(crate) fn pod_key(pod: &Value) -> Key {
     super::super::object::key(&resource("", "pods"), pod)

@@ -114,6 +114,8 @@ pub struct Source {
 /// All plain objects of a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+// A schema without `properties` would take any field.
+#[schemars(extend("properties" = {}))]
 pub struct WholeNamespace {}
 
 fn manifests(_: &mut SchemaGenerator) -> Schema {

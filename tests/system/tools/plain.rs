@@ -35,8 +35,7 @@ fn kubectl_creates_changes_and_deletes_plain_objects() {
         &["belongs to a whole cluster"],
     );
     succeeded(&run("delete namespace shop --timeout 60s"));
-    assert_eq!(
-        succeeded(&run("get deploy,secrets,applications -o name")),
-        ""
-    );
+    let left = run("get deploy,secrets,applications -o name");
+    succeeded(&left);
+    assert_eq!(String::from_utf8_lossy(&left.stdout), "");
 }

@@ -150,7 +150,7 @@ fn a_mirror_is_headless_if_its_service_is(net: &Testnet) {
             ([service["spec"]["clusterIP"] == "None", has_port_of_pods] == [is_headless; 2])
                 .then_some(())
         });
-        succeeded(&ctl(net, "delete app db"));
+        succeeded(&ctl(net, "delete app db --wait"));
     }
 }
 

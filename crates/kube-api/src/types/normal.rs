@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_set_is_left_out_unless_zero_has_a_meaning() {
+    fn unset_fields_are_left_out_unless_zero_has_a_meaning() {
         let given = json!({"spec": {"hostNetwork": false, "enableServiceLinks": false,
             "volumes": [{"name": "v", "emptyDir": {}, "secret": null}], "tolerations": [],
             "containers": [{"name": "a", "ports": [{"containerPort": 80, "hostPort": 0}]},

@@ -2,20 +2,19 @@
 //! catalog.
 
 mod claims;
+mod reading;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_consensus::Batch;
-use krake_model::application::{CopyState, CopyStatus};
-use krake_model::{AppKey, AppUid, GroupId};
-use krake_traffic::{App, Directory, Located, gateway_name};
-use serde::Deserialize;
+use krake_model::{AppKey, GroupId};
+use krake_traffic::Directory;
 use tokio::sync::broadcast::error::RecvError;
 
+use self::reading::read;
 use crate::federation::Federation;
-use crate::kinds::spec_of;
 use crate::owner::controller::Owner;
 use crate::records;
 use crate::tasks::Tasks;
@@ -30,70 +29,6 @@ const APPLICATIONS: &str = "applications/";
 pub(crate) fn start(tasks: &Tasks, federation: &Federation, owner: &Owner) {
     tasks.spawn("traffic", follow(federation.clone(), owner.clone()));
     tasks.spawn("traffic::claims", claims::keep(federation.clone()));
-}
-
-/// What is read of every change of an application. Its spec is read only when it is new.
-#[derive(Deserialize)]
-struct Outline {
-    metadata: Metadata,
-    #[serde(default)]
-    status: Option<Status>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Metadata {
-    uid: AppUid,
-    #[serde(default)]
-    generation: i64,
-    #[serde(default)]
-    creation_timestamp: String,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Status {
-    copies: Vec<CopyStatus>,
-}
-
-fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -> Option<App> {
-    let (catalog, group) = (&federation.catalog, federation.catalog.group_of(key));
-    let (Outline { metadata, status }, entry) = catalog.read(group, &records::app_key(key))?;
-    let app = match known
-        .filter(|known| (known.uid, known.generation) == (metadata.uid, metadata.generation))
-    {
-        Some(known) => known.clone(),
-        None => {
-            let (spec, _) = spec_of(&serde_json::from_slice(&entry.value).ok()?);
-            App::new(
-                (key, metadata.uid, metadata.generation),
-                &metadata.creation_timestamp,
-                &spec,
-                &federation.definitions(),
-            )
-        }
-    };
-    // The status follows the assignment with a delay, in which new pods need their neighbours.
-    let (assigned, shown) = (
-        catalog.assignments(key).unwrap_or_default(),
-        status.unwrap_or_default().copies,
-    );
-    let copies = assigned
-        .iter()
-        .flat_map(|(slot, assigned, _)| assigned.copies.iter().map(|copy| (*slot, copy)))
-        .map(|(slot, copy)| {
-            let (site, backend) = (&copy.target.site, &copy.target.backend);
-            let shown = shown
-                .iter()
-                .find(|shown| (&shown.site, &shown.backend) == (site, backend));
-            Located {
-                gateway: gateway_name(site, backend),
-                role: copy.role,
-                slot,
-                state: shown.map_or(CopyState::Pending, |shown| shown.state),
-            }
-        });
-    Some(app.with_copies(&copies.collect::<Vec<_>>()))
 }
 
 /// What has to be read again.

@@ -406,7 +406,9 @@ mod tests {
     fn a_fallback_runs_the_earlier_revision_until_there_is_a_new_one() {
         let (good, bad) = ([json!(1)], [json!(2)]);
         let mut history = History::begin(&good, Origin::default());
-        history.push(&good, &bad, Origin::default(), None);
+        let [before, after] = [&good, &bad]
+            .map(|all| serde_json::from_value(json!({"source": {"manifests": all}})).unwrap());
+        history.push(&before, &after, Origin::default(), None);
         let fallback = Fallback {
             revision: digest_of(&good),
             instead_of: digest_of(&bad),

@@ -67,7 +67,7 @@ pub enum JobsAt {
 }
 
 /// Other values for some sites: one entry of `spec.overrides`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Override {
     /// The sites that get the patch: a site's name, or constraints on labels, such as

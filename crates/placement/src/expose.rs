@@ -1,9 +1,13 @@
 //! Checks `spec.expose`, and fills in its defaults.
 
+use std::collections::BTreeSet;
+
 use krake_model::ApplicationSpec;
 use krake_model::ids::is_dns_label;
 use krake_model::traffic::{Expose, Protocol};
-use krake_workload::services::{Service, ingress_hosts, services};
+use krake_workload::patch::patched;
+use krake_workload::services::{Service, ingress_ends, ingress_hosts, services};
+use serde_json::Value;
 
 use crate::spec::FieldError;
 
@@ -54,18 +58,23 @@ pub fn is_host(name: &str) -> bool {
 
 /// The entrances of the valid entries, and the errors of the others.
 pub fn entrances(spec: &ApplicationSpec) -> (Vec<Entrance>, Vec<FieldError>) {
+    entrances_of(&spec.expose, &spec.source.manifests)
+}
+
+/// Like [`entrances`], for the manifests of one copy.
+pub fn entrances_of(expose: &[Expose], manifests: &[Value]) -> (Vec<Entrance>, Vec<FieldError>) {
     let (mut all, mut errors) = (Vec::<Entrance>::new(), Vec::new());
-    if spec.expose.is_empty() {
+    if expose.is_empty() {
         return (all, errors);
     }
-    let services = services(&spec.source.manifests);
-    for (index, entry) in spec.expose.iter().enumerate().take(EXPOSE_MAX + 1) {
+    let services = services(manifests);
+    for (index, entry) in expose.iter().enumerate().take(EXPOSE_MAX + 1) {
         let read = match index {
             EXPOSE_MAX => Err((
                 "",
                 format!("an application exposes at most {EXPOSE_MAX} entries"),
             )),
-            _ => read(spec, entry, &services).and_then(|new| distinct(&all, new)),
+            _ => read(manifests, entry, &services).and_then(|new| distinct(&all, new)),
         };
         match read {
             Ok(new) => all.extend(new),
@@ -78,8 +87,96 @@ pub fn entrances(spec: &ApplicationSpec) -> (Vec<Entrance>, Vec<FieldError>) {
     (all, errors)
 }
 
+/// The entries for a copy that runs earlier `manifests`, which were exposed by `former`.
+///
+/// The spec's entries count at once, so that a user can close a way in during a rollout. If one
+/// names a Service, a port or an Ingress that the copy lacks, the entry before it stands in.
+pub fn for_earlier(spec: &ApplicationSpec, manifests: &[Value], former: &[Expose]) -> Vec<Expose> {
+    let ways = |entry: &Expose, manifests: &[Value]| {
+        entrances_of(std::slice::from_ref(entry), manifests).0
+    };
+    let (newest, entries) = (&spec.source.manifests, spec.expose.iter().cloned());
+    let (mut fitting, mut lacking): (Vec<Expose>, Vec<Expose>) =
+        entries.partition(|entry| !ways(entry, manifests).is_empty());
+    lacking.retain(|entry| !ways(entry, newest).is_empty());
+    let follows = |old: &Expose, new: &Expose| {
+        let (olds, news) = (ways(old, manifests), ways(new, newest));
+        let mut pairs = olds
+            .iter()
+            .flat_map(|old| news.iter().map(move |new| (old, new)));
+        pairs.any(|(old, new)| {
+            old.protocol == new.protocol
+                && (old.name == new.name || old.hosts.iter().any(|host| new.hosts.contains(host)))
+        })
+    };
+    let mut former: Vec<&Expose> = former.iter().filter(|old| !fitting.contains(old)).collect();
+    // Entries that share a name or a host are paired first. The rest may have been renamed.
+    for is_renamed in [false, true] {
+        lacking.retain(|new| {
+            let found = former.iter().position(|old| match is_renamed {
+                false => follows(old, new),
+                true => ways(old, newest).is_empty(),
+            });
+            let Some(mut entry) = found.map(|at| former.remove(at).clone()) else {
+                return true;
+            };
+            let mut hosts = match entry.service {
+                Some(_) => ways(new, newest).remove(0).hosts,
+                None => new.hosts.clone(),
+            };
+            hosts.retain(|host| !is_renamed || entry.hosts.contains(host));
+            entry.hosts = hosts;
+            fitting.push(entry);
+            if !entrances_of(&fitting, manifests).1.is_empty() {
+                fitting.pop();
+            }
+            false
+        });
+    }
+    fitting
+}
+
+/// The manifests as each override of an Ingress leaves them, with the position of the override. A
+/// patch replaces the rules as a whole, so a site has those of the manifests or of one of these.
+fn overridden(spec: &ApplicationSpec) -> impl Iterator<Item = (usize, Vec<Value>)> {
+    let entries = spec.overrides.iter().enumerate();
+    let entries = entries.filter(|(_, entry)| entry.patch["kind"] == "Ingress");
+    entries.map(|(index, entry)| (index, patched(&spec.source.manifests, [&entry.patch])))
+}
+
+/// The entrances that a spec has at any site. One may come several times, with other hosts.
+pub fn entrances_anywhere(spec: &ApplicationSpec) -> Vec<Entrance> {
+    let others = overridden(spec).flat_map(|(_, all)| entrances_of(&spec.expose, &all).0);
+    entrances(spec).0.into_iter().chain(others).collect()
+}
+
+/// The hosts that the Ingresses of a spec have at any site, exposed or not.
+pub fn ruled_anywhere(spec: &ApplicationSpec) -> BTreeSet<String> {
+    let [mut all, _] = ingress_ends(&spec.source.manifests);
+    for (_, manifests) in overridden(spec) {
+        let [hosts, _] = ingress_ends(&manifests);
+        all.extend(hosts);
+    }
+    all
+}
+
+/// The errors of `spec.expose`, and of the overrides that would break one of its entries.
+pub fn errors(spec: &ApplicationSpec) -> Vec<FieldError> {
+    let own = entrances(spec).1;
+    let of_overrides = overridden(spec).filter_map(|(index, manifests)| {
+        let mut errors = entrances_of(&spec.expose, &manifests).1.into_iter();
+        let FieldError { path, message } = errors.find(|error| !own.contains(error))?;
+        Some(FieldError {
+            path: format!("spec.overrides[{index}].patch"),
+            message: format!("does not fit {path}: {message}"),
+        })
+    });
+    let all = own.iter().cloned().chain(of_overrides);
+    all.filter(|error| !is_awaited(spec, error)).collect()
+}
+
 /// Whether an entry only waits for a plain object. These come and go without a write of the spec.
-pub fn is_awaited(spec: &ApplicationSpec, error: &FieldError) -> bool {
+fn is_awaited(spec: &ApplicationSpec, error: &FieldError) -> bool {
     let field = error.path.rsplit('.').next();
     spec.source.namespace.is_some() && matches!(field, Some("service" | "ingress" | "port"))
 }
@@ -113,11 +210,7 @@ fn distinct(known: &[Entrance], new: Vec<Entrance>) -> Result<Vec<Entrance>, Wro
     Ok(new)
 }
 
-fn read(
-    spec: &ApplicationSpec,
-    entry: &Expose,
-    services: &[Service],
-) -> Result<Vec<Entrance>, Wrong> {
+fn read(manifests: &[Value], entry: &Expose, services: &[Service]) -> Result<Vec<Entrance>, Wrong> {
     let mut hosts = entry.hosts.clone();
     let (name, ways) = match (&entry.service, &entry.ingress) {
         (Some(name), None) => {
@@ -131,7 +224,7 @@ fn read(
             ));
         }
         (None, Some(name)) => {
-            let own = ingress_hosts(&spec.source.manifests, name).filter(|_| is_dns_label(name));
+            let own = ingress_hosts(manifests, name).filter(|_| is_dns_label(name));
             let missing = || {
                 format!(
                     "the manifests have no Ingress `{}`, or its name has a dot",
@@ -293,5 +386,61 @@ mod tests {
             assert_eq!(error.path, format!("spec.expose{path}"));
             assert!(error.message.contains(words), "{error:?}");
         }
+    }
+
+    /// A spec with Services that each have some ports.
+    fn with_services(services: &[(&str, &[u16])], expose: &Value) -> ApplicationSpec {
+        let service = |(name, ports): &(&str, &[u16])| {
+            let ports = Value::from_iter(ports.iter().map(|port| json!({"port": port})));
+            json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": {"selector": {"a": "b"}, "ports": ports}})
+        };
+        let manifests = Value::from_iter(services.iter().map(service));
+        serde_json::from_value(json!({"source": {"manifests": manifests}, "expose": expose}))
+            .unwrap()
+    }
+
+    #[test]
+    fn an_earlier_revision_keeps_only_the_entries_whose_successors_it_cannot_serve() {
+        let web = json!({"service": "web", "port": 80, "hosts": ["www.example.org"]});
+        let (admin, api) = (json!({"service": "admin"}), json!({"service": "api"}));
+        let before = with_services(&[("web", &[80]), ("admin", &[80])], &json!([web, admin]));
+        let other_port = json!({"service": "web", "port": 81, "hosts": ["new.example.org"]});
+        let stand_in = json!({"service": "web", "port": 80, "hosts": ["new.example.org"]});
+        let same_host = json!({"service": "api", "hosts": ["www.example.org"]});
+        let all: &[(&str, &[u16])] = &[("web", &[80, 81]), ("admin", &[80]), ("api", &[80])];
+        for (services, expose, expected) in [
+            (all, json!([other_port, admin]), json!([admin, stand_in])),
+            (&all[..1], json!([other_port]), json!([stand_in])),
+            (all, json!([same_host]), json!([web])),
+            (
+                &all[1..],
+                json!([api]),
+                json!([{"service": "web", "port": 80}]),
+            ),
+            (all, json!([web, api]), json!([web])),
+            (&all[1..], json!([admin]), json!([admin])),
+            (all, json!([]), json!([])),
+        ] {
+            let newest = with_services(services, &expose);
+            let entries = for_earlier(&newest, &before.source.manifests, &before.expose);
+            assert_eq!(json!(entries), expected, "{expose}");
+        }
+    }
+
+    #[test]
+    fn the_hosts_of_an_override_are_checked_like_those_of_the_manifests() {
+        let with_host = |host: &str| -> ApplicationSpec {
+            let ingress = |host: &str| json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "door"}, "spec": {"rules": [{"host": host}]}});
+            let spec = json!({"source": {"manifests": [ingress("a.example.org")]}, "expose": [{"ingress": "door"}],
+                "overrides": [{"where": ["paris"], "patch": ingress(host)}]});
+            serde_json::from_value(spec).unwrap()
+        };
+        let spec = with_host("b.example.org");
+        let exposed = entrances_anywhere(&spec).into_iter();
+        let exposed: BTreeSet<String> = exposed.flat_map(|one| one.hosts).collect();
+        assert_eq!(Vec::from_iter(&exposed), ["a.example.org", "b.example.org"]);
+        assert_eq!((ruled_anywhere(&spec), errors(&spec)), (exposed, vec![]));
+        let wrong = errors(&with_host("*.example.org"));
+        assert_eq!(wrong[0].path, "spec.overrides[0].patch");
     }
 }

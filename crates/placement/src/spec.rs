@@ -289,10 +289,7 @@ pub fn resolve(
     policy.several = check
         .several(spec, definitions, policy.overlap)
         .map(Arc::new);
-    let wrong = expose::entrances(spec).1.into_iter();
-    check
-        .errors
-        .extend(wrong.filter(|error| !expose::is_awaited(spec, error)));
+    check.errors.extend(expose::errors(spec));
     (policy, needs, shortened(check.errors))
 }
 

@@ -4,6 +4,7 @@
 //! object says when it has caught up.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use krake_model::Steady;
 
@@ -16,23 +17,25 @@ const CONTROLLER_TIME_MS: i64 = 4000;
 #[derive(Debug, Default)]
 pub struct Arrivals(Option<BTreeMap<String, Steady>>);
 
-/// The id of a Service's destination ends in its port, and that of an Ingress in a protocol.
-fn is_ingress(id: &str) -> bool {
-    !id.ends_with(|last: char| last.is_ascii_digit())
-}
-
 impl Arrivals {
-    /// Removes the controller from the destinations that are new here, so that gateways use another
-    /// copy or wait. Returns whether it has removed any. At the first call nothing is new.
-    pub fn hold_back(&mut self, local: &mut Local, now: Steady) -> bool {
+    /// Removes the `controllers` from the destinations that are new here, so that gateways use
+    /// another copy or wait. Returns whether it has removed any. At the first call nothing is new.
+    pub fn hold_back(
+        &mut self,
+        local: &mut Local,
+        controllers: &[SocketAddr],
+        now: Steady,
+    ) -> bool {
         let from = |id: &String| match &self.0 {
             Some(known) => *known
                 .get(id)
                 .unwrap_or(&now.plus_millis(CONTROLLER_TIME_MS)),
             None => now,
         };
-        let ingresses = local.endpoints.keys().filter(|id| is_ingress(id));
-        let all: BTreeMap<String, Steady> = ingresses.map(|id| (id.clone(), from(id))).collect();
+        let ingresses =
+            (local.endpoints.iter()).filter(|(_, at)| at.iter().any(|at| controllers.contains(at)));
+        let all: BTreeMap<String, Steady> =
+            ingresses.map(|(id, _)| (id.clone(), from(id))).collect();
         let before = local.endpoints.len();
         local
             .endpoints
@@ -51,10 +54,11 @@ mod tests {
         let mut arrivals = Arrivals::default();
         let mut served = |millis, ids: &[&str]| {
             let mut local = Local::default();
+            let at = |id: &str| SocketAddr::from(([10, 0, 0, u8::from(id == "b:80")], 80));
             local
                 .endpoints
-                .extend(ids.iter().map(|id| ((*id).to_owned(), Vec::new())));
-            arrivals.hold_back(&mut local, Steady::default().plus_millis(millis));
+                .extend(ids.iter().map(|id| ((*id).to_owned(), vec![at(id)])));
+            arrivals.hold_back(&mut local, &[at("")], Steady::default().plus_millis(millis));
             Vec::from_iter(local.endpoints.into_keys()).join(" ")
         };
         assert_eq!(served(0, &["a:http"]), "a:http");

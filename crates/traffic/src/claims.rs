@@ -59,8 +59,7 @@ impl Directory {
             .iter()
             .filter(|(other, _)| *other != namespace);
         let mut apps = others.flat_map(|(_, apps)| apps.values());
-        let is_named = !self.claims.contains_key(&of_host(host))
-            && apps.any(|app| app.ingress_hosts.contains(host));
+        let is_named = !self.claims.contains_key(&of_host(host)) && apps.any(|app| app.rules(host));
         let named = || {
             is_named.then(|| {
                 format!("{host} belongs to another namespace, which has an Ingress for it")
@@ -108,13 +107,16 @@ impl Directory {
             ),
         };
         for (key, app) in self.apps() {
-            app.hosts()
-                .for_each(|host| need(of_host(host), &key.namespace));
-            for entrance in app
-                .entrances
-                .iter()
-                .filter(|one| one.protocol == Protocol::Tcp)
-            {
+            // The API has admitted only the hosts of the spec. An earlier revision keeps those that
+            // it has, and gets no others.
+            let running = &app.offered.entrances;
+            let kept = running.iter().flat_map(|entrance| &entrance.hosts);
+            let kept = kept.filter(|host| self.claims.contains_key(&of_host(host)));
+            for host in app.wished().flat_map(|one| &one.hosts).chain(kept) {
+                need(of_host(host), &key.namespace);
+            }
+            let all = app.wished().chain(running);
+            for entrance in all.filter(|one| one.protocol == Protocol::Tcp) {
                 let holder =
                     service_port(&key.namespace, &entrance.name, entrance.port.unwrap_or(0));
                 if let Some(port) = held.get(&holder).cloned().or_else(|| free.pop()) {

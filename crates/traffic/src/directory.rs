@@ -8,10 +8,10 @@ use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_placement::constraint::{self, Constraint};
 use krake_placement::definitions::Definitions;
-use krake_placement::expose::{Entrance, entrances};
-use krake_workload::services::{self, Policy, Service};
+use krake_placement::expose::{Entrance, entrances_anywhere, ruled_anywhere};
 
-use crate::routes::{Announcement, Several};
+use crate::offering::{Offering, Version};
+use crate::routes::{Announcement, Destination, Several};
 use crate::serving;
 
 /// The name of the gateway of a backend, which is also its label in the zone.
@@ -44,6 +44,16 @@ pub struct Located {
     pub state: CopyState,
     /// Which of the application's sites it stands for.
     pub slot: SlotNumber,
+    /// What it runs.
+    pub version: Version,
+}
+
+/// The copies that run one version.
+#[derive(Clone, Debug, PartialEq)]
+struct Running {
+    version: Version,
+    offering: Arc<Offering>,
+    gateways: Vec<String>,
 }
 
 /// An application.
@@ -55,15 +65,16 @@ pub struct App {
     pub generation: i64,
     /// When it was created. Of two applications that expose one name, the older one has it.
     pub(crate) created: String,
-    pub(crate) services: Vec<Service>,
-    pub(crate) policies: Vec<Policy>,
-    /// The hosts that its manifests name, without its own Services.
-    pub(crate) named: BTreeSet<String>,
-    /// The Services that its Ingresses lead to.
-    pub(crate) routed: BTreeSet<String>,
-    /// The hosts of its Ingresses, exposed or not.
-    pub(crate) ingress_hosts: BTreeSet<String>,
-    pub(crate) entrances: Vec<Entrance>,
+    /// What its spec offers, without overrides.
+    newest: Arc<Offering>,
+    /// The copies that may differ from that.
+    running: Vec<Running>,
+    /// What its copies offer together, or its spec if it has none.
+    pub(crate) offered: Arc<Offering>,
+    /// The entrances that overrides give its spec.
+    overridden: Vec<Entrance>,
+    /// The hosts that the Ingresses of its spec have at any site.
+    ruled: BTreeSet<String>,
     /// Its constraints on labels, if it is exposed.
     pub(crate) require: Vec<Constraint>,
     /// The backends of all its copies, by the names that their gateways have or would have.
@@ -86,12 +97,11 @@ impl App {
         spec: &ApplicationSpec,
         definitions: &Definitions,
     ) -> Self {
-        let manifests = &spec.source.manifests;
-        let services = services::services(manifests);
-        let mut named = services::named_hosts(manifests, &key.namespace);
-        let [ingress_hosts, routed] = services::ingress_ends(manifests);
-        named.extend(routed.iter().cloned());
-        named.retain(|host| services.iter().all(|own| own.name != *host));
+        let newest = Offering::new(&spec.source.manifests, &spec.expose, &key.namespace);
+        let (newest, mut overridden) = (Arc::new(newest), Vec::new());
+        if !spec.overrides.is_empty() {
+            overridden = entrances_anywhere(spec);
+        }
         let placement = spec.placement.iter().filter(|_| !spec.expose.is_empty());
         let require = placement.flat_map(|placement| &placement.require);
         let require = require.filter_map(|text| constraint::parse(text, definitions).ok());
@@ -99,12 +109,11 @@ impl App {
             uid,
             generation,
             created: created.to_owned(),
-            services,
-            policies: services::policies(manifests),
-            named,
-            routed,
-            ingress_hosts,
-            entrances: entrances(spec).0,
+            offered: Arc::clone(&newest),
+            newest,
+            running: Vec::new(),
+            overridden,
+            ruled: ruled_anywhere(spec),
             require: require
                 .filter(|one| matches!(one, Constraint::Label { .. }))
                 .collect(),
@@ -116,9 +125,55 @@ impl App {
         }
     }
 
-    /// The application with these copies.
+    /// Groups the copies that do not simply run the spec. `read` is called for new versions.
+    fn grouped(
+        &self,
+        copies: &[Located],
+        read: impl Fn(&Version) -> Option<Offering>,
+    ) -> Vec<Running> {
+        let mut all = Vec::<Running>::new();
+        for copy in copies
+            .iter()
+            .filter(|copy| copy.version != Version::default())
+        {
+            let (version, gateway) = (&copy.version, copy.gateway.clone());
+            if let Some(group) = all.iter_mut().find(|one| one.version == *version) {
+                group.gateways.push(gateway);
+                continue;
+            }
+            let shared = |new: Offering| {
+                let mut known = all.iter().map(|one| &one.offering).chain([&self.newest]);
+                let same = known.find(|known| ***known == new).cloned();
+                same.unwrap_or_else(|| Arc::new(new))
+            };
+            let known = self.running.iter().find(|one| one.version == *version);
+            let known = known.map(|one| Arc::clone(&one.offering));
+            if let Some(offering) = known.or_else(|| read(version).map(shared)) {
+                all.push(Running {
+                    version: version.clone(),
+                    offering,
+                    gateways: vec![gateway],
+                });
+            }
+        }
+        all
+    }
+
+    /// The application with these copies. `read` says what a version offers.
     #[must_use]
-    pub fn with_copies(self, copies: &[Located]) -> Self {
+    pub fn with_copies(
+        mut self,
+        copies: &[Located],
+        read: impl Fn(&Version) -> Option<Offering>,
+    ) -> Self {
+        self.running = self.grouped(copies, read);
+        let mut all = copies.iter().map(|copy| self.offering_at(&copy.gateway));
+        let mut offered = Arc::clone(all.next().unwrap_or(&self.newest));
+        for one in all {
+            if *one != offered {
+                Arc::make_mut(&mut offered).add(one);
+            }
+        }
         let name = |copy: &Located| copy.gateway.clone();
         let has_run = |copy: &Located| matches!(copy.state, CopyState::Ready | CopyState::Degraded);
         let active = copies.iter().filter(|copy| copy.role == CopyRole::Active);
@@ -127,6 +182,7 @@ impl App {
             .iter()
             .filter(|copy| has_run(copy) || copy.role == CopyRole::Outgoing);
         Self {
+            offered,
             backends: copies.iter().map(name).collect(),
             serving,
             several,
@@ -136,14 +192,40 @@ impl App {
         }
     }
 
-    /// The backends whose copies share its connections. Empty if it runs at one site.
-    pub(crate) fn equals(&self) -> &[String] {
-        &self.serving[..self.several.map_or(0, |several| several.equals)]
+    fn offering_at(&self, backend: &str) -> &Arc<Offering> {
+        let mut all = self.running.iter();
+        let found = all.find(|one| one.gateways.iter().any(|at| at == backend));
+        found.map_or(&self.newest, |one| &one.offering)
     }
 
-    /// The host names of its user.
-    pub fn hosts(&self) -> impl Iterator<Item = &String> {
-        self.entrances.iter().flat_map(|entrance| &entrance.hosts)
+    /// What its copy at a backend offers, if it has one there.
+    pub(crate) fn copy_at(&self, backend: &str) -> Option<&Offering> {
+        let has_copy = self.backends.iter().any(|at| at == backend);
+        has_copy.then(|| &**self.offering_at(backend))
+    }
+
+    /// A destination with those of its copies that have something.
+    pub(crate) fn having(&self, has: impl Fn(&Offering) -> bool) -> Destination {
+        let has = |at: &&String| has(self.offering_at(at));
+        let among = |count: usize| self.serving[..count].iter().filter(has).count();
+        Destination {
+            copies: self.serving.iter().filter(has).cloned().collect(),
+            several: self.several.map(|all| Several {
+                equals: among(all.equals),
+                ready: among(all.ready),
+            }),
+            ..Destination::default()
+        }
+    }
+
+    /// The entrances that its spec has at any site.
+    pub(crate) fn wished(&self) -> impl Iterator<Item = &Entrance> {
+        self.newest.entrances.iter().chain(&self.overridden)
+    }
+
+    /// Whether one of its Ingresses has a rule for a host, or may get one.
+    pub(crate) fn rules(&self, host: &str) -> bool {
+        self.ruled.contains(host) || self.offered.ingress_hosts.contains(host)
     }
 
     /// Whether its constraints allow a gateway to carry its public traffic.

@@ -8,6 +8,7 @@ pub mod arrivals;
 pub mod claims;
 mod directory;
 mod namespace;
+mod offering;
 mod reach;
 pub mod routes;
 mod serving;
@@ -16,4 +17,5 @@ mod site;
 mod tests;
 
 pub use directory::{App, Directory, Gateway, Located, gateway_name};
+pub use offering::{Offering, Records, Version};
 pub use reach::{Finding, Reach, Tie};

@@ -51,15 +51,34 @@ pub(crate) struct Published<'a> {
     pub(crate) app: &'a App,
     pub(crate) entrance: &'a Entrance,
     pub(crate) host: String,
+    /// Whether the host is the name of the entrance in a zone.
+    is_given: bool,
     pub(crate) port: Result<Option<u16>, String>,
+}
+
+impl Published<'_> {
+    /// Whether an entrance of any copy takes the clients that come for this one. Those of TCP come
+    /// to the public port of one port of a Service, and all others only by a name.
+    pub(crate) fn is_served_by(&self, other: &Entrance) -> bool {
+        let own = self.entrance;
+        own.protocol == other.protocol
+            && match own.protocol {
+                Protocol::Tcp => (&own.name, own.port) == (&other.name, other.port),
+                _ if self.is_given => own.name == other.name,
+                _ => other.hosts.contains(&self.host),
+            }
+    }
 }
 
 /// The Services of a namespace by their name.
 pub(crate) fn offers(apps: &Apps) -> BTreeMap<&str, Vec<Offer<'_>>> {
-    let policies: Vec<&Policy> = apps.values().flat_map(|app| &app.policies).collect();
+    let policies: Vec<&Policy> = apps
+        .values()
+        .flat_map(|app| &app.offered.policies)
+        .collect();
     let mut all = BTreeMap::<&str, Vec<Offer<'_>>>::new();
     for (name, app) in apps {
-        for service in &app.services {
+        for service in &app.offered.services {
             let withheld = match service.offer {
                 _ if service.pods.is_empty() || service.ports.is_empty() => Some(Withheld::NoPods),
                 Some(offer) => (!offer).then_some(Withheld::ByUser),
@@ -99,12 +118,12 @@ pub(crate) fn published<'a>(
 ) -> Vec<Published<'a>> {
     let mut exposed: Vec<_> = apps
         .iter()
-        .filter(|(_, app)| !app.entrances.is_empty())
+        .filter(|(_, app)| !app.offered.entrances.is_empty())
         .collect();
     exposed.sort_by_key(|(name, app)| (&app.created, *name));
     let (zones, mut taken, mut all) = (directory.zones(), BTreeMap::new(), Vec::new());
     for (name, app) in exposed {
-        for entrance in &app.entrances {
+        for entrance in &app.offered.entrances {
             let given = zones
                 .iter()
                 .map(|zone| format!("{}.{namespace}.{zone}", entrance.name));
@@ -137,6 +156,7 @@ pub(crate) fn published<'a>(
                     name,
                     app,
                     entrance,
+                    is_given: !entrance.hosts.contains(&host),
                     host,
                     port,
                 });

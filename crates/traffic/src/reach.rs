@@ -103,7 +103,7 @@ impl Directory {
         let mut all = BTreeMap::<String, Reach>::new();
         for (name, app) in apps.iter() {
             let mut reach = all.remove(name).unwrap_or_default();
-            if !app.entrances.is_empty() {
+            if !app.offered.entrances.is_empty() {
                 self.expose(
                     app,
                     hosts.get(&**name).map_or(&[], Vec::as_slice),
@@ -115,7 +115,11 @@ impl Directory {
                 .findings
                 .extend(Finding::failed(OFFERED, "Withheld", withheld));
             let (mut reached, mut problems) = (Vec::new(), Vec::new());
-            let named = app.named.iter().filter_map(|host| offers.get(&**host));
+            let named = app
+                .offered
+                .named
+                .iter()
+                .filter_map(|host| offers.get(&**host));
             for (at, namesakes) in
                 named.flat_map(|namesakes| app.active.iter().map(move |at| (at, namesakes)))
             {
@@ -169,7 +173,11 @@ impl Directory {
         app: &App,
         offers: &BTreeMap<&str, Vec<Offer<'_>>>,
     ) -> Vec<String> {
-        let services = app.services.iter().filter(|_| !self.gateways.is_empty());
+        let services = app
+            .offered
+            .services
+            .iter()
+            .filter(|_| !self.gateways.is_empty());
         let own = services
             .flat_map(|service| &offers[&*service.name])
             .filter(|offer| offer.name == name);
@@ -189,7 +197,7 @@ impl Directory {
 
     fn expose(&self, app: &App, hosts: &[Published<'_>], reach: &mut Reach) {
         let (mut problems, mut seen) = (Vec::new(), BTreeSet::new());
-        for entrance in &app.entrances {
+        for entrance in &app.offered.entrances {
             let (name, protocol) = (&entrance.name, entrance.protocol);
             let gateways = self
                 .gateways
@@ -249,7 +257,7 @@ impl Directory {
     ) -> Option<String> {
         let why = match (&offer.withheld, self.working(from)) {
             _ if there.is_some_and(|there| there == from) => return None,
-            _ if caller.routed.contains(&offer.service.name) => {
+            _ if caller.offered.routed.contains(&offer.service.name) => {
                 "an Ingress leads only to Services at its own site".to_owned()
             }
             (Some(why), _) => why.explain(),
@@ -271,7 +279,9 @@ impl Directory {
     /// What would not work if an application were stored like this. `backends` are those at which
     /// it may run.
     pub fn warnings(&self, key: &AppKey, app: App, backends: &[String]) -> Vec<String> {
-        if app.named.is_empty() && (app.services.is_empty() || self.gateways.is_empty()) {
+        if app.offered.named.is_empty()
+            && (app.offered.services.is_empty() || self.gateways.is_empty())
+        {
             return Vec::new();
         }
         let mut next = self.clone();
@@ -279,6 +289,7 @@ impl Directory {
         let apps = &next.namespaces[&key.namespace];
         let offers = offers(apps);
         let named = apps[&key.name]
+            .offered
             .named
             .iter()
             .filter_map(|host| offers.get(&**host));

@@ -86,8 +86,9 @@ pub struct Routes {
     pub zones: BTreeSet<String>,
     /// All gateways by name, this one included.
     pub gateways: BTreeMap<String, Announcement>,
-    /// Where traffic can go, by an id such as `default/shop/web:80`, or `default/shop/pods/web:80`
-    /// for neighbours. Ids that differ only in their last part share one limit of connections.
+    /// Where traffic can go, by an id such as `default/shop/www.example.org:http`,
+    /// `default/shop/db:5432` for TCP, or `default/shop/pods/web:80` for neighbours. Ids that
+    /// differ only in their last part share one limit of connections.
     pub destinations: BTreeMap<String, Destination>,
     /// The ways in for each public host name.
     pub hosts: BTreeMap<String, Vec<Way>>,
@@ -98,7 +99,7 @@ pub struct Routes {
     pub local: Option<Local>,
 }
 
-/// A port of a Service, or an ingress controller, wherever its application runs.
+/// A public name or a port of a Service, at the copies that have it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Destination {

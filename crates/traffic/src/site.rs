@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
-use krake_model::traffic::{Mirror, MirrorPort, Mirrors, Wiring};
+use krake_model::traffic::{Mirror, MirrorPort, Mirrors, Protocol, Wiring};
+use krake_placement::expose::Entrance;
+use krake_workload::services::Service;
 
 use crate::claims::service_port;
 use crate::directory::{App, Apps, Directory};
@@ -37,6 +39,31 @@ fn has_pods(wiring: Option<&Wiring>, app: &App, service: Option<&str>) -> Option
     meant.map(|(_, pods)| !pods.is_empty()).max()
 }
 
+/// The ports of the mirror of a Service, with their names. Those of several revisions may have the
+/// same name or none, which Kubernetes refuses. If the backend has the Service, that one decides,
+/// because an EndpointSlice finds its ports by their names.
+fn mirrored_ports(wiring: Option<&Wiring>, app: &App, service: &Service) -> Vec<(u16, String)> {
+    let mut ports = service.ports.clone();
+    let clash = |ports: &[(u16, String)]| {
+        let names: BTreeSet<&str> = ports.iter().map(|(_, name)| &**name).collect();
+        ports.len() > 1 && (names.len() < ports.len() || names.contains(""))
+    };
+    let is_here = |(port, _): &(u16, String)| {
+        wiring.is_some_and(|all| {
+            (all.endpoints).contains_key(&(app.uid, service.name.clone(), *port))
+        })
+    };
+    if clash(&ports) && ports.iter().any(is_here) {
+        ports.retain(is_here);
+    }
+    if clash(&ports) {
+        for (port, name) in &mut ports {
+            *name = format!("krake-{port}");
+        }
+    }
+    ports
+}
+
 /// Whether the ingress controller of the backend `own` can serve an application.
 fn has_ingress(wiring: Option<&Wiring>, app: &App, own: &str) -> bool {
     match has_pods(wiring, app, None) {
@@ -50,12 +77,13 @@ fn has_ingress(wiring: Option<&Wiring>, app: &App, own: &str) -> bool {
 impl Directory {
     /// Whether the pods of the backend `own` should call a Service at another backend. `has_pods`
     /// says whether it has a ready pod here.
-    fn leads_elsewhere(&self, app: &App, own: &str, has_pods: Option<bool>) -> bool {
+    fn leads_elsewhere(&self, app: &App, service: &str, own: &str, has_pods: Option<bool>) -> bool {
+        let to = app.having(|copy| copy.service(service).is_some());
         let works = |at: &&String| *at != own && self.working(at).is_some();
-        let mut others = app.equals().iter().filter(works);
-        let leads = if app.equals().is_empty() {
-            app.serving.first().iter().any(works)
-        } else if app.equals().iter().any(|at| at == own) {
+        let mut others = to.equals().iter().filter(works);
+        let leads = if to.equals().is_empty() {
+            to.copies.first().iter().any(works)
+        } else if to.equals().iter().any(|at| at == own) {
             has_pods == Some(false) && others.any(|at| app.proven.contains(at))
         } else {
             others.next().is_some()
@@ -81,6 +109,11 @@ impl Directory {
                 .into_iter()
                 .filter(|(_, is_needed)| *is_needed);
             for (Offer { app, service, .. }, _) in needed {
+                // A copy here decides which Services the backend has, and which ports.
+                let here = app.copy_at(own).map(|copy| copy.service(&service.name));
+                let Some(service) = here.unwrap_or(Some(service)) else {
+                    continue;
+                };
                 let port = |(port, name): &(u16, String)| MirrorPort {
                     name: name.clone(),
                     port: service.direct_ports.as_ref().map_or(*port, |all| all[port]),
@@ -88,7 +121,10 @@ impl Directory {
                         .map(|port| SocketAddr::new(address, *port)),
                 };
                 let has_pods = has_pods(wiring, app, Some(&service.name));
-                let mut ports: Vec<MirrorPort> = service.ports.iter().map(port).collect();
+                let mut ports: Vec<MirrorPort> = mirrored_ports(wiring, app, service)
+                    .iter()
+                    .map(port)
+                    .collect();
                 let mut seen = BTreeSet::new();
                 ports.retain(|one| seen.insert(one.port));
                 let mirror = Mirror {
@@ -96,7 +132,7 @@ impl Directory {
                     is_outward: service.is_outward,
                     is_headless: service.direct_ports.is_some(),
                     ports,
-                    is_elsewhere: self.leads_elsewhere(app, own, has_pods),
+                    is_elsewhere: self.leads_elsewhere(app, &service.name, own, has_pods),
                 };
                 mirrors.insert((namespace.clone(), service.name.clone()), mirror);
             }
@@ -122,61 +158,63 @@ impl Directory {
             found.cloned()
         };
         for (namespace, apps) in &self.namespaces {
-            let mut add =
-                |(name, app): (&str, &App), part: String, here: Option<Vec<SocketAddr>>| {
-                    let id = format!("{namespace}/{name}/{part}");
-                    let excluded = self
-                        .gateways
-                        .iter()
-                        .filter(|(_, gateway)| !app.allows(gateway));
-                    let destination = Destination {
-                        namespace: namespace.clone(),
-                        app: name.to_owned(),
-                        copies: app.serving.clone(),
-                        several: app.several,
-                        excluded: excluded.map(|(name, _)| name.clone()).collect(),
-                    };
-                    local.endpoints.extend(here.map(|here| (id.clone(), here)));
-                    routes.destinations.insert(id.clone(), destination);
-                    id
+            let mut add = |(name, app): (&str, &App),
+                           part: String,
+                           to: Destination,
+                           here: Option<Vec<SocketAddr>>| {
+                let id = format!("{namespace}/{name}/{part}");
+                let excluded = self
+                    .gateways
+                    .iter()
+                    .filter(|(_, gateway)| !app.allows(gateway));
+                let destination = Destination {
+                    namespace: namespace.clone(),
+                    app: name.to_owned(),
+                    excluded: excluded.map(|(name, _)| name.clone()).collect(),
+                    ..to
                 };
+                local.endpoints.extend(here.map(|here| (id.clone(), here)));
+                routes.destinations.insert(id.clone(), destination);
+                id
+            };
             for host in published(self, &ports, namespace, apps) {
-                let (Ok(port), app, entrance) = (host.port, host.app, host.entrance) else {
+                let (Ok(port), app, entrance) = (&host.port, host.app, host.entrance) else {
                     continue;
                 };
-                let (name, protocol) = (&entrance.name, entrance.protocol);
-                let (part, here) = match entrance.port {
-                    Some(port) => (format!("{name}:{port}"), endpoints(app, name, port)),
-                    None => {
-                        let is_here = has_ingress(wiring, app, own);
-                        let controller = announced.ingress.get(&protocol).filter(|_| is_here);
-                        (
-                            format!("{name}:{protocol}"),
-                            controller.map(|address| vec![*address]),
-                        )
-                    }
+                let (port, protocol) = (*port, entrance.protocol);
+                let part = match (protocol, entrance.port) {
+                    (Protocol::Tcp, Some(port)) => format!("{}:{port}", entrance.name),
+                    _ => format!("{}:{protocol}", host.host),
                 };
-                let to = add((host.name, app), part, here);
-                routes
-                    .hosts
-                    .entry(host.host)
-                    .or_default()
-                    .push(Way { protocol, port, to });
+                let serves = |one: &&Entrance| host.is_served_by(one);
+                let ways = app
+                    .copy_at(own)
+                    .into_iter()
+                    .flat_map(|copy| &copy.entrances);
+                let here = ways.filter(serves).find_map(|one| match one.port {
+                    Some(port) => endpoints(app, &one.name, port),
+                    None => (announced.ingress.get(&protocol))
+                        .filter(|_| has_ingress(wiring, app, own))
+                        .map(|address| vec![*address]),
+                });
+                let to = app.having(|copy| copy.entrances.iter().any(|one| serves(&one)));
+                let to = add((host.name, app), part, to, here);
+                let ways = routes.hosts.entry(host.host).or_default();
+                if ways.iter().all(|way| way.to != to) {
+                    ways.push(Way { protocol, port, to });
+                }
             }
-            for (
-                Offer {
-                    name, app, service, ..
-                },
-                is_needed,
-            ) in offered(apps, own)
-            {
-                for (port, _) in &service.ports {
-                    let part = format!("pods/{}:{port}", service.name);
-                    let id = add((name, app), part, endpoints(app, &service.name, *port));
+            for (offer, is_needed) in offered(apps, own) {
+                let (app, service) = (offer.app, &offer.service.name);
+                for (port, _) in &offer.service.ports {
+                    let has_port = |one: &Service| one.ports.iter().any(|(own, _)| own == port);
+                    let to = app.having(|copy| copy.service(service).is_some_and(has_port));
+                    let part = format!("pods/{service}:{port}");
+                    let id = add((offer.name, app), part, to, endpoints(app, service, *port));
                     if is_needed && announced.pods.is_some() {
                         routes
                             .mirrored
-                            .insert(service_port(namespace, &service.name, *port), id);
+                            .insert(service_port(namespace, service, *port), id);
                     }
                 }
             }

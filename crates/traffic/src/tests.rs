@@ -8,7 +8,9 @@ use krake_placement::definitions::Definitions;
 use serde_json::{Value, json};
 
 use crate::routes::Announcement;
-use crate::{App, Directory, Gateway, Located, Reach};
+use crate::{App, Directory, Gateway, Located, Reach, Version};
+
+mod versions;
 
 /// `paris` and `oslo` have gateways.
 fn federation() -> Directory {
@@ -60,9 +62,11 @@ fn read(key: &AppKey, spec: &Value, copies: &[(&str, CopyRole, CopyState)]) -> A
         role: *role,
         state: *state,
         slot: 0,
+        version: Version::default(),
     };
     let copies: Vec<Located> = copies.iter().map(located).collect();
-    App::new((key, uid(&key.name), 1), "", &spec, &Definitions::default()).with_copies(&copies)
+    App::new((key, uid(&key.name), 1), "", &spec, &Definitions::default())
+        .with_copies(&copies, |_| None)
 }
 
 fn run(directory: &mut Directory, name: &str, spec: &Value, at: &str) {
@@ -258,7 +262,7 @@ fn a_host_name_belongs_to_one_namespace_until_that_lets_go() {
     let [way] = &routes.hosts["www.example.org"][..] else {
         panic!()
     };
-    assert_eq!(way.to, "shop/web/web:80");
+    assert_eq!(way.to, "shop/web/www.example.org:http");
     assert_eq!(
         Vec::from_iter(&routes.destinations[&way.to].excluded),
         ["oslo"]
@@ -345,7 +349,10 @@ fn an_ingress_gets_traffic_while_pods_are_ready_and_only_for_services_at_its_sit
             .endpoints
             .insert((uid("door"), "web".to_owned(), 80), pods);
         let local = directory.routes("paris", Some(&wiring)).local.unwrap();
-        assert_eq!(local.endpoints.get("shop/door/door:http"), expected);
+        assert_eq!(
+            local.endpoints.get("shop/door/door.shop.apps.test:http"),
+            expected
+        );
     }
     run(&mut directory, "db", &spec("db", ""), "oslo");
     assert!(
@@ -359,9 +366,10 @@ fn in_slots(name: &str, spec: &Value, copies: &[(u32, &str, CopyRole, CopyState)
         role,
         state,
         slot,
+        version: Version::default(),
     };
     read(&AppKey::new("shop", name), spec, &[])
-        .with_copies(&Vec::from_iter(copies.iter().map(located)))
+        .with_copies(&Vec::from_iter(copies.iter().map(located)), |_| None)
 }
 
 #[test]
@@ -379,7 +387,10 @@ fn the_best_copy_of_each_slot_shares_the_traffic() {
         (5, "retired", Deleting, Ready),
     ];
     let app = in_slots("db", &spec("db", ""), &copies);
-    assert_eq!(app.equals().join(" "), "leaving arrived updating");
+    assert_eq!(
+        app.having(|_| true).equals().join(" "),
+        "leaving arrived updating"
+    );
     assert_eq!(app.serving[3..].join(" "), "starting left retiring lost");
     assert_eq!(app.several.unwrap().ready, 2);
 }

@@ -1,18 +1,21 @@
-//! The revisions of an application: the versions that its manifests have had.
+//! The revisions of an application: the versions that its manifests and overrides have had.
 //!
 //! Each manifest is stored once. Those of the newest revision are in the Application, and a
 //! [`History`] has only the others. So an application that never changed needs no history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use krake_model::ApplicationSpec;
+use krake_model::several::Override;
+use krake_model::traffic::Expose;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::digest;
 
 /// The most revisions that are kept, as in a Deployment.
 pub const REVISIONS_MAX: usize = 10;
-/// The most bytes of earlier manifests. Every node has them in memory.
+/// The most bytes of earlier revisions. Every node has them in memory.
 const BYTES_MAX: usize = 512 * 1024;
 
 /// The digest of a revision. The order of the manifests does not count.
@@ -33,15 +36,21 @@ pub struct Origin {
     pub change_cause: String,
 }
 
-/// One version of an application's manifests.
+/// One version of an application's manifests and overrides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
     /// Counts from 1. Manifests that come back get a new number.
     pub number: u64,
-    /// See [`digest_of`].
+    /// See [`digest_of`]. Revisions that differ only in their overrides have the same.
     pub digest: String,
     /// The digests of its manifests, in their order.
     pub manifests: Vec<String>,
+    /// Its overrides. Those of the newest revision are in the Application.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overrides: Vec<Override>,
+    /// `spec.expose` at the time at which the next revision came.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expose: Vec<Expose>,
     /// When and by which user it was written.
     #[serde(flatten)]
     pub origin: Origin,
@@ -56,31 +65,53 @@ pub struct History {
     manifests: BTreeMap<String, Value>,
 }
 
+impl Revision {
+    fn new(number: u64, manifests: &[Value], origin: Origin) -> Self {
+        Self {
+            number,
+            digest: digest_of(manifests),
+            manifests: manifests.iter().map(digest).collect(),
+            overrides: Vec::new(),
+            expose: Vec::new(),
+            origin,
+        }
+    }
+}
+
 impl History {
     /// The history of an application that has only had these manifests.
     pub fn begin(manifests: &[Value], origin: Origin) -> Self {
-        let mut history = Self::default();
-        history.push(&[], manifests, origin, None);
-        history
+        Self {
+            revisions: vec![Revision::new(1, manifests, origin)],
+            manifests: BTreeMap::new(),
+        }
     }
 
-    /// Notes that `after` replaces the manifests `before`. The revision with the digest `ready`
-    /// outlasts all others, because failovers need it.
-    pub fn push(&mut self, before: &[Value], after: &[Value], origin: Origin, ready: Option<&str>) {
-        let newest = Revision {
-            number: self.revisions.last().map_or(1, |last| last.number + 1),
-            digest: digest_of(after),
-            manifests: after.iter().map(digest).collect(),
-            origin,
-        };
+    /// Notes that the spec `after` replaces `before`. The revision with the digest `ready` outlasts
+    /// all others, because failovers need it.
+    pub fn push(
+        &mut self,
+        before: &ApplicationSpec,
+        after: &ApplicationSpec,
+        origin: Origin,
+        ready: Option<&str>,
+    ) {
+        let number = self.revisions.last().map_or(1, |last| last.number + 1);
+        let newest = Revision::new(number, &after.source.manifests, origin);
+        if let Some(last) = self.revisions.last_mut() {
+            (last.overrides, last.expose) = (before.overrides.clone(), before.expose.clone());
+        }
+        let replaced = before.source.manifests.iter();
         self.manifests
-            .extend(before.iter().map(|one| (digest(one), one.clone())));
+            .extend(replaced.map(|one| (digest(one), one.clone())));
         self.manifests
             .retain(|digest, _| !newest.manifests.contains(digest));
-        self.revisions.retain(|one| one.digest != newest.digest);
+        self.revisions
+            .retain(|one| (&one.digest, &one.overrides) != (&newest.digest, &after.overrides));
+        let ready = ready.and_then(|ready| Some(self.find(ready)?.number));
         while self.revisions.len() >= REVISIONS_MAX || self.collect() > BYTES_MAX {
             let mut revisions = self.revisions.iter();
-            match revisions.position(|one| Some(one.digest.as_str()) != ready) {
+            match revisions.position(|one| Some(one.number) != ready) {
                 Some(oldest) => self.revisions.remove(oldest),
                 None => break,
             };
@@ -88,7 +119,7 @@ impl History {
         self.revisions.push(newest);
     }
 
-    /// Drops the manifests that no revision has. Returns the size of the others.
+    /// Drops the manifests that no revision has. Returns the size of the rest.
     fn collect(&mut self) -> usize {
         let used: BTreeSet<&String> = self
             .revisions
@@ -96,15 +127,14 @@ impl History {
             .flat_map(|one| &one.manifests)
             .collect();
         self.manifests.retain(|digest, _| used.contains(digest));
-        self.manifests
-            .values()
-            .map(|one| one.to_string().len())
-            .sum()
+        let beside = (self.revisions.iter()).map(|one| json!([one.overrides, one.expose]));
+        let sizes = self.manifests.values().map(|one| one.to_string().len());
+        sizes.chain(beside.map(|one| one.to_string().len())).sum()
     }
 
-    /// The revision with a digest.
+    /// The last revision with a digest.
     pub fn find(&self, digest: &str) -> Option<&Revision> {
-        self.revisions.iter().find(|one| one.digest == digest)
+        self.revisions.iter().rfind(|one| one.digest == digest)
     }
 
     /// The manifests of a revision. `newest` are those of the Application.
@@ -122,8 +152,6 @@ impl History {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn version(image: impl Into<Value>) -> Vec<Value> {
@@ -135,7 +163,10 @@ mod tests {
         let mut history = History::begin(&versions[0], Origin::default());
         let ready = digest_of(&versions[0]);
         for two in versions.windows(2) {
-            history.push(&two[0], &two[1], Origin::default(), Some(&ready));
+            let [before, after] = [&two[0], &two[1]].map(|manifests| {
+                serde_json::from_value(json!({"source": {"manifests": manifests}})).unwrap()
+            });
+            history.push(&before, &after, Origin::default(), Some(&ready));
         }
         history
     }
@@ -167,6 +198,31 @@ mod tests {
         assert_eq!(
             history.manifests(&history.revisions[0], &large[4]).as_ref(),
             Some(&large[0])
+        );
+    }
+
+    #[test]
+    fn other_overrides_make_a_revision_that_remembers_what_was_exposed() {
+        let spec = |site: u32| -> ApplicationSpec {
+            let spec = json!({"source": {"manifests": version(1)}, "expose": [{"port": site}],
+                "overrides": [{"where": [format!("site-{site}")], "patch": {}}]});
+            serde_json::from_value(spec).unwrap()
+        };
+        let mut history = History::begin(&version(1), Origin::default());
+        let ready = digest_of(&version(1));
+        for two in [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 5].windows(2) {
+            history.push(
+                &spec(two[0]),
+                &spec(two[1]),
+                Origin::default(),
+                Some(&ready),
+            );
+        }
+        assert_eq!(numbers(&history), [3, 4, 6, 7, 8, 9, 10, 11, 12, 13]);
+        let oldest = history.revisions.remove(0);
+        assert_eq!(
+            (oldest.overrides, oldest.expose),
+            (spec(3).overrides, spec(3).expose)
         );
     }
 

@@ -36,6 +36,18 @@ pub fn apply(manifest: &mut Value, patch: &Value) {
     }
 }
 
+/// The manifests with these patches.
+pub fn patched<'a>(
+    manifests: &[Value],
+    patches: impl IntoIterator<Item = &'a Value>,
+) -> Vec<Value> {
+    let mut all = manifests.to_vec();
+    for patch in patches {
+        all.iter_mut().for_each(|manifest| apply(manifest, patch));
+    }
+    all
+}
+
 /// What identifies an item of a list. A volume can be mounted at several paths.
 fn key_of(item: &Value) -> Option<&str> {
     let keys = [&item["mountPath"], &item["name"], &item["metadata"]["name"]];
@@ -105,9 +117,8 @@ pub fn check(manifests: &[Value], patch: &Value, is_whole: bool) -> Result<(), S
             "must not set `{field}`, because an application needs the same at every site. `placement.replicas` gives sites different numbers of pods"
         ));
     }
-    let mut patched = manifests.to_vec();
-    for (after, before) in patched.iter_mut().zip(manifests) {
-        apply(after, patch);
+    let patched = patched(manifests, [patch]);
+    for (after, before) in patched.iter().zip(manifests) {
         let identity = |one: &Value| {
             let (metadata, kind) = (&one["metadata"], &one["spec"]["type"]);
             [

@@ -175,15 +175,5 @@ pub(crate) fn warnings(
     {
         warnings.push("new sites start with empty volumes, also where older ones are kept (`krakectl get volumes`)".to_owned());
     }
-    let sets_hosts = |entry: &Value| {
-        entry["patch"]["kind"] == "Ingress" && !entry["patch"]["spec"]["rules"].is_null()
-    };
-    if list(spec, "overrides").iter().any(sets_hosts)
-        && list(spec, "expose")
-            .iter()
-            .any(|one| !one["ingress"].is_null())
-    {
-        warnings.push("gateways take the hosts of an Ingress from the manifests, so an override must keep those. A host that it adds is served only by that site's own ingress controller".to_owned());
-    }
     warnings
 }

@@ -9,9 +9,8 @@ use krake_model::{AppKey, GroupId};
 use krake_owner::world::World as _;
 use krake_placement::constraint::{self, Constraint};
 use krake_placement::decide::SiteState;
-use krake_placement::expose::entrances;
+use krake_placement::expose::{entrances, entrances_anywhere, ruled_anywhere};
 use krake_traffic::claims::of_host;
-use krake_workload::services::ingress_ends;
 use serde_json::Value;
 
 use crate::catalog::{PATIENCE, put};
@@ -27,7 +26,7 @@ fn hosts_of(application: Option<&Value>) -> BTreeSet<String> {
     let exposed = application.filter(|application| application["spec"].get("expose").is_some());
     let entrances = exposed
         .into_iter()
-        .flat_map(|application| entrances(&spec_of(application).0).0);
+        .flat_map(|application| entrances_anywhere(&spec_of(application).0));
     entrances.flat_map(|entrance| entrance.hosts).collect()
 }
 
@@ -51,8 +50,9 @@ pub(crate) async fn claim(
     };
     // A public ingress controller would also follow the rules of an Ingress that is not exposed.
     let ruled = |application: Option<&Value>| {
-        let [hosts, _] = ingress_ends(application.map_or(&[], manifests_of));
-        hosts
+        let is_ingress = |manifest: &Value| manifest["kind"] == "Ingress";
+        let routing = application.filter(|one| manifests_of(one).iter().any(is_ingress));
+        routing.map_or_else(BTreeSet::new, |one| ruled_anywhere(&spec_of(one).0))
     };
     let known = federation.traffic.directory().unwrap_or_default();
     if let Some(why) = (&ruled(Some(object)) - &ruled(old))

@@ -17,7 +17,7 @@ use krake_model::several::{SlotRecord, Variant};
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
 use krake_owner::restart::liveness_of;
 use krake_placement::decide::{Problem, SiteState, decide};
-use krake_placement::expose::entrances;
+use krake_placement::expose::entrances_anywhere;
 use krake_placement::spec::{ResolvedPolicy, cluster_kinds, validate};
 use krake_workload::needs::Needs;
 use krake_workload::variant::render;
@@ -295,8 +295,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     let spec = spec_of(&question.object).0;
     warnings.extend(federation.traffic_warnings(app, &spec, &chosen));
     let directory = federation.traffic.directory().unwrap_or_default();
-    let hosts = entrances(&spec)
-        .0
+    let hosts = entrances_anywhere(&spec)
         .into_iter()
         .flat_map(|entrance| entrance.hosts);
     warnings.extend(hosts.filter_map(|host| directory.new_refusal(&app.namespace, &host)));

@@ -1,10 +1,13 @@
-//! `/v1/revisions`: the versions that the manifests of an application have had.
+//! `/v1/revisions`: the versions that the manifests and overrides of an application have had.
 
 use axum::Json;
 use axum::extract::{RawQuery, State};
 use http::StatusCode;
 use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
+use krake_model::several::{Bundle, Coordination};
+use krake_placement::expose::for_earlier;
+use krake_workload::history::History;
 use krake_workload::secrets;
 use serde_json::{Value, json};
 
@@ -12,11 +15,27 @@ use super::ApiState;
 use super::json::{Answer, Path, ProblemJson, unread};
 use crate::access::Caller;
 use crate::access::admission::reading_secrets;
-use crate::kinds::manifests_of;
+use crate::catalog::Catalog;
+use crate::kinds::spec_of;
 use crate::level;
 use crate::records;
 use crate::store::history::history_of;
 
+/// The number of the revision that was ready last.
+fn last_ready(catalog: &Catalog, app: &AppKey, object: &Value, history: &History) -> Option<u64> {
+    let group = catalog.group_of(app);
+    let record = catalog.read::<Coordination>(group, &records::coordination_key(app));
+    let good = record.and_then(|(record, _)| {
+        catalog.read::<Bundle>(group, &(records::bundles_prefix(app) + &record.good))
+    });
+    let ready = history.revisions.iter().rfind(|one| {
+        object["status"]["lastReady"]["revision"] == one.digest
+            && (good.as_ref()).is_none_or(|(good, _)| good.overrides == one.overrides)
+    });
+    ready.map(|one| one.number)
+}
+
+/// Each revision has the `expose` that the application needs if it goes back to that revision.
 pub(super) async fn list(
     State(shared): State<ApiState>,
     Path((namespace, name)): Path<(String, String)>,
@@ -51,15 +70,24 @@ pub(super) async fn list(
     }
     let hides =
         Caller::current().is_some_and(|caller| !caller.may(&reading_secrets(&app.namespace)));
-    let history = history_of(catalog, &app, &object);
+    let (mut history, spec) = (history_of(catalog, &app, &object), spec_of(&object).0);
+    if let Some(newest) = history.revisions.last_mut() {
+        newest.overrides.clone_from(&spec.overrides);
+    }
+    let ready = last_ready(catalog, &app, &object, &history);
     let revisions = history.revisions.iter().map(|revision| {
-        let manifests = history.manifests(revision, manifests_of(&object));
-        let whole = json!({"spec": {"source": {"manifests": manifests}}});
+        let manifests = history.manifests(revision, &spec.source.manifests);
+        let expose = for_earlier(&spec, manifests.as_deref().unwrap_or(&[]), &revision.expose);
+        let whole =
+            json!({"spec": {"source": {"manifests": manifests}, "overrides": revision.overrides}});
         let hidden = hides.then(|| secrets::hide(&whole)).flatten();
         let mut shown = json!(revision);
         shown["hidden"] = hidden.is_some().into();
-        shown["lastReady"] = (object["status"]["lastReady"]["revision"] == revision.digest).into();
-        shown["manifests"] = hidden.unwrap_or(whole)["spec"]["source"]["manifests"].take();
+        shown["lastReady"] = (ready == Some(revision.number)).into();
+        let mut whole = hidden.unwrap_or(whole);
+        shown["manifests"] = whole["spec"]["source"]["manifests"].take();
+        shown["overrides"] = whole["spec"]["overrides"].take();
+        shown["expose"] = json!(expose);
         shown
     });
     Ok(Json(json!({"revisions": revisions.collect::<Vec<_>>()})))

@@ -6,7 +6,7 @@ use krake_model::application::{CopyRole, CopyState};
 use krake_model::decision::Target;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_placement::expose;
-use krake_traffic::{App, Directory, Gateway, Located, Reach, gateway_name};
+use krake_traffic::{App, Directory, Gateway, Located, Reach, Version, gateway_name};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -69,6 +69,14 @@ impl Federation {
         all
     }
 
+    /// The labels of a backend and its site.
+    pub fn labels_at(&self, target: &Target) -> BTreeMap<String, String> {
+        let committed = self.committed();
+        let site = committed.sites.iter().find(|site| site.node == target.node);
+        site.map(|site| site.labels_of(&target.backend))
+            .unwrap_or_default()
+    }
+
     /// Warnings about the traffic of an application with this spec, if it ran at one of `targets`.
     pub fn traffic_warnings(
         &self,
@@ -86,6 +94,7 @@ impl Federation {
             role: CopyRole::Active,
             state: CopyState::Pending,
             slot: 0,
+            version: Version::default(),
         });
         let app = App::new(
             (key, AppUid::new(uuid::Uuid::nil()), 0),
@@ -94,6 +103,6 @@ impl Federation {
             &self.definitions(),
         );
         let directory = self.traffic.directory().unwrap_or_default();
-        directory.warnings(key, app.with_copies(copy.as_slice()), &names)
+        directory.warnings(key, app.with_copies(copy.as_slice(), |_| None), &names)
     }
 }

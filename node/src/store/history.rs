@@ -1,16 +1,17 @@
-//! Writes the history of an application in the same command as its new manifests.
+//! Writes the history of an application in the same command as its new manifests or overrides.
 
 use krake_consensus::{Expect, Operation};
 use krake_kube_api::ApiError;
 use krake_kube_api::store::revision_of;
 use krake_model::{AppKey, Revision};
 use krake_workload::history::{History, Origin};
+use krake_workload::list;
 use serde_json::Value;
 
 use super::{CatalogStore, read_error};
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
-use crate::kinds::{CHANGED_BY, manifests_of};
+use crate::kinds::{CHANGED_BY, manifests_of, spec_of};
 use crate::level;
 use crate::records;
 
@@ -49,8 +50,8 @@ pub fn history_of(catalog: &Catalog, app: &AppKey, application: &Value) -> Histo
 }
 
 impl CatalogStore {
-    /// The write of the history, if `object` has other manifests than the revision that it
-    /// replaces.
+    /// The write of the history, if `object` has other manifests or overrides than the revision
+    /// that it replaces.
     pub(super) async fn history(
         &self,
         app: &AppKey,
@@ -66,7 +67,10 @@ impl CatalogStore {
             self.catalog.group_of(app),
             records::app_key(app),
         );
-        let is_same = |old: &Value| manifests_of(old) == manifests_of(object);
+        let is_same = |old: &Value| {
+            manifests_of(old) == manifests_of(object)
+                && list(&old["spec"], "overrides") == list(&object["spec"], "overrides")
+        };
         let ahead = self.ahead.get(host, &key);
         if ahead.is_some_and(|old| revision_of(&old) == replaces.number() && is_same(&old)) {
             return Ok(None);
@@ -85,8 +89,8 @@ impl CatalogStore {
         let mut history = history_of(&self.catalog, app, &old);
         let ready = old["status"]["lastReady"]["revision"].as_str();
         history.push(
-            manifests_of(&old),
-            manifests_of(object),
+            &spec_of(&old).0,
+            &spec_of(object).0,
             origin(object, now().to_seconds_string()),
             ready,
         );

@@ -1,11 +1,12 @@
-//! An Ingress is published through a real ingress controller at each site, and moves.
+//! An Ingress is published through a real ingress controller at each site. It moves, and then
+//! runs at two sites with a host name for each.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 use std::process::{Child, Stdio};
 
 use krake_testnet::packages::conda;
 use krake_testnet::progress::Progress;
-use krake_tests::apps::{add_manifest, ctl, ctl_with, runs_only_at};
+use krake_tests::apps::{add_manifest, ctl, ctl_with, ready_at, runs_only_at};
 use krake_tests::{Testnet, succeeded, wait_for, while_asking};
 use serde_json::json;
 
@@ -14,6 +15,7 @@ use crate::traffic::{SOON, server};
 /// The setting that names the controller. Each site has a loopback address of its own.
 pub(crate) const SETTING: &str = "gateway.ingress_http=127.0.0.1:9080";
 const HOST: &str = "blog.example.org";
+const GERMAN_HOST: &str = "de.blog.example.org";
 
 /// Traefik, beside the cluster of a site.
 struct Controller(Child);
@@ -67,4 +69,16 @@ pub(crate) fn an_ingress_loses_no_request_in_a_move(
         runs_only_at(net, "blog", "paris");
         shows("blog at paris\n");
     });
+
+    let mut patch = blog["spec"]["source"]["manifests"][2].clone();
+    patch["spec"]["rules"][0]["host"] = GERMAN_HOST.into();
+    blog["spec"]["placement"] = json!({"sites": 2, "home": ["paris", "dresden"]});
+    blog["spec"]["overrides"] = json!([{"where": ["dresden"], "patch": patch}]);
+    succeeded(&ctl(net, "move blog --auto"));
+    succeeded(&ctl_with(net, "apply", &blog));
+    ready_at(net, "blog", &["dresden", "paris"]);
+    wait_for("the host of the override answers", SOON, || {
+        (page(GERMAN_HOST) == "blog at dresden\n").then_some(())
+    });
+    assert_eq!(page(HOST), "blog at paris\n");
 }

@@ -1,4 +1,4 @@
-<!-- @component Goes back to the manifests of an earlier revision. -->
+<!-- @component Goes back to the manifests and overrides of an earlier revision. -->
 <script lang="ts">
   import { appPath, ask, keyOf, merge } from '../lib/api.svelte';
   import type { AppKey, AppObject, Revision } from '../lib/types';
@@ -16,7 +16,11 @@
   }: { app: AppKey; from: Revision; to: Revision; onclose: () => void } = $props();
   const patch = $derived({
     metadata: { annotations: { 'kubernetes.io/change-cause': to.changeCause || null } },
-    spec: { source: { manifests: to.manifests } },
+    spec: {
+      source: { manifests: to.manifests },
+      overrides: to.overrides.length ? to.overrides : null,
+      expose: to.expose.length ? to.expose : null,
+    },
   });
   const plan = $derived(planPatch(app, patch));
 
@@ -37,8 +41,8 @@
   command="krakectl rollout undo {keyOf(app)} --to-revision {to.number}"
 >
   {#snippet children(plan)}
-    <p>These fields of the manifests change. The placement policy stays as it is.</p>
-    <Paged items={changes(from.manifests, to.manifests)} size={10}>
+    <p>These fields change. The placement policy stays as it is.</p>
+    <Paged items={changes(from, to)} size={10}>
       {#snippet children(rows)}
         <ul class="lines">
           {#each rows as { path, from, to } (path)}

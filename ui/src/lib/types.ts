@@ -149,6 +149,8 @@ export interface Revision {
   lastReady: boolean;
   hidden: boolean;
   manifests: unknown[];
+  overrides: unknown[];
+  expose: unknown[];
 }
 
 export interface Pod {

@@ -51,7 +51,7 @@ pub enum RolloutCommand {
         #[arg(short, long, default_value = "table", value_name = "table|json|yaml", value_parser = nameless)]
         output: Format,
     },
-    /// Go back to the manifests of an earlier revision; the policy and the overrides stay
+    /// Go back to the manifests and overrides of an earlier revision; the policy stays
     Undo {
         #[command(flatten)]
         app: Named,
@@ -89,6 +89,9 @@ struct Revision {
     last_ready: bool,
     hidden: bool,
     manifests: Vec<Value>,
+    overrides: Vec<Value>,
+    /// The entries of `spec.expose` that fit it.
+    expose: Vec<Value>,
 }
 
 async fn revisions(session: &Session, target: &Target) -> Outcome<(Value, Vec<Revision>)> {
@@ -285,30 +288,35 @@ async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) ->
             format!("revision {number} has Secrets, and you may not read those of this namespace");
         return Err(Report::new(Exit::Denied, "forbidden", text).into());
     }
-    if dry_run {
-        return session.ui.out(&format!(
-            "{title} rolled back to revision {number} (dry run)"
-        ));
-    }
     let (client, path) = (&session.client, target.path());
     let before = client.get(&path).await?;
-    if before["spec"]["overrides"].is_array() {
-        session
-            .ui
-            .note("warning: spec.overrides stays as it is, because the history has only manifests");
+    let [overrides, expose] =
+        [&revision.overrides, &revision.expose].map(|all| (!all.is_empty()).then_some(all));
+    if before["spec"]["expose"]
+        .as_array()
+        .filter(|all| !all.is_empty())
+        != expose
+    {
+        session.ui.note(&visible(&format!(
+            "warning: spec.expose does not fit revision {number}, and becomes {}",
+            json!(revision.expose)
+        )));
     }
     if before["spec"]["rollout"]["paused"] == true {
         session
             .ui
             .note("warning: the rollout is paused; `krakectl rollout resume` continues it");
     }
+    if dry_run {
+        return session.ui.out(&format!(
+            "{title} rolled back to revision {number} (dry run)"
+        ));
+    }
     let cause = Some(&revision.change_cause).filter(|cause| !cause.is_empty());
     let metadata = json!({"annotations": {"kubernetes.io/change-cause": cause}});
+    let spec = json!({"source": {"manifests": revision.manifests}, "overrides": overrides, "expose": expose});
     client
-        .merge(
-            &path,
-            &json!({"metadata": metadata, "spec": {"source": {"manifests": revision.manifests}}}),
-        )
+        .merge(&path, &json!({"metadata": metadata, "spec": spec}))
         .await?;
     // The manifests keep their manager, whose next apply would otherwise be a conflict.
     client

@@ -121,13 +121,13 @@ impl App {
 
     /// A user changes the spec.
     pub(crate) fn edit(&mut self, change: impl FnOnce(&mut ApplicationSpec)) {
-        let before = self.spec.source.manifests.clone();
+        let before = self.spec.clone();
         change(&mut self.spec);
         if self.wishes.is_some() {
             self.spec.source.manifests[0]["spec"]["replicas"] = json!(PODS);
         }
-        let (stored, after) = (&mut self.stored, &self.spec.source.manifests);
-        if before != *after {
+        let (stored, after) = (&mut self.stored, &self.spec);
+        if before.source != after.source {
             let ready = stored
                 .status
                 .last_ready

@@ -238,7 +238,9 @@ impl Agent {
                     .and_then(Result::ok);
                 let mut routes = directory.routes(&own, wiring.as_ref());
                 let local = routes.local.as_mut();
-                if local.is_none_or(|local| arrivals.hold_back(local, clock::steady_now())) {
+                let controllers = Vec::from_iter(gateway.announcement.ingress.values().copied());
+                let now = clock::steady_now();
+                if local.is_none_or(|local| arrivals.hold_back(local, &controllers, now)) {
                     again = RETRY_PAUSE;
                 }
                 routes.version = blake3::hash(&serde_json::to_vec(&routes).unwrap_or_default())

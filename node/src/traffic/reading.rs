@@ -1,0 +1,122 @@
+//! Reads from the catalog what traffic has to know of an application.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+
+use krake_model::application::{CopyState, CopyStatus, LastReady};
+use krake_model::decision::Target;
+use krake_model::several::Bundle;
+use krake_model::{AppKey, AppUid, ApplicationSpec};
+use krake_traffic::{App, Located, Records, Version, gateway_name};
+use krake_workload::history::History;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::federation::Federation;
+use crate::kinds::spec_of;
+use crate::records;
+
+/// What is read of every change of an application. Its spec is read only when it is new.
+#[derive(Deserialize)]
+struct Outline {
+    metadata: Metadata,
+    #[serde(default)]
+    status: Option<Status>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Metadata {
+    uid: AppUid,
+    #[serde(default)]
+    generation: i64,
+    #[serde(default)]
+    creation_timestamp: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Status {
+    copies: Vec<CopyStatus>,
+    last_ready: Option<LastReady>,
+}
+
+/// The records of an application whose object is `json`.
+struct Stored<'a> {
+    federation: &'a Federation,
+    key: &'a AppKey,
+    json: &'a [u8],
+    spec: OnceCell<ApplicationSpec>,
+    history: OnceCell<Option<History>>,
+}
+
+impl Stored<'_> {
+    fn record<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        let catalog = &self.federation.catalog;
+        Some(catalog.read(catalog.group_of(self.key), key)?.0)
+    }
+}
+
+impl Records for Stored<'_> {
+    fn spec(&self) -> &ApplicationSpec {
+        let read = || spec_of(&serde_json::from_slice(self.json).unwrap_or_default()).0;
+        self.spec.get_or_init(read)
+    }
+
+    fn history(&self) -> Option<&History> {
+        let read = || self.record(&records::history_key(self.key));
+        self.history.get_or_init(read).as_ref()
+    }
+
+    fn bundle(&self, digest: &str) -> Option<Bundle> {
+        self.record(&(records::bundles_prefix(self.key) + digest))
+    }
+
+    fn labels(&self, target: &Target) -> BTreeMap<String, String> {
+        self.federation.labels_at(target)
+    }
+}
+
+/// Reads an application. `known` is what the last call has returned.
+pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -> Option<App> {
+    let (catalog, group) = (&federation.catalog, federation.catalog.group_of(key));
+    let (Outline { metadata, status }, entry) = catalog.read(group, &records::app_key(key))?;
+    let stored = Stored {
+        federation,
+        key,
+        json: &entry.value,
+        spec: OnceCell::new(),
+        history: OnceCell::new(),
+    };
+    let app = match known
+        .filter(|known| (known.uid, known.generation) == (metadata.uid, metadata.generation))
+    {
+        Some(known) => known.clone(),
+        None => App::new(
+            (key, metadata.uid, metadata.generation),
+            &metadata.creation_timestamp,
+            stored.spec(),
+            &federation.definitions(),
+        ),
+    };
+    let (status, mut copies) = (status.unwrap_or_default(), Vec::new());
+    let ready = status.last_ready.as_ref().map(|last| &*last.revision);
+    // The status follows the assignment with a delay, in which new pods need their neighbours.
+    for (slot, assigned, _) in catalog.assignments(key).unwrap_or_default() {
+        for copy in &assigned.copies {
+            let (site, backend) = (&copy.target.site, &copy.target.backend);
+            let mut shown = status.copies.iter();
+            let shown = shown.find(|shown| (&shown.site, &shown.backend) == (site, backend));
+            copies.push(Located {
+                gateway: gateway_name(site, backend),
+                role: copy.role,
+                slot,
+                state: shown.map_or(CopyState::Pending, |shown| shown.state),
+                version: Version::of(&assigned, copy, ready),
+            });
+        }
+    }
+    Some(app.with_copies(&copies, |version| {
+        version.offering(&stored, &key.namespace, &federation.definitions())
+    }))
+}

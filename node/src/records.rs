@@ -8,7 +8,7 @@
 //! - `coordination/…`, `slots/…/N` and `bundles/…/DIGEST`: the other records of such an
 //!   application.
 //! - `objects/GROUP/PLURAL/NAMESPACE/NAME`: plain objects, in the shard of their Application.
-//! - `revisions/…`: the earlier manifests of an application.
+//! - `revisions/…`: the earlier manifests and overrides of an application.
 //! - `level`, in the meta group: the level of the federation.
 //! - `tombs/UID`: copies of a deleted application at sites that are away.
 //! - `restored`: the revisions that a restore from a backup has lost.

@@ -36,8 +36,14 @@ pub const REPORT_7: &str = "report/7";
 pub const VOLUMES: &str = "volumes";
 /// The history of energy, carbon and cost. Nodes that read this remove its old records.
 pub const SAVINGS: &str = "savings";
+/// Requests to delete a pod at its site.
+pub const DELETE_PODS: &str = "pods/delete";
+/// Applications that wait for the data of a site that has left, or have started without theirs.
+pub const LOST_DATA: &str = "lost-data";
 /// The formats that this version reads.
-pub const READS: [&str; 12] = [
+pub const READS: [&str; 14] = [
+    DELETE_PODS,
+    LOST_DATA,
     SAVINGS,
     VOLUMES,
     REPORT_4,

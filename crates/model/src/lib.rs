@@ -19,6 +19,7 @@ pub mod decision;
 pub mod epoch;
 pub mod ids;
 pub mod kinds;
+pub mod loss;
 pub mod member;
 pub mod metric;
 pub mod plain;

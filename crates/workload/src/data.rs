@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use krake_model::application::FailoverMode;
+use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::needs::kind_of;
+use crate::needs::{has_data, kind_of};
 use crate::pods::spec_in;
 use crate::{is_custom, list, machines, title};
 
@@ -26,6 +28,39 @@ pub struct Claims {
     pub custom: BTreeSet<String>,
     /// The virtual machines and stacks whose disks are data, as `Kind/name`.
     pub machines: BTreeSet<String>,
+}
+
+/// What happens to an application when the site that has its data leaves the federation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// It runs nowhere until its user abandons the data, or the site joins again.
+    Waits,
+    /// Its spec lets it start at another site with empty volumes.
+    StartsEmpty,
+}
+
+/// What happens to an Application when `site` leaves. `None` if it has no data there.
+pub fn fate_at(app: &Value, site: &str) -> Option<Fate> {
+    let is_there = |copy: &Value| copy["site"] == site && copy["role"] != "deleting";
+    if !list(&app["status"], "copies").iter().any(is_there) || !has_data(app) {
+        return None;
+    }
+    let spec = &app["spec"];
+    let migrates = spec["migration"]["enabled"].as_bool();
+    let mode = FailoverMode::deserialize(&spec["failover"]["mode"]).ok();
+    let claims = Claims::of(list(&spec["source"], "manifests"));
+    let starts_empty = allows_empty_volumes(migrates, mode) && claims.machines.is_empty();
+    Some(if starts_empty {
+        Fate::StartsEmpty
+    } else {
+        Fate::Waits
+    })
+}
+
+/// Whether a spec with this `migration.enabled` and `failover.mode` lets an application leave its
+/// volumes behind.
+pub fn allows_empty_volumes(migrates: Option<bool>, mode: Option<FailoverMode>) -> bool {
+    migrates == Some(true) || mode.is_some_and(|mode| mode != FailoverMode::Never)
 }
 
 /// Whether `claim` is `template` with the number of a pod behind it.
@@ -140,6 +175,24 @@ mod tests {
             ("shared", "", false),
         ] {
             assert_eq!(claims.creates(claim, source), is_created, "{claim}");
+        }
+    }
+
+    #[test]
+    fn an_application_waits_for_its_data_unless_its_spec_allows_empty_volumes() {
+        for (spec, fate) in [
+            (json!({}), Fate::Waits),
+            (json!({"migration": {"enabled": false}}), Fate::Waits),
+            (json!({"failover": {"mode": "never"}}), Fate::Waits),
+            (json!({"migration": {"enabled": true}}), Fate::StartsEmpty),
+            (json!({"failover": {"mode": "prompt"}}), Fate::StartsEmpty),
+        ] {
+            let copies = json!([{"site": "oslo", "role": "active"}]);
+            let mut app = json!({"spec": spec, "status": {"copies": copies}});
+            assert_eq!(fate_at(&app, "oslo"), None);
+            app["status"]["claims"] = json!(["data"]);
+            assert_eq!(fate_at(&app, "oslo"), Some(fate), "{app}");
+            assert_eq!(fate_at(&app, "lund"), None);
         }
     }
 

@@ -1,0 +1,114 @@
+//! Applications that lack their data, or that a drained site still runs.
+
+use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
+use serde_json::Value;
+
+use crate::{APPLICATIONS_MAX, Finding};
+
+fn items<'a>(app: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
+    app["status"][field].as_array().into_iter().flatten()
+}
+
+fn condition<'a>(app: &'a Value, kind: &str) -> Option<&'a Value> {
+    items(app, "conditions").find(|condition| condition["type"] == kind)
+}
+
+fn name_of(app: &Value) -> Option<String> {
+    let metadata = &app["metadata"];
+    let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
+    Some(format!("{namespace}/{name}"))
+}
+
+/// The finding for an Application that has started without its data, or waits for it.
+pub fn of_data(app: &Value) -> Option<Finding> {
+    let name = name_of(app)?;
+    if let Some(started) = condition(app, STARTED_WITHOUT_DATA) {
+        let message = started["message"].as_str()?;
+        return Some(Finding::new(
+            format!("{name} has started without its data: {message}"),
+            format!(
+                "`krakectl get volumes -A` shows the volumes that are kept; `krakectl confirm {name}` accepts the loss"
+            ),
+        ));
+    }
+    let placed = condition(app, "Placed").filter(|placed| placed["reason"] == WAITS_FOR_DATA)?;
+    Some(Finding::new(
+        format!("{name} waits for its data: {}", placed["message"].as_str()?),
+        "let that site join again under its name, or abandon the data",
+    ))
+}
+
+/// The finding for a drained Site that still runs some of these Applications. An application that
+/// has completed does not count, because it starts nowhere again.
+pub fn of_drained<'a>(site: &Value, apps: impl IntoIterator<Item = &'a Value>) -> Option<Finding> {
+    let name = site["metadata"]["name"].as_str()?;
+    if site["spec"]["draining"] != true {
+        return None;
+    }
+    let stays = |app: &&Value| {
+        items(app, "copies").any(|copy| copy["site"] == name && copy["role"] == "active")
+            && condition(app, "Ready").is_none_or(|ready| ready["reason"] != "Completed")
+    };
+    let names = apps.into_iter().filter(stays).filter_map(name_of);
+    of_staying(name, &names.collect::<Vec<_>>())
+}
+
+fn of_staying(site: &str, apps: &[String]) -> Option<Finding> {
+    let first = apps.first()?;
+    let named = apps[..apps.len().min(APPLICATIONS_MAX)].join(", ");
+    let more = match apps.len().saturating_sub(APPLICATIONS_MAX) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Some(Finding::new(
+        format!(
+            "{site} is drained, but these applications stay there, and stop with it: {named}{more}"
+        ),
+        format!(
+            "`krakectl why {first}` says why, and `krakectl move` moves an application; `krakectl site uncordon {site}` ends the drain"
+        ),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn app(name: &str, role: &str, condition: &Value) -> Value {
+        json!({"metadata": {"namespace": "shop", "name": name},
+            "status": {"copies": [{"site": "oslo", "role": role}], "conditions": [condition]}})
+    }
+
+    #[test]
+    fn a_drained_site_is_named_with_the_applications_that_stay() {
+        let ready = |reason: &str| json!({"type": "Ready", "reason": reason});
+        let apps = [
+            app("db", "active", &ready("Running")),
+            app("job", "active", &ready("Completed")),
+            app("web", "outgoing", &ready("Moving")),
+        ];
+        let mut site = json!({"metadata": {"name": "oslo"}, "spec": {}});
+        assert_eq!(of_drained(&site, &apps), None);
+        site["spec"]["draining"] = json!(true);
+        let problem = of_drained(&site, &apps).unwrap().problem;
+        assert!(problem.ends_with("stop with it: shop/db"), "{problem}");
+        assert_eq!(of_drained(&site, &apps[1..]), None);
+    }
+
+    #[test]
+    fn an_application_without_its_data_is_named() {
+        for (kind, reason, is_named) in [
+            (STARTED_WITHOUT_DATA, "NewVolumes", true),
+            ("Placed", WAITS_FOR_DATA, true),
+            ("Placed", "NoSuitableSite", false),
+        ] {
+            let condition = json!({"type": kind, "reason": reason, "message": "why"});
+            assert_eq!(
+                of_data(&app("db", "active", &condition)).is_some(),
+                is_named
+            );
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Applications that have started without their data, and how their users confirm that.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::decision::Target;
+
+/// The type of the condition of an application that has started without its data. It is `True`
+/// until its user has confirmed that or gone back to the data, and absent otherwise.
+pub const STARTED_WITHOUT_DATA: &str = "StartedWithoutData";
+/// The annotation of an Application with the ids of the losses that its user has confirmed,
+/// separated by commas.
+pub const CONFIRMED_LOSS: &str = "krake.dev/confirmed-loss";
+/// The reason of the condition `Placed` while an application waits for a site that has left the
+/// federation with its data.
+pub const WAITS_FOR_DATA: &str = "WaitsForData";
+
+/// One start of an application without its data: an entry of `status.losses`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Loss {
+    /// Identifies it. No other loss of the application has the same id.
+    pub id: String,
+    /// The backend that had the data.
+    pub data_at: Target,
+    /// The backend at which the application began with empty volumes.
+    pub empty_at: Target,
+}
+
+/// The merge patch that confirms the losses which an Application shows, and no later one. `None` if
+/// it shows none.
+pub fn confirmation(app: &Value) -> Option<Value> {
+    let losses = app["status"]["losses"].as_array()?.iter();
+    let ids: Vec<&str> = losses.filter_map(|loss| loss["id"].as_str()).collect();
+    (!ids.is_empty()).then(|| json!({"metadata": {"annotations": {CONFIRMED_LOSS: ids.join(",")}}}))
+}
+
+/// The ids of the losses that the user of an Application has confirmed.
+pub fn confirmed(app: &Value) -> Vec<String> {
+    let ids = app["metadata"]["annotations"][CONFIRMED_LOSS].as_str();
+    let ids = ids.into_iter().flat_map(|ids| ids.split(','));
+    ids.map(|id| id.trim().to_owned()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_confirmation_names_the_losses_that_are_shown() {
+        assert_eq!(confirmation(&json!({"status": {}})), None);
+        let app = json!({"status": {"losses": [{"id": "a"}, {"id": "b"}]}});
+        assert_eq!(confirmed(&confirmation(&app).unwrap()), ["a", "b"]);
+    }
+}

@@ -202,6 +202,10 @@ impl World for Moment {
         self.committed.knows_leases.contains(node)
     }
 
+    fn knows_lost_data(&self, node: &NodeId) -> bool {
+        self.committed.knows_lost_data.contains(node)
+    }
+
     fn isolated(&self) -> bool {
         self.opinions.is_isolated()
     }
@@ -252,6 +256,8 @@ pub struct Committed {
     formats: BTreeSet<String>,
     /// The nodes that read [`formats::EXCLUSIVE`].
     knows_leases: BTreeSet<NodeId>,
+    /// The nodes that read [`formats::LOST_DATA`].
+    knows_lost_data: BTreeSet<NodeId>,
     /// The last start that each node has ended in order.
     stopped: BTreeMap<NodeId, u64>,
     definitions: Arc<Definitions>,
@@ -342,6 +348,7 @@ impl Federation {
                 apis: nodes.iter().filter_map(api_of).collect(),
                 formats: formats::common(members.iter().map(|member| member.node), &nodes),
                 knows_leases: formats::readers(formats::EXCLUSIVE, &nodes),
+                knows_lost_data: formats::readers(formats::LOST_DATA, &nodes),
                 stopped: nodes.iter().filter_map(restart::announced).collect(),
                 definitions: {
                     let new = metrics::definitions(&self.catalog, &self.genesis);

@@ -85,8 +85,8 @@ enum Command {
     /// Remove this site from its federation, and stop its node
     ///
     /// The node must be running. First its applications move to other sites, then its votes; the
-    /// command shows what remains. Applications with volumes restart elsewhere with empty volumes:
-    /// back up their data first.
+    /// command shows what remains. It first names the applications that have data here. They stay
+    /// behind and wait, unless their spec lets them restart elsewhere with empty volumes.
     ///
     /// The site continues to leave if this command is interrupted or the node restarts. `krakectl
     /// site uncordon NAME` cancels it; moves that have begun are completed.

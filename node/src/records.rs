@@ -580,6 +580,7 @@ mod tests {
             has_data: false,
             waits: false,
             claims: BTreeSet::new(),
+            volumes: BTreeMap::new(),
             daemons: BTreeMap::new(),
             objects: BTreeMap::new(),
             completed: BTreeSet::new(),

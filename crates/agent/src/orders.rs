@@ -8,7 +8,7 @@ use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
 use krake_model::{AppUid, Epoch, NodeId};
 use krake_placement::spec::failover_mode;
-use krake_workload::data::Claims;
+use krake_workload::data::{Claims, allows_empty_volumes};
 use krake_workload::history::{History, digest_of};
 use krake_workload::needs::needs_of;
 use krake_workload::variant::{render, source_digest};
@@ -58,6 +58,8 @@ pub struct Records {
     pub assign: Option<(Assigned, Epoch)>,
     /// The tombstones of deleted applications of this name.
     pub tombstones: Vec<Tombstone>,
+    /// Whether the application may return to the copy that the site had before it joined again.
+    pub is_awaited: bool,
 }
 
 /// The copies that a site has, or may have, under the name of an application. Each has the epoch of
@@ -143,6 +145,9 @@ impl Records {
             let is_deleted = self.tombstones.iter().any(|tombstone| tombstone.uid == uid);
             let is_older = epoch.is_some_and(|epoch| epoch.incarnation < self.incarnation);
             let order = match self.application_of(uid) {
+                Some(application) if self.is_awaited && application.deletion.is_none() => {
+                    Order::Wait
+                }
                 _ if is_deleted || !is_older => Order::Remove(self.removal(uid, LAST, None)),
                 Some(_) => Order::Report,
                 None => Order::Leave,
@@ -295,19 +300,30 @@ fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> R
             .machines
             .is_empty()
     };
+    // A word that has brought the application here says nothing about the loss of its data.
+    let is_new = pin.is_some_and(|pin| assign.legacy.pinned.as_ref() != Some(&pin.requested_at));
+    let unless_told = |reuse| match word.filter(|_| is_new) {
+        Some(PinVolumes::Kept) => Reuse::Any,
+        Some(PinVolumes::Empty) => Reuse::Nothing,
+        None => reuse,
+    };
     if assign.legacy.data_at.is_none() && application.has_claims && has_disks() {
-        // The machines were here. A word that has brought them here says nothing about their loss.
-        let is_new =
-            pin.is_some_and(|pin| assign.legacy.pinned.as_ref() != Some(&pin.requested_at));
-        return match word.filter(|_| is_new) {
-            Some(PinVolumes::Kept) => Reuse::Any,
-            Some(PinVolumes::Empty) => Reuse::Nothing,
-            None => Reuse::Undecided,
-        };
+        // The machines were here.
+        return unless_told(Reuse::Undecided);
     }
+    let spec = &application.spec;
+    let may_be_empty = allows_empty_volumes(
+        spec.migration.as_ref().and_then(|one| one.enabled),
+        spec.failover.as_ref().and_then(|one| one.mode),
+    );
     match (&assign.legacy.data_at, word) {
         (Some(at), Some(PinVolumes::Kept)) if *at == copy.target => Reuse::Any,
         (Some(at), _) if *at == copy.target => Reuse::Last,
+        // The site has joined again, maybe with another cluster.
+        (Some(at), _) if at.is_same_place(&copy.target) => unless_told(match may_be_empty {
+            true => Reuse::Last,
+            false => Reuse::Required,
+        }),
         (Some(_), _) | (None, Some(PinVolumes::Empty)) => Reuse::Nothing,
         (None, _) => Reuse::Inherited,
     }

@@ -1,5 +1,7 @@
 //! What a site tells the owner about a copy.
 
+use std::collections::BTreeMap;
+
 use krake_driver::{BackendError, Observed, Phase};
 use krake_model::NodeId;
 use krake_model::application::Assignment;
@@ -7,6 +9,7 @@ use krake_model::assignment::{CopyReport, ReportedState};
 use krake_workload::digest;
 use krake_workload::pods::pods_of;
 use krake_workload::variant::source_digest;
+use serde_json::json;
 
 use crate::replicas;
 
@@ -58,6 +61,7 @@ impl Reports<'_> {
                 .map(|(title, pods)| (title.clone(), *pods))
                 .collect(),
             claims: observed.claims.clone(),
+            volumes: self.volumes(observed),
             completed: observed
                 .completed
                 .iter()
@@ -66,6 +70,15 @@ impl Reports<'_> {
             objects: observed.objects.clone(),
             ..self.state(state, observed.message.clone())
         }
+    }
+
+    /// The ids of the volumes. A claim of the same name in another cluster has another volume.
+    fn volumes(self, observed: &Observed) -> BTreeMap<String, String> {
+        let Some(cluster) = &self.assignment.cluster else {
+            return BTreeMap::new();
+        };
+        let id = |claim: &String| (claim.clone(), digest(&json!([cluster, claim])));
+        observed.claims.iter().map(id).collect()
     }
 
     /// The digest that an applied manifest has in the application.

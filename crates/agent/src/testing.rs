@@ -56,6 +56,7 @@ pub(crate) fn records(role: CopyRole, manifests: &[Value]) -> Records {
         }),
         assign: Some((assign, epoch(2))),
         tombstones: Vec::new(),
+        is_awaited: false,
     }
 }
 

@@ -39,6 +39,9 @@ pub enum Reuse {
     Inherited,
     /// Those that it had last, because they have the newest data.
     Last,
+    /// Those that it had last, and it does not start without them. Its site has joined again, and
+    /// its user has not allowed empty volumes.
+    Required,
     /// The newest ones, even if they were set aside, because its user has asked for them.
     Any,
     /// None, and it does not start with new ones either. Its machines have had data at this site,
@@ -166,7 +169,7 @@ impl Volumes<'_> {
             let is_allowed = match reuse {
                 Reuse::Nothing | Reuse::Undecided => false,
                 Reuse::Inherited => volume.keeping.is_left_to(*uid),
-                Reuse::Last | Reuse::Any => true,
+                Reuse::Last | Reuse::Required | Reuse::Any => true,
             };
             let volume = volume.clone();
             changes.push(if !volume.bound {
@@ -179,6 +182,13 @@ impl Volumes<'_> {
             } else {
                 return Err(in_the_way(&volume, &app.name, site));
             });
+        }
+        if reuse == Reuse::Required && is_new && !has_reused {
+            let message = format!(
+                "{site} has joined again without the application's data. Give that site its former cluster, or start with empty volumes: `krakectl move {} --to SITE --abandon-data`, or `spec.failover.mode: prompt` at several sites",
+                app.name
+            );
+            return Err(BackendError::new(Code::Invalid, message));
         }
         if reuse == Reuse::Any && is_new && !has_reused {
             let aside =
@@ -343,6 +353,20 @@ mod tests {
         with(&[], kept, |all| {
             all.before_apply(&wanted, reuse, true, "oslo")
         })
+    }
+
+    #[test]
+    fn a_site_that_has_joined_again_starts_a_copy_only_with_its_data() {
+        let mut records = records(CopyRole::Active, &[]);
+        let former = Target {
+            node: krake_model::NodeId::from_bytes([2; 32]),
+            ..target()
+        };
+        records.assign.as_mut().unwrap().0.legacy.data_at = Some(former);
+        let reuse = run(&records, None).reuse;
+        assert_eq!(start(&[], reuse).unwrap_err().code, Code::Invalid);
+        let changes = start(&[kept(KeptReason::Moved)], reuse).unwrap();
+        assert!(matches!(changes[..], [VolumeChange::Reuse(..)]));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use crate::epoch::Epoch;
 use crate::ids::AppUid;
+use crate::loss::{Loss, SeenData};
 use crate::schema::structural_schema;
 use crate::several::{
     JobsAt, Override, RolloutSpec, RolloutStatus, SlotNumber, Strict, VolumesAt, number_or_word,
@@ -351,7 +352,8 @@ pub struct ApplicationStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<AppPhase>,
     /// The conditions `Ready`, `Placed`, `Synced` and, if the application is placed, `PolicyMet`.
-    /// `VolumesKept` is false if it had to restart elsewhere with empty volumes. `Exposed`,
+    /// `VolumesKept` is false if it had to restart elsewhere with empty volumes.
+    /// `StartedWithoutData` is true until its user has confirmed that, or gone back. `Exposed`,
     /// `ServicesOffered` and `NeighboursReachable` are about its traffic.
     /// `WishesMet` is about `sites`, `spread`, `with`, `apart` and weights. With several sites,
     /// `Ready` means all of them, and `Available` at least one.
@@ -370,6 +372,12 @@ pub struct ApplicationStatus {
     /// The claims that have the application's data at its site.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claims: BTreeSet<String>,
+    /// The volumes of these claims, by which the owner notices that others have replaced them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data: Option<Box<SeenData>>,
+    /// Its starts without its data that its user has not confirmed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<Loss>,
     /// Digests of the Jobs that have completed. They take no share of a quota, and those that are
     /// marked `run-once` do not run at another site.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -390,6 +398,10 @@ pub struct ApplicationStatus {
 pub struct LastReady {
     /// The digest of its manifests.
     pub revision: String,
+    /// The digest of its overrides. `None`: they are not known, or the coordinator of several sites
+    /// knows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overrides: Option<String>,
     /// Its site, with the backend unless that is the default.
     pub site: String,
 }

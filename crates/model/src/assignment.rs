@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::application::{CopyRole, CopyState};
 use crate::decision::Target;
+use crate::loss::Loss;
 use crate::several::Variant;
 use crate::{AppKey, AppUid, Epoch, NodeId, Timestamp};
 
@@ -98,6 +99,15 @@ impl Assigned {
     pub fn copy_at(&self, node: NodeId) -> Option<&AssignedCopy> {
         self.copies.iter().find(|copy| copy.target.node == node)
     }
+
+    /// Whether the application may return to what an earlier node of a site has left there. `own`
+    /// is the node that the site has now.
+    pub fn awaits(&self, site: &str, own: NodeId) -> bool {
+        let active = self.copy(CopyRole::Active).map(|copy| &copy.target);
+        let last = active.or(self.pending.as_ref());
+        last.or(self.legacy.data_at.as_ref())
+            .is_some_and(|last| last.site == site && last.node != own)
+    }
 }
 
 /// What earlier copies of an application pass on to later ones.
@@ -105,7 +115,7 @@ impl Assigned {
 #[serde(rename_all = "camelCase", default)]
 pub struct Legacy {
     /// The backend with the newest data, until a copy has proven itself. Only a copy at this
-    /// backend may use kept volumes.
+    /// backend may use kept volumes. If its site has joined again, this still names the old node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_at: Option<Target>,
     /// The revision that runs instead of the newest one.
@@ -124,6 +134,9 @@ pub struct Legacy {
     /// volumes without an end.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub retired: BTreeSet<NodeId>,
+    /// The copies that started away from the data, oldest first, until its user has confirmed that.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<Loss>,
 }
 
 impl Legacy {
@@ -134,6 +147,9 @@ impl Legacy {
 }
 
 /// An earlier revision that runs, because the newest one has never been ready.
+///
+/// If one of the two has overrides, both digests include those of the overrides, and the variant of
+/// the assignment names a bundle with the earlier revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Fallback {
@@ -246,6 +262,9 @@ pub struct CopyReport {
     /// The claims that have its data, including those that no manifest describes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub claims: BTreeSet<String>,
+    /// The ids of the volumes of these claims, as far as they are known. A new volume has a new id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, String>,
     /// Digests of the manifests of its Jobs that have completed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub completed: BTreeSet<String>,
@@ -306,6 +325,7 @@ impl CopyReport {
             waits: false,
             replicas: BTreeMap::new(),
             claims: BTreeSet::new(),
+            volumes: BTreeMap::new(),
             completed: BTreeSet::new(),
             daemons: BTreeMap::new(),
             objects: BTreeMap::new(),

@@ -63,6 +63,13 @@ pub struct Target {
     pub backend: String,
 }
 
+impl Target {
+    /// Whether both are the same backend. A site that joins again has another node.
+    pub fn is_same_place(&self, other: &Self) -> bool {
+        self.site == other.site && self.backend == other.backend
+    }
+}
+
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.backend == "default" {

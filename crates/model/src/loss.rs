@@ -1,5 +1,7 @@
 //! Applications that have started without their data, and how their users confirm that.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -25,6 +27,18 @@ pub struct Loss {
     pub data_at: Target,
     /// The backend at which the application began with empty volumes.
     pub empty_at: Target,
+    /// The ids of the volumes that new ones have replaced at the same backend, by claim.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, String>,
+}
+
+/// The volumes with which an application was last seen: `status.data`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeenData {
+    /// The backend that has them.
+    pub at: Target,
+    /// Their ids, by claim.
+    pub volumes: BTreeMap<String, String>,
 }
 
 /// The merge patch that confirms the losses which an Application shows, and no later one. `None` if

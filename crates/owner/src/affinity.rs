@@ -10,15 +10,18 @@ use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{DecisionRecord, Steady};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState};
+use krake_workload::history::is_same;
 
 use crate::classify::classify;
 use crate::world::World;
-use crate::{Memory, StoredApp, revisions};
+use crate::{Memory, StoredApp, departed, revisions};
 
 /// How long the answers of sites about claims are used.
 const CLAIMS_AGE_MS: u64 = 10_000;
 /// Why an application does not move for a better score.
 const UNPROVEN: &str = "the application's newest revision has not been ready yet";
+/// Begins the reason why an application stays with the data at a site that leaves.
+const HELD: &str = "the application's data is at";
 
 /// The kept volumes that have the names of the application's claims, and data.
 fn namesakes(app: &StoredApp) -> impl Iterator<Item = &VolumeSpec> + Clone {
@@ -48,6 +51,11 @@ pub(crate) fn inherited(app: &StoredApp) -> Option<&Target> {
 fn word(app: &StoredApp, pin: &Pin) -> Option<PinVolumes> {
     let used = app.legacy().and_then(|legacy| legacy.pinned.as_ref());
     pin.volumes.filter(|_| used != Some(&pin.requested_at))
+}
+
+/// Whether the user has said with which volumes the next copy starts.
+pub(crate) fn has_word(app: &StoredApp) -> bool {
+    pin(app).is_some_and(|pin| word(app, pin).is_some())
 }
 
 /// The pin, unless obeying it would leave data behind without the user's word.
@@ -103,14 +111,17 @@ fn stays_with_data(app: &StoredApp, memory: &Memory) -> bool {
     !app.may_move() && app.active().is_some_and(|copy| has_data(&copy.target))
 }
 
-/// Where the application has machines with data. Only its user's word starts them elsewhere, also
-/// if their site is drained or removed.
-pub(crate) fn machines_at<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
-    // A site that cannot see the machines now reports no data, but the status remembers it.
+/// Where the application has its newest data, or may have some.
+pub(crate) fn newest_data<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
+    // A site that cannot see the volumes now reports no data, but the status remembers it.
     let has_data =
         |target: &&Target| !app.status.claims.is_empty() || may_have_data(app, memory, target);
-    let active = app.active().map(|copy| &copy.target).filter(has_data);
-    data_at(app).or(active).filter(|_| app.keeps_machines())
+    data_at(app).or(app.active().map(|copy| &copy.target).filter(has_data))
+}
+
+/// Where the application has machines with data. Only its user's word starts them elsewhere.
+fn machines_at<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
+    newest_data(app, memory).filter(|_| app.keeps_machines())
 }
 
 /// Notes in the assignment of a move where the newest data is.
@@ -178,15 +189,20 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
             in_the_way(app, &site.target).filter(|_| has_older(site))
         });
     }
-    if let Some(data) = machines_at(app, memory) {
+    let machines = machines_at(app, memory);
+    if let Some(data) = machines.or(departed::leaving_with_data(app, memory, problem)) {
         let is_asked = |site: &SiteState| {
-            pin(app).is_some_and(|pin| pin.site == site.target.site && word(app, pin).is_some())
+            has_word(app) && pin(app).is_some_and(|pin| pin.site == site.target.site)
+        };
+        let why = |site: &str| match machines {
+            Some(_) => format!(
+                "the disks of its machines are at {data}; `krakectl move {name} --to {site} --abandon-data` starts new ones"
+            ),
+            None => format!("{HELD} {data}; {}", departed::way_out(app, site)),
         };
         refuse(problem, |site| {
-            (is_other(site) && site.target != *data && !is_asked(site)).then(|| format!(
-                "the disks of its machines are at {data}; `krakectl move {name} --to {} --abandon-data` starts new ones",
-                site.target.site
-            ))
+            (is_other(site) && site.target != *data && !is_asked(site))
+                .then(|| why(&site.target.site))
         });
     }
     if !bind(app, memory, problem) && current.is_some() && !revisions::has_been_ready(app, memory) {
@@ -201,7 +217,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
             let failure = failures
                 .iter()
                 .find(|one| one.target == site.target && is_other(site))?;
-            (failure.revision == revisions::assigned(app))
+            is_same(&failure.revision, &revisions::assigned(app))
                 .then(|| format!("this revision never became ready there ({})", failure.cause))
         });
     }
@@ -306,12 +322,22 @@ fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem) -> bool {
 
 /// Corrects the reason of a decision that one of these rules has made.
 pub fn explain(app: &StoredApp, record: &mut DecisionRecord) {
+    let mut rejections = record.candidates.iter().flat_map(|one| &one.rejections);
+    let is_held = !has_word(app) && (rejections.clone()).any(|one| one.message.starts_with(HELD));
     let Some(chosen) = &record.chosen else {
+        if let Some(data) = data_at(app).filter(|_| is_held && app.active().is_none()) {
+            record.reason = departed::waiting(app, data);
+        }
         return;
     };
-    let mut rejections = record.candidates.iter().flat_map(|one| &one.rejections);
     let name = &app.app.name;
-    if pin(app).is_some_and(|pin| pin.site == chosen.site) {
+    let has_data = data_at(app).is_none_or(|data| data == chosen);
+    if is_held && has_data && record.previous.as_ref() == Some(chosen) {
+        record.reason = format!(
+            "{chosen} stays: it has volumes there, and waits for them when that site has left; {}",
+            departed::way_out(app, "SITE")
+        );
+    } else if pin(app).is_some_and(|pin| pin.site == chosen.site) {
         record.reason = format!("it is pinned to {chosen}, until `krakectl move {name} --auto`");
     } else if inherited(app) == Some(chosen) {
         record.reason = format!(

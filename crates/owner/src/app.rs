@@ -4,13 +4,20 @@ use std::borrow::Cow;
 
 use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode};
 use krake_model::assignment::{Assigned, AssignedCopy, Legacy};
+use krake_model::several::Bundle;
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
+use krake_placement::definitions::Definitions;
+use krake_placement::home::Home;
+use krake_placement::several::sites_of;
 use krake_placement::spec::{ResolvedPolicy, failover_mode};
 use krake_placement::wishes::Neighbours;
 use krake_traffic::Reach;
+use krake_workload::data::allows_empty_volumes;
+use krake_workload::history::{name_of, overrides_digest};
 use krake_workload::needs::{Needs, needs_of};
 use krake_workload::outline::Outline;
+use krake_workload::variant::bundle_digest;
 use serde_json::Value;
 
 use crate::Memory;
@@ -25,6 +32,18 @@ pub struct Revision {
     pub needs: Needs,
     /// What else its manifests say.
     pub outline: Outline,
+    /// Its overrides, if it or the newest revision has some.
+    pub(crate) overrides: Option<Overrides>,
+}
+
+/// The overrides of an earlier revision. Sites get such a revision as a bundle.
+#[derive(Clone, Debug)]
+pub(crate) struct Overrides {
+    digest: String,
+    /// The digest of the bundle.
+    pub(crate) bundle: String,
+    /// The sites that each of them means.
+    pub(crate) sites: Vec<Vec<Home>>,
 }
 
 impl Revision {
@@ -34,7 +53,26 @@ impl Revision {
             number,
             needs: needs_of(manifests).unwrap_or_default(),
             outline: Outline::of(manifests),
+            overrides: None,
         }
+    }
+
+    /// Reads a revision that has to run with its own overrides.
+    pub fn of_bundle(number: u64, bundle: &Bundle, definitions: &Definitions) -> Self {
+        Self {
+            overrides: Some(Overrides {
+                digest: overrides_digest(&bundle.overrides),
+                bundle: bundle_digest(bundle),
+                sites: sites_of(&bundle.overrides, definitions),
+            }),
+            ..Self::of(number, &bundle.manifests)
+        }
+    }
+
+    /// Its name in the history.
+    pub fn name(&self) -> String {
+        let overrides = self.overrides.as_ref().map(|overrides| &*overrides.digest);
+        name_of(&self.outline.digest, overrides)
     }
 }
 
@@ -51,10 +89,16 @@ pub struct StoredApp {
     pub needs: Needs,
     /// What else its manifests say.
     pub outline: Outline,
+    /// The digest of the spec's overrides. A slot has none, because its bundle has the overrides.
+    pub(crate) overrides: Option<String>,
     /// The spec's policy with defaults filled in.
     pub policy: ResolvedPolicy,
     /// Its failover mode if a site finds data that the manifests do not show.
     pub(crate) mode_with_data: FailoverMode,
+    /// Whether its spec lets it leave its data behind.
+    pub(crate) allows_empty_volumes: bool,
+    /// The ids of the losses of data that its user has confirmed.
+    pub confirmed: Vec<String>,
     /// Whether it is being deleted.
     pub deleting: bool,
     /// Whether its volumes outlast its deletion.
@@ -94,6 +138,12 @@ impl StoredApp {
             uid,
             generation: 1,
             outline: Outline::of(&spec.source.manifests),
+            overrides: Some(overrides_digest(&spec.overrides)),
+            allows_empty_volumes: allows_empty_volumes(
+                resolved.0.migration_enabled,
+                spec.failover.as_ref().and_then(|failover| failover.mode),
+            ),
+            confirmed: Vec::new(),
             policy: resolved.0,
             needs: resolved.1,
             mode_with_data: failover_mode(spec, &with_data),
@@ -128,6 +178,11 @@ impl StoredApp {
         app.needs.has_data = true;
         app.policy.failover_mode = self.mode_with_data;
         Cow::Owned(app)
+    }
+
+    /// The name of its newest revision in the history.
+    pub fn revision(&self) -> String {
+        name_of(&self.outline.digest, self.overrides.as_deref())
     }
 
     /// Its assignment.

@@ -10,6 +10,7 @@ use krake_model::decision::{Outcome, Target};
 use krake_model::several::SlotNumber;
 use krake_model::{DecisionRecord, Epoch, NodeId, Steady, Timestamp};
 use krake_placement::trade::Trade;
+use krake_workload::history::digests_in;
 
 use crate::classify::is_up;
 use crate::exchange::{Told, is_voluntary};
@@ -252,8 +253,13 @@ impl Memory {
         }
         let is_ready = |copy: &&AssignedCopy| copies.current(app, &copy.target).is_some_and(is_up);
         if let Some(copy) = app.active().filter(is_ready).filter(|_| app.is_newest()) {
-            let (revision, site) = (revisions::assigned(app).to_owned(), copy.target.to_string());
-            copies.last_ready = Some(Box::new(LastReady { revision, site }));
+            let name = revisions::assigned(app);
+            let (revision, overrides) = digests_in(&name);
+            copies.last_ready = Some(Box::new(LastReady {
+                revision: revision.to_owned(),
+                overrides: overrides.map(str::to_owned),
+                site: copy.target.to_string(),
+            }));
         }
         copies
             .last_ready

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use krake_model::Steady;
-use krake_model::application::{CopyRole, FailoverMode, MigrationStrategy};
+use krake_model::application::{CopyRole, FailoverMode, MigrationStrategy, PinVolumes};
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport};
 use krake_model::decision::Target;
 
@@ -11,7 +11,7 @@ use crate::classify::{State, classify, has_died, takes_back};
 use crate::phase::{Phase, assign_role, set_role};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, affinity, leases, revisions};
+use crate::{Memory, StoredApp, affinity, departed, leases, losses, revisions};
 
 /// The shortest pause before a move is checked again.
 const CHECK_MS_MIN: i64 = 100;
@@ -104,14 +104,13 @@ pub(crate) fn advance(
         !(copy.role == CopyRole::Deleting && is_gone()
             || leases::has_left(app, memory, world, copy))
     });
-    if let Some(data) = affinity::machines_at(app, memory).filter(|at| world.has_left(&at.node)) {
-        // Without its copy, nothing else would say that the application has to wait.
-        next.legacy.data_at = Some(data.clone());
-    }
     leases::end_departed(app, world, &mut next);
     // The chosen site may not keep its reservation until the old copy is gone.
     next.pending
         .take_if(|at| world.has_left(&at.node) || memory.backoff.refusals.contains_key(at));
+    departed::follow(app, memory, world, &mut next);
+    let losses = &mut next.legacy.losses;
+    losses.retain(|loss| !app.confirmed.contains(&loss.id));
     let mut step = Move {
         app,
         memory,
@@ -230,13 +229,20 @@ impl Move<'_> {
         let report = self.memory.copies.current(self.app, &copy.target);
         let is_up = self.state(&copy.target) == State::Up;
         if is_up || report.is_some_and(|report| report.ready > 0) {
-            self.next.legacy.data_at = None;
+            let legacy = &mut self.next.legacy;
+            if (legacy.data_at.take()).is_some_and(|data| data.is_same_place(&copy.target)) {
+                losses::note_return(self.app, &copy.target, &mut legacy.losses);
+            }
             // A word about volumes that needed no move must not allow a later one.
             let pin = self.app.policy.pin.as_deref();
             if let Some(pin) =
                 pin.filter(|pin| pin.site == copy.target.site && pin.volumes.is_some())
             {
-                self.next.legacy.pinned = Some(pin.requested_at.clone());
+                let used = legacy.pinned.replace(pin.requested_at.clone());
+                if used != legacy.pinned && pin.volumes == Some(PinVolumes::Empty) {
+                    // Its user abandons the data that it has started without.
+                    legacy.losses.clear();
+                }
             }
         }
         let now = self.world.steady();

@@ -17,7 +17,7 @@ use crate::restart::liveness_of;
 use crate::restored::recall;
 use crate::running::{needs_decision, plan_running};
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, exchange, leases, revisions, variant};
+use crate::{Memory, StoredApp, exchange, leases, losses, revisions, variant};
 
 /// How often an application with a copy at a suspect site is checked.
 const SUSPECT_CHECK_MS: i64 = 500;
@@ -66,6 +66,7 @@ pub fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
         Step::Assign(mut next, decision) => {
             leases::set_terms(app, &mut next);
             revisions::pass_on(app, memory, &mut next);
+            losses::note_start(app, memory, world, &mut next);
             variant::set(app, world, &mut next);
             Step::Assign(next, decision)
         }
@@ -109,8 +110,9 @@ fn step(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
     };
     let next = leases::known_at_sites(app, memory).or_else(|| advance(app, assign, memory, world));
     if let Some(next) = next {
-        if next.copies.len() < assign.copies.len() {
-            // The copy that is gone may have kept a site from taking the application.
+        if next.copies.len() != assign.copies.len() {
+            // A copy that is gone may have kept a site from taking the application. One that has
+            // returned to its data has no decision yet.
             memory.decide_now();
         }
         return Step::Assign(Box::new(next), None);

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use krake_model::application::{CONTAINER_TROUBLE, CopyRole};
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport, Failure, Fallback};
 use krake_model::decision::Target;
+use krake_workload::history::{is_same, name_of_ready};
 
 use crate::affinity::is_sent_away;
 use crate::classify::is_emptied;
@@ -22,7 +23,14 @@ pub(crate) const NO_IMAGE: &str = "no image";
 /// The earlier revision that is assigned instead of the newest one.
 pub(crate) fn fallback(app: &StoredApp) -> Option<&Fallback> {
     let fallback = app.legacy()?.fallback.as_ref();
-    fallback.filter(|fallback| fallback.instead_of == app.outline.digest)
+    fallback.filter(|fallback| is_same(&fallback.instead_of, &app.revision()))
+}
+
+/// The earlier revision that an assignment names, as far as it is known.
+pub fn assigned_earlier<'a>(app: &'a StoredApp, assign: &Assigned) -> Option<&'a Revision> {
+    let fallback = assign.legacy.fallback.as_ref()?;
+    let earlier = app.earlier.as_deref();
+    earlier.filter(|earlier| earlier.name() == fallback.revision)
 }
 
 /// Whether the newest revision waits for the end of a move.
@@ -30,15 +38,15 @@ pub(crate) fn is_untried(app: &StoredApp) -> bool {
     fallback(app).is_some_and(|fallback| fallback.is_untried)
 }
 
-/// The digest of the revision that the active copy should run.
-pub(crate) fn assigned(app: &StoredApp) -> &str {
-    fallback(app).map_or(&app.outline.digest, |fallback| &fallback.revision)
+/// The name of the revision that the active copy should run.
+pub(crate) fn assigned(app: &StoredApp) -> String {
+    fallback(app).map_or_else(|| app.revision(), |fallback| fallback.revision.clone())
 }
 
 /// Whether the assigned revision has been ready.
 pub(crate) fn has_been_ready(app: &StoredApp, memory: &Memory) -> bool {
     let last = memory.copies.last_ready(app);
-    last.is_some_and(|last| last.revision == assigned(app))
+    last.is_some_and(|last| is_same(&name_of_ready(last), &assigned(app)))
 }
 
 /// Whether the last copy that was ready is the one at `target`, with any revision.
@@ -52,7 +60,7 @@ pub(crate) fn last_good<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a R
     let last = memory.copies.last_ready(app)?;
     // An earlier revision may lack machines that have data by now.
     let earlier = app.earlier.as_deref().filter(|_| !app.keeps_machines());
-    earlier.filter(|earlier| earlier.outline.digest == last.revision)
+    earlier.filter(|earlier| is_same(&earlier.name(), &name_of_ready(last)))
 }
 
 /// The earlier revision that a new copy would start now. `None` stands for the newest one, which
@@ -73,8 +81,12 @@ pub fn next_revision<'a>(
 /// The record that assigns an earlier revision.
 pub(crate) fn falling_back(app: &StoredApp, earlier: Option<&Revision>) -> Option<Fallback> {
     earlier.map(|earlier| Fallback {
-        revision: earlier.outline.digest.clone(),
-        instead_of: app.outline.digest.clone(),
+        revision: earlier.name(),
+        // Without a bundle, sites compare this with the digest of the manifests.
+        instead_of: match earlier.overrides {
+            Some(_) => app.revision(),
+            None => app.outline.digest.clone(),
+        },
         is_untried: !app.is_newest() && fallback(app).is_none() || is_untried(app),
     })
 }
@@ -114,7 +126,7 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
         && fallback(app).is_none();
     legacy
         .fallback
-        .take_if(|fallback| fallback.instead_of != app.outline.digest);
+        .take_if(|fallback| !is_same(&fallback.instead_of, &app.revision()));
     // No pods of the earlier revision would serve while a new one is tried.
     let is_between_sites = app
         .assigned()
@@ -125,11 +137,10 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
     let revision = legacy
         .fallback
         .as_ref()
-        .map_or(&app.outline.digest, |one| &one.revision)
-        .clone();
+        .map_or_else(|| app.revision(), |one| one.revision.clone());
     legacy
         .failures
-        .retain(|failure| failure.revision == revision);
+        .retain(|failure| is_same(&failure.revision, &revision));
     legacy.completed = completed(app, memory);
     legacy.pinned.take_if(|_| app.policy.pin.is_none());
 }
@@ -152,7 +163,7 @@ pub(crate) fn note_failure(app: &StoredApp, memory: &Memory, target: &Target, ne
     failures.retain(|failure| failure.target != *target);
     failures.push(Failure {
         target: target.clone(),
-        revision: assigned(app).to_owned(),
+        revision: assigned(app),
         cause: cause(memory.copies.newest(app, target)).to_owned(),
     });
 }
@@ -165,12 +176,12 @@ pub(crate) fn same_failure<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'
     let failures = &assign.legacy.failures;
     let mut others = failures
         .iter()
-        .filter(|one| one.target != active.target && one.revision == assigned(app));
+        .filter(|one| one.target != active.target && is_same(&one.revision, &assigned(app)));
     // The reason of a copy becomes more exact with time, so its earlier one counts, too.
     let earlier = failures.iter().find(|one| one.target == active.target);
-    let is_same =
+    let is_alike =
         |one: &Failure| one.cause == cause || earlier.is_some_and(|own| own.cause == one.cause);
-    let same = others.find(|one| is_same(one) || failures.len() >= FAILURES_MAX)?;
+    let same = others.find(|one| is_alike(one) || failures.len() >= FAILURES_MAX)?;
     assign
         .copy(CopyRole::Outgoing)
         .is_none()
@@ -190,6 +201,7 @@ mod tests {
             let earlier = Revision::of(1, &[]);
             play.app.status.last_ready = Some(LastReady {
                 revision: earlier.outline.digest.clone(),
+                overrides: None,
                 site: "site1".to_owned(),
             });
             play.app.earlier = Some(earlier.into());

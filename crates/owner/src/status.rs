@@ -11,6 +11,7 @@ use krake_model::application::{
 };
 use krake_model::assignment::AssignedCopy;
 use krake_model::decision::Target;
+use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
 use krake_model::{DecisionRecord, Epoch, Timestamp};
 use krake_placement::constraint::Constraint;
 use krake_traffic::Finding;
@@ -21,7 +22,7 @@ use crate::migration::{Handover, handover};
 use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, revisions, wishes};
+use crate::{Memory, StoredApp, departed, losses, revisions, wishes};
 
 /// The message of a copy whose site would count as lost without the announcement of its node.
 const RESTARTING: &str = "its node is restarting, and has up to 2 minutes to come back";
@@ -65,8 +66,11 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         before: &app.status,
     };
     let copies = copies(inputs, world);
-    let (phase, conditions) = conditions(inputs, &copies, world);
+    let (phase, mut conditions) = conditions(inputs, &copies, world);
     let seen = seen(inputs);
+    let (losses, data) = losses::shown(app, seen);
+    let lost = losses::said(app, &losses);
+    conditions.extend(lost.map(|said| condition(app, world.now(), STARTED_WITHOUT_DATA, said)));
     ApplicationStatus {
         observed_generation: Some(app.generation),
         phase: Some(phase),
@@ -78,6 +82,8 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         decision: app.decision.as_ref().map(|decision| decision.id.clone()),
         last_ready: memory.copies.last_ready(app).cloned(),
         claims: claims(inputs),
+        data,
+        losses,
         completed_jobs: &revisions::completed(app, memory)
             | seen.map_or(&app.status.completed_jobs, |report| &report.completed),
         daemon_pods: seen
@@ -147,7 +153,11 @@ fn conditions(
 ) -> (AppPhase, Vec<Condition>) {
     let Inputs { app, memory, .. } = inputs;
     let now = world.now();
-    let (phase, mut message) = phase(app, memory, copies);
+    let awaited = departed::awaited(app, world).filter(|_| !app.deleting);
+    let (phase, mut message) = match awaited {
+        Some(data) => (AppPhase::Unplaceable, departed::waiting(app, data)),
+        None => phase(app, memory, copies),
+    };
     let placed = app.active();
     let is_stuck = placed.is_some_and(|copy| never_became_ready(app, memory, &copy.target));
     if let Some(other) = revisions::same_failure(app, memory).filter(|_| is_stuck) {
@@ -180,10 +190,11 @@ fn conditions(
     };
     let placed_text = match (&placed, &memory.search.unplaceable) {
         (Some(copy), _) => format!("runs at {}", copy.target),
-        (None, Some(decision)) => decision.reason.clone(),
-        (None, None) => message.clone(),
+        (None, Some(decision)) if awaited.is_none() => decision.reason.clone(),
+        (None, _) => message.clone(),
     };
     let placed_reason = match phase {
+        _ if awaited.is_some() => WAITS_FOR_DATA,
         AppPhase::Unplaceable => "NoSuitableSite",
         AppPhase::Lost => "SiteLost",
         _ if placed.is_some() => "Placed",

@@ -51,6 +51,16 @@ pub(crate) struct FakeWorld {
     pub(crate) clock_set_by: i64,
 }
 
+impl FakeWorld {
+    /// Removes a site from the federation, and returns it.
+    pub(crate) fn remove(&mut self, number: u8) -> SiteState {
+        self.left.insert(node(number));
+        let mut sites = self.sites.iter();
+        let at = sites.position(|site| site.target.node == node(number));
+        self.sites.remove(at.unwrap())
+    }
+}
+
 impl World for FakeWorld {
     fn sites(&self) -> &[SiteState] {
         &self.sites
@@ -78,6 +88,9 @@ impl World for FakeWorld {
         self.left.contains(node)
     }
     fn knows_leases(&self, node: &NodeId) -> bool {
+        !self.old.contains(node)
+    }
+    fn knows_lost_data(&self, node: &NodeId) -> bool {
         !self.old.contains(node)
     }
     fn isolated(&self) -> bool {
@@ -141,6 +154,16 @@ fn site(number: u8, carbon: f64) -> SiteState {
 /// The source of an application with a volume.
 pub(crate) fn volume() -> serde_json::Value {
     json!({"manifests": [{"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}}]})
+}
+
+/// An application with a volume that has data at the first of two sites.
+pub(crate) fn with_data(mut extra: serde_json::Value) -> Play {
+    extra["source"] = volume();
+    let mut play = Play::with(&[20.0, 300.0], extra);
+    play.settle();
+    play.report(1, ReportedState::Ready).claims = ["data".to_owned()].into();
+    play.show();
+    play
 }
 
 /// An application with a machine whose disk is data. It runs at the first of two sites.
@@ -311,6 +334,12 @@ impl Play {
             }
         }
         panic!("it does not come to rest");
+    }
+
+    /// Settles, and stores the status.
+    pub(crate) fn show(&mut self) {
+        self.settle();
+        self.app.status = status(&self.app, &self.memory, &self.world);
     }
 
     /// A site reports its copy, with one ready pod. Returns the report, for further changes.

@@ -7,15 +7,36 @@ use krake_model::decision::Target;
 use krake_model::several::Variant;
 
 use crate::classify::classify;
+use crate::revisions::assigned_earlier;
 use crate::world::World;
-use crate::{Memory, StoredApp};
+use crate::{Memory, Revision, StoredApp};
 
 /// The variant of a copy at `target`. `None` if it runs the manifests as they are.
 pub fn variant_at(app: &StoredApp, world: &dyn World, target: &Target) -> Option<Variant> {
-    let (base, entries) = match (&app.order, &app.policy.several) {
-        (Some(order), _) => (order.variant.clone(), &order.shape.overrides),
-        (None, Some(several)) if several.names_site => (Variant::default(), &several.overrides),
-        (None, _) => return None,
+    variant_of(app, None, world, target)
+}
+
+/// The same for a copy that may run an earlier revision.
+pub fn variant_of(
+    app: &StoredApp,
+    earlier: Option<&Revision>,
+    world: &dyn World,
+    target: &Target,
+) -> Option<Variant> {
+    let own = earlier.and_then(|earlier| earlier.overrides.as_ref());
+    let (base, entries) = match (&app.order, own, &app.policy.several) {
+        (Some(order), ..) => (order.variant.clone(), &order.shape.overrides),
+        (None, Some(own), _) => {
+            let variant = Variant {
+                bundle: Some(own.bundle.clone()),
+                ..Variant::default()
+            };
+            (variant, &own.sites)
+        }
+        (None, None, Some(several)) if several.names_site => {
+            (Variant::default(), &several.overrides)
+        }
+        (None, None, _) => return None,
     };
     let overrides = match world.sites().iter().find(|site| site.target == *target) {
         Some(site) => {
@@ -36,7 +57,8 @@ pub fn variant_at(app: &StoredApp, world: &dyn World, target: &Target) -> Option
 /// Sets the variant of the next assignment.
 pub(crate) fn set(app: &StoredApp, world: &dyn World, next: &mut Assigned) {
     if let Some(active) = next.copy(CopyRole::Active) {
-        next.variant = variant_at(app, world, &active.target).map(Box::new);
+        let earlier = assigned_earlier(app, next);
+        next.variant = variant_of(app, earlier, world, &active.target).map(Box::new);
     }
     // The coordinator chooses the revision of a slot.
     next.legacy.fallback.take_if(|_| app.order.is_some());
@@ -52,9 +74,10 @@ pub(crate) fn set(app: &StoredApp, world: &dyn World, next: &mut Assigned) {
 /// The assignment that changes the variant of the active copy where it runs, if that is due.
 pub(crate) fn change(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Option<Assigned> {
     let (assign, active) = (app.assigned()?, app.active()?);
+    let earlier = assigned_earlier(app, assign);
     let is_due = !app.deleting
         && (app.order.is_some() || app.is_newest())
-        && variant_at(app, world, &active.target).as_ref() != assign.variant.as_deref()
+        && variant_of(app, earlier, world, &active.target).as_ref() != assign.variant.as_deref()
         && !classify(app, memory, world, &active.target).is_lost();
     is_due.then(|| {
         // The new variant gets the whole time to become ready.

@@ -54,6 +54,10 @@ pub trait World {
     /// Whether the node of a site knows leases, without which no exclusive application may run
     /// there.
     fn knows_leases(&self, node: &NodeId) -> bool;
+    /// Whether the node of a site can continue with the data that an earlier node of it has left.
+    fn knows_lost_data(&self, _node: &NodeId) -> bool {
+        false
+    }
     /// Whether this node hears too few members to judge the others.
     fn isolated(&self) -> bool;
     /// Whether all members take part in exchanges of applications.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::ApplicationSpec;
+use krake_model::application::LastReady;
 use krake_model::several::Override;
 use krake_model::traffic::Expose;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,43 @@ const BYTES_MAX: usize = 512 * 1024;
 pub fn digest_of(manifests: &[Value]) -> String {
     let digests: BTreeSet<String> = manifests.iter().map(digest).collect();
     digest(&digests.into_iter().collect())
+}
+
+/// The digest of the overrides of a revision.
+pub fn overrides_digest(overrides: &[Override]) -> String {
+    digest(&json!(overrides))
+}
+
+/// Names a revision by the digest of its manifests and, if that is known, by that of its overrides.
+pub fn name_of(manifests: &str, overrides: Option<&str>) -> String {
+    overrides.map_or_else(
+        || manifests.to_owned(),
+        |more| format!("{manifests}/{more}"),
+    )
+}
+
+/// The name of the revision that was ready last.
+pub fn name_of_ready(last: &LastReady) -> String {
+    name_of(&last.revision, last.overrides.as_deref())
+}
+
+/// The two digests in the name of a revision.
+pub fn digests_in(name: &str) -> (&str, Option<&str>) {
+    name.split_once('/')
+        .map_or((name, None), |(manifests, more)| (manifests, Some(more)))
+}
+
+/// Whether two names may mean the same revision. Overrides that are not known do not count.
+pub fn is_same(one: &str, other: &str) -> bool {
+    let (one, other) = (digests_in(one), digests_in(other));
+    one.0 == other.0 && one.1.zip(other.1).is_none_or(|(one, other)| one == other)
+}
+
+fn find_in<'a>(revisions: &'a [Revision], name: &str) -> Option<&'a Revision> {
+    let (manifests, overrides) = digests_in(name);
+    revisions.iter().rfind(|one| {
+        one.digest == manifests && overrides.is_none_or(|it| it == overrides_digest(&one.overrides))
+    })
 }
 
 /// When and by which user a revision was written, as far as that is known.
@@ -87,7 +125,7 @@ impl History {
         }
     }
 
-    /// Notes that the spec `after` replaces `before`. The revision with the digest `ready` outlasts
+    /// Notes that the spec `after` replaces `before`. The revision with the name `ready` outlasts
     /// all others, because failovers need it.
     pub fn push(
         &mut self,
@@ -108,7 +146,7 @@ impl History {
             .retain(|digest, _| !newest.manifests.contains(digest));
         self.revisions
             .retain(|one| (&one.digest, &one.overrides) != (&newest.digest, &after.overrides));
-        let ready = ready.and_then(|ready| Some(self.find(ready)?.number));
+        let ready = ready.and_then(|ready| Some(find_in(&self.revisions, ready)?.number));
         while self.revisions.len() >= REVISIONS_MAX || self.collect() > BYTES_MAX {
             let mut revisions = self.revisions.iter();
             match revisions.position(|one| Some(one.number) != ready) {
@@ -135,6 +173,11 @@ impl History {
     /// The last revision with a digest.
     pub fn find(&self, digest: &str) -> Option<&Revision> {
         self.revisions.iter().rfind(|one| one.digest == digest)
+    }
+
+    /// The last revision with a name, among those before the newest one.
+    pub fn earlier(&self, name: &str) -> Option<&Revision> {
+        find_in(self.revisions.split_last()?.1, name)
     }
 
     /// The manifests of a revision. `newest` are those of the Application.
@@ -224,6 +267,27 @@ mod tests {
             (oldest.overrides, oldest.expose),
             (spec(3).overrides, spec(3).expose)
         );
+    }
+
+    #[test]
+    fn the_ready_revision_outlasts_others_that_differ_only_in_their_overrides() {
+        let spec = |site: u32| -> ApplicationSpec {
+            let spec = json!({"source": {"manifests": version(1)},
+                "overrides": [{"where": [format!("site-{site}")], "patch": {}}]});
+            serde_json::from_value(spec).unwrap()
+        };
+        let mut history = History::begin(&version(1), Origin::default());
+        let overrides = overrides_digest(&spec(0).overrides);
+        let ready = name_of(&digest_of(&version(1)), Some(&overrides));
+        for site in 0..12 {
+            history.push(
+                &spec(site),
+                &spec(site + 1),
+                Origin::default(),
+                Some(&ready),
+            );
+        }
+        assert_eq!(history.earlier(&ready).unwrap().number, 1);
     }
 
     #[test]

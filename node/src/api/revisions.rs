@@ -7,7 +7,7 @@ use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
 use krake_model::several::{Bundle, Coordination};
 use krake_placement::expose::for_earlier;
-use krake_workload::history::History;
+use krake_workload::history::{History, overrides_digest};
 use krake_workload::secrets;
 use serde_json::{Value, json};
 
@@ -29,7 +29,9 @@ fn last_ready(catalog: &Catalog, app: &AppKey, object: &Value, history: &History
         catalog.read::<Bundle>(group, &(records::bundles_prefix(app) + &record.good))
     });
     let ready = history.revisions.iter().rfind(|one| {
-        object["status"]["lastReady"]["revision"] == one.digest
+        let last = &object["status"]["lastReady"];
+        last["revision"] == one.digest
+            && (last["overrides"].as_str()).is_none_or(|it| it == overrides_digest(&one.overrides))
             && (good.as_ref()).is_none_or(|(good, _)| good.overrides == one.overrides)
     });
     ready.map(|one| one.number)

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use itertools::Itertools as _;
 use krake_model::{AppKey, Timestamp};
-use krake_workload::needs::with_volumes_at;
+use krake_workload::data::{Fate, fate_at};
 use serde_json::{Value, json};
 
 use crate::config::Config;
@@ -42,9 +42,10 @@ pub enum Left {
 /// First the site's applications move to other sites, then its votes. With `force`, the site does
 /// not wait for its applications: those that are still here keep running, outside the federation.
 ///
-/// `ask` is called first when applications have volumes, because their data does not move. It is
-/// not called when the site is leaving in the same way already. `say` gets what the site waits for,
-/// whenever that changes. If the waiting is cancelled, the site still leaves.
+/// `ask` is called first with the applications that have data here, because that does not move.
+/// Without `ask`, `say` gets them. Neither happens when the site is leaving in the same way
+/// already. `say` also gets what the site waits for, whenever that changes. If the waiting is
+/// cancelled, the site still leaves.
 ///
 /// # Errors
 /// When the node does not run or does not answer for a minute, when the site may not leave, when
@@ -92,12 +93,17 @@ pub async fn leave(
     let is_forced = object["metadata"]["annotations"][FORCED] == "true";
     // A repeated command only shows what the site waits for.
     let decides = !is_leaving || (force && !is_forced);
-    if let Some(ask) = ask.filter(|_| decides) {
-        let apps = with_volumes(&http, site).await.context(
-            "cannot find out which applications would lose data; `--yes` leaves without asking",
-        )?;
-        if !apps.is_empty() {
-            ask(&effect(site, is_leaving, &apps))?;
+    if decides {
+        match (effect(&http, site, is_leaving).await, ask) {
+            (Ok(None), _) => {}
+            (Ok(Some(effect)), Some(ask)) => ask(&effect)?,
+            (Ok(Some(effect)), None) => say(&effect),
+            (Err(error), Some(_)) => return Err(error.context(
+                "cannot find out which applications have data here; `--yes` leaves without asking",
+            )),
+            (Err(error), None) => say(&format!(
+                "cannot find out which applications have data here: {error}"
+            )),
         }
     }
     let mut options = json!({"apiVersion": "v1", "kind": "DeleteOptions"});
@@ -163,17 +169,16 @@ async fn body_of(answer: reqwest::Response) -> anyhow::Result<Value> {
     bail!("{message} [{}]", status.as_u16())
 }
 
-/// Applications with volumes that run at `site`.
-async fn with_volumes(http: &reqwest::Client, site: &str) -> anyhow::Result<Vec<AppKey>> {
-    apps(http, |app| with_volumes_at(app, site)).await
+fn key_of(app: &Value) -> AppKey {
+    let text = |name: &str| app["metadata"][name].as_str().unwrap_or_default();
+    AppKey::new(text("namespace"), text("name"))
 }
 
-/// The application's name, if it runs at `site`.
+/// The application's name, if `site` waits until it runs elsewhere.
 fn running_at(app: &Value, site: &str) -> Option<AppKey> {
     let mut copies = app["status"]["copies"].as_array()?.iter();
     copies.find(|copy| copy["site"] == site && copy["role"] == "active")?;
-    let text = |name: &str| app["metadata"][name].as_str().unwrap_or_default();
-    Some(AppKey::new(text("namespace"), text("name")))
+    (fate_at(app, site) != Some(Fate::Waits)).then(|| key_of(app))
 }
 
 /// Why applications are still at `site`, and what the operator can do. Empty if none is.
@@ -197,11 +202,11 @@ async fn held_by(http: &reqwest::Client, site: &str) -> anyhow::Result<Vec<Strin
     Ok(lines)
 }
 
-/// The applications that `pick` returns a name for.
-async fn apps(
+/// What `pick` returns for the applications.
+async fn apps<T>(
     http: &reqwest::Client,
-    pick: impl Fn(&Value) -> Option<AppKey>,
-) -> anyhow::Result<Vec<AppKey>> {
+    pick: impl Fn(&Value) -> Option<T>,
+) -> anyhow::Result<Vec<T>> {
     let (mut found, mut next) = (Vec::new(), String::new());
     loop {
         let page = format!("applications?limit={PAGE}&continue={next}");
@@ -216,18 +221,38 @@ async fn apps(
     }
 }
 
-/// What the operator has to confirm.
-fn effect(site: &str, is_leaving: bool, apps: &[AppKey]) -> String {
+/// What the operator has to confirm. `None` if no application has data at `site`.
+async fn effect(
+    http: &reqwest::Client,
+    site: &str,
+    is_leaving: bool,
+) -> anyhow::Result<Option<String>> {
+    let apps = apps(http, |app| Some((key_of(app), fate_at(app, site)?))).await?;
     let what = if is_leaving {
         format!("{site} is leaving already, and will no longer wait for its applications")
     } else {
         format!("this removes {site} from the federation permanently")
     };
-    let named = apps.iter().take(NAMED_MAX).join(", ");
-    let more = if apps.len() > NAMED_MAX { ", …" } else { "" };
-    format!(
-        "{what}. Applications with volumes restart elsewhere with empty volumes, also those that --force leaves behind ({named}{more})"
-    )
+    let told = |fate: Fate, text: &str| {
+        let meant = apps.iter().filter(|(_, own)| *own == fate);
+        let named = meant.clone().take(NAMED_MAX).map(|(key, _)| key).join(", ");
+        let more = match meant.count().saturating_sub(NAMED_MAX) {
+            0 => String::new(),
+            more => format!(", and {more} more"),
+        };
+        (!named.is_empty()).then(|| format!("{text} ({named}{more})"))
+    };
+    let fates = [
+        told(
+            Fate::Waits,
+            "Applications with data stay behind in this cluster, and wait until the site joins again or their users abandon the data",
+        ),
+        told(
+            Fate::StartsEmpty,
+            "Applications whose spec allows it restart elsewhere with empty volumes",
+        ),
+    ];
+    Ok((!apps.is_empty()).then(|| [Some(what)].into_iter().chain(fates).flatten().join(". ")))
 }
 
 /// Waits until the node has stopped and released its data directory.

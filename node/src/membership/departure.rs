@@ -3,7 +3,8 @@
 //! A site is leaving once its object is deleted:
 //!
 //! 1. Its applications move to other sites, and its node hands over the groups that it leads.
-//! 2. When no application is left, its votes go to other members.
+//! 2. When no application is left, its votes go to other members. It does not wait for
+//!    applications that stay with their data.
 //! 3. When it has no vote, one command removes it from the members and records its departure.
 //!
 //! Until then it stays a member, because the others must be able to speak with it.
@@ -17,6 +18,7 @@ use krake_consensus::{Command, Entry, Expect, Operation, ProposeError};
 use krake_model::application::CopyRole;
 use krake_model::decision::Target;
 use krake_model::{AppKey, GroupId, Member, NodeId, Revision};
+use krake_workload::data::{Fate, fate_at};
 use serde_json::Value;
 use tracing::{debug, info, warn};
 
@@ -386,6 +388,19 @@ async fn rest(federation: &Federation, leaver: &Leaver) -> anyhow::Result<Rest> 
     })
 }
 
+/// Whether an application stays behind with its data when a site leaves. One that its user is
+/// moving away or deleting does not.
+fn stays_with_data(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
+    let object = catalog.read::<Value>(catalog.group_of(app), &records::app_key(app));
+    object.is_some_and(|(app, _)| {
+        let pin = &app["spec"]["placement"]["pin"];
+        let is_sent_away = pin["volumes"].is_string() && pin["site"] != site;
+        fate_at(&app, site) == Some(Fate::Waits)
+            && !is_sent_away
+            && app["metadata"]["deletionTimestamp"].is_null()
+    })
+}
+
 /// The copies at a member. `silent` are backends that do not answer.
 fn copies_at(catalog: &Catalog, node: &NodeId, silent: &[Target]) -> Copies {
     let mut found = Copies::default();
@@ -403,6 +418,10 @@ fn copies_at(catalog: &Catalog, node: &NodeId, silent: &[Target]) -> Copies {
     for group in catalog.shard_groups() {
         for (_, assign, _) in catalog.read_all::<Assigned>(group, records::ASSIGN) {
             for copy in &assign.copies {
+                let is_own = copy.target.node == *node && copy.role == CopyRole::Active;
+                if is_own && stays_with_data(catalog, &assign.app, &copy.target.site) {
+                    continue;
+                }
                 take(&assign.app, &copy.target, copy.role == CopyRole::Deleting);
             }
             if let Some(target) = &assign.pending {

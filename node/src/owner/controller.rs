@@ -407,7 +407,7 @@ fn touched(batch: &Batch, is_news: impl Fn(&AppKey) -> bool) -> Vec<AppKey> {
 }
 
 /// The fields of an application that its owner reads. The generation stands for the spec. Other
-/// metadata, such as labels and annotations, may change all the time without a reason to look.
+/// metadata, such as labels and most annotations, may change all the time without a reason to look.
 #[derive(PartialEq, Deserialize)]
 struct Outline {
     metadata: OutlineMetadata,
@@ -423,6 +423,15 @@ struct OutlineMetadata {
     generation: Value,
     deletion_timestamp: Value,
     finalizers: Value,
+    annotations: OutlineAnnotations,
+}
+
+/// The annotations in an [`Outline`].
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct OutlineAnnotations {
+    #[serde(rename = "krake.dev/confirmed-loss")]
+    confirmed_loss: Value,
 }
 
 /// Whether a change affects a field that the owner reads.
@@ -581,7 +590,7 @@ mod tests {
             let told = loaded.app.policy.require[0].to_string();
             let expected = format!("{wrong} is not valid in this version of krake-node (");
             assert!(told.starts_with(&expected), "{told}");
-            let manifests = loaded.manifests(&federation.catalog, None);
+            let manifests = loaded.spec().source.manifests;
             assert_eq!(manifests.len(), 1, "{wrong} says nothing of the rest");
             object["metadata"]["deletionTimestamp"] = "2026-12-17T00:00:00Z".into();
             let deleted = stored(&federation, &object).await;

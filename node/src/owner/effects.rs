@@ -9,7 +9,7 @@ use krake_model::decision::{Outcome, Target};
 use krake_model::{AppKey, DecisionRecord, GroupId, Revision, Steady};
 use krake_owner::leases::number;
 use krake_owner::status::{EventDraft, assign_event, says_the_same, status, status_events};
-use krake_owner::{Memory, Step, next_revision, plan};
+use krake_owner::{Memory, Step, assigned_earlier, next_revision, plan};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tracing::{debug, info};
@@ -19,7 +19,8 @@ use super::controller::Owner;
 use super::loaded::{Loaded, Placement, load};
 use super::questions::Question;
 use super::slot_effects::removal;
-use crate::catalog::{Catalog, PATIENCE};
+use super::slots;
+use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::{now, steady_now};
 use crate::kinds::{FINALIZER, event};
 use crate::records::{self, Assigned, DecisionSummary, HISTORY_MAX, PlacementStatus, Tombstone};
@@ -175,8 +176,7 @@ impl<'a> Effects<'a> {
     ) {
         let world = self.owner.inner.federation.moment();
         let earlier = next_revision(&loaded.app, &memory.lock(), &world);
-        let revision = earlier.map(|earlier| &*earlier.outline.digest);
-        let question = Question::single(self.owner, loaded, revision, target, record.needs);
+        let question = Question::single(self.owner, loaded, earlier, target, record.needs);
         let note = question.reserve(record).await;
         note(&mut memory.lock());
     }
@@ -190,12 +190,8 @@ impl<'a> Effects<'a> {
             .decision
             .as_ref()
             .map_or(app.needs.resources, |decision| decision.needs);
-        let revision = assign
-            .legacy
-            .fallback
-            .as_ref()
-            .map(|fallback| &*fallback.revision);
-        let question = Question::single(self.owner, loaded, revision, target, needs);
+        let earlier = assigned_earlier(app, assign);
+        let question = Question::single(self.owner, loaded, earlier, target, needs);
         let note = question.hold(assign.clone()).await;
         note(&mut memory.lock());
     }
@@ -243,12 +239,39 @@ impl<'a> Effects<'a> {
             push_decision(&mut placement.status, decision);
             operations.push(put_placement(loaded, placement));
         }
+        operations.extend(self.bundle_operations(loaded, Some(&next))?);
         let draft = assign_event(before, &next, decision.as_ref(), &memory.lock());
         operations.extend(self.event_operations(loaded, draft.as_slice()));
         self.propose(group, operations).await?;
         memory.lock().assigned(decision.as_ref(), now());
         // The status is written when the next plan has nothing to do.
         Ok(())
+    }
+
+    /// Stores the bundle that the next assignment of an application at one site names, and deletes
+    /// the one that it no longer names.
+    fn bundle_operations(
+        &self,
+        loaded: &Loaded,
+        next: Option<&Assigned>,
+    ) -> Result<Vec<Operation>, Later> {
+        let app = &loaded.app;
+        let [old, new] = [app.assigned(), next].map(|one| one?.variant.as_ref()?.bundle.as_ref());
+        let key = |digest: &String| records::bundles_prefix(&app.app) + digest;
+        let mut operations = Vec::new();
+        if old == new {
+            return Ok(operations);
+        }
+        operations.extend(old.map(|digest| Operation::Delete {
+            key: key(digest),
+            expect: Expect::Any,
+        }));
+        if let Some(digest) = new {
+            let bundle = slots::bundle(self.catalog(), app, &loaded.spec(), digest);
+            let bundle = bundle.ok_or_else(|| format!("bundle {digest} cannot be read"))?;
+            operations.push(put(key(digest), records::write(&bundle), Expect::Any));
+        }
+        Ok(operations)
     }
 
     async fn write_status(
@@ -395,9 +418,10 @@ impl<'a> Effects<'a> {
                 expect: Expect::Any,
             });
         }
-        if let Some(read) = &loaded.several {
-            operations.extend(removal(self.catalog(), app, read));
-        }
+        operations.extend(match &loaded.several {
+            Some(read) => removal(self.catalog(), app, read),
+            None => self.bundle_operations(loaded, None)?,
+        });
         let prefix = records::prefix_of("events", app);
         let events = Part {
             most: OPERATIONS_MAX - 1 - operations.len(),

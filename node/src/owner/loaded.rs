@@ -9,6 +9,7 @@ use krake_owner::slots::Slots;
 use krake_placement::constraint::Constraint;
 use krake_placement::definitions::Definitions;
 use krake_placement::spec::{Defaults, resolve};
+use krake_workload::history::{is_same, name_of_ready};
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::warn;
@@ -106,13 +107,6 @@ impl Loaded {
         self.placement.as_ref().and_then(read).unwrap_or_default()
     }
 
-    /// The manifests of the newest revision, or of the earlier one with this digest.
-    pub(super) fn manifests(&self, catalog: &Catalog, digest: Option<&str>) -> Vec<Value> {
-        let newest = self.spec().source.manifests;
-        let earlier = digest.and_then(|digest| earlier(catalog, &self.app.app, digest, &newest));
-        earlier.map_or(newest, |(_, manifests)| manifests)
-    }
-
     /// The size of its entries in the catalog.
     pub(super) fn bytes(&self) -> usize {
         let slots = self
@@ -148,7 +142,7 @@ impl Loaded {
 }
 
 fn read(
-    catalog: &Catalog,
+    federation: &Federation,
     app: &AppKey,
     object: &Value,
     spec: &ApplicationSpec,
@@ -164,20 +158,22 @@ fn read(
     stored.generation = metadata["generation"].as_i64().unwrap_or(1);
     stored.deleting = metadata.get("deletionTimestamp").is_some();
     stored.keeps_volumes = keeps_volumes(object);
+    stored.confirmed = krake_model::loss::confirmed(object);
     stored.status = Deserialize::deserialize(&object["status"]).unwrap_or_default();
     if spec.source.namespace.is_some() {
         // One object that never becomes ready would make a failover undo the changes of all others.
         return Some(stored);
     }
-    let ready = stored
-        .status
-        .last_ready
-        .as_ref()
-        .filter(|last| last.revision != stored.outline.digest);
-    let ready =
-        ready.and_then(|last| earlier(catalog, app, &last.revision, &spec.source.manifests));
-    stored.earlier =
-        ready.map(|(number, manifests)| Box::new(krake_owner::Revision::of(number, &manifests)));
+    let ready = stored.status.last_ready.as_ref().map(name_of_ready);
+    let ready = ready.filter(|ready| !is_same(ready, &stored.revision()));
+    let ready = ready.and_then(|ready| earlier(&federation.catalog, app, &ready, spec));
+    stored.earlier = ready.map(|(number, bundle, is_exact)| {
+        let has_overrides = !(bundle.overrides.is_empty() && spec.overrides.is_empty());
+        Box::new(match is_exact && has_overrides {
+            true => krake_owner::Revision::of_bundle(number, &bundle, &federation.definitions()),
+            false => krake_owner::Revision::of(number, &bundle.manifests),
+        })
+    });
     Some(stored)
 }
 
@@ -198,10 +194,10 @@ pub(super) fn load(
     let (group, key) = (catalog.group_of(app), records::app_key(app));
     let entry = catalog.host.get(group, &key)?;
     let definitions = federation.definitions();
-    let is_same = |before: &Loaded| {
+    let is_unchanged = |before: &Loaded| {
         before.entry.modified == entry.modified && Arc::ptr_eq(&before.definitions, &definitions)
     };
-    if let Some(before) = before.filter(is_same) {
+    if let Some(before) = before.filter(is_unchanged) {
         return before.read_rest(federation, group);
     }
     let object: Value = catalog::parse(&key, &entry)?;
@@ -224,7 +220,7 @@ pub(super) fn load(
             .require
             .insert(0, Constraint::Unsupported(unsupported(&error)));
     }
-    let app = read(catalog, app, &object, &spec, (policy, needs))?;
+    let app = read(federation, app, &object, &spec, (policy, needs))?;
     let is_released = app.deleting && !has_finalizer(&object, FINALIZER);
     Loaded {
         app,
@@ -245,6 +241,6 @@ pub(crate) fn stored(
     app: &AppKey,
 ) -> Option<(StoredApp, Option<Slots>, Vec<Value>)> {
     let loaded = load(federation, defaults, app, None)?;
-    let manifests = loaded.manifests(&federation.catalog, None);
+    let manifests = loaded.spec().source.manifests;
     Some((loaded.app, loaded.several.map(|read| read.slots), manifests))
 }

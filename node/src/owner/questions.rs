@@ -4,9 +4,9 @@ use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
 use krake_model::several::Variant;
 use krake_model::{AppKey, DecisionRecord, Resources};
-use krake_owner::Memory;
 use krake_owner::exchange::is_voluntary;
-use krake_owner::variant::variant_at;
+use krake_owner::variant::variant_of;
+use krake_owner::{Memory, Revision};
 use krake_placement::trade::Terms;
 use krake_workload::variant::render;
 use serde_json::Value;
@@ -33,23 +33,27 @@ pub(super) struct Question {
 type Answer = Result<Reply, String>;
 
 impl Question {
-    /// The question for an application at one site. `revision` is the digest of an earlier revision
-    /// that is to run there.
+    /// The question for an application at one site. `earlier` is the revision that is to run there
+    /// instead of the newest one.
     pub(super) fn single(
         owner: &Owner,
         loaded: &Loaded,
-        revision: Option<&str>,
+        earlier: Option<&Revision>,
         target: &Target,
         needs: Resources,
     ) -> Self {
-        let federation = &owner.inner.federation;
-        let mut manifests = loaded.manifests(&federation.catalog, revision);
-        let has_keys = loaded.app.policy.several.is_some();
+        let (federation, app, spec) = (&owner.inner.federation, &loaded.app, loaded.spec());
+        let bundle = earlier.and_then(|_| slots::last_ready(&federation.catalog, app, &spec));
+        let (mut manifests, overrides) = bundle
+            .map_or((spec.source.manifests, spec.overrides), |bundle| {
+                (bundle.manifests, bundle.overrides)
+            });
+        let has_keys = app.policy.several.is_some() || earlier.is_some();
         if let Some(variant) = has_keys
-            .then(|| variant_at(&loaded.app, &federation.moment(), target))
+            .then(|| variant_of(app, earlier, &federation.moment(), target))
             .flatten()
         {
-            manifests = render(&manifests, &loaded.spec().overrides, &variant, &target.site);
+            manifests = render(&manifests, &overrides, &variant, &target.site);
         }
         Self::new(owner, loaded, &manifests, target, needs)
     }

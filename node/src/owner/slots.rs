@@ -11,9 +11,8 @@ use krake_owner::slots::{Shape, Slots, StoredSlot};
 use krake_owner::wishes::nodes_of;
 use krake_placement::several::bundle_of;
 use krake_placement::wishes::Neighbours;
-use krake_workload::history::History;
+use krake_workload::history::{History, digest_of, digests_in};
 use krake_workload::variant::bundle_digest;
-use serde_json::Value;
 
 use crate::catalog::Catalog;
 use crate::federation::Federation;
@@ -57,34 +56,44 @@ pub(crate) fn neighbours(catalog: &Catalog, app: &StoredApp) -> Neighbours {
     several.neighbours().map(nodes).collect()
 }
 
-/// The number and the manifests of the revision with a digest.
+/// The revision with a name, unless that is the newest one: its number, and its bundle. The flag
+/// says whether the bundle has the revision's own overrides, and not those of `spec`.
 pub(super) fn earlier(
     catalog: &Catalog,
     app: &AppKey,
-    digest: &str,
-    newest: &[Value],
-) -> Option<(u64, Vec<Value>)> {
+    name: &str,
+    spec: &ApplicationSpec,
+) -> Option<(u64, Bundle, bool)> {
     let (history, _) =
         catalog.read::<History>(catalog.group_of(app), &records::history_key(app))?;
-    let revision = history.find(digest)?;
-    Some((revision.number, history.manifests(revision, newest)?))
+    let (digest, overrides) = digests_in(name);
+    let exact = overrides.and_then(|_| history.earlier(name));
+    let is_other = || digest != digest_of(&spec.source.manifests);
+    let revision = exact.or_else(|| history.find(digest).filter(|_| is_other()))?;
+    let mut earlier = spec.clone();
+    earlier.source.manifests = history.manifests(revision, &spec.source.manifests)?;
+    if exact.is_some() {
+        earlier.overrides.clone_from(&revision.overrides);
+    }
+    Some((revision.number, bundle_of(&earlier), exact.is_some()))
 }
 
 /// The revision that was ready last at the application's one site, if that is not the newest one.
-/// It must not have data that the user has said nothing about.
-fn last_ready(catalog: &Catalog, app: &StoredApp, spec: &ApplicationSpec) -> Option<Bundle> {
-    let ready = app
-        .earlier
-        .as_ref()
-        .filter(|ready| app.needs.has_data || !ready.needs.has_data)?;
-    let mut spec = spec.clone();
-    (_, spec.source.manifests) = earlier(
-        catalog,
-        &app.app,
-        &ready.outline.digest,
-        &spec.source.manifests,
-    )?;
-    Some(bundle_of(&spec))
+pub(super) fn last_ready(
+    catalog: &Catalog,
+    app: &StoredApp,
+    spec: &ApplicationSpec,
+) -> Option<Bundle> {
+    let name = app.earlier.as_ref()?.name();
+    earlier(catalog, &app.app, &name, spec).map(|(_, bundle, _)| bundle)
+}
+
+/// The same as the first good revision of several sites. It must not have data that the user has
+/// said nothing about.
+fn first_good(catalog: &Catalog, app: &StoredApp, spec: &ApplicationSpec) -> Option<Bundle> {
+    let ready = app.earlier.as_ref();
+    ready.filter(|ready| app.needs.has_data || !ready.needs.has_data)?;
+    last_ready(catalog, app, spec)
 }
 
 /// The bundle with a digest, also if it is not stored yet.
@@ -131,7 +140,7 @@ pub(crate) fn read(
         Some(before) => (before.slots.newest, before.slots.others),
         None => {
             let spec = spec();
-            let first = record.is_none().then(|| last_ready(catalog, app, &spec));
+            let first = record.is_none().then(|| first_good(catalog, app, &spec));
             (
                 shape(&bundle_of(&spec)),
                 first.flatten().iter().map(shape).collect(),

@@ -344,14 +344,14 @@ impl Agent {
     }
 
     fn concerned(&self, round: &[Batch]) -> Vec<AppKey> {
-        let own = self.inner.federation.own;
-        let mut apps = Vec::new();
+        let Federation { own, site, .. } = &self.inner.federation;
+        let (own, mut apps) = (*own, Vec::new());
         for change in round.iter().flat_map(|batch| &*batch.changes) {
             let versions = [&change.entry, &change.previous];
             for entry in versions.into_iter().flatten() {
                 if change.key.starts_with(records::ASSIGN) {
                     if let Ok(assign) = records::read::<Assigned>(&change.key, &entry.value)
-                        && listed_in(&assign, own)
+                        && (listed_in(&assign, own) || assign.awaits(site, own))
                     {
                         apps.push(assign.app);
                     }

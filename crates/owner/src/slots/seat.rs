@@ -91,6 +91,7 @@ pub(super) fn template(app: &StoredApp) -> StoredApp {
     let mut template = app.clone();
     (template.assign, template.decision, template.earlier) = (None, None, None);
     template.status = ApplicationStatus::default();
+    template.overrides = None;
     template.order = Some(Box::default());
     let policy = &mut template.policy;
     policy.pin = None;

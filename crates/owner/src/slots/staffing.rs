@@ -15,6 +15,7 @@ use krake_placement::wishes::lack_of_spread;
 use super::seat::{Crew, Seat};
 use super::{Change, Round, runs};
 use crate::Memory;
+use crate::departed::{awaited, held_at};
 use crate::phase::assign_role;
 use crate::restored::forgotten;
 use crate::status::EventDraft;
@@ -139,6 +140,14 @@ impl Round<'_> {
             .filter(|one| one.entry != Entry::Closed);
         let mut nodes: BTreeSet<NodeId> = open.map(|one| one.site.target.node).collect();
         let mut refused = Vec::new();
+        // A slot that waits for its data stands for that site, also when it has joined again.
+        for data in self
+            .members()
+            .filter_map(|seat| awaited(&seat.view, self.world))
+        {
+            let mut sites = problem.sites.iter().map(|site| &site.target);
+            nodes.insert(sites.find(|at| at.site == data.site).unwrap_or(data).node);
+        }
         for seat in self
             .seats
             .iter()
@@ -150,7 +159,7 @@ impl Round<'_> {
                 continue;
             };
             let site = problem.sites.iter().find(|site| site.target == *target);
-            if self.world.has_left(&target.node)
+            if (self.world.has_left(&target.node) && !is_held(seat))
                 || site.is_some_and(|site| has_to_leave(seat, site))
             {
                 refused.push(seat.number);
@@ -240,7 +249,14 @@ impl Round<'_> {
     }
 }
 
-/// Whether a copy has to leave its site. One that may not move stays until its site leaves.
+/// Whether a slot has data that only its user may leave behind.
+fn is_held(seat: &Seat) -> bool {
+    let memory = &seat.crew.memory;
+    held_at(&seat.view.with_found_data(memory), memory).is_some()
+}
+
+/// Whether a copy has to leave its site. One that may not move stays until its site leaves, and
+/// even then if it has data there.
 fn has_to_leave(seat: &Seat, site: &SiteState) -> bool {
     let metrics = site.own_metrics();
     let is_broken = |constraint: &Constraint| {
@@ -251,5 +267,6 @@ fn has_to_leave(seat: &Seat, site: &SiteState) -> bool {
     let is_unwanted = site.draining
         || site.wishes.iter().any(|wish| wish.is_strict)
         || seat.view.policy.require.iter().any(is_broken);
-    site.leaving || (is_unwanted && seat.view.with_found_data(&seat.crew.memory).may_move())
+    (site.leaving && !is_held(seat))
+        || (is_unwanted && seat.view.with_found_data(&seat.crew.memory).may_move())
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use krake_model::application::{AppPhase, ApplicationStatus, Condition, CopyStatus, LastReady};
 use krake_model::decision::Target;
+use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
 
 use super::Round;
@@ -12,7 +13,7 @@ use crate::status::{
     ENDED, ROLLED_BACK, VOLUMES, condition, has_completed, says_the_same, status, traffic,
     wishes_met,
 };
-use crate::{Memory, StoredApp};
+use crate::{Memory, StoredApp, departed, losses};
 
 /// The most slots whose messages a condition repeats.
 const QUOTED_MAX: usize = 3;
@@ -72,6 +73,7 @@ impl Round<'_> {
         let placed = self.members().filter(|seat| {
             seat.assignment()
                 .is_some_and(|one| one.targets().next().is_some())
+                || departed::awaited(&seat.view, self.world).is_some()
         });
         let placed: Vec<&ApplicationStatus> = placed.filter_map(of).collect();
         let rollout = self.rollout();
@@ -108,6 +110,7 @@ impl Round<'_> {
                 slot: Some(*number),
                 ..copy
             }));
+            merged.losses.extend(status.losses.iter().cloned());
             merged.claims.extend(status.claims.iter().cloned());
             merged
                 .completed_jobs
@@ -117,6 +120,9 @@ impl Round<'_> {
                 *most = (*most).max(*pods);
             }
         }
+        let lost = losses::said(app, &merged.losses);
+        let lost = lost.map(|said| condition(app, now, STARTED_WITHOUT_DATA, said));
+        merged.conditions.extend(lost);
         for status in all.values_mut() {
             (status.addresses, status.decision) = (Vec::new(), None);
         }

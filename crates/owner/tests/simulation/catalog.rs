@@ -189,6 +189,7 @@ impl App {
             application,
             assign: assign.cloned(),
             tombstones,
+            is_awaited: false,
         }
     }
 }

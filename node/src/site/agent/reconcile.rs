@@ -97,6 +97,9 @@ impl Agent {
     fn records(&self, app: &AppKey) -> Result<Records, String> {
         let federation = &self.inner.federation;
         let (catalog, group) = (&federation.catalog, federation.catalog.group_of(app));
+        // Read first, so that the assignment that ends the waiting is not missed.
+        let mut slots = catalog.assignments(app)?.into_iter();
+        let is_awaited = slots.any(|(_, slot, _)| slot.awaits(&federation.site, federation.own));
         let assign = catalog.assignment_at(app, federation.own)?;
         let object = catalog.find::<Value>(group, &records::app_key(app))?;
         let mut application = object.and_then(|(object, _)| application_of(&object));
@@ -122,6 +125,7 @@ impl Agent {
             .read_all::<Tombstone>(group, records::TOMBS)
             .into_iter();
         Ok(Records {
+            is_awaited,
             own: federation.own,
             incarnation: catalog.host.incarnation(group),
             application,

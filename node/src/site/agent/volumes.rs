@@ -30,6 +30,19 @@ const SOON: Duration = Duration::from_secs(1);
 /// How long a site may take to say which claims it has.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 
+/// Whether the backend has the claims of a copy whose other objects are gone.
+async fn has_claims(
+    backend: &SiteBackend,
+    assignment: &Assignment,
+    wanted: &Claims,
+) -> Result<bool, BackendError> {
+    let driver = &backend.driver;
+    let names: Vec<String> = wanted.declared.union(&wanted.named).cloned().collect();
+    let left = driver.left_claims(&workload_of(assignment)).await?;
+    Ok(!left.is_empty()
+        || (!names.is_empty() && driver.has_claims(&assignment.app, &names).await?))
+}
+
 impl Agent {
     /// Changes the volumes of a copy as `decide` says. `claims` are those of the copy. Unless it
     /// `is_new`, the kept volumes are read again only if the known ones call for a change.
@@ -106,6 +119,9 @@ impl Agent {
             Reuse::Inherited if !federation.not_reading(formats::VOLUMES).is_empty() => Reuse::Last,
             // The site remembers the machines, so the driver knows whether they are missing.
             Reuse::Undecided if assignment.cluster.is_some() => Reuse::Inherited,
+            Reuse::Required if is_new && has_claims(backend, assignment, &wanted).await? => {
+                Reuse::Last
+            }
             reuse => reuse,
         };
         if is_new && reuse == Reuse::Nothing {

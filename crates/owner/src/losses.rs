@@ -241,6 +241,7 @@ mod tests {
         let mut play = with_data(json!({}));
         for (id, is_lost) in [("old", false), ("", false), ("new", true), ("old", false)] {
             let report = play.report(1, ReportedState::Progressing);
+            report.namespace = Some("krake-default".to_owned());
             if !id.is_empty() {
                 report.volumes = [("data".to_owned(), id.to_owned())].into();
             }

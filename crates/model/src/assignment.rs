@@ -100,13 +100,12 @@ impl Assigned {
         self.copies.iter().find(|copy| copy.target.node == node)
     }
 
-    /// Whether the application may return to what an earlier node of a site has left there. `own`
-    /// is the node that the site has now.
-    pub fn awaits(&self, site: &str, own: NodeId) -> bool {
+    /// The backend to which the application would return if its site left and joined again.
+    pub fn last_place(&self) -> Option<&Target> {
         let active = self.copy(CopyRole::Active).map(|copy| &copy.target);
-        let last = active.or(self.pending.as_ref());
-        last.or(self.legacy.data_at.as_ref())
-            .is_some_and(|last| last.site == site && last.node != own)
+        active
+            .or(self.pending.as_ref())
+            .or(self.legacy.data_at.as_ref())
     }
 }
 

@@ -343,15 +343,28 @@ impl Agent {
         }
     }
 
+    /// Whether an application may return to the copy that an earlier node of this site has left.
+    fn is_awaited_by(&self, assign: &Assigned) -> bool {
+        let federation = &self.inner.federation;
+        assign.last_place().is_some_and(|last| {
+            let has_left = || federation.catalog.departures().contains_key(&last.node);
+            // The owner ends the copy after the departure, which this node may not have read yet.
+            let has_ended = assign.copy_at(last.node).is_none() && assign.pending.is_none();
+            *last.site == *federation.site
+                && last.node != federation.own
+                && (has_ended || has_left())
+        })
+    }
+
     fn concerned(&self, round: &[Batch]) -> Vec<AppKey> {
-        let Federation { own, site, .. } = &self.inner.federation;
-        let (own, mut apps) = (*own, Vec::new());
+        let own = self.inner.federation.own;
+        let mut apps = Vec::new();
         for change in round.iter().flat_map(|batch| &*batch.changes) {
             let versions = [&change.entry, &change.previous];
             for entry in versions.into_iter().flatten() {
                 if change.key.starts_with(records::ASSIGN) {
                     if let Ok(assign) = records::read::<Assigned>(&change.key, &entry.value)
-                        && (listed_in(&assign, own) || assign.awaits(site, own))
+                        && (listed_in(&assign, own) || self.is_awaited_by(&assign))
                     {
                         apps.push(assign.app);
                     }

@@ -99,7 +99,7 @@ impl Agent {
         let (catalog, group) = (&federation.catalog, federation.catalog.group_of(app));
         // Read first, so that the assignment that ends the waiting is not missed.
         let mut slots = catalog.assignments(app)?.into_iter();
-        let is_awaited = slots.any(|(_, slot, _)| slot.awaits(&federation.site, federation.own));
+        let is_awaited = slots.any(|(_, slot, _)| self.is_awaited_by(&slot));
         let assign = catalog.assignment_at(app, federation.own)?;
         let object = catalog.find::<Value>(group, &records::app_key(app))?;
         let mut application = object.and_then(|(object, _)| application_of(&object));

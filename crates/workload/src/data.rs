@@ -1,5 +1,7 @@
 //! The claims of an application: those that its manifests create, and those that they only name.
 
+pub mod deletion;
+
 use std::collections::BTreeSet;
 
 use krake_model::application::FailoverMode;

@@ -24,6 +24,22 @@ pub const REPLICAS_MAX: u64 = 20;
 const PORTS_MAX: usize = 20;
 /// The largest user data. Nova takes 64 KiB after base64.
 const USER_DATA_BYTES_MAX: usize = 32 * 1024;
+/// How user data begins for cloud-init, for Cloudbase-Init, and for Ignition, in lower case.
+const USER_DATA_HEADERS: [&str; 13] = [
+    "#cloud-config",
+    "#!",
+    "#include",
+    "#cloud-boothook",
+    "#part-handler",
+    "#upstart-job",
+    "## template:",
+    "content-type:",
+    "#ps1",
+    "rem cmd",
+    "<powershell>",
+    "<script>",
+    "{",
+];
 /// The longest name, so that the number of a machine fits into its host name.
 const NAME_BYTES_MAX: usize = 50;
 
@@ -381,6 +397,33 @@ impl Machine {
     }
 }
 
+/// Why a machine would ignore the `userData` of a manifest, if it would. The text does not quote
+/// that, because it may have secrets.
+pub fn ignored_user_data(manifest: &Value) -> Option<&'static str> {
+    let text = manifest["spec"]["userData"]
+        .as_str()
+        .filter(|_| is_machine(manifest))?;
+    let text = text.trim().to_ascii_lowercase();
+    let first = text.lines().next()?;
+    let mut words = first.split_whitespace();
+    let is_folded = match words.next()? {
+        "#cloud-config" => words.next().is_some(),
+        // The first line of a script may name a program and one argument.
+        word if word.starts_with("#!") => first == text && words.nth(1).is_some(),
+        _ => false,
+    };
+    if is_folded {
+        return Some(
+            "its lines are joined to the first one, so cloud-init does nothing with them. Write `userData: |` instead of `userData: >`",
+        );
+    }
+    let is_known = USER_DATA_HEADERS
+        .iter()
+        .any(|header| text.starts_with(header))
+        || text.contains("mime-version:");
+    (!is_known).then_some("cloud-init ignores a text without a header. Write `userData: |`, and begin with the line `#cloud-config`, or with `#!/bin/sh` for a script")
+}
+
 /// Why a later version of an application would cost a machine its data, if it would.
 pub fn loss(before: &[Value], after: &[Value]) -> Option<String> {
     let after: Vec<Machine> = all(after).collect();
@@ -499,5 +542,32 @@ mod tests {
         let app = json!({"spec": {"source": {"manifests": [machine(json!({}))]}}});
         let shown = crate::secrets::hide(&app).unwrap().to_string();
         assert!(!shown.contains("password") && shown.contains("debian-12"));
+    }
+
+    #[test]
+    fn user_data_needs_a_header_on_a_line_of_its_own() {
+        let ignored = |text: &str| ignored_user_data(&machine(json!({"userData": text})));
+        for fine in [
+            "",
+            "#cloud-config\r\npackages: [nginx]\r\n",
+            "\n#cloud-config \npackages: [nginx]\n",
+            "#cloud-config-archive\n- type: text/cloud-config\n",
+            "#!/usr/bin/env bash\necho a b\n",
+            "#include https://example.org/data\n",
+            "## template: jinja\n#cloud-config\n",
+            "Content-Type: multipart/mixed; boundary=a\nMIME-Version: 1.0\n",
+            r#"{"ignition": {"version": "3.4.0"}}"#,
+        ] {
+            assert_eq!(ignored(fine), None, "{fine}");
+        }
+        for folded in ["#cloud-config packages:\n  - nginx\n", "#!/bin/sh echo a\n"] {
+            assert!(ignored(folded).unwrap().contains("joined"), "{folded}");
+        }
+        for bare in ["packages: [nginx]\n", "# cloud-config\npackages: [nginx]\n"] {
+            assert!(
+                ignored(bare).unwrap().contains("without a header"),
+                "{bare}"
+            );
+        }
     }
 }

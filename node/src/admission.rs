@@ -5,7 +5,7 @@ pub(crate) mod moves;
 pub(crate) mod namespaces;
 pub(crate) mod several;
 pub(crate) mod traffic;
-mod warnings;
+pub(crate) mod warnings;
 
 use std::sync::Arc;
 
@@ -282,12 +282,10 @@ impl Admission for KrakeAdmission {
         }
     }
 
-    async fn warnings(&self, kind: &Kind, _: Option<&Value>, object: &Value) -> Vec<Cause> {
-        let manifests = object.pointer("/spec/source/manifests");
-        let manifests = manifests.and_then(Value::as_array);
-        match manifests.filter(|_| kind.plural == "applications") {
-            Some(manifests) => warnings::of_manifests(manifests),
-            None => Vec::new(),
+    async fn warnings(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
+        match kind.plural.as_str() {
+            "applications" => warnings::of_write(old, object),
+            _ => Vec::new(),
         }
     }
 

@@ -1,10 +1,15 @@
 //! Warnings about manifests that are accepted, but may not do what their user expects.
 
+mod restarts;
+
 use std::collections::BTreeSet;
 
 use krake_kube_api::Cause;
 use krake_placement::spec::is_cluster_scoped;
+use krake_workload::machines::ignored_user_data;
 use serde_json::Value;
+
+use crate::kinds::manifests_of;
 
 /// The largest number of warnings about one application.
 const WARNINGS_MAX: usize = 20;
@@ -13,8 +18,35 @@ fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
     value[key].as_array().into_iter().flatten()
 }
 
+/// The warnings for a write of an application.
+pub(super) fn of_write(old: Option<&Value>, object: &Value) -> Vec<Cause> {
+    let effects = of_effects(old, object).into_iter();
+    let effects = effects.map(|message| Cause::new("spec", message));
+    effects
+        .chain(of_manifests(manifests_of(object)))
+        .take(WARNINGS_MAX)
+        .collect()
+}
+
+/// Warnings about what a write does to pods and machines. A plan has them, too.
+pub(crate) fn of_effects(old: Option<&Value>, object: &Value) -> Vec<String> {
+    let restarts = old
+        .into_iter()
+        .flat_map(|old| restarts::of_change(old, object));
+    let ignored = manifests_of(object)
+        .iter()
+        .enumerate()
+        .filter_map(|(index, manifest)| {
+            let why = ignored_user_data(manifest)?;
+            Some(format!(
+                "spec.source.manifests[{index}].spec.userData: {why}"
+            ))
+        });
+    restarts.chain(ignored).take(WARNINGS_MAX).collect()
+}
+
 /// Warnings about the manifests of an application.
-pub(super) fn of_manifests(manifests: &[Value]) -> Vec<Cause> {
+fn of_manifests(manifests: &[Value]) -> Vec<Cause> {
     let mut warnings = Vec::new();
     for (index, manifest) in manifests.iter().enumerate() {
         let path = format!("spec.source.manifests[{index}]");

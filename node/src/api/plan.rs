@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use super::json::{Answer, Path, ProblemJson, body_of, unread};
 use super::{ApiParts, ApiState};
 use crate::access::Caller;
+use crate::admission::warnings::of_effects;
 use crate::admission::{moves, several};
 use crate::catalog::Catalog;
 use crate::clock::now;
@@ -262,6 +263,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
         question.old.as_ref(),
         &question.object,
     ));
+    warnings.extend(of_effects(question.old.as_ref(), &question.object));
     let mut memory = Memory::default();
     memory.found_claims(question.app.generation, found, crate::clock::steady_now());
     let mut slots = Vec::new();

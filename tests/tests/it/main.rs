@@ -21,6 +21,7 @@ mod operators;
 mod plain;
 mod recovery;
 mod restart;
+mod restarts;
 mod savings;
 mod several;
 mod simulate;

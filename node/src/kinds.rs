@@ -270,6 +270,19 @@ fn running(application: &Value, field: &str) -> Value {
     copy.map_or(Value::Null, |copy| copy[field].clone())
 }
 
+/// The phase of an application, and whether it has started without its data.
+fn phase(application: &Value) -> Value {
+    let status = &application["status"];
+    let lost = krake_model::loss::STARTED_WITHOUT_DATA;
+    let mut conditions = krake_workload::list(status, "conditions").iter();
+    match status["phase"].as_str() {
+        Some(phase) if conditions.any(|one| one["type"] == lost) => {
+            format!("{phase},{lost}").into()
+        }
+        _ => status["phase"].clone(),
+    }
+}
+
 /// The kind Application.
 pub fn application() -> Kind {
     Kind {
@@ -278,7 +291,7 @@ pub fn application() -> Kind {
         categories: vec!["all".to_owned()],
         schema: Some(application_schema()),
         columns: vec![
-            Column::new("Phase", ".status.phase", "The state of the application."),
+            Column::computed("Phase", "The state of the application.", phase),
             Column::computed("Ready", "Ready pods and wanted pods.", |application| {
                 running(application, "ready")
             }),

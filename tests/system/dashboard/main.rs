@@ -28,6 +28,7 @@ const FILES: &[(&str, &str)] = &files![
     "testnet.ts",
     "browser.ts",
     "actions.spec.ts",
+    "data.spec.ts",
     "login.spec.ts",
     "pages.spec.ts",
     "stream.spec.ts"

@@ -16,14 +16,19 @@
     run: (plan: Plan) => Promise<unknown>;
     onclose: () => void;
     isDangerous?: boolean;
+    /** The name that the user has to type before the change can be made. */
+    nameToType?: string;
     form?: Snippet;
     children: Snippet<[Plan]>;
   }
-  let { title, verb, command, plan, run, onclose, isDangerous, form, children }: Props = $props();
+  let { title, verb, command, plan, run, onclose, isDangerous, nameToType, form, children }: Props =
+    $props();
   let dialog: HTMLDialogElement;
   let ready = $state.raw<{ plan: Plan }>();
   let error = $state('');
   let isRunning = $state(false);
+  let typed = $state('');
+  const lacksName = $derived(!!nameToType && typed.trim() !== nameToType);
 
   $effect(() => dialog.showModal());
   $effect(() => {
@@ -61,11 +66,17 @@
     </div>
     <div class="stack tight foot">
       {#if error}<p class="note bad" role="alert"><Prose text={error} /></p>{/if}
+      {#if nameToType}
+        <label>
+          <span>Type the name <b>{nameToType}</b> to confirm</span>
+          <input bind:value={typed} autocomplete="off" autocapitalize="off" spellcheck="false" />
+        </label>
+      {/if}
       <div class="row">
         <button onclick={() => dialog.close()}>Cancel</button>
         <button
           class={['primary', { danger: isDangerous }]}
-          disabled={!ready || isRunning}
+          disabled={!ready || isRunning || lacksName}
           onclick={confirm}
         >
           {verb}

@@ -71,6 +71,10 @@ export interface App extends AppKey {
   copies: { site: string; role: string; state: string; slot: number }[];
   addresses: string[];
   pin: string | null;
+  /** Why it lacks its data, until its user has confirmed that. */
+  loss: string | null;
+  /** Its data, and whether that stays as a kept volume when the application is deleted. */
+  data: { medium: 'claim' | 'disk'; name: string; outlasts: boolean }[];
   /** Whether a drain leaves it where it is. */
   stays: boolean;
   /** Changes whenever its details do. */
@@ -100,6 +104,14 @@ export interface Update extends Partial<Summary> {
 export interface AppObject {
   metadata: AppKey & { uid?: string; managedFields?: unknown };
   spec: unknown;
+  status?: { losses?: Loss[] };
+}
+
+/** One start of an application without its data. */
+export interface Loss {
+  id: string;
+  dataAt: { site: string };
+  emptyAt: { site: string };
 }
 
 export interface Candidate {

@@ -1,4 +1,5 @@
 <script lang="ts">
+  import Confirm from '../actions/Confirm.svelte';
   import Delete from '../actions/Delete.svelte';
   import Move from '../actions/Move.svelte';
   import { keyOf } from '../lib/api.svelte';
@@ -17,7 +18,7 @@
   let { namespace, name }: { namespace: string; name: string } = $props();
   const key = $derived({ namespace, name });
   const app = $derived(live.appByKey.get(keyOf(key)));
-  let action = $state<'move' | 'delete'>();
+  let action = $state<'confirm' | 'move' | 'delete'>();
   const onclose = () => (action = undefined);
 </script>
 
@@ -31,10 +32,16 @@
       <span>created {ago(app.createdAt)}</span>
     {/snippet}
     {#if mayEdit(namespace)}
+      {#if app.loss !== null}<button onclick={() => (action = 'confirm')}>
+          Confirm the loss…
+        </button>{/if}
       {#if !app.several}<button onclick={() => (action = 'move')}>Move…</button>{/if}
       <button class="danger" onclick={() => (action = 'delete')}>Delete…</button>
     {/if}
   </Title>
+  {#if app.loss !== null}
+    <p class="note bad"><b>It has started without its data:</b> <Prose text={app.loss} /></p>
+  {/if}
   {#if app.message}<p class="note">{name}: <Prose text={app.message} /></p>{/if}
   {#if app.wishes}<p class="note">Wishes not met: <Prose text={app.wishes} /></p>{/if}
   <Placement {app}><Revisions {app} /></Placement>
@@ -51,5 +58,6 @@
     </a>
   </p>
 {/if}
+{#if action === 'confirm'}<Confirm app={key} {onclose} />{/if}
 {#if action === 'move'}<Move app={key} {onclose} />{/if}
 {#if action === 'delete'}<Delete app={key} {onclose} />{/if}

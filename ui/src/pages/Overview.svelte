@@ -11,7 +11,7 @@
   import SavedCard from './overview/SavedCard.svelte';
   import Sites from './overview/Sites.svelte';
 
-  const TROUBLE = ['Failed', 'Lost', 'Unplaceable', 'Degraded'];
+  const TROUBLE = ['Failed', 'Lost', 'Unplaceable', 'Degraded', 'StartedWithoutData'];
   const findings = $derived(live.summary?.findings ?? []);
   const inPhase = (...phases: string[]) =>
     live.apps.filter((app) => phases.includes(app.phase)).length;

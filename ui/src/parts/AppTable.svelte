@@ -29,6 +29,7 @@
             <tr class={{ stale: isCutOff(site) }}>
               <td>
                 <AppLink {app} />
+                {#if app.loss !== null}<p class="small">It has started without its data.</p>{/if}
                 {#if app.message}<p class="small muted">{app.message}</p>{/if}
               </td>
               <td><State state={app.phase} /></td>

@@ -3,7 +3,7 @@
   const TONES = {
     good: ['Alive', 'Running', 'Ready', 'Live', 'Healthy', 'Succeeded', 'Completed'],
     busy: ['Pending', 'Progressing', 'Moving', 'Deleting', 'Restarting', 'Applied'],
-    bad: ['Lost', 'Failed', 'Unplaceable', 'Offline', 'Unhealthy'],
+    bad: ['Lost', 'Failed', 'Unplaceable', 'Offline', 'Unhealthy', 'StartedWithoutData'],
   };
 </script>
 

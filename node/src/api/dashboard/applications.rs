@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use itertools::Itertools as _;
 use krake_consensus::Entry;
-use krake_doctor::{APPLICATIONS_MAX, Finding, of_containers};
+use krake_doctor::{APPLICATIONS_MAX, Finding, of_containers, of_data, of_drained};
 use krake_model::decision::Target;
+use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::{AppKey, GroupId, Revision, Timestamp};
+use krake_workload::data::deletion::data_of;
 use krake_workload::needs::stays_at_drained_site;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -41,6 +43,9 @@ pub(super) struct App {
     /// Also the sites where it was before. Their operators must learn that it has left.
     sites_ever: BTreeSet<String>,
     moves: Vec<Move>,
+    /// What [`of_drained`] reads of it, as JSON. A text takes less memory than a value.
+    presence: String,
+    loss: Option<Finding>,
     trouble: Option<Finding>,
 }
 
@@ -135,6 +140,12 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> Value {
         .find(|one| one["type"] == "WishesMet" && one["status"] == "False");
     let ready = items(&status["conditions"]).find(|one| one["type"] == "Ready");
     let unready = ready.filter(|ready| ready["status"] != "True");
+    let loss = items(&status["conditions"]).find(|one| one["type"] == STARTED_WITHOUT_DATA);
+    let phase = match status["phase"].as_str() {
+        // Pages count these phases as healthy.
+        Some("Running" | "Moving") if loss.is_some() => STARTED_WITHOUT_DATA,
+        phase => phase.unwrap_or("Pending"),
+    };
     let copies = items(&status["copies"])
         .map(|copy| json!({"site": copy["site"], "role": copy["role"], "state": copy["state"], "slot": copy["slot"].as_u64().unwrap_or(0)}));
     json!({
@@ -142,7 +153,8 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> Value {
         "name": app.name,
         "labels": metadata.get("labels").unwrap_or(&json!({})),
         "createdAt": metadata["creationTimestamp"],
-        "phase": status["phase"].as_str().unwrap_or("Pending"),
+        "phase": phase,
+        "loss": loss.map(|one| shortened(one["message"].as_str().unwrap_or_default())),
         "sites": active().map(|copy| &copy["site"]).collect::<Vec<_>>(),
         "several": status["sites"].is_string(),
         "ready": count,
@@ -152,8 +164,22 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> Value {
         "copies": copies.collect::<Vec<_>>(),
         "addresses": items(&status["addresses"]).collect::<Vec<_>>(),
         "pin": object["spec"]["placement"]["pin"]["site"],
+        "data": data_of(object),
         "stays": stays_at_drained_site(object),
         "version": version.number().to_string(),
+    })
+}
+
+/// Where an application runs, and whether it has completed.
+fn presence(app: &AppKey, object: &Value) -> Value {
+    let part = |list: &str, [one, other]: [&str; 2]| -> Vec<Value> {
+        let all = items(&object["status"][list]);
+        all.map(|item| json!({one: item[one], other: item[other]}))
+            .collect()
+    };
+    json!({
+        "metadata": {"namespace": app.namespace, "name": app.name},
+        "status": {"copies": part("copies", ["site", "role"]), "conditions": part("conditions", ["type", "reason"])},
     })
 }
 
@@ -224,6 +250,8 @@ impl Applications {
             sites_ever: before.chain(&sites).cloned().collect(),
             sites,
             moves: moves(&app, placement.status),
+            presence: presence(&app, &object).to_string(),
+            loss: of_data(&object),
             trouble: of_containers(&object),
         };
         self.table.put(app, new, version);
@@ -247,9 +275,21 @@ impl Applications {
     }
 
     pub(super) fn findings(&self, scope: &Scope) -> Vec<Finding> {
-        let troubles = self
+        let some = |finding: fn(&App) -> Option<&Finding>| {
+            let found = self.visible(scope).filter_map(move |(_, app)| finding(app));
+            found.take(APPLICATIONS_MAX).cloned()
+        };
+        let losses = some(|app| app.loss.as_ref());
+        losses.chain(some(|app| app.trouble.as_ref())).collect()
+    }
+
+    /// The finding for a drained Site at which applications stay.
+    pub(super) fn staying_at(&self, scope: &Scope, site: &Value) -> Option<Finding> {
+        let name = site["metadata"]["name"].as_str()?;
+        let there = self
             .visible(scope)
-            .filter_map(|(_, app)| app.trouble.clone());
-        troubles.take(APPLICATIONS_MAX).collect()
+            .filter(|(_, app)| app.sites.contains(name));
+        let there = there.filter_map(|(_, app)| serde_json::from_str(&app.presence).ok());
+        of_drained(site, &there.collect::<Vec<Value>>())
     }
 }

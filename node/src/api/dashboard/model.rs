@@ -137,7 +137,7 @@ impl Model {
         parts.into_iter().flatten().collect()
     }
 
-    /// The findings in the order of `krakectl doctor`, without those of applications.
+    /// The findings in the order of `krakectl doctor`, without those of single applications.
     fn findings(&mut self, shared: &ApiState, scope: &Scope) -> Vec<Finding> {
         let mut findings = self.of_status.clone();
         if scope.reads_peers {
@@ -149,6 +149,8 @@ impl Model {
         if scope.reads_checks {
             findings.extend(self.examinations.of_checks(shared));
         }
+        let drained = self.sites.drained.iter().filter(|_| scope.reads_sites);
+        findings.extend(drained.filter_map(|site| self.applications.staying_at(scope, site)));
         findings
     }
 

@@ -27,6 +27,8 @@ pub(super) struct Sites {
     pub(super) table: Table<String, String>,
     pub(super) round_trips: Table<String, String>,
     pub(super) findings: Vec<Finding>,
+    /// The Sites that are drained.
+    pub(super) drained: Vec<Value>,
     /// When the newest report of each node arrived, by both clocks. Converting it once keeps the
     /// row of a silent site the same.
     arrivals: BTreeMap<NodeId, (Instant, Timestamp)>,
@@ -101,10 +103,14 @@ impl Sites {
         let view = federation.network.view().borrow().clone();
         let mut names = BTreeMap::new();
         self.findings.clear();
+        self.drained.clear();
         for (_, mut site, _) in federation
             .catalog
             .read_all::<Value>(GroupId::META, "sites/")
         {
+            if is_draining(&site) {
+                self.drained.push(site.clone());
+            }
             let node = site["spec"]["node"]
                 .as_str()
                 .and_then(|node| node.parse().ok());

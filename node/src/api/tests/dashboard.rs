@@ -280,6 +280,47 @@ async fn the_operator_of_a_site_sees_the_applications_while_they_are_there() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_stream_says_which_data_is_there_is_lost_or_stays_at_a_drained_site() {
+    let node = Node::with_users().await;
+    let catalog = &node.shared.parts.federation.catalog;
+    let app = AppKey::new("other", "db");
+    let loss = json!({"type": "StartedWithoutData", "status": "True", "message": "oslo had it"});
+    let db = json!({"metadata": {"namespace": "other", "name": "db"}, "status": {"phase": "Running",
+        "claims": ["rows"], "conditions": [loss], "copies": [{"site": "own", "role": "active"}]}});
+    let site = object(
+        "Site",
+        "own",
+        &json!({"node": NodeId::from_bytes([7; 32]), "draining": true}),
+    );
+    for (group, key, object) in [
+        (GroupId::META, records::object_key("sites", "", "own"), site),
+        (catalog.group_of(&app), records::app_key(&app), db),
+    ] {
+        let write = Command::new(vec![put(key, records::write(&object), Expect::Any)]);
+        catalog.host.propose(group, write, LIMIT).await.unwrap();
+        catalog.host.read_barrier(&[group], LIMIT).await.unwrap();
+    }
+    let mut events = node.events(&node.token_of('s'), "").await;
+    let first = events.next().await.unwrap();
+    let row = &first["applications"][0];
+    assert_eq!(
+        [&row["phase"], &row["loss"]],
+        ["StartedWithoutData", "oslo had it"]
+    );
+    assert_eq!(
+        row["data"],
+        json!([{"medium": "claim", "name": "rows", "outlasts": false}])
+    );
+    let findings = first["findings"].to_string();
+    for text in [
+        "other/db has started without its data",
+        "stop with it: other/db",
+    ] {
+        assert!(findings.contains(text), "{findings}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn of_ten_thousand_applications_only_the_changed_one_is_sent_again() {
     let node = Node::start(Limits::default()).await;
     let catalog = &node.shared.parts.federation.catalog;

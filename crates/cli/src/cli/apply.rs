@@ -1,6 +1,7 @@
 //! `apply`, and the reading of manifests that other commands share.
 
 use futures::{StreamExt, TryStreamExt};
+use krake_workload::machines::{MACHINE, STACK};
 use serde_json::{Value, json};
 
 use super::args::{ApplyArgs, DryRun, Files};
@@ -110,6 +111,9 @@ pub async fn resources_of(session: &Session, documents: &[Document]) -> Outcome<
                     for report in &mut failure.reports {
                         report.exit = Exit::Invalid;
                         report.snippet = document.snippet("kind", "");
+                        report.help.push(format!(
+                            "the manifests of an Application can also have a {MACHINE} or a {STACK}"
+                        ));
                     }
                     failure
                 })
@@ -176,7 +180,7 @@ pub async fn rehearse(
                 .and_then(|applied| stays(resource, document, applied))
         })
         .buffered(CONCURRENT)
-        .inspect(|_| bar.inc(1))
+        .inspect(|_| bar.count())
         .collect()
         .await;
     let (good, bad): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);

@@ -147,9 +147,18 @@ pub enum Command {
     /// Show details and events of objects
     Describe(DescribeArgs),
     /// Delete objects by name, or those in manifests
+    ///
+    /// Deleting a site, a kept volume or an application with data needs a confirmation. On a
+    /// terminal the command asks, and with --no-input it fails unless --yes is given. A script
+    /// without a terminal and without --no-input is not asked.
     Delete(DeleteArgs),
     /// Move an application to a site now, and keep it there
     Move(MoveArgs),
+    /// Accept that an application has started without its data
+    ///
+    /// This ends its condition StartedWithoutData, and deletes no volume. To go back to the data
+    /// instead, run `krakectl move APP --to SITE --use-kept-volumes`.
+    Confirm(super::confirm::ConfirmArgs),
     /// Follow, pause or undo the rollout of an application, and list its revisions
     #[command(subcommand)]
     Rollout(RolloutCommand),
@@ -585,14 +594,17 @@ pub enum SiteCommand {
     ///
     /// An application stays if it fits nowhere else or must not migrate. One with volumes stays
     /// too, unless it has spec.migration.enabled: true: it then restarts elsewhere with empty
-    /// volumes.
+    /// volumes. The last line says "drained" only if nothing stays, and otherwise names what does.
     ///
     /// `krakectl site uncordon` ends the drain.
     Drain {
         /// Names of the sites
         #[arg(required = true)]
         sites: Vec<String>,
-        /// Wait until the site is empty and the other sites have a majority without it
+        /// Fail with exit code 1 if an application stays, such as before you power the site off
+        #[arg(long)]
+        empty: bool,
+        /// Wait until all that can move has moved, and the other sites have a majority without it
         #[arg(long, num_args = 0..=1, default_value_t = true, default_missing_value = "true", require_equals = true, action = clap::ArgAction::Set, value_name = "true|false")]
         wait: bool,
         /// Time limit for --wait, such as 90s, 5m or 1h

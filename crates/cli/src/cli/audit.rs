@@ -109,7 +109,9 @@ pub async fn run(session: &Session, arguments: &AuditArgs) -> Outcome {
             .iter()
             .filter(|one| id(one) >= oldest && !shown.contains(&id(one)));
         let text = match &arguments.output {
-            Format::Json => new.map(|record| format!("{record}\n")).collect(),
+            Format::Json => new
+                .map(|record| super::output::to_json_line(record) + "\n")
+                .collect(),
             Format::Yaml => new
                 .map(|record| format!("---\n{}", Format::Yaml.print(record)))
                 .collect(),

@@ -13,7 +13,7 @@ use super::apply;
 use super::args::{PlanArgs, WhyArgs};
 use super::exit::Exit;
 use super::output::{grid, number_text};
-use super::report::{Failure, Outcome, Report, visible};
+use super::report::{Failure, Outcome, Report};
 use super::session::Session;
 use crate::client::{
     Applied, ApplyOptions, ApplyOutcome, ClientError, Plan, Request, Resource, Why, encode,
@@ -262,7 +262,7 @@ pub async fn plan(session: &Session, arguments: &PlanArgs) -> Outcome {
             _ => plan_text(record),
         };
         let texts: Vec<String> = records.iter().enumerate().map(text).collect();
-        session.ui.out(&visible(&texts.join("\n")))?;
+        session.ui.out(&texts.join("\n"))?;
     } else {
         let mut value = json!({"decisions": records});
         if plan.slots.iter().any(|slots| !slots.is_empty()) {
@@ -447,7 +447,7 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
     let answer = session.client.send(&Request::get(path)).await;
     let answer = answer.map_err(|error| missing(&app, error))?;
     let text = if arguments.output.is_table() {
-        visible(&why_text(&app, &answer.json()?, now()))
+        why_text(&app, &answer.json()?, now())
     } else {
         arguments.output.print(&answer.json()?)
     };

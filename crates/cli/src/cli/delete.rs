@@ -1,13 +1,9 @@
 //! `delete`.
 
-use std::collections::BTreeSet;
+mod stakes;
 
-use krake_model::AppKey;
 use krake_model::volume::KEEP_VOLUMES;
-use krake_workload::data::Claims;
-use krake_workload::needs::with_volumes_at;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::apply;
 use super::args::{DeleteArgs, DryRun};
@@ -17,9 +13,6 @@ use super::report::{Failure, Outcome, Report};
 use super::session::Session;
 use super::wait::{self, Goal, Target};
 use crate::client::{Deletion, Resource};
-
-/// Applications that the question to the operator names.
-const NAMED_MAX: usize = 20;
 
 /// Runs the command.
 ///
@@ -65,20 +58,9 @@ pub async fn run(session: &Session, arguments: &DeleteArgs) -> Outcome {
         force: arguments.force,
         dry_run,
     };
-    let sites = objects.iter().filter(|(kind, ..)| kind.kind == "Site");
-    let sites: Vec<&str> = sites.map(|(.., name)| name.as_str()).collect();
-    if !(dry_run || sites.is_empty()) {
-        let mut effect = format!(
-            "this permanently removes {} from the federation",
-            sites.join(", ")
-        );
-        if session.asks() {
-            effect.push_str(&data_loss(&with_volumes(session, &sites).await?));
-        }
-        session.confirm(&effect).await?;
-    }
-    if !dry_run && !arguments.keep_volumes && session.is_interactive() {
-        confirm_data(session, &objects).await?;
+    stakes::of_sites(session, &objects, dry_run).await?;
+    if !dry_run && session.asks() {
+        stakes::of_data(session, &objects, arguments.keep_volumes).await?;
     }
     let mut targets = Vec::new();
     let mut failure: Option<Failure> = None;
@@ -126,84 +108,6 @@ pub async fn run(session: &Session, arguments: &DeleteArgs) -> Outcome {
         }
     }
     failure.map_or(Ok(()), Err)
-}
-
-/// Asks before data is deleted.
-async fn confirm_data(session: &Session, objects: &[(Resource, String, String)]) -> Outcome {
-    let mut lines = Vec::new();
-    for (resource, namespace, name) in objects {
-        if resource.kind == "Volume" {
-            lines.push(format!("the kept volume {name}"));
-        } else if resource.kind == "Application"
-            && let Ok(app) = session.client.get(&resource.object(namespace, name)).await
-        {
-            let each = if app["status"]["sites"].is_null() {
-                ""
-            } else {
-                ", at each of its sites"
-            };
-            lines.extend(
-                own_claims(&app)
-                    .into_iter()
-                    .map(|claim| format!("the claim {claim} of {name}{each}")),
-            );
-        }
-    }
-    if lines.is_empty() {
-        return Ok(());
-    }
-    let has_apps = objects
-        .iter()
-        .any(|(resource, ..)| resource.kind == "Application");
-    let help = if has_apps {
-        "Claims that Kubernetes or Helm would keep stay as kept volumes, and --keep-volumes keeps all"
-    } else {
-        "That cannot be undone"
-    };
-    session
-        .confirm(&format!(
-            "this deletes the data of\n  {}\n{help}",
-            lines.join("\n  ")
-        ))
-        .await
-}
-
-/// The claims that an application has created, unless they outlast it.
-fn own_claims(app: &Value) -> BTreeSet<String> {
-    if app["metadata"]["annotations"][KEEP_VOLUMES] == "true" {
-        return BTreeSet::new();
-    }
-    let manifests = app["spec"]["source"]["manifests"].as_array();
-    let claims = Claims::of(manifests.map_or(&[], Vec::as_slice));
-    let found: BTreeSet<String> =
-        Deserialize::deserialize(&app["status"]["claims"]).unwrap_or_default();
-    &(&found - &claims.named) | &claims.declared
-}
-
-/// Applications with volumes that run at one of the sites.
-async fn with_volumes(session: &Session, sites: &[&str]) -> Outcome<Vec<AppKey>> {
-    let path = Resource::applications().collection(None);
-    let apps = session.client.list(&path, false).await?.items;
-    let at = |app: &Value| {
-        let mut sites = sites.iter();
-        sites.find_map(|site| with_volumes_at(app, site))
-    };
-    Ok(apps.iter().filter_map(at).collect())
-}
-
-/// What the operator should know about these applications.
-fn data_loss(apps: &[AppKey]) -> String {
-    if apps.is_empty() {
-        return String::new();
-    }
-    let names: Vec<String> = apps
-        .iter()
-        .take(NAMED_MAX)
-        .map(ToString::to_string)
-        .collect();
-    let more = if apps.len() > NAMED_MAX { ", …" } else { "" };
-    let names = names.join(", ");
-    format!(". These applications restart elsewhere with empty volumes: {names}{more}")
 }
 
 fn add(failure: &mut Option<Failure>, more: Failure) {

@@ -9,7 +9,7 @@ use super::args::{Consistency, DescribeArgs};
 use super::exit::Exit;
 use super::kinds;
 use super::output::{cell, grid};
-use super::report::{Outcome, visible};
+use super::report::Outcome;
 use super::session::Session;
 use crate::client::{Resource, encode};
 
@@ -189,12 +189,8 @@ fn write_under(out: &mut String, label: &str, key: &str, value: &Value, depth: u
     }
 }
 
-/// The text for an object and its events, without characters that a terminal would interpret.
+/// The text for an object and its events.
 pub fn text(object: &Value, events: &[Value]) -> String {
-    visible(&written(object, events))
-}
-
-fn written(object: &Value, events: &[Value]) -> String {
     let mut out = String::new();
     let pick = |pointer: &str| object.pointer(pointer).cloned().unwrap_or_default();
     for (key, pointer) in [
@@ -210,6 +206,10 @@ fn written(object: &Value, events: &[Value]) -> String {
         if !value.is_null() {
             write_value(&mut out, key, &value, 0);
         }
+    }
+    if let Some(finding) = krake_doctor::of_data(object) {
+        let text = format!("{}; {}", finding.problem, finding.help);
+        write_value(&mut out, "warning", &text.into(), 0);
     }
     for key in ["labels", "annotations"] {
         let Value::Object(map) = pick(&format!("/metadata/{key}")) else {
@@ -309,16 +309,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_wrote_does_not_act_on_the_terminal() {
-        let odd = "a\u{1b}]0;title\u{7}\u{9b}2J\u{202e}b\nStatus: fine\n";
+    fn a_value_cannot_pass_for_another_field() {
+        let odd = "a\nStatus: fine\n";
         let manifest = json!({"kind": odd, "metadata": {"name": odd}});
         let object = json!({"kind": "Application", "metadata": {"name": "shop", "annotations": {"note": odd}},
             "spec": {"source": {"manifests": [manifest]}, "text": odd}});
         let text = text(&object, &[json!({"message": odd})]);
-        let is_odd = |c: char| super::super::report::is_unseen(c) && c != '\n';
-        assert!(!text.contains(is_odd), "{text}");
-        let shown = "  note: a\\u{1b}]0;title\\u{7}\\u{9b}2J\\u{202e}b\\nStatus: fine\n";
-        assert!(text.contains(shown), "{text}");
+        assert!(!text.contains("\nStatus"), "{text}");
+        assert!(text.contains("  note: a\\nStatus: fine\n"), "{text}");
     }
 
     #[test]

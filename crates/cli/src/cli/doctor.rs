@@ -3,22 +3,24 @@
 use std::fmt::Write as _;
 
 use krake_doctor::{
-    APPLICATIONS_MAX, Finding, of_backends, of_containers, of_peers, of_refusal, of_status,
+    APPLICATIONS_MAX, Finding, of_backends, of_containers, of_data, of_drained, of_peers,
+    of_refusal, of_status,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::applications::{around, local};
 use super::args::TableOutput;
 use super::exit::Exit;
 use super::report::{Failure, Outcome};
 use super::session::Session;
-use crate::client::{ClientError, FederationStatus, Request};
+use crate::client::{ClientError, FederationStatus, Request, Resource};
 
-/// The sites as the answering node knows them. A federation that needs `doctor` may have no
-/// majority for a consistent read.
-const SITES: &str = "/apis/krake.dev/v1/sites?consistency=local";
+/// The sites. Everything is read as the answering node knows it, because a federation that needs
+/// `doctor` may have no majority for a consistent read.
+const SITES: &str = "/apis/krake.dev/v1/sites";
 /// The placements, which have the state of the applications' copies without their manifests.
-const PLACEMENTS: &str = "/apis/krake.dev/v1/placements?consistency=local";
+const PLACEMENTS: &str = "/apis/krake.dev/v1/placements";
 
 /// Runs the command.
 ///
@@ -28,7 +30,8 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     let status = session.client.status().await?;
     let mut findings = examine(session, &status).await?;
     findings.extend(checks(session).await?);
-    findings.extend(applications(session).await?);
+    findings.extend(data_and_drains(session).await?);
+    findings.extend(containers(session).await?);
     let output = &arguments.output;
     session.ui.out(&if output.is_table() {
         text(&status.served_by, &findings)
@@ -54,17 +57,38 @@ async fn checks(session: &Session) -> Outcome<Vec<Finding>> {
 
 /// Applications whose containers fail or cannot start, if the user may list those of all
 /// namespaces.
-async fn applications(session: &Session) -> Outcome<Vec<Finding>> {
-    let placements: Value = match session.client.send(&Request::get(PLACEMENTS).quiet()).await {
-        Ok(answer) => answer.json()?,
-        Err(ClientError::Refused(_)) => return Ok(Vec::new()),
-        Err(error) => return Err(error.into()),
+async fn containers(session: &Session) -> Outcome<Vec<Finding>> {
+    let placements = unless_refused(local(session, PLACEMENTS).await)?;
+    let findings = placements.iter().filter_map(of_containers);
+    Ok(findings.take(APPLICATIONS_MAX).collect())
+}
+
+/// Applications that lack their data, and those that stay at drained sites. A user who may not list
+/// all applications learns of those in the current namespace.
+async fn data_and_drains(session: &Session) -> Outcome<Vec<Finding>> {
+    let mut drained = local(session, SITES).await?;
+    drained.retain(|site| site["spec"]["draining"] == true);
+    let names = drained
+        .iter()
+        .filter_map(|site| site["metadata"]["name"].as_str());
+    let apps = match around(session, &names.collect::<Vec<_>>()).await {
+        Err(error) if error.is_forbidden() => {
+            let own = Resource::applications().collection(Some(&session.namespace));
+            local(session, &own).await
+        }
+        all => all,
     };
-    let placements = placements["items"].as_array().into_iter().flatten();
-    Ok(placements
-        .filter_map(of_containers)
-        .take(APPLICATIONS_MAX)
-        .collect())
+    let apps = unless_refused(apps)?;
+    let staying = drained.iter().filter_map(|site| of_drained(site, &apps));
+    let lacking = apps.iter().filter_map(of_data).take(APPLICATIONS_MAX);
+    Ok(staying.chain(lacking).collect())
+}
+
+fn unless_refused(objects: Result<Vec<Value>, ClientError>) -> Outcome<Vec<Value>> {
+    match objects {
+        Err(ClientError::Refused(_)) => Ok(Vec::new()),
+        objects => Ok(objects?),
+    }
 }
 
 #[derive(Deserialize)]
@@ -87,10 +111,7 @@ pub async fn examine(session: &Session, status: &FederationStatus) -> Outcome<Ve
         }
         Err(error) => return Err(error.into()),
     }
-    let sites = session.client.send(&Request::get(SITES).quiet()).await?;
-    let sites: Value = sites.json()?;
-    let sites = sites["items"].as_array().into_iter().flatten();
-    findings.extend(sites.filter_map(of_backends));
+    findings.extend(local(session, SITES).await?.iter().filter_map(of_backends));
     Ok(findings)
 }
 

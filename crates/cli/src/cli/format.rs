@@ -5,7 +5,7 @@ use std::str::FromStr;
 use jsonpath_rust::JsonPath;
 use serde_json::Value;
 
-use super::output::to_yaml;
+use super::output::{to_json, to_json_line, to_yaml};
 
 /// How data is printed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -221,14 +221,14 @@ impl Format {
                     }
                 })
                 .collect(),
-            _ => format!("{value:#}"),
+            _ => to_json(value),
         }
     }
 }
 
 fn plain(value: &Value) -> String {
     match value {
-        Value::Object(_) | Value::Array(_) => value.to_string(),
+        Value::Object(_) | Value::Array(_) => to_json_line(value),
         Value::Null => String::new(),
         Value::String(text) => text.clone(),
         // Unrounded, unlike in tables.

@@ -354,7 +354,7 @@ fn print_one(session: &Session, arguments: &GetArgs, resource: &Resource, item: 
         Format::Name => resource.title(name_of(item)),
         // Each object is one document of the stream.
         Format::Yaml => format!("---\n{}", arguments.output.print(item)),
-        Format::Json => item.to_string(),
+        Format::Json => super::output::to_json_line(item),
         other => other.print(item),
     };
     session.ui.out(&text)

@@ -30,6 +30,14 @@ const USED: Wish = &[("cordoned", false), ("draining", false)];
 pub async fn site(session: &Session, command: &SiteCommand) -> Outcome {
     let (sites, wanted, done) = match command {
         SiteCommand::Cordon { sites } => (sites, CORDONED, "cordoned"),
+        SiteCommand::Drain {
+            empty: true,
+            wait: false,
+            ..
+        } => {
+            let text = "--empty has to wait for the drain: leave out --wait=false";
+            return Err(Report::new(Exit::Usage, "usage", text).into());
+        }
         SiteCommand::Drain { sites, .. } => (sites, DRAINED, "draining"),
         SiteCommand::Uncordon { sites } => (sites, USED, "uncordoned"),
     };
@@ -66,9 +74,10 @@ pub async fn site(session: &Session, command: &SiteCommand) -> Outcome {
     match command {
         SiteCommand::Drain {
             wait: true,
+            empty,
             timeout,
             ..
-        } => drain::until_empty(session, &resource, sites, *timeout).await,
+        } => drain::finish(session, &resource, sites, *empty, *timeout).await,
         _ => Ok(()),
     }
 }

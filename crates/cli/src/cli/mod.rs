@@ -1,10 +1,12 @@
 //! The program `krakectl`: its commands, their output and their exit codes.
 
+mod applications;
 mod apply;
 mod args;
 mod audit;
 mod browser;
 mod compat;
+mod confirm;
 mod consensus;
 mod core_metrics;
 mod dashboard;
@@ -176,6 +178,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Describe(arguments) => describe::run(session, arguments).await,
         Command::Delete(arguments) => delete::run(session, arguments).await,
         Command::Move(arguments) => moves::run(session, arguments).await,
+        Command::Confirm(arguments) => confirm::run(session, arguments).await,
         Command::Rollout(command) => rollout::run(session, command).await,
         Command::Upgrade(UpgradeCommand::Finish) => upgrade::finish(session).await,
         Command::Wait(arguments) => wait::run(session, arguments).await,

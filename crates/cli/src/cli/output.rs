@@ -1,11 +1,19 @@
 //! Printing: data to stdout, messages to stderr.
+//!
+//! All output passes through this module, which escapes what a terminal would interpret. Commands
+//! do not escape anything themselves. Only `exec` writes directly, because a shell needs its bytes.
+
+mod escape;
+pub(super) mod progress;
 
 use std::io::{IsTerminal, Write};
 
+use anstyle::Style;
 use comfy_table::{ColumnConstraint, ContentArrangement, Table, TableStyle, Width};
 use serde_json::Value;
 
-use super::report::{Look, Outcome, Report, visible};
+pub use self::escape::{to_json, to_json_line, to_yaml};
+use super::report::{Look, Outcome, Report};
 
 /// Where and how to print.
 #[derive(Debug, Clone, Copy)]
@@ -44,52 +52,58 @@ impl Ui {
         }
     }
 
-    /// Prints data to stdout. A terminal shows characters that it would otherwise interpret;
-    /// programs get them unchanged.
+    /// Prints data to stdout. It is escaped also for a pipe, which often ends at a terminal.
     pub fn out(&self, text: &str) -> Outcome {
+        write_out(&escape::text(text))
+    }
+
+    /// Prints a line of a container's log to stdout. A pipe gets it without its colours, or
+    /// unchanged with `--color always`.
+    pub fn log(&self, line: &str) -> Outcome {
         if std::io::stdout().is_terminal() {
-            return self.out_styled(&visible(text));
+            return self.out(line);
         }
-        self.out_styled(text)
+        write_out(line)
     }
 
-    /// Prints a text of this program to stdout, which may have colours.
-    pub fn out_styled(&self, text: &str) -> Outcome {
-        let mut stdout = anstream::stdout().lock();
-        stdout.write_all(text.as_bytes())?;
-        if !text.is_empty() && !text.ends_with('\n') {
-            stdout.write_all(b"\n")?;
-        }
-        stdout.flush()?;
-        Ok(())
+    /// Prints the help of a command to stdout, with its colours.
+    pub fn help(&self, command: &mut clap::Command) -> Outcome {
+        write_out(&command.render_long_help().ansi().to_string())
     }
 
-    /// Prints a message to stderr, unless `quiet` is set. It may quote what others wrote.
+    /// Prints a message to stderr, unless `quiet` is set.
     pub fn note(&self, text: &str) {
-        self.note_styled(&visible(text));
+        self.note_in(Style::new(), text);
     }
 
-    /// Prints a message of this program, which may have colours, to stderr, unless `quiet` is set.
-    pub fn note_styled(&self, text: &str) {
+    /// Like [`Self::note`], in a style.
+    pub fn note_in(&self, style: Style, text: &str) {
         if !self.quiet {
-            let _ = writeln!(anstream::stderr(), "{text}");
+            let _ = writeln!(anstream::stderr(), "{style}{}{style:#}", escape::text(text));
         }
     }
 
     /// Prints a question to stderr. It ignores `quiet`, because the user has to answer.
     pub fn ask(&self, question: &str) {
-        let _ = write!(anstream::stderr(), "{}", visible(question));
+        let _ = write!(anstream::stderr(), "{}", escape::text(question));
     }
 
     /// Prints an error to stderr.
     pub fn report(&self, report: &Report) {
-        let _ = write!(anstream::stderr(), "{}", report.render(self.look));
+        let text = escape::report(report).render(self.look);
+        let _ = write!(anstream::stderr(), "{text}");
     }
 }
 
-/// The value as YAML.
-pub fn to_yaml(value: &Value) -> String {
-    serde_saphyr::to_string(value).unwrap_or_else(|_| value.to_string())
+/// Writes whole lines to stdout.
+fn write_out(text: &str) -> Outcome {
+    let mut stdout = anstream::stdout().lock();
+    stdout.write_all(text.as_bytes())?;
+    if !text.is_empty() && !text.ends_with('\n') {
+        stdout.write_all(b"\n")?;
+    }
+    stdout.flush()?;
+    Ok(())
 }
 
 /// A table with headings and without borders. Column widths only grow, so that rows printed later
@@ -122,7 +136,7 @@ impl Grid {
         for row in rows {
             table.add_row(row.iter().map(|cell| {
                 // A cell is always one line, even if its text has line breaks.
-                cell.replace(super::report::is_unseen, " ")
+                cell.replace(escape::is_unseen, " ")
             }));
         }
         let content = table.column_max_content_widths();

@@ -126,43 +126,6 @@ impl Failure {
     }
 }
 
-/// Whether a terminal would interpret `c` instead of showing it: control characters, and those that
-/// change the direction of the following text (Unicode TR 36 §2.12).
-pub fn is_unseen(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Escapes the characters that a terminal would interpret, except line breaks. Names and values
-/// come from files and from objects of other users.
-pub fn visible(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        if is_unseen(c) && c != '\n' {
-            shown.extend(c.escape_default());
-        } else {
-            shown.push(c);
-        }
-    }
-    shown
-}
-
-/// Like [`visible`], for a text whose places are counted in bytes: each such character is replaced
-/// by others of the same length.
-fn visible_in_place(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\n' | '\t' => shown.push(c),
-            _ if !is_unseen(c) => shown.push(c),
-            '\r' => shown.push(' '),
-            _ if c.len_utf8() == 3 => shown.push(char::REPLACEMENT_CHARACTER),
-            _ => shown.extend(std::iter::repeat_n('?', c.len_utf8())),
-        }
-    }
-    shown
-}
-
 impl From<Report> for Failure {
     fn from(report: Report) -> Self {
         Self::all(vec![report])
@@ -244,8 +207,7 @@ impl Report {
                 text.to_owned()
             }
         };
-        let message = visible(&self.message);
-        let mut lines = message.lines();
+        let mut lines = self.message.lines();
         let mut text = format!(
             "{} {}  {}\n",
             paint(AnsiColor::Red.on_default().bold(), "error:"),
@@ -259,11 +221,11 @@ impl Report {
             text.push_str(&snippet.render(look));
         }
         for note in &self.notes {
-            let _ = writeln!(text, "  {}", visible(note));
+            let _ = writeln!(text, "  {note}");
         }
         for help in &self.help {
             let word = paint(AnsiColor::Cyan.on_default(), "help:");
-            let _ = writeln!(text, "  {word} {}", visible(help));
+            let _ = writeln!(text, "  {word} {help}");
         }
         text
     }
@@ -295,16 +257,16 @@ impl Snippet {
         if self.has_long_lines() {
             let mut text = format!("  at {}\n", self.place());
             for (_, label) in self.labels.iter().filter(|(_, label)| !label.is_empty()) {
-                let _ = writeln!(text, "  {}", visible(label));
+                let _ = writeln!(text, "  {label}");
             }
             return text;
         }
         let labels = self.labels.iter().map(|(range, label)| {
-            let text = (!label.is_empty()).then(|| visible(label));
+            let text = (!label.is_empty()).then(|| label.clone());
             LabeledSpan::new(text, range.start, range.len())
         });
         let diagnostic = MietteDiagnostic::new(String::new()).with_labels(labels);
-        let source = NamedSource::new(visible(&self.name), visible_in_place(&self.text));
+        let source = NamedSource::new(&self.name, self.text.to_string());
         let report = miette::Report::new(diagnostic).with_source_code(source);
         let theme = GraphicalTheme {
             characters: if look.unicode {

@@ -11,7 +11,7 @@ use super::args::{DryRun, duration};
 use super::exit::Exit;
 use super::format::{Format, nameless};
 use super::output::{grid, to_yaml};
-use super::report::{Outcome, Report, visible};
+use super::report::{Outcome, Report};
 use super::session::Session;
 use super::wait::{self, Goal, Target};
 use crate::client::encode;
@@ -144,11 +144,11 @@ pub async fn run(session: &Session, command: &RolloutCommand) -> Outcome {
             let title = target.title();
             if !watch {
                 let object = session.client.get(&target.path()).await?;
-                return session.ui.out(&visible(&format!(
+                return session.ui.out(&format!(
                     "{title}  {}{}",
                     wait::summary(&object),
                     progress(&object)
-                )));
+                ));
             }
             wait::until(session, vec![target], &Goal::Running, *timeout).await?;
             session.ui.out(&format!("{title} successfully rolled out"))
@@ -297,10 +297,10 @@ async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) ->
         .filter(|all| !all.is_empty())
         != expose
     {
-        session.ui.note(&visible(&format!(
+        session.ui.note(&format!(
             "warning: spec.expose does not fit revision {number}, and becomes {}",
             json!(revision.expose)
-        )));
+        ));
     }
     if before["spec"]["rollout"]["paused"] == true {
         session

@@ -260,11 +260,6 @@ impl Session {
         !matches!(self.consent, Consent::Given)
     }
 
-    /// Whether a person at a terminal answers [`Self::confirm`].
-    pub const fn is_interactive(&self) -> bool {
-        matches!(self.consent, Consent::Open)
-    }
-
     /// Asks the user to confirm `effect`, which is irreversible.
     ///
     /// # Errors
@@ -309,12 +304,13 @@ impl Session {
             let dot = if self.ui.look.unicode { " ·" } else { "," };
             text = format!("{text}{dot} {heard}/{members} sites");
         }
-        let style = anstyle::Style::new().dimmed();
-        self.ui.note_styled(&if is_partial {
-            format!("warning: {text}; it has no contact with the others")
+        if is_partial {
+            self.ui.note(&format!(
+                "warning: {text}; it has no contact with the others"
+            ));
         } else {
-            format!("{style}{text}{style:#}")
-        });
+            self.ui.note_in(anstyle::Style::new().dimmed(), &text);
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::args::TableOutput;
 use super::output::grid;
-use super::report::{Outcome, visible};
+use super::report::Outcome;
 use super::session::Session;
 use crate::client::Request;
 
@@ -64,13 +64,12 @@ fn text(simulation: &Simulation) -> String {
     );
     let row = |change: &Change| {
         let site = |site: &Option<String>| site.clone().unwrap_or_else(|| "-".to_owned());
-        let reason = visible(&change.reason).to_string();
         vec![
             change.namespace.clone(),
             change.name.clone(),
             site(&change.from),
             site(&change.to),
-            reason,
+            change.reason.clone(),
         ]
     };
     let rows = Vec::from_iter(unplaced.iter().chain(moves).map(row));

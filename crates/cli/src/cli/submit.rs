@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{Future, StreamExt, future::ready};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use super::output::Ui;
+use super::output::progress::Counter;
 use super::report::Failure;
 use crate::client::{Applied, Resource};
 use crate::manifest::Document;
@@ -19,16 +19,9 @@ const FEW: usize = 50;
 /// An object to apply, with its kind.
 pub(super) type Item = (Resource, Document);
 
-/// A bar on stderr for work on many objects. It is hidden unless a person watches.
-pub(super) fn progress(ui: Ui, doing: &'static str, total: usize) -> ProgressBar {
-    if total <= FEW || !ui.terminal || ui.quiet || ui.verbose {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new(total as u64).with_finish(ProgressFinish::AndClear);
-    if let Ok(style) = ProgressStyle::with_template("{msg} {pos} of {len} objects {elapsed:.dim}") {
-        bar.set_style(style);
-    }
-    bar.with_message(doing)
+/// Counts the work on objects, if they are many.
+pub(super) fn progress(ui: Ui, doing: &'static str, total: usize) -> Counter {
+    Counter::new(ui, doing, (total > FEW).then_some(total))
 }
 
 /// Applies the objects until one fails. Requests that have been sent by then are completed.
@@ -59,7 +52,7 @@ pub(super) async fn submit<'a, F: Future<Output = Result<Applied, Failure>>>(
                     has_failed.store(true, Ordering::Relaxed);
                 }
             }
-            bar.inc(1);
+            bar.count();
         }
     }
     done.resize_with(work.len(), || None);

@@ -54,6 +54,8 @@ stderr is not a terminal, the line only appears when some sites are missing.
                            values, with kubectl's path syntax; {\"\\n\"} is a line break
 
 Colours and progress lines only appear on a terminal. NO_COLOR or --color never disables colours.
+Control characters in names, values and messages are shown as escapes, such as \\u{1b}. JSON and
+YAML use their own escapes, and lose nothing. Only `exec` passes on all bytes as they are.
 ";
 
 const CONFIG: &str = "\
@@ -97,7 +99,7 @@ pub fn run(ui: Ui, words: &[String]) -> Outcome {
     let mut command = Cli::command();
     command.build();
     match words {
-        [] => return ui.out_styled(&command.render_long_help().ansi().to_string()),
+        [] => return ui.help(&mut command),
         [topic] if topic == "exit-codes" => return ui.out(exit::TEXT),
         [topic] if topic == "constraints" => {
             return ui.out(&format!("{CONSTRAINTS}{}", check::default_metrics()));
@@ -127,5 +129,5 @@ pub fn run(ui: Ui, words: &[String]) -> Outcome {
             }
         }
     }
-    ui.out_styled(&found.render_long_help().ansi().to_string())
+    ui.help(found)
 }

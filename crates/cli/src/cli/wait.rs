@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use futures::StreamExt;
-use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+use krake_model::loss::STARTED_WITHOUT_DATA;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -13,7 +13,7 @@ use super::args::WaitArgs;
 use super::exit::Exit;
 use super::format::{Format, expectation};
 use super::kinds;
-use super::output::Ui;
+use super::output::progress::{Board, Line};
 use super::report::{Failure, Outcome, Report, closest};
 use super::session::Session;
 use crate::client::{Resource, WatchEventKind, encode};
@@ -256,78 +256,21 @@ pub fn summary(object: &Value) -> String {
     let wishes = condition(object, "WishesMet")
         .filter(|wishes| phase == "Running" && wishes["status"] == "False");
     let wishes = wishes.map_or("", |wishes| text(wishes, "/message"));
+    let loss = condition(object, STARTED_WITHOUT_DATA).map_or("", |_| "started without its data");
     // A site that leaves the federation says what it waits for.
-    for message in [address, message, wishes, text(object, "/status/leaving")] {
+    for message in [
+        loss,
+        address,
+        message,
+        wishes,
+        text(object, "/status/leaving"),
+    ] {
         if let Some(first) = message.lines().next() {
             line.push_str("  ");
             line.push_str(first);
         }
     }
     line
-}
-
-/// Shows the progress of the objects that are waited for.
-#[derive(Debug)]
-pub(super) struct Board {
-    ui: Ui,
-    bars: Option<MultiProgress>,
-}
-
-/// The progress line of one object.
-#[derive(Debug)]
-pub(super) struct Line {
-    name: String,
-    last: String,
-    bar: Option<ProgressBar>,
-}
-
-impl Board {
-    pub(super) fn new(ui: Ui) -> Self {
-        Self {
-            ui,
-            bars: (ui.terminal && !ui.quiet).then(MultiProgress::new),
-        }
-    }
-
-    pub(super) fn line(&self, name: String) -> Line {
-        let bar = self.bars.as_ref().map(|bars| {
-            let bar = bars.add(ProgressBar::new_spinner());
-            if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} {elapsed:.dim}") {
-                bar.set_style(style);
-            }
-            bar.set_message(name.clone());
-            bar.enable_steady_tick(Duration::from_millis(120));
-            bar
-        });
-        Line {
-            name,
-            last: String::new(),
-            bar,
-        }
-    }
-
-    pub(super) fn show(&self, line: &mut Line, state: &str) {
-        if line.last == state {
-            return;
-        }
-        state.clone_into(&mut line.last);
-        let text = format!("{}  {state}", line.name);
-        match (&self.bars, &line.bar) {
-            (Some(bars), Some(bar)) => {
-                bar.set_message(text.clone());
-                let _ = bars.println(text);
-            }
-            _ => self.ui.note(&text),
-        }
-    }
-}
-
-impl Drop for Line {
-    fn drop(&mut self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
 }
 
 /// Waits until every target has reached the goal.

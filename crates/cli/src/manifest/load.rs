@@ -13,7 +13,7 @@ use super::wrap::{Shared, Wrap, shared_namespace};
 use super::yaml::{self, Node, Tree};
 use super::{encoding, hooks};
 use crate::cli::exit::Exit;
-use crate::cli::report::{Failure, Outcome, Report, Snippet};
+use crate::cli::report::{Failure, Outcome, Report, Snippet, closest};
 
 /// Size limit of a file. No node accepts a larger request.
 const FILE_BYTES_MAX: u64 = 3 * 1024 * 1024;
@@ -411,6 +411,25 @@ fn misnamed(part: &Part) -> Option<Report> {
     })
 }
 
+/// The error for a kind that is almost that of a machine. Nodes do not list these kinds, because
+/// they exist only among the manifests of an application.
+fn misspelled_machine(part: &Part) -> Option<Report> {
+    let kind = part.node.text("kind")?;
+    let is_close = |name: &&str| {
+        closest(
+            &kind.to_lowercase(),
+            [name.to_lowercase().as_str()].into_iter(),
+        )
+        .is_some()
+    };
+    let meant = [MACHINE, STACK]
+        .into_iter()
+        .find(|name| *name != kind && is_close(name))?;
+    let message = format!("the federation has no kind `{kind}`");
+    let place = part.snippet(part.node.place("kind"), format!("did you mean `{meant}`?"));
+    Some(Report::new(Exit::Invalid, "unknown-kind", message).at(place))
+}
+
 /// The error for plain Kubernetes objects without `--name`: one for all of them.
 fn unnamed(plain: &[Part]) -> Option<Report> {
     let first = plain.first()?;
@@ -456,6 +475,10 @@ pub fn documents(sources: Vec<Source>, wrap: &Wrap) -> Outcome<Vec<Document>> {
         .collect::<Vec<_>>();
     let (ours, mut plain): (Vec<Part>, Vec<Part>) =
         parts(sources)?.into_iter().partition(Part::is_ours);
+    let misspelled: Vec<Report> = ours.iter().filter_map(misspelled_machine).collect();
+    if !misspelled.is_empty() {
+        return Err(Failure::all(misspelled));
+    }
     let mut documents: Vec<Document> = ours.into_iter().map(Document::whole).collect();
     if let (true, Some(name)) = (stays || !plain.is_empty(), &wrap.name) {
         let left_out = hooks::leave_out(&mut plain);

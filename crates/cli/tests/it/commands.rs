@@ -21,7 +21,7 @@ fn stable(text: &str) -> String {
     words.join("\n")
 }
 
-fn site(name: &str) -> Value {
+pub fn site(name: &str) -> Value {
     json!({"apiVersion": "krake.dev/v1", "kind": "Site", "metadata": {"name": name, "uid": name, "creationTimestamp": "2026-01-01T00:00:00Z", "labels": {"country": "DE"}},
         "spec": {"operator": "acme", "cordoned": false, "location": {"country": "DE", "place": name}},
         "status": {"state": "Alive", "metrics": {"carbon": 120.0, "price": 0.3}}})
@@ -562,7 +562,7 @@ fn a_site_is_deleted_without_a_question_only_where_one_may_be_asked_or_is_answer
     }
     for forced in [&unasked[..], &[&unasked[..], &["--force"]].concat()] {
         let refused = krakectl.run(forced).failed(12, "cancelled");
-        let lost = "restart elsewhere with empty volumes: default/db;";
+        let lost = "joins again under its name:\n    default/db\n";
         assert!(refused.stderr.contains(lost), "{}", refused.stderr);
     }
     let mut from_environment = krakectl.command(&unasked);

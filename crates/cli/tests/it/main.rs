@@ -4,6 +4,8 @@
 mod bad_input;
 mod client;
 mod commands;
+mod data;
+mod escapes;
 mod failover;
 mod federation;
 mod krake_metrics;

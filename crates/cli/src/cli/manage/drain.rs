@@ -11,21 +11,26 @@ use krake_workload::needs::stays_at_drained_site;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use crate::cli::applications::key_of;
 use crate::cli::exit::Exit;
+use crate::cli::output::progress::Board;
 use crate::cli::report::{Failure, Outcome, Report};
 use crate::cli::session::Session;
 use crate::cli::status::LOOK_AGAIN;
-use crate::cli::wait::{Board, condition, summary};
+use crate::cli::wait::{condition, summary};
 use crate::client::{FederationStatus, GroupStatus, Resource, Watch, WatchEventKind, encode};
 
 /// The most applications that the progress line names.
 const NAMED_MAX: usize = 3;
-/// The most applications whose reason to stay is shown after a timeout.
+/// The most applications that the result names or explains.
 const EXPLAINED_MAX: usize = 20;
 /// Time limit for reading these reasons, which are read concurrently.
 const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
 /// How long owners take to decide about the applications of a site that is drained.
 const DECIDED_WITHIN: Duration = Duration::from_secs(2);
+
+/// The advice for applications that stay.
+const WHY_THEY_STAY: &str = "applications stay because of their data or their spec, and stop with the site. `krakectl move APP --to SITE` moves one, and `migration.enabled: true` lets one restart elsewhere, with empty volumes";
 
 /// Applications with a copy at one of the sites.
 type Rest = BTreeMap<AppKey, Value>;
@@ -41,8 +46,7 @@ fn is_at(app: &Value, site: &str) -> bool {
 
 /// Records the current state of an application. Returns whether `rest` changed.
 fn take(rest: &mut Rest, sites: &[String], app: Value, is_there: bool) -> bool {
-    let text = |name: &str| app["metadata"][name].as_str().unwrap_or_default();
-    let key = AppKey::new(text("namespace"), text("name"));
+    let key = key_of(&app);
     if is_there && sites.iter().any(|site| is_at(&app, site)) {
         rest.insert(key, app);
         true
@@ -72,7 +76,24 @@ fn line(rest: &Rest, site: &str) -> String {
 /// Whether all applications at the site are meant to stay there.
 fn there_stays(rest: &Rest, site: &str) -> bool {
     let mut there = rest.values().filter(|app| is_at(app, site));
-    there.all(stays_at_drained_site)
+    there.all(|app| stays_at_drained_site(app) && !is_leaving(app, site))
+}
+
+/// Whether the user has deleted an application, or moved it away from `site`.
+fn is_leaving(app: &Value, site: &str) -> bool {
+    let pin = app["spec"]["placement"]["pin"]["site"].as_str();
+    pin.is_some_and(|pin| pin != site) || app["metadata"]["deletionTimestamp"].is_string()
+}
+
+/// The names of the applications at a site.
+fn names(rest: &Rest, site: &str) -> String {
+    let there = rest.iter().filter(|(_, app)| is_at(app, site));
+    let mut names: Vec<String> = there.map(|(key, _)| key.to_string()).collect();
+    if names.len() > EXPLAINED_MAX {
+        let more = names.split_off(EXPLAINED_MAX).len();
+        names.push(format!("and {more} more"));
+    }
+    names.join(", ")
 }
 
 /// The status of the federation without the drained sites, since any of them may be stopped next.
@@ -127,7 +148,7 @@ async fn follow(
         for (site, shown) in sites.iter().zip(&mut lines) {
             board.show(shown, &line(rest, site));
         }
-        if rest.values().all(stays_at_drained_site) {
+        if sites.iter().all(|site| there_stays(rest, site)) {
             break;
         }
         loop {
@@ -189,15 +210,17 @@ async fn tell_what_stays(session: &Session, sites: &[String], apps: Vec<AppKey>)
     std::future::pending().await
 }
 
-/// Waits until no application runs at any of the sites, and the other sites have a majority without
-/// them.
+/// Waits until the sites run only applications that stay with them, and the other sites have a
+/// majority without them. Then it says which sites are drained, and what stays at the others.
 ///
 /// # Errors
-/// When a site is not drained within `timeout` (the error lists the reasons), or no node answers.
-pub(super) async fn until_empty(
+/// When that takes longer than `timeout` (the error lists the reasons), an application stays at a
+/// site that `must_be_empty`, or no node answers.
+pub(super) async fn finish(
     session: &Session,
     resource: &Resource,
     sites: &[String],
+    must_be_empty: bool,
     timeout: Duration,
 ) -> Outcome {
     let deadline = Instant::now() + timeout;
@@ -225,18 +248,18 @@ pub(super) async fn until_empty(
         done?;
     }
     let status = remaining(session, resource).await?;
-    let mut reports = Vec::new();
+    let (mut reports, mut staying) = (Vec::new(), Vec::new());
     for site in sites {
         let title = resource.title(site);
         let there: Vec<_> = rest.iter().filter(|(_, app)| is_at(app, site)).collect();
         let votes = needed_votes(&status, site);
         if there_stays(&rest, site) && votes.is_none() {
-            session.ui.out(&format!("{title} drained"))?;
-            if !there.is_empty() {
-                let names: Vec<String> = there.iter().map(|(key, _)| key.to_string()).collect();
-                let names = names.join(", ");
-                session.ui.note(&format!(
-                    "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move APP --to SITE` moves one, and `migration.enabled: true` lets them restart elsewhere, with empty volumes"
+            if there.is_empty() {
+                session.ui.out(&format!("{title} drained"))?;
+            } else {
+                staying.push(format!(
+                    "{title} is not empty; still there: {}",
+                    names(&rest, site)
                 ));
             }
             continue;
@@ -263,6 +286,15 @@ pub(super) async fn until_empty(
         reports.push(report.help(format!(
             "the drain continues in the background; `krakectl why NAMESPACE/APP` explains each site, and `krakectl site uncordon {site}` ends the drain"
         )));
+    }
+    // What stays comes last, so that the last line never says "drained" while something does.
+    if !staying.is_empty() {
+        session.ui.note(WHY_THEY_STAY);
+        session.ui.out(&staying.join("\n"))?;
+    }
+    if must_be_empty {
+        let failed = |text| Report::new(Exit::Failed, "not-empty", text);
+        reports.extend(staying.into_iter().map(failed));
     }
     if reports.is_empty() {
         Ok(())

@@ -157,7 +157,7 @@ impl LogsArgs {
                 return Ok(());
             }
             position.last = time.or(position.last);
-            session.ui.out(&format!(
+            session.ui.log(&format!(
                 "{prefix}{}",
                 if self.timestamps { &line } else { text }
             ))

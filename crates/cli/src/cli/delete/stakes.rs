@@ -1,0 +1,120 @@
+//! Says which data a deletion puts at stake, and asks for the user's word.
+
+use std::fmt::Write as _;
+
+use krake_model::volume::KEEP_VOLUMES;
+use krake_workload::data::deletion::{Medium, data_of};
+use krake_workload::data::{Fate, fate_at};
+use serde_json::Value;
+
+use crate::cli::applications::{self, key_of};
+use crate::cli::report::Outcome;
+use crate::cli::session::Session;
+use crate::client::Resource;
+
+/// The kind, the namespace and the name of an object.
+type Named = (Resource, String, String);
+
+/// Lists the applications with data at the sites among `objects`, and asks whether to remove these.
+/// Scripts and dry runs get the list, too.
+pub(super) async fn of_sites(session: &Session, objects: &[Named], dry_run: bool) -> Outcome {
+    let sites = objects.iter().filter(|(kind, ..)| kind.kind == "Site");
+    let sites: Vec<&str> = sites.map(|(.., name)| name.as_str()).collect();
+    if sites.is_empty() {
+        return Ok(());
+    }
+    // A lost site must be removable also when the applications cannot be read.
+    let fates = match applications::around(session, &sites).await {
+        Ok(apps) => sites.iter().map(|site| fates(&apps, site)).collect(),
+        Err(error) => format!("warning: the applications with data there are not known: {error}\n"),
+    };
+    if session.asks() && !dry_run {
+        let sites = sites.join(", ");
+        let effect = format!("{fates}this permanently removes {sites} from the federation");
+        return session.confirm(&effect).await;
+    }
+    if !fates.is_empty() {
+        session.ui.note(fates.trim_end());
+    }
+    Ok(())
+}
+
+/// What happens to the applications with data at a site when it leaves.
+fn fates(apps: &[Value], site: &str) -> String {
+    let mut text = String::new();
+    for (fate, what) in [
+        (
+            Fate::Waits,
+            "stop, and wait for their user's word (`krakectl move APP --to SITE --abandon-data`), or until the site joins again under its name",
+        ),
+        (
+            Fate::StartsEmpty,
+            "restart elsewhere with empty volumes, as their spec allows",
+        ),
+    ] {
+        let meant = apps.iter().filter(|app| fate_at(app, site) == Some(fate));
+        let names: Vec<String> = meant.map(|app| key_of(app).to_string()).collect();
+        if !names.is_empty() {
+            let names = names.join("\n  ");
+            let _ = writeln!(
+                text,
+                "these applications have data at {site}. They {what}:\n  {names}"
+            );
+        }
+    }
+    text
+}
+
+/// Asks before the data of applications and kept volumes among `objects` is deleted.
+pub(super) async fn of_data(session: &Session, objects: &[Named], keep_volumes: bool) -> Outcome {
+    let (mut lines, mut help) = (Vec::new(), "That cannot be undone");
+    for (resource, namespace, name) in objects {
+        let is_app = resource.kind == "Application" && !keep_volumes;
+        if !is_app && resource.kind != "Volume" {
+            continue;
+        }
+        let found = match session.client.get(&resource.object(namespace, name)).await {
+            Err(error) if error.is_not_found() => continue,
+            Ok(app) if is_app => lines_of(&app, name),
+            Err(error) if !error.is_forbidden() => return Err(error.into()),
+            Err(_) if is_app => vec![format!("all volumes of {name}, which you may not read")],
+            _ => vec![format!("the kept volume {name}")],
+        };
+        if is_app && !found.is_empty() {
+            help = "That cannot be undone. --keep-volumes keeps the data of applications";
+        }
+        lines.extend(found);
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let lines = lines.join("\n  ");
+    let effect = format!("this deletion affects the data of\n  {lines}\n{help}");
+    session.confirm(&effect).await
+}
+
+/// The data of an application, unless its user has said to keep all of it.
+fn lines_of(app: &Value, name: &str) -> Vec<String> {
+    if app["metadata"]["annotations"][KEEP_VOLUMES] == "true" {
+        return Vec::new();
+    }
+    let is_several = !app["status"]["sites"].is_null();
+    let each = if is_several {
+        ", at each of its sites"
+    } else {
+        ""
+    };
+    let lines = data_of(app).into_iter().map(|data| {
+        let medium = match data.medium {
+            Medium::Claim => "claim",
+            Medium::Disk => "disk",
+        };
+        let fate = if data.outlasts {
+            "stays as a kept volume"
+        } else {
+            "is deleted"
+        };
+        format!("the {medium} {} of {name}{each}: {fate}", data.name)
+    });
+    lines.collect()
+}

@@ -562,7 +562,7 @@ fn a_site_is_deleted_without_a_question_only_where_one_may_be_asked_or_is_answer
     }
     for forced in [&unasked[..], &[&unasked[..], &["--force"]].concat()] {
         let refused = krakectl.run(forced).failed(12, "cancelled");
-        let lost = "joins again under its name:\n    default/db\n";
+        let lost = "under its name:  [krake::cancelled]\n    default/db\n";
         assert!(refused.stderr.contains(lost), "{}", refused.stderr);
     }
     let mut from_environment = krakectl.command(&unasked);

@@ -29,9 +29,6 @@ const EXPLAINED_WITHIN: Duration = Duration::from_secs(3);
 /// How long owners take to decide about the applications of a site that is drained.
 const DECIDED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The advice for applications that stay.
-const WHY_THEY_STAY: &str = "applications stay because of their data or their spec, and stop with the site. `krakectl move APP --to SITE` moves one, and `migration.enabled: true` lets one restart elsewhere, with empty volumes";
-
 /// Applications with a copy at one of the sites.
 type Rest = BTreeMap<AppKey, Value>;
 
@@ -257,10 +254,11 @@ pub(super) async fn finish(
             if there.is_empty() {
                 session.ui.out(&format!("{title} drained"))?;
             } else {
-                staying.push(format!(
-                    "{title} is not empty; still there: {}",
-                    names(&rest, site)
+                let names = names(&rest, site);
+                session.ui.note(&format!(
+                    "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move APP --to SITE` moves one, and `migration.enabled: true` lets them restart elsewhere, with empty volumes"
                 ));
+                staying.push(format!("{title} is not empty; still there: {names}"));
             }
             continue;
         }
@@ -289,7 +287,6 @@ pub(super) async fn finish(
     }
     // What stays comes last, so that the last line never says "drained" while something does.
     if !staying.is_empty() {
-        session.ui.note(WHY_THEY_STAY);
         session.ui.out(&staying.join("\n"))?;
     }
     if must_be_empty {

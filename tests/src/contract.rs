@@ -4,6 +4,7 @@
 //! wait for states, and never for a fixed time.
 
 mod applying;
+mod confining;
 mod connecting;
 mod deleting;
 mod fitting;
@@ -70,6 +71,13 @@ const CASES: &[Case] = cases![
         apps_of_other_namespaces_are_refused,
         an_unknown_kind_is_unsupported,
         a_wrong_manifest_is_invalid,
+    ],
+    confining: [
+        a_forbidden_role_is_refused_also_in_a_new_version,
+        a_failover_starts_without_a_forbidden_role,
+        a_plain_role_that_is_forbidden_stops_no_other,
+        a_forbidden_role_that_runs_is_named_and_stays,
+        a_config_map_is_never_taken_for_a_ledger,
     ],
     deleting: [
         what_an_operator_has_put_into_a_namespace_stays,

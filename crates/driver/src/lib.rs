@@ -186,7 +186,7 @@ pub struct Observed {
     pub replicas: BTreeMap<String, u32>,
     /// Where the application is inside the backend: a Kubernetes namespace.
     pub namespace: String,
-    /// Why the application is not ready.
+    /// Why the application is not ready, or else a warning.
     pub message: Option<String>,
     /// Addresses as `host:port` at which its services can be reached from outside the backend, by
     /// service name.
@@ -302,6 +302,15 @@ pub struct Instance {
     pub pod: Value,
 }
 
+/// How a user wants an instance to be deleted.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Ending {
+    /// The time that it gets to stop, in seconds. `None` means its own grace period.
+    pub grace_seconds: Option<u32>,
+    /// Only check whether it would be deleted.
+    pub is_dry_run: bool,
+}
+
 /// The answer to [`Backend::proxy`]. If it switches protocols, its extensions have the connection.
 pub type Answer = http::Response<UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
 
@@ -347,7 +356,8 @@ pub trait Backend: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// What the operator has configured that the backend does not have, such as an image.
+    /// Where the backend differs from what the operator has configured: it lacks an image, or runs
+    /// an application with rights that the site refuses.
     async fn problems(&self) -> Vec<String> {
         Vec::new()
     }
@@ -359,6 +369,15 @@ pub trait Backend: Send + Sync + 'static {
     /// # Errors
     /// Why the workload is not admitted.
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError>;
+
+    /// Like [`Backend::admit`], for a workload that has run before and has to leave its site. It is
+    /// also admitted if it has to run without rights that this site refuses.
+    ///
+    /// # Errors
+    /// Why the workload is not admitted.
+    async fn admit_failover(&self, workload: &Workload) -> Result<(), BackendError> {
+        self.admit(workload).await
+    }
 
     /// Checks whether everything that a workload runs will find room. Changes nothing.
     ///
@@ -524,6 +543,20 @@ pub trait Backend: Send + Sync + 'static {
         Err(self.lacks(part))
     }
 
+    /// Deletes the instance with this UID, so that its controller replaces it. Returns the instance
+    /// as the deletion has left it, or `None` if no instance has this name and UID.
+    ///
+    /// # Errors
+    /// When the backend does not answer, or refuses.
+    async fn delete_instance(
+        &self,
+        instance: &Instance,
+        ending: Ending,
+    ) -> Result<Option<Value>, BackendError> {
+        let _ = (instance, ending);
+        Err(self.lacks("pods that can be deleted"))
+    }
+
     /// The error for something that this kind of backend does not have.
     fn lacks(&self, what: &str) -> BackendError {
         let text = format!("a backend of the kind {} has no {what}", self.kind());
@@ -551,8 +584,8 @@ pub trait Backend: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// Removes leftovers that belong to no application, such as empty namespaces that Krake
-    /// created.
+    /// Removes leftovers, such as empty namespaces that Krake created, and broken pods of abandoned
+    /// revisions. The node calls it every few seconds.
     ///
     /// # Errors
     /// When the backend does not answer.

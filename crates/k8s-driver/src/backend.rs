@@ -1,5 +1,6 @@
 //! [`KubernetesBackend`]: a cluster behind the driver interface.
 
+mod abandoned;
 mod apply;
 mod claims;
 mod classes;
@@ -8,6 +9,7 @@ mod demand;
 mod dry_run;
 mod hooks;
 mod machines;
+mod marks;
 mod mirrors;
 mod names;
 mod namespaces;
@@ -21,6 +23,7 @@ mod projects;
 mod quotas;
 mod refusals;
 mod removal;
+mod roles;
 mod volumes;
 mod wiring;
 
@@ -32,8 +35,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use krake_driver::{
-    Answer, Backend, BackendError, Capabilities, Claim, Code, Deletion, Instance, Inventory,
-    Observed, Phase, Survey, Trial, VolumeChange, Workload, admit_namespace,
+    Answer, Backend, BackendError, Capabilities, Claim, Code, Deletion, Ending, Instance,
+    Inventory, Observed, Phase, Survey, Trial, VolumeChange, Workload, admit_namespace,
 };
 use krake_model::traffic::{Mirrors, Wiring};
 use krake_model::volume::KeptVolume;
@@ -63,6 +66,7 @@ use crate::kubevirt::{self, Images};
 use crate::leases;
 use crate::ledger::{FEDERATION_LABEL, LEDGER_LABEL, Ledger, ObjectRef, SITE_LABEL};
 use crate::readiness::tells_in_events;
+use crate::rights::RightsPolicy;
 
 /// The field manager of everything that the driver applies.
 const MANAGER: &str = "krake";
@@ -185,6 +189,7 @@ struct Inner {
     newest: AtomicU64,
     cache: Arc<Cache>,
     known: Mutex<BTreeMap<AppUid, Known>>,
+    withheld: Mutex<roles::Withheld>,
     namespaces: Mutex<BTreeSet<String>>,
     /// Since when objects have been seen in deletion, by UID.
     going: Mutex<BTreeMap<String, Instant>>,
@@ -220,6 +225,7 @@ pub struct KubernetesBackend {
     complaint: Arc<Mutex<Complaint>>,
     /// Namespaces of the federation whose applications the site admits. Empty means all.
     admitted: Arc<[String]>,
+    rights: Arc<RightsPolicy>,
     growth: Option<Arc<Growth>>,
     images: Arc<Images>,
 }
@@ -242,6 +248,7 @@ impl KubernetesBackend {
             begun: Arc::default(),
             complaint: Arc::default(),
             admitted: Arc::default(),
+            rights: Arc::default(),
             growth: None,
             images: Arc::default(),
         })
@@ -272,6 +279,33 @@ impl KubernetesBackend {
             admitted: namespaces.into(),
             ..self
         }
+    }
+
+    /// Admits the Roles and bindings that this policy allows.
+    #[must_use]
+    pub fn granting(self, rights: RightsPolicy) -> Self {
+        Self {
+            rights: Arc::new(rights),
+            ..self
+        }
+    }
+
+    /// Checks the site's policy and asks the cluster. With `may_lack_rights`, a new copy is also
+    /// admitted if the site refuses some of its Roles and bindings.
+    async fn check(&self, workload: &Workload, may_lack_rights: bool) -> Result<(), BackendError> {
+        let inner = &self.inner();
+        let workload = &*self.rendered(workload)?;
+        if plain::is_plain(workload) {
+            inner.load().await?;
+            if self.admit_copy(inner, workload).await? {
+                // The apply reports a refusal for its object, and the others stay here.
+                return inner.probe(workload).await.or(Ok(()));
+            }
+        }
+        self.admit_objects(inner, workload).await?;
+        self.admit_roles(inner, workload, may_lack_rights).await?;
+        let probed = inner.probe(workload).await;
+        probed.map_err(|error| plain::blamed(plain::named_in(&error, workload), error))
     }
 
     /// Checks the site's policy for a workload as a whole. Returns whether it is here already.
@@ -364,7 +398,7 @@ impl Inner {
                 let params = ListParams::default().labels(LEDGER_LABEL);
                 let list = call("reading the ledgers", api.list(&params)).await?;
                 self.cache.watch(&self.cluster.client, &resource);
-                let (own, others): (Vec<_>, Vec<_>) =
+                let (mut own, others): (Vec<_>, Vec<_>) =
                     list.items.into_iter().partition(|object| {
                         self.is_own(object.metadata.labels.as_ref())
                     });
@@ -374,13 +408,19 @@ impl Inner {
                         "another site or federation also has applications in this cluster; Krake does not touch them. To list them: kubectl get configmaps -A -l {LEDGER_LABEL} -L {FEDERATION_LABEL},{SITE_LABEL}"
                     );
                 }
+                // A pod with rights to ConfigMaps can imitate the ledger of another application,
+                // but only after that one exists.
+                own.sort_by_key(|object| object.metadata.creation_timestamp.clone());
                 for object in own {
                     let Ok(value) = serde_json::to_value(&object) else {
                         continue;
                     };
-                    let Some(ledger) = Ledger::from_config_map(&value) else {
-                        info!(name = ?object.metadata.name, "a ledger ConfigMap cannot be read and is left alone");
-                        continue;
+                    let ledger = match Ledger::from_config_map(&value) {
+                        Some(ledger) if self.is_for(&ledger.namespace, &ledger.app).await? => ledger,
+                        _ => {
+                            info!(name = ?object.metadata.name, namespace = ?object.metadata.namespace, "a ConfigMap has the label of ledgers, but not the name, namespace or content of one; it is left alone");
+                            continue;
+                        }
                     };
                     for object in &ledger.objects {
                         self.watch(object).await;
@@ -521,6 +561,10 @@ impl Backend for KubernetesBackend {
         self.inner().missing_rights().await
     }
 
+    async fn problems(&self) -> Vec<String> {
+        self.roles_in_use()
+    }
+
     async fn ping(&self) -> bool {
         self.inner().goes_on().await.is_ok()
     }
@@ -544,18 +588,11 @@ impl Backend for KubernetesBackend {
     }
 
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        let workload = &*self.rendered(workload)?;
-        if plain::is_plain(workload) {
-            inner.load().await?;
-            if self.admit_copy(inner, workload).await? {
-                // The apply reports a refusal for its object, and the others stay here.
-                return inner.probe(workload).await.or(Ok(()));
-            }
-        }
-        self.admit_objects(inner, workload).await?;
-        let probed = inner.probe(workload).await;
-        probed.map_err(|error| plain::blamed(plain::named_in(&error, workload), error))
+        self.check(workload, false).await
+    }
+
+    async fn admit_failover(&self, workload: &Workload) -> Result<(), BackendError> {
+        self.check(workload, true).await
     }
 
     async fn check_capacity(
@@ -609,6 +646,9 @@ impl Backend for KubernetesBackend {
         let inner = &self.inner();
         inner.load().await?;
         let workload = &*self.rendered(workload)?;
+        // Whether a new copy may lack rights was decided when it was admitted.
+        let withheld = self.admit_roles(inner, workload, true).await?;
+        inner.withheld.lock().insert(workload.uid, withheld);
         let result = if plain::is_plain(workload) {
             self.admit_copy(inner, workload).await?;
             inner.apply_plain(workload).await
@@ -721,6 +761,7 @@ impl Backend for KubernetesBackend {
         let (ledger, begun) = {
             let mut known = inner.known.lock();
             let Some(entry) = known.get_mut(&uid) else {
+                inner.withheld.lock().remove(&uid);
                 return Ok(Deletion::Gone);
             };
             if entry.ledger.epoch > epoch {
@@ -760,6 +801,7 @@ impl Backend for KubernetesBackend {
             return Ok(Deletion::InProgress(vec![own.to_string()]));
         }
         inner.known.lock().remove(&uid);
+        inner.withheld.lock().remove(&uid);
         inner.rewired.notify_one();
         inner
             .going
@@ -821,6 +863,7 @@ impl Backend for KubernetesBackend {
         let inner = &self.inner();
         inner.load().await?;
         inner.probed.lock().forget_old();
+        inner.delete_abandoned_pods().await;
         inner.remove_empty_namespaces().await
     }
 
@@ -844,6 +887,14 @@ impl Backend for KubernetesBackend {
         request: http::Request<()>,
     ) -> Result<Answer, BackendError> {
         self.inner().reach(instance, part, request).await
+    }
+
+    async fn delete_instance(
+        &self,
+        instance: &Instance,
+        ending: Ending,
+    ) -> Result<Option<Value>, BackendError> {
+        self.inner().delete_pod(instance, ending).await
     }
 
     async fn wiring(&self) -> Result<Wiring, BackendError> {

@@ -25,12 +25,16 @@ enum Stopping {
     Reported,
 }
 
+/// A copy, by its application and its namespace. An object in one namespace says nothing about a
+/// copy in another.
+type Key = (AppUid, String);
+
 /// Watches the Leases of all exclusive applications in a cluster, whichever site they are of.
 pub struct ClusterGuard {
     cluster: Cluster,
-    guard: Guard<AppUid, String>,
+    guard: Guard<Key, String>,
     /// Applications whose lease has ended.
-    stopped: BTreeMap<AppUid, Stopping>,
+    stopped: BTreeMap<Key, Stopping>,
     /// When it last noted in the cluster that it works.
     beaten: Option<Duration>,
 }
@@ -71,15 +75,17 @@ impl ClusterGuard {
             self.list("v1", "ConfigMap"),
             self.list("coordination.k8s.io/v1", "Lease")
         )?;
-        let leases: BTreeMap<AppUid, Sight<String>> = leases.iter().filter_map(sight_of).collect();
+        let leases: BTreeMap<Key, Sight<String>> = leases.iter().filter_map(sight_of).collect();
         let ledgers = ledgers.iter().filter_map(Ledger::from_config_map);
-        let ledgers: BTreeMap<AppUid, Ledger> =
-            ledgers.map(|ledger| (ledger.uid, ledger)).collect();
-        let copies = ledgers.keys().map(|uid| (*uid, leases.get(uid).cloned()));
+        let ledgers: BTreeMap<Key, Ledger> =
+            ledgers.map(|ledger| (key_of(&ledger), ledger)).collect();
+        let copies = ledgers
+            .keys()
+            .map(|key| (key.clone(), leases.get(key).cloned()));
         let ended = self.guard.look(copies, begun, clock());
-        for (uid, ledger) in &ledgers {
-            if !ended.contains(uid) {
-                if self.stopped.remove(uid).is_some() {
+        for (key, ledger) in &ledgers {
+            if !ended.contains(key) {
+                if self.stopped.remove(key).is_some() {
                     info!(app = %ledger.app, "its lease was renewed; its node starts it again");
                 }
                 continue;
@@ -88,7 +94,7 @@ impl ClusterGuard {
                 warn!(app = %ledger.app, %error, "could not be stopped yet");
             }
         }
-        self.stopped.retain(|uid, _| ledgers.contains_key(uid));
+        self.stopped.retain(|key, _| ledgers.contains_key(key));
         if self.beaten.is_none_or(|last| last + BEAT_INTERVAL <= begun) {
             beat(&self.cluster).await?;
             self.beaten = Some(begun);
@@ -100,7 +106,7 @@ impl ClusterGuard {
     /// application.
     async fn stop(&mut self, ledger: &Ledger) -> Result<(), BackendError> {
         let (app, namespace) = (&ledger.app, &ledger.namespace);
-        let stopping = self.stopped.entry(ledger.uid).or_insert_with(|| {
+        let stopping = self.stopped.entry(key_of(ledger)).or_insert_with(|| {
             warn!(%app, namespace, "its lease has ended, and its node is silent: the guard ends its pods");
             Stopping::Begun
         });
@@ -130,11 +136,17 @@ impl ClusterGuard {
     }
 }
 
-fn sight_of(lease: &Value) -> Option<(AppUid, Sight<String>)> {
-    let uid = lease["metadata"]["labels"][UID_LABEL].as_str()?;
+fn key_of(ledger: &Ledger) -> Key {
+    (ledger.uid, ledger.namespace.clone())
+}
+
+fn sight_of(lease: &Value) -> Option<(Key, Sight<String>)> {
+    let metadata = &lease["metadata"];
+    let uid = metadata["labels"][UID_LABEL].as_str()?.parse().ok();
+    let uid = uid.filter(|uid| metadata["name"] == Ledger::name(*uid))?;
     let sight = Sight {
-        version: lease["metadata"]["resourceVersion"].as_str()?.to_owned(),
+        version: metadata["resourceVersion"].as_str()?.to_owned(),
         time: Duration::from_secs(lease["spec"]["leaseDurationSeconds"].as_u64()?),
     };
-    Some((uid.parse().ok()?, sight))
+    Some(((uid, metadata["namespace"].as_str()?.to_owned()), sight))
 }

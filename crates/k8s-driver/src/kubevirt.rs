@@ -24,6 +24,8 @@ pub(crate) const SOURCE: &str = "VolumeImportSource";
 const BUILD_ANNOTATION: &str = "krake.dev/build";
 /// The annotation of a kept disk and of its machine, with the machine as `Kind/name`.
 pub(crate) const DATA_ANNOTATION: &str = "krake.dev/data-of";
+/// The label of a machine's pods. Its value is the name of the manifest.
+pub(crate) const MACHINE_LABEL: &str = "krake.dev/machine";
 /// The container that prints the serial console of a machine.
 const CONSOLE: &str = "guest-console-log";
 const NO_DISK_YET: &str = "its disk is not ready yet";

@@ -19,7 +19,7 @@ use crate::ledger::{EXCLUSIVE_LABEL, Ledger, ObjectRef, UID_LABEL};
 /// The variable that has the number of a copy.
 const NUMBER: &str = "KRAKE_EPOCH";
 /// The annotation of a stopped object: its number of pods before, or a word if it had none.
-const STOPPED: &str = "krake.dev/stopped";
+pub(crate) const STOPPED: &str = "krake.dev/stopped";
 /// The field of a `StatefulSet` that says when its claims are deleted.
 const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
 /// The field manager of everything here, so that the manifests' owner is another one.

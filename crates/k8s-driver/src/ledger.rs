@@ -24,6 +24,8 @@ pub(crate) const NAMESPACE_LABEL: &str = "krake.dev/namespace";
 pub(crate) const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// The annotation with the application's name.
 pub(crate) const APP_ANNOTATION: &str = "krake.dev/app";
+/// The name of a ledger, without the UID of its application.
+const NAME_PREFIX: &str = "krake-app-";
 
 /// A reference to an applied object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -131,7 +133,14 @@ impl Ledger {
     }
 
     pub(crate) fn name(uid: AppUid) -> String {
-        format!("krake-app-{uid}")
+        format!("{NAME_PREFIX}{uid}")
+    }
+
+    /// Whether an object has the name of a ledger, or of the Lease beside one.
+    pub(crate) fn reserves(object: &ObjectRef) -> bool {
+        let uid = object.name.strip_prefix(NAME_PREFIX);
+        ["ConfigMap", "Lease"].contains(&object.kind.as_str())
+            && uid.is_some_and(|uid| uid.parse::<AppUid>().is_ok())
     }
 
     pub(crate) fn to_config_map(&self) -> Value {
@@ -168,19 +177,22 @@ impl Ledger {
         map
     }
 
+    /// Reads a ledger. `None` for a `ConfigMap` of another name, whatever its labels say.
     pub(crate) fn from_config_map(object: &Value) -> Option<Self> {
         let label = object
             .get("metadata")?
             .get("labels")?
             .get(UID_LABEL)?
             .as_str()?;
+        let uid = label.parse().ok();
+        let uid = uid.filter(|uid| object["metadata"]["name"] == Self::name(*uid))?;
         let data = |key: &str| object.get("data")?.get(key)?.as_str();
         let ended = |key: &str| match data(key) {
             Some(ended) => serde_json::from_str(ended).ok(),
             None => Some(Vec::new()),
         };
         Some(Self {
-            uid: label.parse().ok()?,
+            uid,
             app: serde_json::from_str(data("app")?).ok()?,
             epoch: serde_json::from_str(data("epoch")?).ok()?,
             namespace: object.pointer("/metadata/namespace")?.as_str()?.to_owned(),
@@ -259,6 +271,9 @@ mod tests {
         });
         assert_eq!(ledger.to_config_map(), map);
         assert_eq!(Ledger::from_config_map(&map), Some(ledger.clone()));
+        let mut of_user = map;
+        of_user["metadata"]["name"] = "a".into();
+        assert_eq!(Ledger::from_config_map(&of_user), None);
         let job = ObjectRef {
             api_version: "batch/v1".to_owned(),
             kind: "Job".to_owned(),

@@ -31,6 +31,7 @@ mod leases;
 mod ledger;
 mod openshift;
 mod readiness;
+mod rights;
 mod services;
 mod settings;
 #[cfg(test)]
@@ -44,4 +45,5 @@ pub use crate::install::Installer;
 pub use crate::kind_name::KindName;
 pub use crate::kubevirt::Images;
 pub use crate::ledger::UID_LABEL;
+pub use crate::rights::{PodRights, Right, RightsPolicy};
 pub use settings::Settings;

@@ -7,7 +7,10 @@ use krake_model::FederationId;
 use krake_model::ids::is_dns_label;
 use serde::Deserialize;
 
-use crate::{Config, Growth, Images, KindName, KubernetesBackend, PodSecurity};
+use crate::{
+    Config, Growth, Images, KindName, KubernetesBackend, PodRights, PodSecurity, Right,
+    RightsPolicy,
+};
 
 /// How a site uses a cluster.
 #[derive(Clone, Debug, Deserialize)]
@@ -26,6 +29,15 @@ pub struct Settings {
     /// The Pod Security Standard that pods have to meet.
     #[serde(default)]
     pub pod_security: PodSecurity,
+    /// Which rights in the cluster applications may give to their pods.
+    #[serde(default)]
+    pub pod_rights: PodRights,
+    /// Further rights that their Roles may have, such as `update configmaps`.
+    #[serde(default)]
+    pub allowed_rights: Vec<Right>,
+    /// Further ClusterRoles that their bindings may name.
+    #[serde(default)]
+    pub allowed_cluster_roles: Vec<String>,
     /// Cluster-scoped kinds that the operator admits, such as `ClusterRole` or
     /// `rbac.authorization.k8s.io/ClusterRole`. By default there are none.
     #[serde(default)]
@@ -102,6 +114,11 @@ impl Settings {
         });
         Ok(backend
             .await?
+            .granting(RightsPolicy {
+                level: self.pod_rights,
+                rights: self.allowed_rights.clone(),
+                cluster_roles: self.allowed_cluster_roles.clone(),
+            })
             .growing_to(self.grows_to.clone())
             .offering(self.images.clone()))
     }

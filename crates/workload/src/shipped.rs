@@ -28,6 +28,9 @@ const OF_KUBERNETES: [&str; 4] = [
 ];
 /// The end of a [`blame`].
 pub const BLAME: &str = " is refused: ";
+/// The beginning of the message of a copy that lacks a Role or a binding, because its site refuses
+/// it.
+pub const WITHOUT_RIGHTS: &str = "it runs without refused rights: ";
 
 /// The UID and the generation of the plain object behind a manifest, or behind an object at a site.
 pub fn origin(manifest: &Value) -> Option<(&str, i64)> {

@@ -125,6 +125,9 @@ impl Inner {
         is_hook: bool,
     ) -> Result<bool, BackendError> {
         let object = reference(manifest)?;
+        if self.why_withheld(workload.uid, &object).is_some() {
+            return Ok(false);
+        }
         if brought(workload, &object).is_some() {
             // Its definition may change first.
             return Ok(false);

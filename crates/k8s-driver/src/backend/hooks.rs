@@ -17,7 +17,7 @@ use crate::ledger::{Ledger, ObjectRef, Progress, Release};
 use crate::readiness::{End, end_of, judge, runs_once};
 
 /// The annotation of a hook with the release and the step that have created it.
-const RUN_ANNOTATION: &str = "krake.dev/hook-run";
+pub(super) const RUN_ANNOTATION: &str = "krake.dev/hook-run";
 
 /// The digest of a version, without the numbers of pods that a move has passed on.
 fn version_of(manifests: &[Value]) -> String {

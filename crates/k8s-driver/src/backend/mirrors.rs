@@ -29,11 +29,11 @@ use crate::cluster::{call, call_unless, write};
 use crate::ledger::{Ledger, ObjectRef};
 
 /// The label of mirrors. Its value is the digest of their content.
-const MIRROR_LABEL: &str = "krake.dev/mirror";
+pub(super) const MIRROR_LABEL: &str = "krake.dev/mirror";
 /// The label that mirrors and diverted Services select.
-const NOWHERE: &str = "krake.dev/elsewhere";
+pub(super) const NOWHERE: &str = "krake.dev/elsewhere";
 /// The annotation with the own selector of a diverted Service.
-const SELECTOR: &str = "krake.dev/selector";
+pub(super) const SELECTOR: &str = "krake.dev/selector";
 /// How long the cluster's machines may take to learn of new endpoints. The old ones stay that long.
 const SPREAD_TIME: Duration = Duration::from_secs(3);
 /// How long clients may keep the addresses of a headless Service: the TTL that kubeadm sets.

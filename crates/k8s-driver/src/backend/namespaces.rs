@@ -87,6 +87,21 @@ impl Inner {
             .replace("{namespace}", &app.namespace)
     }
 
+    /// Whether a namespace of the cluster is for the applications of this one's namespace. Objects
+    /// in it cannot speak for any other.
+    pub(super) async fn is_for(&self, name: &str, app: &AppKey) -> Result<bool, BackendError> {
+        if name == self.namespace_for(app) {
+            return Ok(true);
+        }
+        // The operator may have changed the template.
+        match self.read_namespace(name).await {
+            Ok(found) => Ok(found.is_some_and(|found| created_for(&found) == Some(&app.namespace))),
+            // What cannot be checked counts: an application that is forgotten would run twice.
+            Err(error) if error.code == Code::Forbidden => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
     pub(super) async fn ensure_namespace(
         &self,
         name: &str,

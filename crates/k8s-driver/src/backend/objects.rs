@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 
 use super::dry_run::try_create;
 use super::machines::keep_built;
+use super::marks::unmark;
 use super::mirrors::is_service;
 use super::{Inner, MANAGER};
 use crate::cluster::{CALL_TIME, call, call_unless, status_code, write};
@@ -222,6 +223,8 @@ impl Inner {
             format!("this site does not admit {name}")
         } else if created_by(object).is_some_and(|made| is_denied(&made)) {
             format!("this site does not admit Jobs, which {object} creates")
+        } else if Ledger::reserves(object) {
+            format!("{object} has a name that Krake uses for its own objects; rename it")
         } else if !namespaced && !is_among(&self.config.cluster_scoped_kinds) {
             format!("{object} belongs to the whole cluster, which this site does not admit")
         } else {
@@ -237,6 +240,9 @@ impl Inner {
         ledger: &Ledger,
     ) -> Result<Option<(ObjectRef, Fingerprint)>, BackendError> {
         let object = reference(manifest)?;
+        if self.why_withheld(workload.uid, &object).is_some() {
+            return Ok(None);
+        }
         let namespace = ledger.namespace.as_str();
         let (resource, namespaced) = self
             .cluster
@@ -337,6 +343,7 @@ impl Inner {
             }
         }
         drop_server_fields(&mut manifest);
+        unmark(api, &object, &mut manifest).await?;
         keep_built(api, &object, &mut manifest).await?;
         leave_to_platform(api, &object, &mut manifest).await?;
         encode_texts(&object, &mut manifest);

@@ -352,6 +352,9 @@ impl Inner {
         if known.ledger.app.name == krake_model::plain::APP {
             self.observe_plain(known, &mut observed);
         }
+        if observed.message.is_none() {
+            observed.message = self.lacking(&known.ledger);
+        }
         observed
     }
 
@@ -376,7 +379,8 @@ impl Inner {
             replicas.extend(pods);
             let release = ledger.release.as_ref();
             let is_hook = release.is_some_and(|release| release.hooks.contains(object));
-            if is_hook || !known.counts(object, found.is_some()) {
+            let is_withheld = self.why_withheld(ledger.uid, object).is_some();
+            if is_hook || is_withheld || !known.counts(object, found.is_some()) {
                 continue;
             }
             let health = self.health_of(known, object, found);

@@ -56,7 +56,7 @@ pub(super) struct Setback {
     pub(super) error: BackendError,
     /// The UID of the plain object.
     pub(super) uid: String,
-    /// Whether the federation knows that no copy has this version.
+    /// Whether the federation knows that no copy has this version, or the site's policy refuses it.
     is_known: bool,
     /// Whether it is a Role or a RoleBinding.
     is_right: bool,
@@ -262,7 +262,13 @@ impl Inner {
         let last = setback_of(before, object);
         let waits = last.filter(|last| last.digest == *digest && Instant::now() < last.due);
         // Each copy of an exclusive application gives its pods another number.
-        let outcome = if has_ended || is_current && !ledger.exclusive {
+        let outcome = if let Some(why) = self.why_withheld(ledger.uid, object) {
+            let error = BackendError::new(Code::Forbidden, why);
+            Err(Setback {
+                is_known: true,
+                ..Setback::new(error, manifest, last)
+            })
+        } else if has_ended || is_current && !ledger.exclusive {
             Ok(applied.cloned())
         } else if let Some(last) = waits {
             Err(last.clone())

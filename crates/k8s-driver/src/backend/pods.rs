@@ -1,20 +1,20 @@
 //! The pods of applications, for their users: lists, events, logs, shells and ports.
 //!
-//! A namespace may also have pods of others. A pod belongs to an application if it, or one of its
-//! owners, has the application's label.
+//! A namespace may also have pods of others. A pod belongs to an application if one of its owners,
+//! or else the pod itself, has the application's label.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use http_body_util::BodyExt as _;
-use krake_driver::{Answer, BackendError, Code, Instance};
+use krake_driver::{Answer, BackendError, Code, Ending, Instance};
 use krake_model::{AppKey, AppUid};
 use kube::ResourceExt as _;
-use kube::api::{ListParams, ObjectMeta};
+use kube::api::{DeleteParams, ListParams, ObjectMeta, Preconditions};
 use serde_json::{Value, json};
 
 use super::Inner;
-use crate::cluster::{call, call_unless};
-use crate::kubevirt::console_of;
+use crate::cluster::{call, call_unless, status_code};
+use crate::kubevirt::{INSTANCE, console_of};
 use crate::ledger::UID_LABEL;
 
 /// The most owners above a pod, as in operator's object, Deployment, ReplicaSet.
@@ -113,9 +113,18 @@ impl Inner {
                 }
             };
             for mut pod in found {
+                // The driver may not read the owners of a machine's pod.
+                let is_machine = pod
+                    .owner_references()
+                    .iter()
+                    .any(|one| one.kind == INSTANCE);
                 let app = match labelled(&pod.metadata) {
-                    None => self.root_of(&pod.metadata).await?.map(|(uid, _)| uid),
-                    labelled => labelled,
+                    Some(uid) if is_machine => Some(uid),
+                    own => self
+                        .root_of(&pod.metadata)
+                        .await?
+                        .map(|(uid, _)| uid)
+                        .or(own),
                 };
                 let app = app.and_then(|uid| apps.get(&uid));
                 if let Some((app, _)) = app.filter(|(_, own)| own == place) {
@@ -130,6 +139,32 @@ impl Inner {
             }
         }
         Ok(pods)
+    }
+
+    pub(super) async fn delete_pod(
+        &self,
+        instance: &Instance,
+        ending: Ending,
+    ) -> Result<Option<Value>, BackendError> {
+        let text = |field: &str| instance.pod["metadata"][field].as_str().unwrap_or_default();
+        let api = self.core("Pod", Some(text("namespace"))).await?;
+        let params = DeleteParams {
+            dry_run: ending.is_dry_run,
+            grace_period_seconds: ending.grace_seconds,
+            propagation_policy: None,
+            preconditions: Some(Preconditions {
+                uid: Some(text("uid").to_owned()),
+                resource_version: None,
+            }),
+        };
+        let deletion = async {
+            match api.delete(text("name"), &params).await {
+                Err(error) if matches!(status_code(&error), Some(404 | 409)) => Ok(None),
+                answer => answer.map(Some),
+            }
+        };
+        let answer = call("deleting a pod", deletion).await?;
+        Ok(answer.map(|pod| pod.either(|pod| json!(pod), |_| instance.pod.clone())))
     }
 
     pub(super) async fn reach(

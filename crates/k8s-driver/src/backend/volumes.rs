@@ -24,7 +24,7 @@ use crate::ledger::{FEDERATION_LABEL, ObjectRef, SITE_LABEL, UID_LABEL};
 /// The label of kept claims. Its value is the reason.
 pub(super) const KEPT_LABEL: &str = "krake.dev/kept";
 /// The annotation of a kept claim, with the JSON of a [`Keeping`].
-const KEEPING_ANNOTATION: &str = "krake.dev/keeping";
+pub(super) const KEEPING_ANNOTATION: &str = "krake.dev/keeping";
 /// The annotation of a claim that was kept, with the UID of its application and its source.
 pub(super) const REUSED_ANNOTATION: &str = "krake.dev/reused";
 /// The kind of the volumes behind claims.
@@ -93,6 +93,9 @@ impl Inner {
         for claim in call("reading the kept volumes", api.list(&params)).await? {
             if let Some(mut volume) =
                 kept(&claim).filter(|_| self.is_own(claim.metadata.labels.as_ref()))
+                && self
+                    .is_for(&claim.namespace().unwrap_or_default(), &volume.keeping.app)
+                    .await?
             {
                 volume.can_set_aside = self.may_rebind(volume_of(&claim)).await?;
                 volumes.push(volume);

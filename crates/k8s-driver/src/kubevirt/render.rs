@@ -9,16 +9,14 @@ use krake_workload::machines::{MACHINE, Machine, Port, Shape, is_machine};
 use krake_workload::title;
 use serde_json::{Value, json};
 
-use super::{BUILD_ANNOTATION, DATA_ANNOTATION, Images, SOURCE, VERSION};
+use super::{BUILD_ANNOTATION, DATA_ANNOTATION, Images, MACHINE_LABEL, SOURCE, VERSION};
 use crate::ledger::{ObjectRef, UID_LABEL};
 
 const CDI: &str = "cdi.kubevirt.io";
-/// The label of a machine's pods. Its value is the name of the manifest.
-const MACHINE_LABEL: &str = "krake.dev/machine";
 /// The user data of a machine without any. With it, cloud-init still sets the host name.
 const NO_USER_DATA: &str = "#cloud-config\n";
 
-/// The workload with its machines rendered.
+/// The workload with its machines rendered. Only their objects have the annotations of machines.
 ///
 /// # Errors
 /// When a machine is invalid, or cannot run at this site.
@@ -26,11 +24,25 @@ pub(crate) fn rendered<'a>(
     workload: &'a Workload,
     images: &Images,
 ) -> Result<Cow<'a, Workload>, BackendError> {
-    if !workload.components.iter().any(is_machine) {
+    let marks = [BUILD_ANNOTATION, DATA_ANNOTATION];
+    let is_marked = |manifest: &Value| {
+        let annotations = &manifest["metadata"]["annotations"];
+        marks.iter().any(|key| annotations.get(key).is_some())
+    };
+    if !workload
+        .components
+        .iter()
+        .any(|one| is_machine(one) || is_marked(one))
+    {
         return Ok(Cow::Borrowed(workload));
     }
     let mut plain = workload.clone();
     plain.components.retain(|manifest| !is_machine(manifest));
+    for manifest in &mut plain.components {
+        if let Some(Value::Object(annotations)) = manifest.pointer_mut("/metadata/annotations") {
+            annotations.retain(|key, _| !marks.contains(&key.as_str()));
+        }
+    }
     for manifest in workload.components.iter().filter(|one| is_machine(one)) {
         let refused =
             |code, why: &str| BackendError::new(code, format!("{}: {why}", title(manifest)));

@@ -316,7 +316,10 @@ impl Pods {
                 (text(&old, "namespace"), text(&old, "name")),
                 revision_of(&old),
             );
-            let Some(mut new) = now.remove(&key) else {
+            // A watch must see the end of a pod, also if another one has its name by now.
+            let is_same = |new: &Value| new["metadata"]["uid"] == old["metadata"]["uid"];
+            let same = now.get(&key).is_some_and(is_same).then(|| now.remove(&key));
+            let Some(mut new) = same.flatten() else {
                 let _ = self
                     .store
                     .remove(&self.kind, Some(&key.0), &key.1, revision)

@@ -263,8 +263,9 @@ impl Lab {
         assert!(std::fs::read(self.laptop.home.join("back")).unwrap() == content);
         let failing = self.kubectl(&format!("exec {pod} -- {EXITS_WITH_2}"));
         assert_eq!(failing.status.code(), Some(2), "{failing:?}");
+        assert!(kubectl(&format!("delete pod {pod} --dry-run=server")).contains("deleted"));
         refused(
-            &self.kubectl(&format!("delete pod {pod}")),
+            &self.kubectl(&format!("label pod {pod} a=b")),
             &["belongs to a controller"],
         );
         let forward = format!("--kubeconfig kubeconfig port-forward {pod} :8080");

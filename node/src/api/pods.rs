@@ -1,18 +1,20 @@
-//! `v1/pods`: lists and watches from the mirror, and logs, shells and ports from the pod's site.
+//! `v1/pods`: lists and watches from the mirror, and logs, shells, ports and deletions at the site.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use axum::Json;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
 use http::{HeaderValue, Method, header};
 use hyper::upgrade::OnUpgrade;
 use krake_access::audit::Record;
 use krake_kube_api::serve::Stopping;
 use krake_kube_api::service::asked::Asked;
+use krake_kube_api::service::body::delete_options_of;
 use krake_kube_api::{
     AdmitAll, ApiError, FieldValidation, MemoryStore, Registry, Service, Store, Waiting,
 };
@@ -25,9 +27,11 @@ use super::Shared;
 use super::guard::Admitted;
 use super::limits::hold;
 use crate::pods::{Origin, Pods};
-use crate::site::pods::{PRINCIPAL, SHELLS, negotiating, relay, right_to, shown_names};
+use crate::site::pods::{
+    Deletion, PRINCIPAL, SHELLS, negotiating, relay, require_controller, right_to, shown_names,
+};
 use crate::store::write_error;
-use crate::{kinds, records};
+use crate::{formats, kinds, records};
 
 /// The shortest time between two looks at the sites for a watch.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,6 +43,10 @@ const FRESH_TIME: Duration = Duration::from_secs(1);
 const DUTY: u32 = 5;
 /// The most logs, shells and forwarded connections of one user at one node.
 const STREAMS_MAX: usize = 64;
+/// The largest size of a pod that a site has deleted, in bytes.
+const POD_BYTES_MAX: usize = 3 * 1024 * 1024;
+/// How long a site may take to delete a pod. It makes a few calls to its cluster.
+const DELETE_TIME: Duration = Duration::from_secs(30);
 /// The largest size of the events of a pod, in bytes.
 const EVENTS_BYTES_MAX: usize = 1024 * 1024;
 
@@ -75,18 +83,24 @@ impl PodApi {
     }
 
     /// Finds a pod by the name that is shown, or by one with its site.
-    async fn find(&self, namespace: &str, name: &str) -> Result<Origin, ApiError> {
+    async fn find(&self, namespace: &str, name: &str) -> Result<(Origin, Arc<Value>), ApiError> {
         self.pods.refresh(Some(namespace), Instant::now()).await?;
         let (pods, _) = self.pods.mirrored(Some(namespace)).await?;
-        let found = pods.iter().find_map(|pod| {
-            let origin = Origin::of(pod)?;
-            let [.., longest] = shown_names(&origin.name, &origin.site, &origin.backend);
-            (pod["metadata"]["name"] == name || longest == name).then_some(origin)
+        let pods = pods
+            .into_iter()
+            .filter_map(|pod| Some((Origin::of(&pod)?, pod)));
+        let (mut shown, mut others): (Vec<_>, Vec<_>) =
+            pods.partition(|(_, pod)| pod["metadata"]["name"] == name);
+        // A pod loses the site in its name when its namesake is deleted.
+        others.retain(|(origin, _)| {
+            let [_, longer @ ..] = shown_names(&origin.name, &origin.site, &origin.backend);
+            longer.iter().any(|one| one == name)
         });
+        let found = shown.pop().or(others.pop().filter(|_| others.is_empty()));
         found.ok_or_else(|| ApiError::not_found("", "pods", name))
     }
 
-    /// Sends a request for a part of a pod to its site.
+    /// Sends a request for a part of a pod, or without one for the pod itself, to its site.
     async fn pass(
         &self,
         admitted: &Admitted,
@@ -104,9 +118,10 @@ impl PodApi {
             request.uri.query().unwrap_or_default(),
         );
         let principal = serde_json::json!(admitted.caller.principal).to_string();
+        let path = format!("/pods/{backend}/{namespace}/{name}/{part}");
         let mut passed = Request::builder()
             .method(&request.method)
-            .uri(format!("/pods/{backend}/{namespace}/{name}/{part}?{query}"))
+            .uri(format!("{}?{query}", path.trim_end_matches('/')))
             .header(PRINCIPAL, hex::encode(principal))
             .body(Body::empty())
             .map_err(|error| ApiError::bad_request(error.to_string()))?;
@@ -166,10 +181,13 @@ pub(super) async fn answer(
         if !is_stored
             && asked.verb != "create"
             && !name.is_empty()
-            && api.find(namespace, name).await.is_ok()
+            && let Ok((origin, pod)) = api.find(namespace, name).await
         {
+            if asked.verb == "delete" {
+                return delete(shared, admitted, &origin, &pod, request).await;
+            }
             return Err(ApiError::method_not_allowed(format!(
-                "pod `{name}` belongs to a controller at its site, or to an Application: change that, for example with `kubectl rollout restart`"
+                "pod `{name}` belongs to a controller at its site, or to an Application: change that. `kubectl delete pod` makes a controller replace its pod"
             )));
         }
         return Ok(shared.parts.service.handle(request).await);
@@ -235,6 +253,86 @@ pub(super) async fn answer(
     Ok(response.map(|body| hold(body, looking)))
 }
 
+/// What a client's `DeleteOptions` mean for a mirrored pod.
+fn deletion_of(options: &Value, pod: &Value) -> Result<Deletion, ApiError> {
+    let text = |field: &str| pod["metadata"][field].as_str().unwrap_or_default();
+    for field in ["uid", "resourceVersion"] {
+        let wanted = options["preconditions"][field].as_str();
+        if wanted.is_some_and(|wanted| wanted != text(field)) {
+            let message = format!("Precondition failed: {field} is {}", text(field));
+            return Err(ApiError::conflict(message).about("", "Pod", text("name")));
+        }
+    }
+    // As in Kubernetes, a negative time means one second.
+    let seconds = |given: i64| u32::try_from(given.min(u32::MAX.into())).unwrap_or(1);
+    Ok(Deletion {
+        uid: text("uid").to_owned(),
+        grace_seconds: options["gracePeriodSeconds"].as_i64().map(seconds),
+        dry_run: options["dryRun"].get(0).is_some(),
+    })
+}
+
+/// Deletes the pod of a controller at its site.
+async fn delete(
+    shared: &Shared,
+    admitted: &Admitted,
+    origin: &Origin,
+    pod: &Value,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (deletion, site) = (
+        deletion_of(&delete_options_of(request).await?, pod)?,
+        &origin.site,
+    );
+    require_controller(pod)?;
+    if shared
+        .parts
+        .federation
+        .not_reading(formats::DELETE_PODS)
+        .contains(site)
+    {
+        return Err(ApiError::method_not_allowed(format!(
+            "the krake-node of {site} is too old to delete pods: ask its operator to upgrade it, or scale the pod's controller down and up again"
+        )));
+    }
+    if let (false, Some(pending)) = (deletion.dry_run, &admitted.audit) {
+        let record = Record {
+            detail: format!("at {site}: uid {}", deletion.uid),
+            ..pending.clone()
+        };
+        let recorded = shared.parts.trail.commit(record).await;
+        recorded.map_err(|error| write_error(&error))?;
+    }
+    let query = serde_urlencoded::to_string(&deletion).unwrap_or_default();
+    let passed = http::Request::delete(format!("/?{query}")).body(());
+    let (passed, ()) = passed
+        .map_err(|error| ApiError::bad_request(error.to_string()))?
+        .into_parts();
+    let unknown = || {
+        ApiError::unavailable(format!(
+            "{site} has not answered: see with `kubectl get pods` whether the pod is deleted"
+        ))
+    };
+    let answer = shared.pods.pass(admitted, (origin, ""), &passed);
+    let answer = tokio::time::timeout(DELETE_TIME, answer)
+        .await
+        .map_err(|_| unknown())??;
+    if !answer.status().is_success() {
+        return Ok(answer);
+    }
+    let bytes = axum::body::to_bytes(answer.into_body(), POD_BYTES_MAX).await;
+    let deleted = bytes
+        .ok()
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let (deleted, mut pod): (Value, _) = (deleted.ok_or_else(unknown)?, pod.clone());
+    for field in ["deletionTimestamp", "deletionGracePeriodSeconds"] {
+        if let Some(value) = deleted["metadata"].get(field) {
+            pod["metadata"][field] = value.clone();
+        }
+    }
+    Ok(Json(pod).into_response())
+}
+
 /// Answers a request for a log, a shell or a port.
 async fn enter(
     shared: &Shared,
@@ -251,7 +349,7 @@ async fn enter(
         return Err(ApiError::method_not_allowed(text));
     }
     let place = api.stream_of(&admitted.caller.principal.name)?;
-    let origin = api.find(&wanted.namespace, &wanted.name).await?;
+    let (origin, _) = api.find(&wanted.namespace, &wanted.name).await?;
     if let (true, Some(pending)) = (is_shell, &admitted.audit) {
         let words = parameters(&request).into_iter();
         let words = words.filter(|(key, _)| key == "command" || key == "ports");
@@ -301,7 +399,7 @@ pub(super) async fn events(
     if !is_pod || asked.verb != "list" {
         return None;
     }
-    let origin = shared.pods.find(namespace, name).await.ok()?;
+    let (origin, _) = shared.pods.find(namespace, name).await.ok()?;
     let (request, ()) = http::Request::new(()).into_parts();
     let answer = shared
         .pods
@@ -324,4 +422,21 @@ pub(super) async fn events(
         store.create(&kind, event).await.ok()?;
     }
     Some(service(registry, Arc::new(store)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_deletion_is_for_the_pod_that_its_client_has_seen() {
+        let pod = json!({"metadata": {"name": "db-0", "uid": "new"}});
+        let stale = deletion_of(&json!({"preconditions": {"uid": "old"}}), &pod);
+        assert_eq!(stale.unwrap_err().code, 409);
+        let options = json!({"dryRun": ["All"], "gracePeriodSeconds": -1});
+        let query = serde_urlencoded::to_string(deletion_of(&options, &pod).unwrap());
+        assert_eq!(query.unwrap(), "uid=new&graceSeconds=1&dryRun=true");
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! `/pods` lists them, and `/versions` changes when they may have changed.
 //! `/pods/BACKEND/NAMESPACE/NAME/PART` reaches one, if the principal in the request has the right
-//! to and the site's operator allows it.
+//! to and the site's operator allows it. A DELETE without the part deletes it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::{Path, Query, Request, State};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{any, get};
+use axum::routing::{any, delete, get};
 use axum::{Json, Router};
 use http::{HeaderMap, StatusCode};
 use hyper::upgrade::OnUpgrade;
@@ -18,10 +18,11 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use krake_access::identity::Principal;
 use krake_access::rbac::Wanted;
-use krake_driver::{BackendError, Code};
+use krake_driver::{Backend, BackendError, Code, Ending};
 use krake_kube_api::ApiError;
 use krake_kube_api::service::failure;
 use krake_model::AppKey;
+use krake_workload::list as items;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::DuplexStream;
@@ -47,6 +48,42 @@ pub struct Listed {
     pub pods: Vec<(String, AppKey, Value)>,
     /// The backends that did not answer, with the reason.
     pub failed: Vec<(String, String)>,
+}
+
+/// The query of a request that deletes a pod. Only for members that read
+/// [`crate::formats::DELETE_PODS`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Deletion {
+    /// The UID of the pod. Another pod of its name stays.
+    pub uid: String,
+    /// The time that the pod gets to stop, instead of its own grace period.
+    pub grace_seconds: Option<u32>,
+    /// Whether the pod stays in any case.
+    pub dry_run: bool,
+}
+
+/// Checks that a controller would replace a pod without a loss.
+///
+/// # Errors
+/// Why users cannot delete it, and what they can do instead.
+pub fn require_controller(pod: &Value) -> Result<(), ApiError> {
+    let metadata = &pod["metadata"];
+    let mut owners = items(metadata, "ownerReferences").iter();
+    let controller = owners.find(|owner| owner["controller"] == true);
+    let is_machine = controller.map_or_else(
+        || metadata["labels"]["krake.dev/machine"].is_string(),
+        |owner| owner["kind"] == "VirtualMachineInstance",
+    );
+    let name = metadata["name"].as_str().unwrap_or_default();
+    let why = match controller {
+        _ if is_machine => "is a virtual machine, which cannot be deleted as a pod",
+        None => "has no controller, and is a manifest of its Application",
+        Some(_) => return Ok(()),
+    };
+    Err(ApiError::method_not_allowed(format!(
+        "`{name}` {why}: change or delete the Application"
+    )))
 }
 
 /// The names under which users may see a pod. The first one that no other pod has is shown.
@@ -161,9 +198,14 @@ impl SitePods {
             let reached = site.reach(path, request).await;
             reached.unwrap_or_else(|error| failure(&error))
         };
+        let end = async |State(site): State<Arc<Site>>, Path(path), Query(deletion), headers| {
+            let deleted = site.delete(path, deletion, headers).await;
+            deleted.map_or_else(|error| failure(&error), |pod| Json(pod).into_response())
+        };
         let router = Router::new()
             .route("/pods", get(list))
             .route("/versions", get(versions))
+            .route("/pods/{backend}/{namespace}/{name}", delete(end))
             .route("/pods/{backend}/{namespace}/{name}/{part}", any(reach));
         Self(router.with_state(Arc::new(site)))
     }
@@ -206,47 +248,93 @@ async fn versions(State(site): State<Arc<Site>>) -> Json<Option<Vec<u64>>> {
 }
 
 impl Site {
-    async fn reach(
+    /// The principal of a request, if it has this right to a pod under one of its names.
+    fn authorize(
         &self,
-        (backend, namespace, name, part): (String, String, String, String),
-        mut request: Request,
-    ) -> Result<Response, ApiError> {
-        let site = &self.name;
-        let principal = request
-            .headers()
+        headers: &HeaderMap,
+        right: Option<Wanted>,
+        [backend, namespace, name]: [&str; 3],
+    ) -> Result<Principal, ApiError> {
+        let principal = headers
             .get(PRINCIPAL)
             .and_then(|text| hex::decode(text).ok());
         let principal = principal.and_then(|json| serde_json::from_slice::<Principal>(&json).ok());
-        let (Some(principal), Some(right)) = (principal, right_to(&part)) else {
+        let (Some(principal), Some(right)) = (principal, right) else {
             return Err(ApiError::bad_request(
                 "the request names no user, or no part of a pod",
             ));
         };
         let directory = self.access.directory();
         let wanted =
-            shown_names(&name, site, &backend).map(|name| right.clone().of(&namespace, &name));
+            shown_names(name, &self.name, backend).map(|name| right.clone().of(namespace, &name));
         if !wanted
             .iter()
             .any(|wanted| directory.allows(&principal, wanted))
         {
             return Err(forbidden(&principal, &wanted[0]));
         }
+        Ok(principal)
+    }
+
+    fn driver(&self, backend: &str) -> Option<&dyn Backend> {
+        let mut backends = self.backends.iter();
+        Some(&*backends.find(|one| one.name == backend)?.driver)
+    }
+
+    fn failed(&self, error: &BackendError) -> ApiError {
+        let text = format!("{}: {error}", self.name);
+        match error.code {
+            Code::Forbidden | Code::Unsupported => ApiError::forbidden(text),
+            _ => ApiError::unavailable(text),
+        }
+    }
+
+    /// Returns the pod as the deletion has left it.
+    async fn delete(
+        &self,
+        (backend, namespace, name): (String, String, String),
+        deletion: Deletion,
+        headers: HeaderMap,
+    ) -> Result<Value, ApiError> {
+        let right = Some(Wanted::new("delete", "", "pods"));
+        let principal = self.authorize(&headers, right, [&backend, &namespace, &name])?;
+        let missing = || ApiError::not_found("", "pods", &name);
+        let driver = self.driver(&backend).ok_or_else(missing)?;
+        let pods = driver.list_instances(Some(&namespace), Some(&name)).await;
+        let mut pods = pods.map_err(|error| self.failed(&error))?.into_iter();
+        let pod = pods.find(|one| one.pod["metadata"]["uid"] == deletion.uid);
+        let pod = pod.ok_or_else(missing)?;
+        require_controller(&pod.pod)?;
+        if !deletion.dry_run {
+            info!(user = ?principal.name, namespace, pod = name, "a user deletes a pod");
+        }
+        let ending = Ending {
+            grace_seconds: deletion.grace_seconds,
+            is_dry_run: deletion.dry_run,
+        };
+        let deleted = driver.delete_instance(&pod, ending).await;
+        deleted
+            .map_err(|error| self.failed(&error))?
+            .ok_or_else(missing)
+    }
+
+    async fn reach(
+        &self,
+        (backend, namespace, name, part): (String, String, String, String),
+        mut request: Request,
+    ) -> Result<Response, ApiError> {
+        let site = &self.name;
+        let pod = [&*backend, &namespace, &name];
+        let principal = self.authorize(request.headers(), right_to(&part), pod)?;
         let is_shell = SHELLS.contains(&&*part);
         if is_shell && self.closed.contains(&backend) {
             return Err(ApiError::forbidden(format!(
                 "the operator of {site} allows no shells and no forwarded ports; logs can be read"
             )));
         }
-        let failed = |error: BackendError| match error.code {
-            Code::Forbidden | Code::Unsupported => ApiError::forbidden(format!("{site}: {error}")),
-            _ => ApiError::unavailable(format!("{site}: {error}")),
-        };
+        let failed = |error: BackendError| self.failed(&error);
         let missing = || ApiError::not_found("", "pods", &name);
-        let mut backends = self.backends.iter();
-        let driver = &backends
-            .find(|one| one.name == backend)
-            .ok_or_else(missing)?
-            .driver;
+        let driver = self.driver(&backend).ok_or_else(missing)?;
         let can = driver.capabilities();
         if (is_shell && !can.shells) || (part == "log" && !can.logs) {
             return Err(failed(driver.lacks(if is_shell {
@@ -280,7 +368,24 @@ impl Site {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn only_the_pod_of_a_controller_can_be_deleted() {
+        let why = |metadata: Value| {
+            let checked = require_controller(&json!({"metadata": metadata}));
+            checked.err().map(|error| error.message).unwrap_or_default()
+        };
+        let of = |kind: &str| json!({"ownerReferences": [{"kind": kind, "controller": true}]});
+        assert_eq!(why(of("StatefulSet")), "");
+        assert!(why(json!({})).contains("no controller"));
+        let of_cloud = json!({"labels": {"krake.dev/machine": "db"}});
+        for machine in [of("VirtualMachineInstance"), of_cloud] {
+            assert!(why(machine).contains("virtual machine"));
+        }
+    }
 
     #[tokio::test]
     async fn the_last_bytes_of_a_server_arrive_while_its_client_still_writes() {

@@ -19,6 +19,7 @@ mod moves;
 mod open_files;
 mod operators;
 mod plain;
+mod pods;
 mod recovery;
 mod restart;
 mod restarts;

@@ -92,6 +92,15 @@ pub(super) async fn delete_options(
     Ok(options)
 }
 
+/// The `DeleteOptions` of a request that no [`super::Service`] answers.
+///
+/// # Errors
+/// When its query or its body cannot be read.
+pub async fn delete_options_of(request: http::Request<Body>) -> Result<Value, ApiError> {
+    let (head, body) = request.into_parts();
+    delete_options(&head.headers, &Query::parse(head.uri.query())?, body).await
+}
+
 /// Reads a body. An empty one becomes null.
 pub(super) async fn parse_body(headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
     if media_type(headers) == protobuf::MEDIA {

@@ -45,7 +45,8 @@ guard:
   # Without a guard, the site takes no exclusive applications.
   enabled: true
 
-# The keys of [[backends]] for this cluster, such as pod_security or namespaces.
+# The keys of [[backends]] for this cluster, such as pod_security or namespaces. If strangers run
+# applications here, set pod_rights: strict.
 backend: {}
 # All other sections of the node's configuration, such as metrics: {carbon: 28, price: 0.09}.
 config: {}

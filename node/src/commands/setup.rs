@@ -57,7 +57,7 @@ pub async fn setup(
     let entry = site::ask_entry(&mut dialogue, given)?;
     site::ask_site(&mut dialogue, given, &entry, &mut draft)?;
     site::ask_address(&mut dialogue, given, &mut draft)?;
-    let cluster = backend::ask(&mut dialogue, given, &machine, &files, &mut draft).await?;
+    let cluster = backend::ask(&mut dialogue, given, &machine, &files, &entry, &mut draft).await?;
     let config = draft.config()?;
     dialogue.confirm(&summary(&config, &entry, cluster.as_ref(), has_service))?;
 
@@ -72,6 +72,9 @@ pub async fn setup(
         return Err(error.context(
             "the site is not set up; run krake-node setup again when the cause is removed",
         ));
+    }
+    if cluster.is_some() && given.pod_rights.is_none() && matches!(entry, Entry::Found(_)) {
+        say("before strangers use this site, set pod_rights = \"strict\" under [[backends]]");
     }
     finish(&files, &machine, &config, say)
 }

@@ -124,6 +124,9 @@ async fn setup_gives_a_node_its_rights_and_makes_it_a_member() {
         may("list nodes").status.success().then_some(())
     });
     assert!(succeeded(&setup(line)).contains("joined federation krake as site bergen"));
+    let written = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
+    assert!(written("bergen.toml").contains("pod_rights = \"strict\""));
+    assert!(!written("oslo.toml").contains("pod_rights"));
     succeeded(&kube("bergen.kubeconfig", "get nodes"));
     cluster.stop().await;
 }

@@ -51,6 +51,10 @@ pub struct SetupArguments {
     /// Image of the guard, which the cluster must have or be able to pull, or `none`
     #[arg(long, value_name = "IMAGE", help_heading = "Kubernetes")]
     pub(super) guard_image: Option<String>,
+    /// Rights that applications may give to their pods: strict (reading, events and Leases) for a
+    /// site that strangers use, baseline, or any [proposal: strict with --join, else baseline]
+    #[arg(long, value_name = "LIST", help_heading = "Kubernetes")]
+    pub(super) pod_rights: Option<String>,
 
     /// The clouds.yaml with the node's credentials
     #[arg(long, value_name = "FILE", help_heading = "OpenStack")]

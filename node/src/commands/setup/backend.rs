@@ -9,7 +9,7 @@ use super::cluster::Cluster;
 use super::dialogue::{Dialogue, Question};
 use super::files::Files;
 use super::machine::Machine;
-use super::site::Draft;
+use super::site::{Draft, Entry};
 
 /// Adds the backend to the draft. Returns the cluster, if it is one.
 pub(super) async fn ask(
@@ -17,6 +17,7 @@ pub(super) async fn ask(
     given: &SetupArguments,
     machine: &Machine,
     files: &Files<'_>,
+    entry: &Entry,
     draft: &mut Draft,
 ) -> anyhow::Result<Option<Cluster>> {
     let text = "Backend: kubernetes, openstack, vsphere or none";
@@ -29,9 +30,12 @@ pub(super) async fn ask(
         "none" => Ok(None),
         "kubernetes" => {
             let path = files.kubeconfig.display().to_string();
-            let entry = Table::from_iter([("kubeconfig".to_owned(), path.into())]);
-            draft.put("backends", vec![entry])?;
-            Cluster::ask(dialogue, given, files).await.map(Some)
+            let mut keys = Table::from_iter([("kubeconfig".to_owned(), path.into())]);
+            let cluster = Cluster::ask(dialogue, given, files).await?;
+            let rights = ask_pod_rights(dialogue, given, entry)?;
+            keys.extend(rights.map(|rights| ("pod_rights".to_owned(), rights.into())));
+            draft.put("backends", vec![keys])?;
+            Ok(Some(cluster))
         }
         platform => {
             let questions = async |dialogue: &mut Dialogue| {
@@ -42,6 +46,25 @@ pub(super) async fn ask(
             dialogue.repeat(questions).await.map(|()| None)
         }
     }
+}
+
+/// Proposes the strict list to a site that joins, because the users of other members come with the
+/// federation. A script that gives neither the flag nor `--yes` gets the default.
+fn ask_pod_rights(
+    dialogue: &mut Dialogue,
+    given: &SetupArguments,
+    entry: &Entry,
+) -> anyhow::Result<Option<String>> {
+    let is_asked = matches!(entry, Entry::Join { .. }) && (given.yes || dialogue.is_interactive());
+    if !is_asked && given.pod_rights.is_none() {
+        return Ok(None);
+    }
+    let text = "Rights of pods: strict (reading, events and Leases) if strangers use this site, or baseline";
+    let question = Question::new(text, "--pod-rights", given.pod_rights.as_deref());
+    dialogue.ask(&question.proposing(Some("strict")), |list| match list {
+        "strict" | "baseline" | "any" => Ok(Some(list.to_owned())),
+        _ => bail!("write strict, baseline or any"),
+    })
 }
 
 /// A key of the backend, with its question.

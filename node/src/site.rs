@@ -8,6 +8,7 @@ pub mod agent;
 pub mod ledger;
 pub mod market;
 pub mod pods;
+mod proven;
 pub mod report;
 pub mod reservations;
 pub mod sources;

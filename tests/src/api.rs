@@ -33,6 +33,7 @@ fn resource(plural: &str) -> (&'static str, Scope) {
         "deployments" | "statefulsets" => ("/apis/apps/v1", Scope::Namespaced),
         "endpointslices" => ("/apis/discovery.k8s.io/v1", Scope::Namespaced),
         "jobs" => ("/apis/batch/v1", Scope::Namespaced),
+        "roles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Namespaced),
         "clusterroles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Cluster),
         other => panic!("add the resource {other} to this list"),
     }

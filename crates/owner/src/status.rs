@@ -16,6 +16,7 @@ use krake_model::{DecisionRecord, Epoch, Timestamp};
 use krake_placement::constraint::Constraint;
 use krake_traffic::Finding;
 use krake_workload::jobs::runs_once;
+use krake_workload::shipped::WITHOUT_RIGHTS;
 
 pub use self::events::{EventDraft, assign_event, status_events};
 use crate::migration::{Handover, handover};
@@ -624,6 +625,7 @@ fn phase_of_active(copy: &CopyStatus, unplaceable: Option<&DecisionRecord>) -> (
         CopyState::Ready => {
             let text = match copy.message.as_deref() {
                 Some(RESTARTING) => detail("ready"),
+                Some(text) if text.starts_with(WITHOUT_RIGHTS) => detail("ready"),
                 _ => format!("ready at {}", copy.site),
             };
             (AppPhase::Running, text)

@@ -23,6 +23,7 @@ mod pods;
 mod recovery;
 mod restart;
 mod restarts;
+mod roles;
 mod savings;
 mod several;
 mod simulate;

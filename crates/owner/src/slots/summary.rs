@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use krake_model::application::{AppPhase, ApplicationStatus, Condition, CopyStatus, LastReady};
+use krake_model::assignment::ReportedState;
 use krake_model::decision::Target;
 use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
@@ -161,11 +162,23 @@ impl Round<'_> {
             "{} of {count} sites have the newest revision",
             updated.len()
         );
+        let is_back = |seat: &Seat| {
+            let report = seat.report().filter(|_| !self.has_newest(seat));
+            report.map_or(!self.has_newest(seat) && seat.serves(), |one| {
+                one.state == ReportedState::Ready
+            })
+        };
+        let returning = self.members().filter(|seat| !is_back(seat));
+        let returning = returning.filter_map(|seat| Some(seat.view.active()?.target.to_string()));
+        let back = match returning.collect::<Vec<_>>().join(", ") {
+            sites if sites.is_empty() => "the sites run the last good revision".to_owned(),
+            sites => format!("the sites return to the last good revision (not ready yet: {sites})"),
+        };
         let (state, message) = match &self.record.failed {
             Some(failed) => (
                 RolloutState::RolledBack,
                 format!(
-                    "the sites run the last good revision, because the newest one has failed at {} ({}). Apply a corrected version, or run `krakectl rollout undo {name}`; `krakectl rollout resume {name}` tries it again",
+                    "{back}, because the newest one has failed at {} ({}). Apply a corrected version, or run `krakectl rollout undo {name}`; `krakectl rollout resume {name}` tries it again",
                     failed.site, failed.why
                 ),
             ),

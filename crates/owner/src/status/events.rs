@@ -4,6 +4,7 @@ use krake_model::DecisionRecord;
 use krake_model::application::{AppPhase, ApplicationStatus, CopyRole};
 use krake_model::assignment::Assigned;
 use krake_model::decision::Trigger;
+use krake_workload::shipped::WITHOUT_RIGHTS;
 
 use super::{ROLLED_BACK, VOLUMES};
 use crate::Memory;
@@ -119,8 +120,29 @@ fn fallback_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Opti
     })
 }
 
+/// The event for a copy that has begun to run without rights that its site refuses.
+fn rights_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option<EventDraft> {
+    let warnings = |status: &ApplicationStatus| {
+        let warnings = status.copies.iter().filter_map(|copy| {
+            let message = copy.message.as_ref()?;
+            let is_warning = message.starts_with(WITHOUT_RIGHTS);
+            is_warning.then(|| format!("{}: {message}", copy.site))
+        });
+        warnings.collect::<Vec<_>>()
+    };
+    let known = warnings(before);
+    Some(EventDraft {
+        kind: "Warning",
+        reason: "Refused",
+        message: warnings(after)
+            .into_iter()
+            .find(|one| !known.contains(one))?,
+    })
+}
+
 /// The events for a change of status.
 pub fn status_events(before: &ApplicationStatus, after: &ApplicationStatus) -> Vec<EventDraft> {
-    let events = [phase_event, volumes_event, fallback_event].map(|event| event(before, after));
+    let events = [phase_event, volumes_event, fallback_event, rights_event]
+        .map(|event| event(before, after));
     events.into_iter().flatten().collect()
 }

@@ -21,6 +21,7 @@ use super::{Agent, CopyKey, SiteBackend};
 use crate::clock::now;
 use crate::records::ReportedState;
 use crate::rpc::{Reply, Reserve};
+use crate::site::proven::has_run_with_its_rights;
 use crate::site::reservations::{Room, UNLIMITED, shown};
 
 /// How long before its first failure a backend may have fallen silent. An inventory that fails
@@ -219,7 +220,12 @@ impl Agent {
                 .driver
                 .lacks("leases, which `failover.mode: exclusive` needs"));
         }
-        backend.driver.admit(&workload).await?;
+        let catalog = &self.inner.federation.catalog;
+        if !terms.is_voluntary && has_run_with_its_rights(catalog, &workload, request.generation) {
+            backend.driver.admit_failover(&workload).await?;
+        } else {
+            backend.driver.admit(&workload).await?;
+        }
         let silent = |reason| refused(format!("its cluster does not answer: {reason}"));
         let inventory = backend.inventory.lock().clone().map_err(silent)?;
         let _promising = backend.promising.lock().await;

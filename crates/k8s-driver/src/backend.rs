@@ -12,6 +12,7 @@ mod machines;
 mod marks;
 mod mirrors;
 mod names;
+mod namesakes;
 mod namespaces;
 mod objects;
 mod observe;

@@ -4,7 +4,9 @@
 //! belongs to a namespace, and `port/NUMBER` to a port of a Service, such as `default/db:5432`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use krake_model::AppKey;
 use krake_model::traffic::Protocol;
 
 use crate::Directory;
@@ -19,6 +21,12 @@ pub(crate) fn service_port(namespace: &str, service: &str, port: u16) -> String 
     format!("{namespace}/{service}:{port}")
 }
 
+/// Whether a namespace that holds so many public ports gets another one. It gets at most half of
+/// those that the others have left, so some stay free for the next namespace.
+const fn is_within_share(held: usize, free: usize) -> bool {
+    held < free
+}
+
 /// How the claims differ from what the applications need.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Differences {
@@ -31,13 +39,16 @@ pub struct Differences {
 impl Directory {
     /// The reason why a namespace cannot have a host name, if there is one.
     pub fn refusal(&self, namespace: &str, host: &str) -> Option<String> {
+        let holder = self.claims.get(&of_host(host));
         for zone in self.zones() {
             let below = host
                 .strip_suffix(&zone)
                 .and_then(|below| below.strip_suffix('.'));
             let is_foreign = |below: &str| match below.rsplit_once('.') {
                 Some((_, owner)) => owner != namespace,
-                None => self.gateways.contains_key(below),
+                // These are the names of sites, also of those that join later. A namespace keeps
+                // one that an earlier version has given it, until such a site joins.
+                None => holder.is_none() || self.gateways.contains_key(below),
             };
             if host == zone || below.is_some_and(is_foreign) {
                 return Some(format!(
@@ -45,7 +56,6 @@ impl Directory {
                 ));
             }
         }
-        let holder = self.claims.get(&of_host(host));
         holder.is_some_and(|holder| holder != namespace).then(|| {
             format!("{host} belongs to another namespace, until no application there exposes it")
         })
@@ -76,17 +86,71 @@ impl Directory {
         ports.collect()
     }
 
-    /// Compares the claims with the applications. New ports are the next free ones from `seed` on,
-    /// so that the clients of a deleted application do not reach the next one.
-    pub fn differences(&self, seed: u16) -> Differences {
+    /// The keys of the public ports that all gateways have, and that are not claimed.
+    fn free_ports(&self) -> Vec<String> {
         let ranges = self.gateways.values();
         let ranges: Vec<_> = ranges
             .filter_map(|one| one.announcement.tcp_ports.clone())
             .collect();
         let common = ranges.first().cloned().into_iter().flatten();
         let common = common.filter(|port| ranges.iter().all(|range| range.contains(port)));
-        let mut free: Vec<String> = common.map(|port| format!("port/{port}")).collect();
-        free.retain(|key| !self.claims.contains_key(key));
+        let keys = common.map(|port| format!("port/{port}"));
+        keys.filter(|key| !self.claims.contains_key(key)).collect()
+    }
+
+    /// The number of public ports that each namespace holds.
+    fn port_counts(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for (namespace, _) in self
+            .public_ports()
+            .keys()
+            .filter_map(|one| one.split_once('/'))
+        {
+            *counts.entry(namespace.to_owned()).or_default() += 1;
+        }
+        counts
+    }
+
+    /// Why a namespace lacks a public port.
+    pub(crate) fn why_no_port(&self, namespace: &str) -> String {
+        let held = self.port_counts().get(namespace).copied().unwrap_or(0);
+        match held > 0 && !is_within_share(held, self.free_ports().len()) {
+            true => format!(
+                "namespace {namespace} has its share of the public TCP ports ({held}); remove another `tcp` entry, use `http` or `tls`, or let the operators widen `gateway.tcp`"
+            ),
+            false => "all gateways with `gateway.tcp` need a free one in common".to_owned(),
+        }
+    }
+
+    /// A warning if entries of an application will get no public port.
+    pub(crate) fn portless(&self, key: &AppKey) -> Option<String> {
+        let tcp = self
+            .get(key)?
+            .wished()
+            .filter(|one| one.protocol == Protocol::Tcp);
+        let mut wanted: BTreeSet<String> = tcp
+            .map(|one| service_port(&key.namespace, &one.name, one.port.unwrap_or(0)))
+            .collect();
+        if wanted.is_empty() {
+            return None;
+        }
+        let mut next = self.clone();
+        Arc::make_mut(&mut next.claims).extend(self.differences(0).missing);
+        let ports = next.public_ports();
+        wanted.retain(|holder| !ports.contains_key(&**holder));
+        let more = match wanted.len() {
+            0 | 1 => String::new(),
+            count => format!(" (nor do {} other entries)", count - 1),
+        };
+        let (_, first) = wanted.first()?.split_once('/')?;
+        let why = next.why_no_port(&key.namespace);
+        Some(format!("Service {first} gets no public port{more}: {why}"))
+    }
+
+    /// Compares the claims with the applications. New ports are the next free ones from `seed` on,
+    /// so that the clients of a deleted application do not reach the next one.
+    pub fn differences(&self, seed: u16) -> Differences {
+        let (mut free, mut counts) = (self.free_ports(), self.port_counts());
         let start = usize::from(seed) % free.len().max(1);
         free.rotate_left(start);
         let mut held: BTreeMap<String, String> = (self.public_ports().into_iter())
@@ -119,7 +183,12 @@ impl Directory {
             for entrance in all.filter(|one| one.protocol == Protocol::Tcp) {
                 let holder =
                     service_port(&key.namespace, &entrance.name, entrance.port.unwrap_or(0));
-                if let Some(port) = held.get(&holder).cloned().or_else(|| free.pop()) {
+                let new = || {
+                    let count = counts.entry(key.namespace.clone()).or_default();
+                    is_within_share(*count, free.len()).then(|| *count += 1)?;
+                    free.pop()
+                };
+                if let Some(port) = held.get(&holder).cloned().or_else(new) {
                     need(port.clone(), &holder);
                     held.insert(holder, port);
                 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use krake_model::application::{CopyRole, CopyState};
 use krake_model::several::SlotNumber;
-use krake_model::{AppKey, AppUid, ApplicationSpec};
+use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
 use krake_placement::constraint::{self, Constraint};
 use krake_placement::definitions::Definitions;
 use krake_placement::expose::{Entrance, entrances_anywhere, ruled_anywhere};
@@ -63,8 +63,10 @@ pub struct App {
     pub uid: AppUid,
     /// The generation of its spec.
     pub generation: i64,
-    /// When it was created. Of two applications that expose one name, the older one has it.
-    pub(crate) created: String,
+    /// When it was created.
+    pub(crate) created: Timestamp,
+    /// When it got the Services that it did not begin with.
+    pub(crate) added: BTreeMap<String, Timestamp>,
     /// What its spec offers, without overrides.
     newest: Arc<Offering>,
     /// The copies that may differ from that.
@@ -90,10 +92,11 @@ pub struct App {
 }
 
 impl App {
-    /// Reads an application that has no copies.
+    /// Reads an application that has no copies. `added` says when it got the Services that it did
+    /// not begin with.
     pub fn new(
         (key, uid, generation): (&AppKey, AppUid, i64),
-        created: &str,
+        (created, added): (Timestamp, BTreeMap<String, Timestamp>),
         spec: &ApplicationSpec,
         definitions: &Definitions,
     ) -> Self {
@@ -108,7 +111,8 @@ impl App {
         Self {
             uid,
             generation,
-            created: created.to_owned(),
+            created,
+            added,
             offered: Arc::clone(&newest),
             newest,
             running: Vec::new(),
@@ -190,6 +194,21 @@ impl App {
             active: active.map(name).collect(),
             ..self
         }
+    }
+
+    /// Since when it has a Service. Of two Services with one name, the older one keeps it.
+    pub(crate) fn since(&self, service: &str) -> Timestamp {
+        self.added.get(service).copied().unwrap_or(self.created)
+    }
+
+    /// Dates a spec that is about to replace `stored`. What it adds is newer than all else.
+    pub(crate) fn succeed(&mut self, stored: Option<&Self>) {
+        self.created = Timestamp::from_millis(i64::MAX);
+        let Some(stored) = stored else { return };
+        let names = stored.newest.services.iter().map(|one| &one.name);
+        self.added = names
+            .map(|name| (name.clone(), stored.since(name)))
+            .collect();
     }
 
     fn offering_at(&self, backend: &str) -> &Arc<Offering> {

@@ -1,7 +1,10 @@
 //! The names of one namespace: which Services are offered, and which host names lead where.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use krake_model::Timestamp;
 use krake_model::traffic::Protocol;
 use krake_placement::expose::Entrance;
 use krake_workload::services::{OFFER, Policy, Service};
@@ -18,18 +21,60 @@ pub(crate) struct Offer<'a> {
     pub(crate) withheld: Option<Withheld>,
 }
 
+impl Offer<'_> {
+    fn age(&self) -> (Timestamp, &str) {
+        (self.app.since(&self.service.name), self.name)
+    }
+
+    /// Whether it would lose clients of its own with its name, or its user keeps it at its site.
+    fn has_own_clients(&self) -> bool {
+        let (offered, name) = (&self.app.offered, &self.service.name);
+        let is_exposed = |one: &Entrance| one.port.is_some() && one.name == *name;
+        self.service.offer == Some(false)
+            || self.service.is_outward
+            || offered.named_own.contains(name)
+            || offered.entrances.iter().any(is_exposed)
+    }
+
+    /// Whether the backend `at` gets the Service `first` of another application instead of this
+    /// one. Only clients of its own keep the name for it, and only away from those of `first`.
+    pub(crate) fn yields_to(&self, first: &Self, apps: &Apps, at: &str) -> bool {
+        let calls = |(name, app): (&String, &Arc<App>)| {
+            app.copy_at(at).is_some()
+                && (name == first.name || app.offered.named.contains(&self.service.name))
+        };
+        first.withheld.is_none()
+            && first.age() < self.age()
+            && (!self.has_own_clients() || apps.iter().any(calls))
+    }
+}
+
+/// The Service that the backend `at` has instead of the first of `namesakes`.
+pub(crate) fn kept_at<'a, 'b>(
+    namesakes: &'a [Offer<'b>],
+    apps: &Apps,
+    at: &str,
+) -> Option<&'a Offer<'b>> {
+    let (first, others) = namesakes.split_first()?;
+    let mut here = others.iter().filter(|one| one.app.copy_at(at).is_some());
+    here.find(|one| !one.yields_to(first, apps, at))
+}
+
 /// Why a Service is not offered at other sites.
 pub(crate) enum Withheld {
     ByUser,
     NoPods,
     Protected(String),
-    Shared(String),
+    /// This application has an older Service of the name.
+    Taken(String),
+    /// This application has a newer Service of the name, to which the user has given it.
+    Given(String),
 }
 
 impl Withheld {
     /// Whether the user may not expect it.
     pub(crate) const fn surprises(&self) -> bool {
-        matches!(self, Self::Protected(_) | Self::Shared(_))
+        matches!(self, Self::Protected(_) | Self::Taken(_) | Self::Given(_))
     }
 
     pub(crate) fn explain(&self) -> String {
@@ -38,8 +83,11 @@ impl Withheld {
             Self::ByUser => format!("it has the annotation {OFFER}: \"false\""),
             Self::NoPods => "it has no selector or no TCP port".to_owned(),
             Self::Protected(policy) => format!("NetworkPolicy {policy} protects it; {advice}"),
-            Self::Shared(other) => format!(
-                "application {other} has a Service of this name, too; {advice} in one of them"
+            Self::Taken(other) => format!(
+                "application {other} has an older Service of this name, which keeps the name; rename one of the two"
+            ),
+            Self::Given(other) => format!(
+                "application {other} has a Service of this name, too, which the annotation {OFFER} prefers; rename one of the two"
             ),
         }
     }
@@ -70,7 +118,7 @@ impl Published<'_> {
     }
 }
 
-/// The Services of a namespace by their name.
+/// The Services of a namespace by their name. The first of each list has the name.
 pub(crate) fn offers(apps: &Apps) -> BTreeMap<&str, Vec<Offer<'_>>> {
     let policies: Vec<&Policy> = apps
         .values()
@@ -95,14 +143,22 @@ pub(crate) fn offers(apps: &Apps) -> BTreeMap<&str, Vec<Offer<'_>>> {
         }
     }
     for namesakes in all.values_mut().filter(|namesakes| namesakes.len() > 1) {
-        // The two with the strongest claims. A user's yes beats silence, and silence beats a no.
+        // A user's yes beats silence, and silence beats a no. Among equals, the oldest one wins.
         let strength = |offer: &Offer<'_>| offer.service.offer.map_or(1, |yes| u8::from(yes) * 2);
-        namesakes.sort_by_key(|offer| std::cmp::Reverse(strength(offer)));
-        let rivals = [1, 0].map(|index| (namesakes[index].name, strength(&namesakes[index])));
-        for (index, offer) in namesakes.iter_mut().enumerate() {
-            let (rival, claim) = rivals[index.min(1)];
-            if offer.withheld.is_none() && claim >= strength(offer) {
-                offer.withheld = Some(Withheld::Shared(rival.to_owned()));
+        namesakes
+            .sort_by(|a, b| (Reverse(strength(a)), a.age()).cmp(&(Reverse(strength(b)), b.age())));
+        let Some((first, others)) = namesakes.split_first_mut() else {
+            continue;
+        };
+        for offer in others {
+            let is_newer = first.age() < offer.age();
+            if offer.withheld.is_none() || is_newer && first.withheld.is_none() {
+                let why = if is_newer {
+                    Withheld::Taken
+                } else {
+                    Withheld::Given
+                };
+                offer.withheld = Some(why(first.name.to_owned()));
             }
         }
     }
@@ -118,49 +174,54 @@ pub(crate) fn published<'a>(
 ) -> Vec<Published<'a>> {
     let mut exposed: Vec<_> = apps
         .iter()
-        .filter(|(_, app)| !app.offered.entrances.is_empty())
+        .flat_map(|(name, app)| {
+            let entrances = app.offered.entrances.iter();
+            entrances.map(move |entrance| (name, app, entrance))
+        })
         .collect();
-    exposed.sort_by_key(|(name, app)| (&app.created, *name));
+    exposed.sort_by_key(|(name, app, entrance)| (app.since(&entrance.name), *name));
     let (zones, mut taken, mut all) = (directory.zones(), BTreeMap::new(), Vec::new());
-    for (name, app) in exposed {
-        for entrance in &app.offered.entrances {
-            let given = zones
-                .iter()
-                .map(|zone| format!("{}.{namespace}.{zone}", entrance.name));
-            let given = given.map(|host| (host, None));
-            let own = entrance.hosts.iter().map(|host| {
-                let is_claimed = directory.claims.contains_key(&of_host(host));
-                let waits = || (!is_claimed).then(|| format!("{host} is not reserved yet"));
-                (
-                    host.clone(),
-                    directory.refusal(namespace, host).or_else(waits),
-                )
+    for (name, app, entrance) in exposed {
+        let given = zones
+            .iter()
+            .map(|zone| format!("{}.{namespace}.{zone}", entrance.name));
+        let given = given.map(|host| (host, None));
+        let own = entrance.hosts.iter().map(|host| {
+            let is_claimed = directory.claims.contains_key(&of_host(host));
+            let waits = || (!is_claimed).then(|| format!("{host} is not reserved yet"));
+            (
+                host.clone(),
+                directory.refusal(namespace, host).or_else(waits),
+            )
+        });
+        for (host, refusal) in given.chain(own) {
+            let holder = service_port(namespace, &entrance.name, entrance.port.unwrap_or(0));
+            // The claim to a port does not tell two Services of one name apart.
+            let contested = match entrance.protocol {
+                Protocol::Tcp => holder.clone(),
+                _ => host.clone(),
+            };
+            let first = *taken.entry((contested, entrance.protocol)).or_insert(name);
+            let port = match (refusal, entrance.protocol) {
+                (Some(refusal), _) => Err(refusal),
+                _ if first != name => Err(format!("application {first} exposes {host} already")),
+                (None, Protocol::Tcp) => match ports.get(&*holder) {
+                    Some(port) => Ok(Some(*port)),
+                    None => Err(format!(
+                        "{host} has no port: {}",
+                        directory.why_no_port(namespace)
+                    )),
+                },
+                (None, _) => Ok(None),
+            };
+            all.push(Published {
+                name,
+                app,
+                entrance,
+                is_given: !entrance.hosts.contains(&host),
+                host,
+                port,
             });
-            for (host, refusal) in given.chain(own) {
-                let holder = service_port(namespace, &entrance.name, entrance.port.unwrap_or(0));
-                // The claim to a port does not tell two Services of one name apart.
-                let contested = match entrance.protocol {
-                    Protocol::Tcp => holder.clone(),
-                    _ => host.clone(),
-                };
-                let first = *taken.entry((contested, entrance.protocol)).or_insert(name);
-                let port = match (refusal, entrance.protocol) {
-                    (Some(refusal), _) => Err(refusal),
-                    _ if first != name => Err(format!("application {first} exposes {host} already")),
-                    (None, Protocol::Tcp) => ports.get(&*holder).map(|port| Some(*port)).ok_or_else(|| {
-                        format!("{host} has no port: all gateways with `gateway.tcp` need a free one in common")
-                    }),
-                    (None, _) => Ok(None),
-                };
-                all.push(Published {
-                    name,
-                    app,
-                    entrance,
-                    is_given: !entrance.hosts.contains(&host),
-                    host,
-                    port,
-                });
-            }
         }
     }
     all

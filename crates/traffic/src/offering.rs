@@ -23,6 +23,8 @@ pub struct Offering {
     pub(crate) policies: Vec<Policy>,
     /// The hosts that the manifests name, without their own Services.
     pub(crate) named: BTreeSet<String>,
+    /// Those of their own Services that they name.
+    pub(crate) named_own: BTreeSet<String>,
     /// The Services that their Ingresses lead to.
     pub(crate) routed: BTreeSet<String>,
     /// The hosts of their Ingresses, exposed or not.
@@ -58,8 +60,10 @@ impl Offering {
         let mut named = services::named_hosts(manifests, namespace);
         let [ingress_hosts, routed] = services::ingress_ends(manifests);
         named.extend(routed.iter().cloned());
-        named.retain(|host| services.iter().all(|own| own.name != *host));
+        let is_own = |host: &String| services.iter().any(|own| own.name == *host);
+        let (named_own, named) = named.into_iter().partition(is_own);
         Self {
+            named_own,
             services,
             policies: services::policies(manifests),
             named,
@@ -82,6 +86,7 @@ impl Offering {
         self.named.extend(other.named.iter().cloned());
         self.named
             .retain(|host| self.services.iter().all(|own| own.name != *host));
+        self.named_own.extend(other.named_own.iter().cloned());
         self.routed.extend(other.routed.iter().cloned());
         self.ingress_hosts
             .extend(other.ingress_hosts.iter().cloned());

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::AppKey;
 
-use crate::directory::{App, Directory};
+use crate::directory::{App, Apps, Directory};
 use crate::namespace::{Offer, Published, offers, published};
 
 /// What the status and the placement of an application have to know about its traffic.
@@ -106,6 +106,7 @@ impl Directory {
             if !app.offered.entrances.is_empty() {
                 self.expose(
                     app,
+                    self.yielded(name, apps, &offers),
                     hosts.get(&**name).map_or(&[], Vec::as_slice),
                     &mut reach,
                 );
@@ -123,7 +124,7 @@ impl Directory {
             for (at, namesakes) in
                 named.flat_map(|namesakes| app.active.iter().map(move |at| (at, namesakes)))
             {
-                let offer = meant(namesakes, at);
+                let offer = self.meant(namesakes, apps, at);
                 if let Some(problem) = self.obstacle(app, offer, at, self.called(offer, at)) {
                     problems.push(problem);
                     continue;
@@ -195,8 +196,55 @@ impl Directory {
         explained.collect()
     }
 
-    fn expose(&self, app: &App, hosts: &[Published<'_>], reach: &mut Reach) {
-        let (mut problems, mut seen) = (Vec::new(), BTreeSet::new());
+    /// Whether the backend `at` has the first of `namesakes` instead of `offer`.
+    fn is_replaced(&self, offer: &Offer<'_>, first: &Offer<'_>, apps: &Apps, at: &str) -> bool {
+        let gateway = self.gateways.get(at);
+        gateway.is_some_and(|one| one.announcement.pods.is_some())
+            && offer.yields_to(first, apps, at)
+    }
+
+    /// The Service that a pod at a backend gets, of those that have one name.
+    fn meant<'a, 'b>(&self, namesakes: &'a [Offer<'b>], apps: &Apps, at: &str) -> &'a Offer<'b> {
+        let first = &namesakes[0];
+        let here = namesakes.iter().find(|offer| {
+            offer.app.active.iter().any(|there| there == at)
+                && !self.is_replaced(offer, first, apps, at)
+        });
+        here.unwrap_or(first)
+    }
+
+    /// The problems of an application's exposed Services that a site lacks, because an older one
+    /// has their name there.
+    fn yielded(
+        &self,
+        name: &str,
+        apps: &Apps,
+        offers: &BTreeMap<&str, Vec<Offer<'_>>>,
+    ) -> Vec<String> {
+        let entrances = apps[name].offered.entrances.iter();
+        let exposed = entrances.filter_map(|one| one.port.and(offers.get(&*one.name)));
+        let problems = exposed.filter_map(|namesakes| {
+            let (first, own) = (
+                &namesakes[0],
+                namesakes.iter().find(|one| one.name == name)?,
+            );
+            let at = (own.app.active.iter()).find(|at| self.is_replaced(own, first, apps, at))?;
+            Some(format!(
+                "at {at}, application {} keeps the name of Service {}: rename one of the two",
+                first.name, own.service.name
+            ))
+        });
+        problems.collect()
+    }
+
+    fn expose(
+        &self,
+        app: &App,
+        mut problems: Vec<String>,
+        hosts: &[Published<'_>],
+        reach: &mut Reach,
+    ) {
+        let mut seen = BTreeSet::new();
         for entrance in &app.offered.entrances {
             let (name, protocol) = (&entrance.name, entrance.protocol);
             let gateways = self
@@ -278,12 +326,13 @@ impl Directory {
 
     /// What would not work if an application were stored like this. `backends` are those at which
     /// it may run.
-    pub fn warnings(&self, key: &AppKey, app: App, backends: &[String]) -> Vec<String> {
+    pub fn warnings(&self, key: &AppKey, mut app: App, backends: &[String]) -> Vec<String> {
         if app.offered.named.is_empty()
             && (app.offered.services.is_empty() || self.gateways.is_empty())
         {
             return Vec::new();
         }
+        app.succeed(self.get(key).map(|stored| &**stored));
         let mut next = self.clone();
         next.set(key, Some(app));
         let apps = &next.namespaces[&key.namespace];
@@ -295,7 +344,7 @@ impl Directory {
             .filter_map(|host| offers.get(&**host));
         let unreached = named.filter_map(|namesakes| {
             let obstacles = backends.iter().filter_map(|at| {
-                let offer = meant(namesakes, at);
+                let offer = next.meant(namesakes, apps, at);
                 next.obstacle(&apps[&key.name], offer, at, next.called(offer, at))
             });
             let obstacles: Vec<String> = obstacles.collect();
@@ -309,14 +358,7 @@ impl Directory {
         });
         let mut warnings: Vec<String> = unreached.collect();
         warnings.extend(next.withheld(&key.name, &apps[&key.name], &offers));
+        warnings.extend(next.portless(key));
         warnings
     }
-}
-
-/// The Service that a pod at a backend gets, of those that have one name.
-fn meant<'a, 'b>(namesakes: &'a [Offer<'b>], at: &str) -> &'a Offer<'b> {
-    let here = namesakes
-        .iter()
-        .find(|offer| offer.app.active.iter().any(|there| there == at));
-    here.unwrap_or(&namesakes[0])
 }

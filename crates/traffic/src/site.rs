@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use krake_model::AppKey;
 use krake_model::traffic::{Mirror, MirrorPort, Mirrors, Protocol, Wiring};
 use krake_placement::expose::Entrance;
 use krake_workload::services::Service;
 
 use crate::claims::service_port;
 use crate::directory::{App, Apps, Directory};
-use crate::namespace::{Offer, offers, published};
+use crate::namespace::{Offer, Withheld, kept_at, offers, published};
 use crate::routes::{Destination, Local, Routes, Way};
 
 /// The offered Services of a namespace, each with whether the backend `own` needs its mirror. None
@@ -20,14 +21,13 @@ fn offered<'a>(apps: &'a Apps, own: &str) -> Vec<(Offer<'a>, bool)> {
     if apps.len() < 2 {
         return Vec::new();
     }
-    let all = offers(apps).into_values().flatten();
-    let with_need = |offer: Offer<'a>| {
-        let has_neighbours = here > usize::from(is_here(offer.app));
-        (offer, has_neighbours)
+    let with_need = |namesakes: Vec<Offer<'a>>| {
+        let is_kept = kept_at(&namesakes, apps, own).is_some();
+        let first = namesakes.into_iter().next()?;
+        let is_needed = !is_kept && here > usize::from(is_here(first.app));
+        first.withheld.is_none().then_some((first, is_needed))
     };
-    all.filter(|offer| offer.withheld.is_none())
-        .map(with_need)
-        .collect()
+    offers(apps).into_values().filter_map(with_need).collect()
 }
 
 /// Whether an application has a ready pod at a backend, behind one of its Services or behind any.
@@ -89,6 +89,15 @@ impl Directory {
             others.next().is_some()
         };
         leads && self.working(own).is_some()
+    }
+
+    /// Whether an application has a Service whose name an older one keeps.
+    pub fn has_second_service(&self, app: &AppKey) -> bool {
+        let Some(apps) = self.namespaces.get(&app.namespace) else {
+            return false;
+        };
+        let mut all = offers(apps).into_values().flatten();
+        all.any(|one| one.name == app.name && matches!(one.withheld, Some(Withheld::Taken(_))))
     }
 
     /// The Services that have to exist at the backend of the gateway `own`, which has opened

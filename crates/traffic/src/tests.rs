@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::routes::Announcement;
 use crate::{App, Directory, Gateway, Located, Reach, Version};
 
+mod namesakes;
 mod versions;
 
 /// `paris` and `oslo` have gateways.
@@ -19,7 +20,7 @@ fn federation() -> Directory {
         let announcement = Announcement {
             zone: Some("apps.test".to_owned()),
             public: BTreeMap::from([(Protocol::Http, at.clone()), (Protocol::Tcp, at)]),
-            tcp_ports: Some(19_000..=19_001),
+            tcp_ports: Some(19_000..=19_003),
             pods: Some([10, 0, 0, 1].into()),
             ..Announcement::default()
         };
@@ -65,8 +66,13 @@ fn read(key: &AppKey, spec: &Value, copies: &[(&str, CopyRole, CopyState)]) -> A
         version: Version::default(),
     };
     let copies: Vec<Located> = copies.iter().map(located).collect();
-    App::new((key, uid(&key.name), 1), "", &spec, &Definitions::default())
-        .with_copies(&copies, |_| None)
+    App::new(
+        (key, uid(&key.name), 1),
+        Default::default(),
+        &spec,
+        &Definitions::default(),
+    )
+    .with_copies(&copies, |_| None)
 }
 
 fn run(directory: &mut Directory, name: &str, spec: &Value, at: &str) {
@@ -208,9 +214,9 @@ fn a_protected_or_ambiguous_service_is_offered_only_at_its_users_word() {
     assert_eq!(mirrored(&directory, "paris"), ["db"]);
 
     for (first, second, winner) in [
-        (false, false, None),
-        (false, true, Some("two")),
-        (true, true, None),
+        (false, false, "db"),
+        (false, true, "two"),
+        (true, true, "db"),
     ] {
         for (name, offers) in [("db", first), ("two", second)] {
             run(
@@ -227,9 +233,11 @@ fn a_protected_or_ambiguous_service_is_offered_only_at_its_users_word() {
         let mirrors = directory.mirrors("paris", &BTreeMap::new(), None);
         assert_eq!(
             mirrors.values().next().map(|mirror| mirror.app),
-            winner.map(uid)
+            Some(uid(winner))
         );
-        assert!(problems(&directory, "db").contains("application two has a Service of this name"));
+        let loser = if winner == "db" { "two" } else { "db" };
+        assert!(problems(&directory, loser).contains(&format!("application {winner} has a")));
+        assert_eq!(problems(&directory, winner), "");
     }
 }
 
@@ -271,11 +279,15 @@ fn a_host_name_belongs_to_one_namespace_until_that_lets_go() {
         "www.example.org",
         "db.shop.apps.test",
         "paris.apps.test",
+        "rome.apps.test",
         "apps.test",
     ] {
         assert!(directory.refusal("evil", host).is_some(), "{host}");
     }
     assert_eq!(directory.refusal("evil", "www.evil.apps.test"), None);
+    let mut earlier = directory.clone();
+    Arc::make_mut(&mut earlier.claims).insert("host/www.apps.test".to_owned(), "shop".to_owned());
+    assert_eq!(earlier.refusal("shop", "www.apps.test"), None);
     directory.set(&AppKey::new("shop", "web"), None);
     assert_eq!(
         Vec::from_iter(directory.differences(0).unused),
@@ -284,7 +296,7 @@ fn a_host_name_belongs_to_one_namespace_until_that_lets_go() {
 }
 
 #[test]
-fn each_tcp_service_keeps_a_port_of_its_own_while_there_are_some() {
+fn each_tcp_service_keeps_a_port_of_its_own_while_its_namespace_has_a_share() {
     let mut directory = federation();
     for name in ["c", "b", "a"] {
         run(
@@ -295,9 +307,27 @@ fn each_tcp_service_keeps_a_port_of_its_own_while_there_are_some() {
         );
         grant(&mut directory);
     }
-    assert_eq!(reach(&directory, "c").addresses, ["c.shop.apps.test:19000"]);
-    assert_eq!(reach(&directory, "b").addresses, ["b.shop.apps.test:19001"]);
-    assert!(problems(&directory, "a").contains("has no port"));
+    assert_eq!(reach(&directory, "c").addresses, ["c.shop.apps.test:19002"]);
+    assert_eq!(reach(&directory, "b").addresses, ["b.shop.apps.test:19000"]);
+    assert!(problems(&directory, "a").contains("has no port: namespace shop has its share"));
+    let (key, tcp) = (
+        AppKey::new("shop", "e"),
+        exposed("e", json!({"protocol": "tcp"})),
+    );
+    let warnings = directory.warnings(&key, read(&key, &tcp, &[]), &[]);
+    assert!(
+        warnings[0].contains("e:80 gets no public port"),
+        "{warnings:?}"
+    );
+    run(&mut directory, "other/e", &tcp, "paris");
+    grant(&mut directory);
+    assert_eq!(directory.reaches("other")["e"].addresses.len(), 1);
+    // An earlier version has given the namespace more than its share.
+    let free = (19_000..=19_003).map(|port| format!("port/{port}"));
+    let free = Vec::from_iter(free.filter(|key| !directory.claims.contains_key(key)));
+    Arc::make_mut(&mut directory.claims).insert(free[0].clone(), "shop/a:80".to_owned());
+    assert_eq!(problems(&directory, "a"), "");
+    assert!(directory.differences(0).unused.is_empty());
     run(
         &mut directory,
         "d",

@@ -5,14 +5,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use krake_model::ApplicationSpec;
 use krake_model::application::LastReady;
 use krake_model::several::Override;
 use krake_model::traffic::Expose;
+use krake_model::{ApplicationSpec, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::digest;
+use crate::services;
 
 /// The most revisions that are kept, as in a Deployment.
 pub const REVISIONS_MAX: usize = 10;
@@ -101,6 +102,10 @@ pub struct History {
     pub revisions: Vec<Revision>,
     /// The manifests that the newest revision does not have, by digest.
     manifests: BTreeMap<String, Value>,
+    /// When the application got each Service that it did not begin with. This outlasts the
+    /// revisions, because the older of two Services keeps their name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    services: BTreeMap<String, Timestamp>,
 }
 
 impl Revision {
@@ -121,8 +126,44 @@ impl History {
     pub fn begin(manifests: &[Value], origin: Origin) -> Self {
         Self {
             revisions: vec![Revision::new(1, manifests, origin)],
-            manifests: BTreeMap::new(),
+            ..Self::default()
         }
+    }
+
+    /// When the application got each Service that it did not begin with. `newest` are the manifests
+    /// of the Application.
+    pub fn services_added(&self, newest: &[Value]) -> BTreeMap<String, Timestamp> {
+        let earlier = self.manifests.iter();
+        let earlier = earlier.filter_map(|(digest, one)| Some((digest.clone(), services::name_of(one)?)));
+        let present = newest.iter();
+        let present = present.filter_map(|one| services::name_of(one).map(|name| (digest(one), name)));
+        let names: BTreeMap<String, String> = earlier.chain(present).collect();
+        let of = |revision: &Revision| -> BTreeSet<&String> {
+            let digests = revision.manifests.iter();
+            digests.filter_map(|digest| names.get(digest)).collect()
+        };
+        // Earlier versions of Krake noted nothing, but their revisions still tell.
+        let mut added = BTreeMap::new();
+        for (before, after) in self.revisions.iter().zip(self.revisions.iter().skip(1)) {
+            if let Ok(at) = serde_json::from_value(json!(after.origin.created_at)) {
+                let new = &of(after) - &of(before);
+                added.extend(new.into_iter().map(|name| (name.clone(), at)));
+            }
+        }
+        added.extend(self.services.clone());
+        let known: BTreeSet<&String> = names.values().collect();
+        added.retain(|name, _| known.contains(name));
+        added
+    }
+
+    /// Notes the Services that the manifests `after` add to `before`. Call it before
+    /// [`Self::push`].
+    pub fn note_services(&mut self, before: &[Value], after: &[Value], now: Timestamp) {
+        self.services = self.services_added(before);
+        let had: BTreeSet<String> = before.iter().filter_map(services::name_of).collect();
+        let new = after.iter().filter_map(services::name_of);
+        let new = new.filter(|name| !had.contains(name));
+        self.services.extend(new.map(|name| (name, now)));
     }
 
     /// Notes that the spec `after` replaces `before`. The revision with the name `ready` outlasts
@@ -288,6 +329,38 @@ mod tests {
             );
         }
         assert_eq!(history.earlier(&ready).unwrap().number, 1);
+    }
+
+    #[test]
+    fn the_age_of_a_service_outlasts_the_revisions() {
+        let spec = |number: i64| -> ApplicationSpec {
+            let service = |name| json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "n": number});
+            let names = ["web", "db", "cache"].into_iter().take(number as usize);
+            let manifests = Vec::from_iter(names.map(service));
+            serde_json::from_value(json!({"source": {"manifests": manifests}})).unwrap()
+        };
+        let at = |number: i64| Timestamp::from_millis(number * 1000);
+        let mut history = History::begin(&spec(1).source.manifests, Origin::default());
+        for number in 2..30 {
+            let (before, after) = (spec(number - 1), spec(number));
+            // The second revision is written by a node that notes nothing.
+            if number > 2 {
+                let [before, after] = [&before, &after].map(|one| &one.source.manifests);
+                history.note_services(before, after, at(number));
+            }
+            let origin = Origin {
+                created_at: at(number).to_seconds_string(),
+                ..Origin::default()
+            };
+            history.push(&before, &after, origin, None);
+        }
+        let stored = json!(history);
+        assert!(stored["services"]["db"].is_string(), "{stored}");
+        let added = history.services_added(&spec(29).source.manifests);
+        assert_eq!(
+            Vec::from_iter(added),
+            [("cache".to_owned(), at(3)), ("db".to_owned(), at(2))]
+        );
     }
 
     #[test]

@@ -112,6 +112,13 @@ fn of_machine(manifest: &Value) -> Option<Service> {
     })
 }
 
+/// The name of the Service that a manifest is, or that a machine gets.
+pub fn name_of(manifest: &Value) -> Option<String> {
+    let own = of_kind(std::slice::from_ref(manifest), "v1", "Service").next();
+    own.map(|(name, _)| name.to_owned())
+        .or_else(|| Some(of_machine(manifest)?.name))
+}
+
 /// The number of the `targetPort` in the entry of a Service's port.
 fn target_port(entry: &Value, manifests: &[Value]) -> Option<u16> {
     let target = entry.get("targetPort")?;

@@ -98,7 +98,7 @@ impl Federation {
         });
         let app = App::new(
             (key, AppUid::new(uuid::Uuid::nil()), 0),
-            "",
+            Default::default(),
             spec,
             &self.definitions(),
         );

@@ -88,6 +88,7 @@ impl CatalogStore {
         };
         let mut history = history_of(&self.catalog, app, &old);
         let ready = old["status"]["lastReady"]["revision"].as_str();
+        history.note_services(manifests_of(&old), manifests_of(object), now());
         history.push(
             &spec_of(&old).0,
             &spec_of(object).0,

@@ -30,8 +30,6 @@ struct Metadata {
     uid: AppUid,
     #[serde(default)]
     generation: i64,
-    #[serde(default)]
-    creation_timestamp: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -92,12 +90,17 @@ pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -
         .filter(|known| (known.uid, known.generation) == (metadata.uid, metadata.generation))
     {
         Some(known) => known.clone(),
-        None => App::new(
-            (key, metadata.uid, metadata.generation),
-            &metadata.creation_timestamp,
-            stored.spec(),
-            &federation.definitions(),
-        ),
+        None => {
+            let (spec, history) = (stored.spec(), stored.history());
+            let added = history.map(|history| history.services_added(&spec.source.manifests));
+            App::new(
+                (key, metadata.uid, metadata.generation),
+                // `creationTimestamp` does not tell two applications of one second apart.
+                (entry.created.timestamp(), added.unwrap_or_default()),
+                spec,
+                &federation.definitions(),
+            )
+        }
     };
     let (status, mut copies) = (status.unwrap_or_default(), Vec::new());
     let ready = status.last_ready.as_ref().map(|last| &*last.revision);

@@ -175,6 +175,60 @@ fn a_lost_site_is_replaced(net: &Testnet) {
     answers(net, "dresden", SHOP, " 404 ");
 }
 
+/// Waits until `db` at a site leads to the gateway, or to the pods with a label. Returns its UID.
+fn db_leads_to(net: &Testnet, site: &str, pods: Option<&str>) -> Value {
+    let find = |kind, name| {
+        net.site(site)
+            .cluster_get(&[kind, name, "-n", "krake-default"])
+    };
+    wait_for(&format!("db at {site} leads to {pods:?}"), SOON, || {
+        let service = find("services", "db")?;
+        let is_meant = service["spec"]["selector"]["app"].as_str() == pods
+            && (pods.is_some() || find("endpointslices", "db-krake").is_some());
+        is_meant.then(|| service["metadata"]["uid"].clone())
+    })
+}
+
+#[test]
+fn the_older_of_two_services_keeps_its_name_at_every_site() {
+    let net = &Testnet::up(&["--sites", "3", "--gateways"]);
+    let with_db = |name: &str, site: &str| {
+        let mut app = serving(name, site);
+        app["spec"]["source"]["manifests"][1]["metadata"]["name"] = "db".into();
+        app
+    };
+    for (name, site) in [
+        ("ancient", "paris"),
+        ("db", "stockholm"),
+        ("front", "dresden"),
+    ] {
+        succeeded(&ctl_with(net, "apply --wait", &serving(name, site)));
+    }
+    let sites = [
+        ("dresden", None),
+        ("paris", None),
+        ("stockholm", Some("db")),
+    ];
+    let services = || sites.map(|(site, pods)| db_leads_to(net, site, pods));
+    let (before, told) = (services(), "application db has an older Service");
+    // The first one lands beside the client. The second one is older than `db`, but not its Service.
+    for (name, site) in [("next", "dresden"), ("ancient", "paris")] {
+        let said = succeeded(&ctl_with(net, "apply --wait", &with_db(name, site)));
+        assert!(said.contains(told), "{said}");
+        runs_only_at(net, name, site);
+        says(net, name, told);
+        assert_eq!(services(), before);
+    }
+    net.run(&["chaos", "kill", "paris", "--node-only"]);
+    net.run(&["chaos", "restart", "paris"]);
+    succeeded(&ctl(net, "move db --to paris"));
+    runs_only_at(net, "db", "paris");
+    assert_eq!(db_leads_to(net, "paris", Some("db")), before[1]);
+    succeeded(&ctl(net, "delete app db --wait"));
+    assert_eq!(db_leads_to(net, "dresden", Some("next")), before[0]);
+    db_leads_to(net, "paris", None);
+}
+
 #[test]
 fn names_and_services_follow_their_applications() {
     let net = &Testnet::up(&["--sites", "3", "--gateways", "--dial-out", "paris"]);

@@ -22,12 +22,12 @@ type Applied = Mutex<BTreeMap<ObjectRef, Fingerprint>>;
 impl Inner {
     /// Applies a version, up to a hook that has not ended.
     pub(super) async fn apply(&self, workload: &Workload) -> Result<(), BackendError> {
-        let chart = Chart::of(&workload.components);
         let rewirings = self
             .known
             .lock()
             .get(&workload.uid)
             .map(|known| known.rewirings);
+        let chart = self.without_namesakes(workload);
         let begun = self.begin(workload, &chart).await.inspect_err(|error| {
             if error.code.is_temporary() {
                 // The namespace may have been removed in the meantime.
@@ -35,6 +35,10 @@ impl Inner {
                 self.namespaces.lock().remove(&namespace);
             }
         })?;
+        // A name may have changed hands before the application was known here.
+        if self.without_namesakes(workload).plain.len() != chart.plain.len() {
+            self.rewire(workload.uid);
+        }
         let (mut ledger, applied) = (begun.ledger.clone(), Applied::default());
         let result = async {
             let note = async {

@@ -24,6 +24,7 @@ use krake_workload::services::labels_in;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
+use super::namesakes::Namesakes;
 use super::{Inner, MANAGER};
 use crate::cluster::{call, call_unless, write};
 use crate::ledger::{Ledger, ObjectRef};
@@ -77,6 +78,7 @@ pub(super) struct Diversions {
     pub(super) elsewhere: BTreeSet<AppUid>,
     /// Those of their Services whose EndpointSlice is in place.
     diverted: BTreeSet<Place>,
+    pub(super) namesakes: Namesakes,
 }
 
 pub(super) fn is_service(object: &ObjectRef) -> bool {
@@ -313,6 +315,7 @@ impl Inner {
     /// See [`krake_driver::Backend::mirror`].
     pub(super) async fn mirror(&self, wished: Mirrors) -> Result<bool, BackendError> {
         self.load().await?;
+        self.note_names(&wished);
         let mut places = BTreeMap::<Place, Option<Mirror>>::new();
         let (mut namespaces, mut here) = (BTreeSet::new(), BTreeMap::new());
         for known in self.known.lock().values().filter(|_| !wished.is_empty()) {
@@ -404,7 +407,8 @@ impl Inner {
         wiring: &mut Option<Wiring>,
     ) -> Result<bool, BackendError> {
         let ((namespace, name), holder) = (place, self.holder(place));
-        let mirror = mirror.filter(|mirror| holder.is_none_or(|(uid, _)| uid == mirror.app));
+        let is_taken = (mirror.zip(holder)).is_some_and(|(mirror, (uid, _))| uid != mirror.app);
+        let mirror = mirror.filter(|_| !is_taken);
         let object = ObjectRef {
             api_version: SERVICE.0.to_owned(),
             kind: SERVICE.1.to_owned(),
@@ -414,7 +418,8 @@ impl Inner {
         let is_diverted = own
             .as_ref()
             .is_some_and(|own| own["spec"]["selector"].get(NOWHERE).is_some());
-        let (mut diverts, mut waits) = (false, false);
+        // A newer Service of the name is about to go.
+        let (mut diverts, mut waits) = (false, is_taken);
         let leads_away = match (mirror, holder) {
             (None, _) => {
                 // An application that arrives takes the Service over.
@@ -502,13 +507,18 @@ impl Inner {
             false => self.diversions.lock().diverted.remove(place),
         };
         if let Some(uid) = holder.filter(|_| has_changed) {
-            self.known
-                .lock()
-                .entry(uid)
-                .and_modify(|known| known.rewirings += 1);
-            // An error only means that there is no receiver.
-            let _ = self.changes.send(uid);
+            self.rewire(uid);
         }
+    }
+
+    /// Has an application applied again, because its Services have to change.
+    pub(super) fn rewire(&self, uid: AppUid) {
+        self.known
+            .lock()
+            .entry(uid)
+            .and_modify(|known| known.rewirings += 1);
+        // An error only means that there is no receiver.
+        let _ = self.changes.send(uid);
     }
 
     /// Changes the manifest of a Service that is diverted.

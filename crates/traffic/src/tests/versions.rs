@@ -75,10 +75,15 @@ impl Two {
                     version: Version::of(assigned, &copy, Some(&ready)),
                 }
             });
-        let app = App::new((&key, uid("web"), 2), "", &self.new, &definitions)
-            .with_copies(&Vec::from_iter(located), |version| {
-                version.offering(self, "shop", &definitions)
-            });
+        let app = App::new(
+            (&key, uid("web"), 2),
+            Default::default(),
+            &self.new,
+            &definitions,
+        )
+        .with_copies(&Vec::from_iter(located), |version| {
+            version.offering(self, "shop", &definitions)
+        });
         let mut directory = federation();
         let gateways = Arc::make_mut(&mut directory.gateways);
         gateways.insert("rome".to_owned(), gateways["oslo"].clone());

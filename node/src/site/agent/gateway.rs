@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use krake_consensus::{Command, Expect, Operation};
-use krake_model::GroupId;
 use krake_model::traffic::Mirrors;
+use krake_model::{AppKey, GroupId};
 use krake_traffic::arrivals::Arrivals;
 use krake_traffic::gateway_name;
 use krake_traffic::routes::Poll;
@@ -91,6 +91,15 @@ impl Agent {
         !state.has_mirrored.load(Ordering::Relaxed)
             && self.gateway_record(backend).1.is_some()
             && state.awaited_since.get_or_init(Instant::now).elapsed() < HEARD_TIME * 2
+    }
+
+    /// Whether an apply has to wait for a moment, because the node has just started and the backend
+    /// does not know yet that older Services keep names of this application.
+    pub(super) fn awaits_names(&self, backend: &SiteBackend, app: &AppKey) -> bool {
+        let directory = || self.inner.federation.traffic.directory();
+        !backend.gateway.has_mirrored.load(Ordering::Relaxed)
+            && directory().is_none_or(|directory| directory.has_second_service(app))
+            && self.awaits_mirrors(backend)
     }
 
     fn gateway_record(&self, backend: &SiteBackend) -> (String, Option<GatewayRecord>) {

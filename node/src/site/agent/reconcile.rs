@@ -308,6 +308,9 @@ impl Agent {
                 return Some(self.pause(app));
             }
         }
+        if self.awaits_names(backend, app) {
+            return Some(PAUSE_MIN);
+        }
         let waits_for_news = self.waits_for_news(app);
         let (own, is_newest) = (
             self.inner.federation.own,

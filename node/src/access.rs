@@ -13,6 +13,7 @@ pub mod sessions;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::OptionFuture;
 use krake_access::identity::{ADMIN, Principal};
 use krake_access::rbac::Wanted;
 use krake_access::token;
@@ -22,15 +23,20 @@ use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::directory::Directory;
 use self::directory::Vouched;
 use self::oidc::Providers;
-use self::sessions::Sessions;
+use self::sessions::{End, Sessions};
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::records;
+
+/// How long a watch waits for the newest rights. Without a majority, the known ones count.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
+/// The most questions that wait for the directory. Further ones wait for a place.
+const QUESTIONS_MAX: usize = 256;
 
 tokio::task_local! {
     static CURRENT: Arc<Caller>;
@@ -41,8 +47,8 @@ tokio::task_local! {
 pub enum Proof {
     /// It may open the node's socket.
     Socket,
-    /// It has the admin token.
-    AdminToken,
+    /// It has the admin token with this hash.
+    AdminToken(String),
     /// It has the user's token with this hash.
     Token(String),
     /// The issuer with this name vouches for it.
@@ -53,7 +59,7 @@ impl std::fmt::Display for Proof {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Socket => f.write_str("socket"),
-            Self::AdminToken => f.write_str("admin token"),
+            Self::AdminToken(_) => f.write_str("admin token"),
             Self::Token(hash) => write!(f, "token {}", token::id(hash)),
             Self::Issuer(name) => write!(f, "issuer {name}"),
         }
@@ -67,6 +73,8 @@ pub struct Access {
     /// The id of the federation.
     federation: Arc<str>,
     directory: watch::Receiver<Arc<Directory>>,
+    /// Each question is answered when the directory has all changes of this node's replica.
+    questions: mpsc::Sender<oneshot::Sender<()>>,
     providers: Arc<Providers>,
     sessions: Arc<Sessions>,
     /// The runtime that checks signatures. Requests arrive on a thread that all connections share.
@@ -82,7 +90,9 @@ impl Access {
     pub fn start(catalog: Catalog, federation: &str) -> Self {
         let mut changes = catalog.host.watch(&directory::PREFIXES);
         let (sender, directory) = watch::channel(Arc::new(Directory::read(&catalog)));
+        let (questions, mut asked) = mpsc::channel(QUESTIONS_MAX);
         let access = Self {
+            questions,
             providers: Arc::new(Providers::new(catalog.clone())),
             sessions: Arc::default(),
             catalog: catalog.clone(),
@@ -91,11 +101,21 @@ impl Access {
             work: Handle::current(),
         };
         tokio::spawn(async move {
-            while !matches!(changes.recv().await, Err(RecvError::Closed)) {
-                // One look covers all changes so far.
-                changes = changes.resubscribe();
-                if sender.send(Arc::new(Directory::read(&catalog))).is_err() {
-                    return;
+            loop {
+                tokio::select! {
+                    biased;
+                    change = changes.recv() => {
+                        if matches!(change, Err(RecvError::Closed)) {
+                            return;
+                        }
+                        // One look covers all changes so far.
+                        changes = changes.resubscribe();
+                        sender.send_replace(Arc::new(Directory::read(&catalog)));
+                    }
+                    question = asked.recv() => match question {
+                        Some(question) => drop(question.send(())),
+                        None => return,
+                    },
                 }
             }
         });
@@ -125,11 +145,22 @@ impl Access {
         Arc::clone(&self.directory.borrow())
     }
 
+    /// Waits until the directory has the changes of rights that were committed before this call.
+    async fn catch_up(&self) {
+        let host = &self.catalog.host;
+        let _ = host.read_barrier(&[GroupId::META], CONFIRMED_WITHIN).await;
+        let (question, answer) = oneshot::channel();
+        if self.questions.send(question).await.is_ok() {
+            let _ = answer.await;
+        }
+    }
+
     /// A client that has proved to be this principal.
     pub fn caller(&self, principal: Principal, proof: Proof) -> Caller {
         Caller {
             principal,
             proof,
+            session: None,
             access: self.clone(),
         }
     }
@@ -149,20 +180,22 @@ impl Access {
         }
     }
 
+    fn admin_hash(&self) -> Option<String> {
+        Some(self.catalog.read(GroupId::META, records::ADMIN_HASH)?.0)
+    }
+
     async fn of_credential(
         &self,
         bearer: &str,
         chain: &[CertificateDer<'static>],
     ) -> Result<Caller, ApiError> {
-        let Some((admin, _)) = self
-            .catalog
-            .read::<String>(GroupId::META, records::ADMIN_HASH)
-        else {
+        let Some(admin) = self.admin_hash() else {
             let text = "this node does not have the federation's state yet; try again";
             return Err(ApiError::unavailable(text));
         };
         if crate::admin_token::matches(bearer, &admin) {
-            return Ok(self.caller(Principal::unlimited(ADMIN.to_owned()), Proof::AdminToken));
+            let principal = Principal::unlimited(ADMIN.to_owned());
+            return Ok(self.caller(principal, Proof::AdminToken(admin)));
         }
         let (directory, hash) = (self.directory(), token::hash(bearer));
         let caller = if let Some((principal, _)) = directory.tokens.get(&hash) {
@@ -224,6 +257,8 @@ pub struct Caller {
     pub principal: Principal,
     /// How it has proved that.
     pub proof: Proof,
+    /// The end of the session in which it asks.
+    session: Option<End>,
     access: Access,
 }
 
@@ -256,11 +291,17 @@ impl Caller {
 
     /// Checks that the proof is still good. Returns its end, if it has one.
     fn standing(&self, directory: &Directory) -> Result<Option<Timestamp>, String> {
-        if directory.disabled.contains(&self.principal.name) {
+        if self.session.as_ref().is_some_and(End::has_come) {
+            return Err("the session has ended".to_owned());
+        }
+        if !self.principal.unlimited && directory.disabled.contains(&self.principal.name) {
             return Err(format!("the user {} is disabled", self.principal.name));
         }
         match &self.proof {
-            Proof::Socket | Proof::AdminToken => Ok(None),
+            Proof::AdminToken(hash) if self.access.admin_hash().is_some_and(|now| now != *hash) => {
+                Err("the admin token was replaced".to_owned())
+            }
+            Proof::Socket | Proof::AdminToken(_) => Ok(None),
             Proof::Issuer(name) if directory.issuers.contains_key(name) => Ok(None),
             Proof::Issuer(name) => Err(format!("the issuer {name} was removed")),
             Proof::Token(hash) => match directory.tokens.get(hash) {
@@ -274,21 +315,27 @@ impl Caller {
         }
     }
 
-    /// Waits until the caller may no longer do this. Watches, logs and shells end then.
+    /// Whether the caller still has all these rights. One may have been taken at another node a moment ago.
+    pub async fn still_may(&self, rights: &[Wanted]) -> bool {
+        if !self.principal.unlimited {
+            self.access.catch_up().await;
+        }
+        self.standing(&self.access.directory()).is_ok() && rights.iter().all(|one| self.may(one))
+    }
+
+    /// Waits until the caller may no longer do this, or has logged out. Long requests end then.
     pub async fn until_refused(self: Arc<Self>, wanted: Wanted) {
         let mut changes = self.access.directory.clone();
-        if self.principal.unlimited {
-            return std::future::pending().await;
-        }
         loop {
-            let standing = self.standing(&changes.borrow_and_update());
-            let (Ok(end), true) = (standing, self.may(&wanted)) else {
+            let directory = Arc::clone(&changes.borrow_and_update());
+            let (Ok(end), true) = (self.standing(&directory), self.may(&wanted)) else {
                 return;
             };
             let left = end.map_or(u64::MAX, |end| end.millis_since(now()));
             let changed = tokio::time::timeout(Duration::from_millis(left), changes.changed());
-            if let Ok(Err(_)) = changed.await {
-                return;
+            tokio::select! {
+                changed = changed => if let Ok(Err(_)) = changed { return },
+                Some(()) = OptionFuture::from(self.session.as_ref().map(End::comes)) => return,
             }
         }
     }

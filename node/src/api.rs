@@ -28,6 +28,7 @@ mod revisions;
 mod savings;
 pub mod server;
 mod sessions;
+mod shares;
 mod simulate;
 pub(crate) mod site_metrics;
 mod status;
@@ -35,6 +36,7 @@ mod status;
 mod tests;
 mod tls;
 mod tokens;
+mod turns;
 mod users;
 
 use std::collections::BTreeSet;
@@ -64,6 +66,7 @@ use self::json::{Path, ProblemJson, is_ours, refuse, unwritten, written};
 use self::limits::Limits;
 use self::pods::PodApi;
 use self::request_metrics::RequestMetrics;
+use self::turns::Turns;
 use crate::access::Access;
 use crate::audit::Trail;
 use crate::datadir::Identity;
@@ -113,6 +116,7 @@ struct Shared {
     /// Whether a testnet may inject faults.
     faults: bool,
     limits: Limits,
+    turns: Turns,
     requests: RequestMetrics,
     coverage: Coverage,
     catalog: CatalogServer,
@@ -144,6 +148,7 @@ impl Shared {
             parts,
             faults,
             limits,
+            turns: Turns::default(),
             requests: RequestMetrics::default(),
             coverage: Coverage::default(),
             blocked: Mutex::default(),
@@ -161,6 +166,7 @@ enum Way {
 
 const WHY: &str = "/v1/why/{namespace}/{app}";
 const REVISIONS: &str = "/v1/revisions/{namespace}/{app}";
+const SIMULATE: &str = "/v1/simulate";
 const LEAVING: &str = "/v1/leaving/{site}";
 
 type Routes = Vec<(&'static str, MethodRouter<ApiState>)>;
@@ -189,7 +195,7 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/whoami", get(users::whoami)),
         ("/v1/audit", get(users::audit)),
         ("/v1/plan", post(plan::plan)),
-        ("/v1/simulate", post(simulate::simulate)),
+        (SIMULATE, post(simulate::simulate)),
         (WHY, get(plan::why)),
         (REVISIONS, get(revisions::list)),
         (savings::PATH, get(savings::report)),
@@ -242,6 +248,10 @@ fn router(shared: &ApiState, work: &Handle, way: Way) -> Router {
         .method_not_allowed_fallback(not_allowed)
         .fallback(kinds)
         .layer(middleware::from_fn(guard::accompany))
+        .layer(middleware::from_fn_with_state(
+            shared.turns.clone(),
+            turns::take,
+        ))
         .layer(middleware::from_fn_with_state(
             work.clone(),
             offload::work_on,
@@ -296,8 +306,12 @@ async fn kinds(
         .await
 }
 
-async fn catalog(State(shared): State<ApiState>, request: Request) -> Response {
-    shared.catalog.upgrade(request)
+async fn catalog(
+    State(shared): State<ApiState>,
+    Extension(admitted): Extension<Arc<Admitted>>,
+    request: Request,
+) -> Response {
+    shared.catalog.upgrade(request, admitted.until_refused())
 }
 
 async fn cancel_leaving(

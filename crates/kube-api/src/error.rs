@@ -2,6 +2,30 @@
 
 use serde_json::{Value, json};
 
+/// A text that is safe on a terminal. Errors and warnings repeat parts of requests and of other
+/// users' objects, and clients print them unchanged.
+pub fn escaped(text: &str) -> String {
+    let mut safe = String::with_capacity(text.len());
+    for one in text.chars() {
+        let turns_text = matches!(one, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        match one.is_control() || turns_text {
+            true => safe.extend(one.escape_default()),
+            false => safe.push(one),
+        }
+    }
+    safe
+}
+
+/// Applies [`escaped`] to all texts in a value.
+pub fn escape_all(value: &mut Value) {
+    match value {
+        Value::String(text) => *text = escaped(text),
+        Value::Array(items) => items.iter_mut().for_each(escape_all),
+        Value::Object(fields) => fields.values_mut().for_each(escape_all),
+        _ => {}
+    }
+}
+
 /// One field of an object that is wrong.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cause {
@@ -254,6 +278,7 @@ impl ApiError {
         if let Some(token) = &self.resume {
             status["metadata"]["continue"] = token.clone().into();
         }
+        escape_all(&mut status);
         status
     }
 }

@@ -27,7 +27,7 @@ use self::body::{delete_options, media_type, parse_body, parse_patch};
 use self::form::{Form, ListText, accepts_json};
 use self::query::Query;
 use crate::discovery;
-use crate::error::{ApiError, Cause};
+use crate::error::{ApiError, Cause, escaped};
 use crate::kinds::{Kind, Registry};
 use crate::managed::Writer;
 use crate::openapi_v2;
@@ -283,7 +283,8 @@ impl Service {
         if parts.method == Method::GET && is_watch {
             let stopping = parts.extensions.get::<Stopping>().cloned();
             let stopping = stopping.unwrap_or_default();
-            return self.watch(&parts.headers, &target, &query, stopping).await;
+            let ends = (stopping, parts.extensions.get().cloned());
+            return self.watch(&parts.headers, &target, &query, ends).await;
         }
         self.verb(&parts.method, &parts.headers, target, query, body)
             .await
@@ -646,7 +647,8 @@ fn with_warnings(mut response: Response<Body>, warnings: &[Cause]) -> Response<B
     let more = (more > 0).then(|| format!("and {more} more warnings"));
     let texts = warnings.iter().take(WARNINGS_MAX).map(|one| &one.message);
     for warning in texts.chain(&more) {
-        let text = format!("299 - \"{}\"", warning.replace('"', "\\\""));
+        let quoted = escaped(warning).replace('\\', "\\\\").replace('"', "\\\"");
+        let text = format!("299 - \"{quoted}\"");
         if let Ok(value) = HeaderValue::from_str(&text) {
             response.headers_mut().append(header::WARNING, value);
         }

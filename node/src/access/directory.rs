@@ -16,7 +16,8 @@ use crate::kinds::access::{
 use crate::records;
 
 /// The keys that a directory depends on.
-pub(super) const PREFIXES: [&str; 7] = [
+pub(super) const PREFIXES: [&str; 8] = [
+    records::ADMIN_HASH,
     "users/",
     "issuers/",
     "roles/",

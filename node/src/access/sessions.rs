@@ -12,6 +12,7 @@ use krake_access::identity::Principal;
 use krake_kube_api::ApiError;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
+use tokio_util::sync::CancellationToken;
 
 use super::code_flow::Login;
 use super::{Access, Caller, Proof, unauthorized};
@@ -41,6 +42,31 @@ struct Kept {
     user: String,
     until: Instant,
     credential: Arc<Credential>,
+    /// Cancelled when this is dropped.
+    ended: CancellationToken,
+}
+
+impl Drop for Kept {
+    fn drop(&mut self) {
+        self.ended.cancel();
+    }
+}
+
+/// The end of a session, for the long requests that it has begun.
+#[derive(Debug, Clone)]
+pub(super) struct End {
+    until: Instant,
+    ended: CancellationToken,
+}
+
+impl End {
+    pub(super) fn has_come(&self) -> bool {
+        self.ended.is_cancelled() || self.until <= Instant::now()
+    }
+
+    pub(super) async fn comes(&self) {
+        let _ = tokio::time::timeout_at(self.until.into(), self.ended.cancelled()).await;
+    }
 }
 
 /// The sessions and tickets of a node, by the hashes of their secrets.
@@ -72,15 +98,16 @@ impl Sessions {
         Ok(secret)
     }
 
-    fn get(&self, secret: &str, now: Instant) -> Option<Arc<Credential>> {
+    fn get(&self, secret: &str, now: Instant) -> Option<(Arc<Credential>, End)> {
         let all = self.0.lock();
         let kept = all.get(&blake3::hash(secret.as_bytes()))?;
-        (now < kept.until).then(|| Arc::clone(&kept.credential))
+        let (until, ended) = (kept.until, kept.ended.clone());
+        (now < until).then(|| (Arc::clone(&kept.credential), End { until, ended }))
     }
 
     fn take(&self, secret: &str, now: Instant) -> Option<Arc<Credential>> {
         let kept = self.0.lock().remove(&blake3::hash(secret.as_bytes()))?;
-        (now < kept.until).then_some(kept.credential)
+        (now < kept.until).then(|| Arc::clone(&kept.credential))
     }
 }
 
@@ -115,6 +142,7 @@ impl Access {
                 user,
                 until,
                 credential,
+                ended: CancellationToken::new(),
             },
             now,
         )
@@ -123,8 +151,11 @@ impl Access {
     pub(super) async fn of_session(&self, secret: &str) -> Result<Caller, ApiError> {
         let credential = self.sessions.get(secret, Instant::now());
         let text = "the session has ended, or belongs to another node: log in again";
-        let credential = credential.ok_or_else(|| unauthorized(text))?;
-        self.holder(&credential).await
+        let (credential, end) = credential.ok_or_else(|| unauthorized(text))?;
+        Ok(Caller {
+            session: Some(end),
+            ..self.holder(&credential).await?
+        })
     }
 
     /// Begins a session, and returns its secret.
@@ -174,6 +205,7 @@ mod tests {
                 user: user.to_owned(),
                 until: now + Duration::from_secs(seconds),
                 credential: Credential::Shown(String::new(), Vec::new()).into(),
+                ended: CancellationToken::new(),
             };
             sessions.add(SESSION, kept, now).unwrap()
         };

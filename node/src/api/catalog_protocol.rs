@@ -122,8 +122,13 @@ impl CatalogServer {
         self.refused.get_or_create(&[("class", class)]).inc();
     }
 
-    /// Answers an authorised HTTP request with 101 and serves its connection from then on.
-    pub fn upgrade(&self, mut request: http::Request<Body>) -> HttpResponse {
+    /// Answers an authorised HTTP request with 101 and serves its connection from then on, until
+    /// its client is `refused`.
+    pub fn upgrade(
+        &self,
+        mut request: http::Request<Body>,
+        refused: impl Future<Output = ()> + Send + 'static,
+    ) -> HttpResponse {
         let asked = request.headers().get(header::UPGRADE);
         let asked =
             asked.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(UPGRADE.as_bytes()));
@@ -147,7 +152,7 @@ impl CatalogServer {
         let api = self.clone();
         tokio::spawn(async move {
             match upgrade.await {
-                Ok(stream) => api.serve(stream).await,
+                Ok(stream) => api.serve(stream, refused).await,
                 Err(error) => debug!(%error, "a catalog connection was not upgraded"),
             }
             drop(slot);
@@ -160,7 +165,7 @@ impl CatalogServer {
         response
     }
 
-    async fn serve(self, stream: Upgraded) {
+    async fn serve(self, stream: Upgraded, refused: impl Future<Output = ()>) {
         let (reading, writing) = tokio::io::split(TokioIo::new(stream));
         let mut reading = BufReader::with_capacity(READ_BYTES, reading);
         let (replies, queue) = mpsc::channel(REPLIES_WAITING);
@@ -182,6 +187,7 @@ impl CatalogServer {
             ended = Arc::clone(&connection).run(&mut reading) => ended,
             // The client does not read any more.
             _ = &mut writer => Ok(()),
+            () = refused => Ok(()),
         };
         if let Err(error) = ended {
             debug!(%error, "a catalog connection is closed");
@@ -782,7 +788,7 @@ mod tests {
             request.headers_mut().insert(header::UPGRADE, asked);
             let upgrade = hyper::upgrade::on(&mut request);
             request.extensions_mut().insert(upgrade);
-            api.upgrade(request).status()
+            api.upgrade(request, std::future::pending()).status()
         };
         assert_eq!(connect(), StatusCode::SWITCHING_PROTOCOLS);
         assert_eq!(counted("connections of the catalog"), 0);

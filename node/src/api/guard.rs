@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
 use axum::middleware::Next;
@@ -16,11 +17,12 @@ use krake_access::identity::Principal;
 use krake_access::rbac::Wanted;
 use krake_access::roles;
 use krake_kube_api::serve::Peer;
-use krake_kube_api::service::asked::{Asked, Hide};
+use krake_kube_api::service::asked::{Asked, Hide, Permit};
 use krake_kube_api::{ApiError, Rights};
 use krake_workload::secrets;
 use parking_lot::Mutex;
 
+use super::dashboard::events;
 use super::json::refuse;
 use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup};
 use crate::access::admission::reading_secrets;
@@ -43,10 +45,32 @@ pub(super) struct Admitted {
     pub(super) caller: Arc<Caller>,
     /// The right that it has needed.
     pub(super) wanted: Wanted,
+    /// The right to read Secrets, if the answer shows those of applications.
+    secrets: Option<Wanted>,
     /// What it asks for, if it is for objects.
     pub(super) asked: Option<Asked>,
     /// `None` until all members have known audit records: older nodes never remove them.
     pub(super) audit: Option<Record>,
+}
+
+impl Admitted {
+    /// The rights on which its answer depends.
+    fn rights(&self) -> Vec<Wanted> {
+        self.secrets.iter().chain([&self.wanted]).cloned().collect()
+    }
+
+    /// Waits until its caller has lost one of them, or has logged out.
+    pub(super) async fn until_refused(self: Arc<Self>) {
+        let each = |right| Box::pin(Arc::clone(&self.caller).until_refused(right));
+        futures::future::select_all(self.rights().into_iter().map(each)).await;
+    }
+}
+
+#[async_trait]
+impl Permit for Admitted {
+    async fn holds(&self) -> bool {
+        self.caller.still_may(&self.rights()).await
+    }
 }
 
 /// The failed logins of each address, since a time.
@@ -133,6 +157,10 @@ fn right_of_operator(asked: &Asked) -> Option<Wanted> {
     let site = asked.fields.required("status.copies.site")?;
     let wanted = Wanted::new(&asked.verb, GROUP, roles::APPLICATIONS_OF_SITE).of("", site);
     (asked.resource == "applications").then_some(wanted)
+}
+
+fn is_for_apps(asked: Option<&Asked>) -> bool {
+    asked.is_some_and(|asked| asked.resource == "applications")
 }
 
 /// Whether a request that succeeds is recorded, although it writes nothing to the catalog.
@@ -241,7 +269,9 @@ pub(super) async fn admit(
         wanted = other;
     }
     let audit = is_audited.then(|| record(&shared, &peer, Some(&caller), &wanted));
+    let secrets = is_for_apps(asked.as_ref()).then(|| reading_secrets(&wanted.namespace));
     let admitted = Arc::new(Admitted {
+        secrets: secrets.filter(|right| caller.may(right)),
         caller,
         wanted,
         asked,
@@ -263,13 +293,13 @@ pub(super) async fn admit(
         }
         _ => {}
     }
-    if admitted.wanted.verb != "watch"
-        || !status.is_success()
-        || admitted.caller.principal.unlimited
-    {
+    // These answers go on with what is written later.
+    let is_long =
+        admitted.wanted.verb == "watch" || [backup::PATH, events::PATH].contains(&uri.path());
+    if !is_long || !status.is_success() {
         return response;
     }
-    let refused = Arc::clone(&admitted.caller).until_refused(admitted.wanted.clone());
+    let refused = admitted.until_refused();
     response.map(|body| Body::from_stream(body.into_data_stream().take_until(refused)))
 }
 
@@ -293,14 +323,11 @@ fn allow(admitted: &Arc<Admitted>, request: &mut Request) -> Result<(), ApiError
     }
     caller.require(wanted)?;
     let extensions = request.extensions_mut();
-    let is_for_apps = admitted
-        .asked
-        .as_ref()
-        .is_some_and(|asked| asked.resource == "applications");
-    if is_for_apps && !caller.may(&reading_secrets(&wanted.namespace)) {
+    if is_for_apps(admitted.asked.as_ref()) && admitted.secrets.is_none() {
         extensions.insert(Hide(secrets::hide));
     }
     extensions.insert(Arc::clone(caller) as Arc<dyn Rights>);
+    extensions.insert(Arc::clone(admitted) as Arc<dyn Permit>);
     extensions.insert(Arc::clone(admitted));
     Ok(())
 }

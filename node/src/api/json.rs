@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 use krake_catalog_client::protocol;
 use krake_kube_api::ApiError;
+use krake_kube_api::error::escape_all;
 use krake_kube_api::service::{body, failure, with_revision};
 use krake_model::Revision;
 use serde::de::DeserializeOwned;
@@ -49,7 +50,7 @@ impl ProblemJson {
 
 impl IntoResponse for ProblemJson {
     fn into_response(self) -> Response {
-        let body = json!({
+        let mut body = json!({
             "type": problems::page_of(self.code),
             "title": self.status.canonical_reason().unwrap_or("error"),
             "status": self.status.as_u16(),
@@ -57,6 +58,7 @@ impl IntoResponse for ProblemJson {
             "detail": self.detail,
             "errors": self.errors,
         });
+        escape_all(&mut body);
         let mut response = (self.status, body.to_string()).into_response();
         response.headers_mut().insert(
             header::CONTENT_TYPE,

@@ -1,7 +1,7 @@
 //! Limits of the requests that run at the same time.
 //!
 //! Beyond a limit the node answers 429 at once instead of queueing requests, as kube-apiserver does
-//! with `--max-requests-inflight`.
+//! with `--max-requests-inflight`. Each user gets only a share of each limit.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,12 +21,13 @@ use krake_kube_api::service::body::read_counted;
 use krake_kube_api::service::query::{is_local, is_watch};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
 use super::backup;
 use super::dashboard::events;
+use super::guard::Admitted;
 use super::json::refuse;
+use super::shares::{Lack, Slots};
 use crate::open_files;
 
 /// Requests that read; kube-apiserver's default.
@@ -65,13 +66,13 @@ pub struct Limits {
     /// Connections over the Unix socket. They are separate, so that clients over TCP cannot lock
     /// out the site's operator.
     pub socket: ConnectionLimit,
-    reading: Arc<Semaphore>,
-    local: Arc<Semaphore>,
-    changing: Arc<Semaphore>,
-    watching: Arc<Semaphore>,
-    operating: Arc<Semaphore>,
-    saving: Arc<Semaphore>,
-    arriving: Arc<Semaphore>,
+    reading: Slots,
+    local: Slots,
+    changing: Slots,
+    watching: Slots,
+    operating: Slots,
+    saving: Slots,
+    arriving: Slots,
 }
 
 impl Default for Limits {
@@ -83,7 +84,7 @@ impl Default for Limits {
 impl Limits {
     /// Makes limits with these numbers of slots.
     pub fn new(reading: usize, local: usize, changing: usize, watching: usize) -> Self {
-        let slots = |count| Arc::new(Semaphore::new(count));
+        let slots = Slots::new;
         let connections = || ConnectionLimit::new(open_files::api_connections());
         Self {
             refused: Refused::default(),
@@ -92,7 +93,8 @@ impl Limits {
             reading: slots(reading),
             local: slots(local),
             changing: slots(changing),
-            watching: slots(watching),
+            // Each watch may take a connection, and a low limit of open files leaves few of those.
+            watching: slots(watching).at_most(open_files::api_connections() / 2),
             operating: slots(OPERATING),
             saving: slots(SAVING),
             arriving: slots(ARRIVING_BYTES),
@@ -101,7 +103,7 @@ impl Limits {
 }
 
 /// Whether the request shows or changes the state of the node and its groups.
-fn is_operating(path: &str) -> bool {
+pub(super) fn is_operating(path: &str) -> bool {
     matches!(path, "/metrics" | "/v1/status" | "/v1/checks")
         || ["/v1/consensus", "/v1/gateways"]
             .iter()
@@ -173,38 +175,40 @@ pub async fn limit(State(limits): State<Limits>, request: Request, next: Next) -
     } else {
         (limits.changing, "requests that change something")
     };
-    let too_many = |what: &'static str| {
+    let admitted = request.extensions().get::<Arc<Admitted>>().cloned();
+    // The admin token and the socket are not one user: programs and operators share them.
+    let principal = admitted.as_ref().map(|one| &one.caller.principal);
+    let user = principal.filter(|one| !one.unlimited).map(|one| &*one.name);
+    let too_many = |what: &'static str, lack| {
         limits.refused.get_or_create(&[("class", what)]).inc();
-        let text =
-            format!("this node has as many {what} as it takes; try again, or ask another node");
+        let why = match (lack, user) {
+            (Lack::Share, Some(user)) => {
+                format!("user {user:?} has its share of this node's {what}")
+            }
+            _ => format!("this node has as many {what} as it takes"),
+        };
         ApiError {
             retry_after: Some(1),
             ..ApiError::new(
                 StatusCode::TOO_MANY_REQUESTS.as_u16(),
                 "TooManyRequests",
-                text,
+                format!("{why}; try again, or ask another node"),
             )
         }
     };
     let (parts, body) = request.into_parts();
-    let mut room = Vec::new();
+    let (mut room, mut slot) = (limits.arriving.begin(user), slots.begin(user));
     let body = read_counted(body, |bytes| {
-        let taken = limits
-            .arriving
-            .try_acquire_many(bytes as u32)
-            .map_err(|_| too_many("uploads"))?;
-        match room.first_mut() {
-            Some(earlier) => SemaphorePermit::merge(earlier, taken),
-            None => room.push(taken),
-        }
-        Ok(())
+        room.add(bytes).map_err(|lack| too_many("uploads", lack))
     });
     let body = body.await;
     drop(room);
-    let taken =
-        body.and_then(|body| Ok((body, slots.try_acquire_owned().map_err(|_| too_many(what))?)));
-    let (request, slot) = match taken {
-        Ok((body, slot)) => (Request::from_parts(parts, Body::from(body)), slot),
+    let taken = body.and_then(|body| {
+        slot.add(1).map_err(|lack| too_many(what, lack))?;
+        Ok(body)
+    });
+    let request = match taken {
+        Ok(body) => Request::from_parts(parts, Body::from(body)),
         Err(error) => return refuse(parts.uri.path(), error),
     };
     let response = next.run(request).await;

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
 use krake_access::rbac::Wanted;
+use krake_kube_api::error::escaped;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
@@ -303,7 +304,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     warnings.extend(hosts.filter_map(|host| directory.new_refusal(&app.namespace, &host)));
     let named = warnings
         .iter()
-        .map(|warning| format!("{}: {warning}", app.name));
+        .map(|warning| escaped(&format!("{}: {warning}", app.name)));
     Planned {
         decision,
         slots,

@@ -1,5 +1,6 @@
 //! Requests to a node that is alone in its federation.
 
+mod apart;
 mod dashboard;
 mod plain;
 mod rights;

@@ -3,6 +3,7 @@
 //! The path is read by the same functions that answer the request, so the check of rights and the
 //! answer cannot disagree about what it names.
 
+use async_trait::async_trait;
 use http::{Method, Uri};
 use serde_json::Value;
 
@@ -14,6 +15,13 @@ use crate::selector::FieldSelector;
 /// `None` for an object that has nothing to hide. Selectors see what the client sees.
 #[derive(Debug, Clone, Copy)]
 pub struct Hide(pub fn(&Value) -> Option<Value>);
+
+/// A request extension, in an `Arc`, that a watch asks before it sends changes.
+#[async_trait]
+pub trait Permit: Send + Sync {
+    /// Whether the client may still see what has been written until this call.
+    async fn holds(&self) -> bool;
+}
 
 /// A request for objects.
 #[derive(Debug, Clone)]

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
+use super::asked::Permit;
 use super::form::Form;
 use super::list::check_watch_options;
 use super::query::{Query, number, selectors};
@@ -40,7 +41,7 @@ impl Service {
         headers: &HeaderMap,
         target: &Target,
         query: &Query,
-        Stopping(stopping): Stopping,
+        (Stopping(stopping), permit): (Stopping, Option<Arc<dyn Permit>>),
     ) -> Result<Response<Body>, ApiError> {
         let (labels, fields) = selectors(query)?;
         check_watch_options(query)?;
@@ -96,6 +97,7 @@ impl Service {
             fields,
             form: Form::of(headers, query)?,
             bookmarks: query.flag("allowWatchBookmarks"),
+            permit,
             sender,
         };
         tokio::spawn(async move {
@@ -127,6 +129,7 @@ struct Watch {
     fields: FieldSelector,
     form: Form,
     bookmarks: bool,
+    permit: Option<Arc<dyn Permit>>,
     sender: mpsc::Sender<Result<Bytes, std::convert::Infallible>>,
 }
 
@@ -145,8 +148,7 @@ impl Watch {
         // Read the objects one by one, so that a slow client holds one of them in memory, not all.
         for item in initial {
             let object = item.value();
-            let is_shown = !object.is_null() && self.selects(&object);
-            if is_shown && !self.send("ADDED", &object).await {
+            if !object.is_null() && self.selects(&object) && !self.send("ADDED", &object).await {
                 return;
             }
         }
@@ -173,7 +175,7 @@ impl Watch {
         let mut bookmark = tokio::time::interval(BOOKMARK_INTERVAL);
         bookmark.tick().await;
         // Whether everything up to `revision` was read, not only some of the events of one write.
-        let mut is_whole = true;
+        let (mut is_whole, mut permitted) = (true, 0);
         loop {
             match log.read(position, EVENTS_AT_ONCE) {
                 Read::Gone => {
@@ -193,9 +195,10 @@ impl Watch {
                     let events = (position..).zip(events);
                     for (at, event) in events.filter(|(_, event)| event.revision > after) {
                         revision = event.revision;
-                        if let Some(line) = self.told(log, at, &event)
-                            && !self.tell(line).await
-                        {
+                        let Some(line) = self.told(log, at, &event) else {
+                            continue;
+                        };
+                        if !self.may_see(at, &mut permitted).await || !self.tell(line).await {
                             return;
                         }
                     }
@@ -230,7 +233,8 @@ impl Watch {
                                 shown.get(&name).is_some_and(|before| *before != seen)
                             });
                             if changed {
-                                if !self.send("MODIFIED", &object).await {
+                                let may = told || self.is_permitted().await;
+                                if !may || !self.send("MODIFIED", &object).await {
                                     return;
                                 }
                                 told = true;
@@ -274,6 +278,23 @@ impl Watch {
             let values = values.map(|value| value.cloned().unwrap_or_default());
             Some((names(&object), values.collect(), object))
         }))
+    }
+
+    /// Whether the client may see the event at a position. One answer covers all events before
+    /// `permitted`.
+    async fn may_see(&self, at: u64, permitted: &mut u64) -> bool {
+        if at < *permitted {
+            return true;
+        }
+        *permitted = self.events().end();
+        self.is_permitted().await
+    }
+
+    async fn is_permitted(&self) -> bool {
+        match &self.permit {
+            Some(permit) => permit.holds().await,
+            None => true,
+        }
     }
 
     async fn end(&self, error: &ApiError) {

@@ -131,8 +131,8 @@ impl Node {
     }
 
     /// A node whose record says that it knows users. Until then they are refused.
-    async fn knowing_users() -> Self {
-        let node = Self::start(Limits::default()).await;
+    async fn knowing_users(limits: Limits) -> Self {
+        let node = Self::start(limits).await;
         let (users, user) = (
             format!("{KRAKE}/users"),
             object("User", "early", &json!({})),
@@ -165,7 +165,11 @@ impl Node {
     }
 
     pub(super) async fn with_users() -> Self {
-        let node = Self::knowing_users().await;
+        Self::with_users_and(Limits::default()).await
+    }
+
+    pub(super) async fn with_users_and(limits: Limits) -> Self {
+        let node = Self::knowing_users(limits).await;
         for (user, role, is_namespaced) in USERS {
             let (name, hash) = (user.to_string(), token::hash(&node.token_of(user)));
             let spec = json!({"tokens": [{"hash": hash, "expiresAt": NEVER}]});
@@ -490,7 +494,7 @@ async fn a_member_that_knows_no_users_keeps_no_right_from_being_taken_away() {
 async fn an_id_token_needs_the_right_issuer_audience_key_and_time_but_no_running_provider() {
     use base64::Engine as _;
 
-    let node = Node::knowing_users().await;
+    let node = Node::knowing_users(Limits::default()).await;
     let key = || rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let (own, other) = (key(), key());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -8,6 +8,8 @@
 //!     cargo test -p krake-tests --test it stored -- --ignored
 //! ```
 //!
+//! That directory needs `krake-node` of the version, and a `krake-testnet` and a `krakectl`.
+//!
 //! The file also has everything that these programs showed before they were stopped.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
@@ -18,7 +20,9 @@ use bytes::Bytes;
 use krake_catalog_client::protocol::{self, Freshness};
 use krake_catalog_client::{CatalogPool, Endpoint};
 use krake_consensus::{Command, Expect, Operation};
-use krake_model::GroupId;
+use krake_model::{GroupId, Timestamp};
+use krake_testnet::state::Directory;
+use krake_tests::apps::{ctl_with, kept, ready_at, serving};
 use krake_tests::{Site, Testnet, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -32,6 +36,9 @@ const VALUES: usize = 160;
 const VALUE_BYTES: usize = 60_000;
 /// So many entries before a snapshot stay in the log. The large values must not be among them.
 const KEPT: usize = 250;
+
+/// The namespace with plain objects.
+const PLAIN: &str = "plain";
 
 /// What the old programs showed, in the testnet's directory.
 const SHOWN: &str = "shown.json";
@@ -178,6 +185,84 @@ fn add_settings_and_a_lease(net: &Testnet) {
     }
 }
 
+/// Adds plain objects, an application at two sites with an override and two revisions, and a volume
+/// that is kept without an end.
+fn add_objects_slots_and_a_volume(net: &Testnet) {
+    let first = &net.sites()[0];
+    let plain = serving(krake_tests::apps::app("blog", "100m", "carbon"));
+    let plain = plain["spec"]["source"]["manifests"].as_array().unwrap();
+    for mut object in plain.iter().cloned().chain([settings("blog")]) {
+        object["metadata"]["namespace"] = PLAIN.into();
+        succeeded(&first.apply(&object));
+    }
+    let mut shop = serving(krake_tests::apps::app("shop", "100m", "carbon"));
+    let patch = json!({"kind": "Deployment", "metadata": {"labels": {"in": "sweden"}}});
+    let spec = &mut shop["spec"];
+    spec["placement"] = json!({"sites": 2, "require": ["site != paris"]});
+    spec["overrides"] = json!([{"where": ["country = SE"], "patch": patch}]);
+    spec["rollout"] = json!({"readyFor": "1s"});
+    for version in ["1", "2"] {
+        shop["spec"]["source"]["manifests"][0]["metadata"]["labels"] = json!({"version": version});
+        succeeded(&ctl_with(net, "apply --wait", &shop));
+    }
+    ready_at(net, "shop", &["dresden", "stockholm"]);
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "pages", "annotations": {"helm.sh/resource-policy": "keep"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    for objects in [&[settings("wiki"), claim][..], &[settings("wiki")]] {
+        succeeded(&ctl_with(
+            net,
+            "apply --wait",
+            &app("wiki", "dresden", objects),
+        ));
+    }
+    kept(net, "wiki.dresden.pages");
+}
+
+/// Waits until the sites have accounted some hours, and returns the query for their report. Hours
+/// then get their real length again, so that no record expires during a test.
+fn account(net: &mut Testnet, since: Timestamp) -> String {
+    let until = now();
+    wait_for("the period is accounted", SOON, || {
+        let later = net.sites()[0].raw(&format!("/v1/report?since={until}"));
+        let later: Value = serde_json::from_slice(&later.stdout).ok()?;
+        (later["series"].as_array()?.len() > 5).then_some(())
+    });
+    let directory = Directory::new(net.directory()).unwrap();
+    directory
+        .update(|state| Ok(state.settings.remove("testnet.hour")))
+        .unwrap();
+    net.start_again(&[]);
+    format!("since={since}&until={until}")
+}
+
+fn now() -> Timestamp {
+    let passed = std::time::UNIX_EPOCH.elapsed().unwrap();
+    Timestamp::from_millis(passed.as_millis().try_into().unwrap())
+}
+
+/// What [`add_objects_slots_and_a_volume`] has added, and the savings of a period.
+fn further(net: &Testnet, period: &str) -> Option<Value> {
+    let first = &net.sites()[0];
+    let read = |path: &str| serde_json::from_slice::<Value>(&first.raw(path).stdout).ok();
+    let outline = |list: Value| -> Option<Value> {
+        let items = list["items"].as_array()?.iter();
+        let outline = |one: &Value| json!([one["metadata"]["uid"], one["spec"], one["data"]]);
+        Some(items.map(outline).collect())
+    };
+    let plain = ["deployments", "services", "configmaps"]
+        .map(|kind| outline(first.get(&[kind, "-n", PLAIN])?));
+    let claim = first.cluster_get(&["persistentvolumeclaims", "pages", "-n", "krake-default"])?;
+    let report = read(&format!("/v1/report?{period}"))?;
+    Some(json!({
+        "plain": plain,
+        "volumes": outline(first.get(&["volumes", "-A"])?)?,
+        "claim": claim["metadata"]["uid"],
+        "revisions": read("/v1/revisions/default/shop")?,
+        "savings": report["total"]["actual"],
+    }))
+}
+
 async fn pool(net: &Testnet) -> CatalogPool {
     let nodes = net.sites().iter().map(Site::catalog_endpoint);
     CatalogPool::connect(nodes.collect::<Vec<Endpoint>>())
@@ -252,13 +337,16 @@ async fn make() {
     let wanted = std::env::var("KRAKE_STORE").expect("KRAKE_STORE=DIRECTORY-OF-PROGRAMS:FILE");
     let (programs, file) = wanted.split_once(':').unwrap();
     let shards = SHARDS.to_string();
-    let mut net = Testnet::up_from(Path::new(programs), &["--sites", "3", "--shards", &shards]);
+    let arguments = format!("--sites 3 --shards {shards} --no-gateways --set testnet.hour=2s");
+    let mut net = Testnet::up_from(Path::new(programs), &Vec::from_iter(arguments.split(' ')));
+    let begun = now();
     net.start_again(&PORTS.collect::<Vec<_>>());
     let first = net.sites()[0].clone();
     for app in apps() {
         succeeded(&first.apply(&app));
     }
     add_settings_and_a_lease(&net);
+    add_objects_slots_and_a_volume(&net);
     for app in ["web", "keeps", "once", "moves", "leaves", "exclusive"] {
         wait_for(app, SOON, || {
             (phase(&first, app)? == "Running").then_some(())
@@ -272,6 +360,7 @@ async fn make() {
         (copies.len() == 1 && copies[0]["site"] == "stockholm" && copies[0]["state"] == "Ready")
             .then_some(())
     });
+    let period = account(&mut net, begun);
     let mut objects = objects(&net).unwrap();
     objects
         .as_array_mut()
@@ -285,7 +374,8 @@ async fn make() {
         (shown(&first)? == seen).then_some(seen)
     });
     let all = json!({"catalog": shown, "objects": objects, "records": records(&net).await,
-        "settings": settings_of_federation(&net)});
+        "settings": settings_of_federation(&net), "period": period, "further": further(&net, &period).unwrap()});
+    assert!(all["further"]["savings"]["energyKwh"].as_f64() > Some(0.0));
     let path = net.directory().join(SHOWN);
     std::fs::write(path, serde_json::to_vec_pretty(&all).unwrap()).unwrap();
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
@@ -309,6 +399,15 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
     // Version 0.1.0 has none.
     if let Some(settings) = stored.get("settings") {
         assert_eq!(settings_of_federation(net), *settings);
+    }
+    // Versions before 0.5.0 have none of this.
+    if let Some(period) = stored["period"].as_str() {
+        let mut now = Value::Null;
+        let same = wait_for_or_tell(|| {
+            now = further(net, period).unwrap_or_default();
+            now == stored["further"]
+        });
+        assert!(same, "it has {now:#}\ninstead of {:#}", stored["further"]);
     }
     // The copy of the deleted application is removed at the site that was away.
     let mut now = Value::Null;

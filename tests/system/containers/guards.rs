@@ -49,7 +49,7 @@ fn a_pod_gets_no_right_to_change_its_pod_security() {
     says(site, "rights", "ready at");
     let mut overridden = with_right("get");
     let rules = &with_right("*")["spec"]["source"]["manifests"][1]["rules"];
-    overridden["spec"]["overrides"] = json!([{"sites": [format!("site is {}", site.name)],
+    overridden["spec"]["overrides"] = json!([{"where": [site.name],
         "patch": {"kind": "Role", "rules": rules}}]);
     succeeded(&site.apply(&overridden));
     says(site, "rights", "* namespaces");

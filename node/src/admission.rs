@@ -1,5 +1,6 @@
 //! Checks of the API before a write, beyond the schemas.
 
+pub(crate) mod contents;
 mod metrics;
 pub(crate) mod moves;
 pub(crate) mod namespaces;
@@ -99,15 +100,23 @@ impl KrakeAdmission {
                 )));
             }
         }
-        // The size of plain objects is checked when they are written.
-        if let Some(bytes) = oversize(object).filter(|_| !krake_plain::is_composed(object)) {
+        let before = old.unwrap_or(&Value::Null);
+        let size = oversize(object).filter(|bytes| Some(*bytes) > oversize(before));
+        if let Some(bytes) = size {
             causes.push(Cause::new("spec", format!(
                 "the application has {bytes} bytes with its annotations, the limit is {APPLICATION_BYTES_MAX}; split it (plain kubectl apply keeps a second copy as an annotation, kubectl apply --server-side does not)"
             )));
         }
         // A spec that an earlier version accepted must not prevent other changes.
         if old.is_none_or(|old| old.get("spec") != object.get("spec")) {
-            causes.extend(self.check_change(old, object, &namespace));
+            match overgrown(before, object).filter(|_| size.is_none()) {
+                Some(cause) => causes.push(cause),
+                None if size.is_some() => {}
+                None => {
+                    causes.extend(self.check_change(old, object, &namespace));
+                    causes.extend(contents::new_faults(before, object));
+                }
+            }
         }
         if !causes.is_empty() {
             return Err(ApiError::invalid("krake.dev", "Application", &name, causes));
@@ -167,8 +176,23 @@ impl KrakeAdmission {
     }
 }
 
+/// Refuses overrides that make the objects of an application too large.
+fn overgrown(old: &Value, object: &Value) -> Option<Cause> {
+    let limit = match krake_plain::is_composed(object) {
+        true => krake_plain::bundle::BYTES_MAX,
+        false => APPLICATION_BYTES_MAX,
+    };
+    let bytes = contents::excess(old, object, limit)?;
+    Some(Cause::new(
+        "spec.overrides",
+        format!(
+            "the objects can have {bytes} bytes with their overrides, the limit is {limit}. A patch without `metadata.name` goes into each object of its kind: name the object, or put large files into an image"
+        ),
+    ))
+}
+
 /// The size of an application that is too large. What the server adds does not count, because an
-/// accepted object must stay changeable.
+/// accepted object must stay changeable. Plain objects have a limit of their own.
 fn oversize(object: &Value) -> Option<usize> {
     if object.to_string().len() <= APPLICATION_BYTES_MAX {
         return None;
@@ -176,6 +200,9 @@ fn oversize(object: &Value) -> Option<usize> {
     let mut given = object.clone();
     if let Some(map) = given.as_object_mut() {
         map.remove("status");
+    }
+    if krake_plain::is_composed(object) {
+        given["spec"]["source"]["manifests"] = json!([]);
     }
     if let Some(map) = given["metadata"].as_object_mut() {
         map.remove("managedFields");

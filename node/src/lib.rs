@@ -32,6 +32,7 @@ pub mod rpc;
 pub mod rpc_server;
 pub mod run;
 pub mod savings;
+mod shares;
 pub mod site;
 pub mod store;
 mod systemd;
@@ -39,5 +40,6 @@ pub mod tasks;
 #[cfg(test)]
 mod testing;
 mod traffic;
+mod turns;
 pub mod volumes;
 mod work_queue;

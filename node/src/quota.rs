@@ -11,17 +11,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_access::quota::{self, Amounts, Demand, Limit};
+use krake_access::scaling::Scaling;
 use krake_consensus::{Command, Entry, Expect, Operation, ProposeError, ReadError};
 use krake_model::{AppKey, GroupId, Revision};
+use krake_owner::status::ROLLED_BACK;
+use krake_workload::possible;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use crate::catalog::{self, Catalog, PATIENCE, put};
 use crate::kinds::access::QUOTAS;
 use crate::records::{self, FENCE, USAGE};
+use crate::turns::{Turn, Turns};
 
 /// How long a write waits for claims that are in its way, before it ends them.
 const CLAIM_TIME: Duration = Duration::from_secs(1);
@@ -44,7 +47,7 @@ struct Claim {
 pub struct Permit {
     /// The operation that must be part of the same command.
     pub fence: Operation,
-    _turn: OwnedMutexGuard<()>,
+    _turn: Turn,
 }
 
 /// Why an application may not be stored.
@@ -60,8 +63,18 @@ pub enum Denial {
     Unread(ReadError),
 }
 
+/// What an application takes.
+#[derive(Debug, Default)]
+struct Usage {
+    /// That of its spec.
+    demand: Demand,
+    scaling: Scaling,
+    /// The amounts of the spec, or larger ones of an earlier revision that its sites still run.
+    held: Amounts,
+}
+
 /// What each application of a namespace takes, with the revision that this was computed from.
-type Demands = BTreeMap<String, (Revision, Demand)>;
+type Demands = BTreeMap<String, (Revision, Arc<Usage>)>;
 
 /// The quotas of all namespaces, as one node keeps them.
 #[derive(Debug)]
@@ -70,7 +83,7 @@ pub struct Quotas {
     /// By namespace. Parsing all applications for each write would take too long.
     demands: Mutex<BTreeMap<String, Arc<Demands>>>,
     /// This node writes one application of a namespace at a time, so only nodes race each other.
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    turns: Turns,
 }
 
 fn expecting(revision: Option<Revision>) -> Expect {
@@ -85,15 +98,75 @@ fn fence(namespace: &str, revision: Option<Revision>) -> Operation {
     )
 }
 
-fn demand_of(key: &str, entry: &Entry) -> Demand {
-    quota::demand(&catalog::parse(key, entry).unwrap_or_default())
+/// Whether limits count more than the number of applications.
+fn count_pods(limits: &[Limit]) -> bool {
+    let mut resources = limits.iter().map(|limit| &limit.resource);
+    resources.any(|resource| resource != quota::APPLICATIONS)
+}
+
+/// Whether the sites of an application stay with an earlier revision until its user acts.
+fn stays_behind(application: &Value) -> bool {
+    let status = &application["status"];
+    let mut conditions = krake_workload::list(status, "conditions").iter();
+    application["spec"]["rollout"]["paused"] == true
+        || status["rollout"]["state"] == ROLLED_BACK
+        || conditions.any(|one| one["reason"] == ROLLED_BACK)
+}
+
+impl Usage {
+    fn of(application: &Value) -> Self {
+        let demand = quota::demand(application);
+        Self {
+            held: demand.amounts.clone(),
+            demand,
+            scaling: Scaling::of(application),
+        }
+    }
+
+    fn of_stored(catalog: &Catalog, app: &AppKey, entry: &Entry) -> Self {
+        let mut object: Value = catalog::parse(&records::app_key(app), entry).unwrap_or_default();
+        let mut usage = Self::of(&object);
+        let history = || {
+            let key = stays_behind(&object).then(|| records::history_key(app))?;
+            Some(catalog.read(catalog.group_of(app), &key)?.0)
+        };
+        for bundle in possible::earlier(&object, history) {
+            object["spec"]["source"]["manifests"] = bundle.manifests.into();
+            quota::combine(&mut usage.held, &quota::demand(&object).amounts, u64::max);
+        }
+        usage
+    }
+
+    /// Whether a change from `old` can be refused.
+    fn grows(&self, limits: &[Limit], old: &Self) -> bool {
+        quota::grows(limits, &old.demand, &self.demand)
+            || (count_pods(limits) && self.scaling.exceeds(&old.scaling))
+    }
+
+    /// Why the application `name` may not change from `old` to this.
+    fn refusal(
+        &self,
+        limits: &[Limit],
+        (name, old): (&str, &Self),
+        (demands, claims): (&Demands, &[Claim]),
+    ) -> Option<String> {
+        let others = others(demands, claims, name);
+        quota::refusal(limits, &others, &old.demand, &self.demand).or_else(|| {
+            let limit = limits
+                .iter()
+                .find(|one| one.resource != quota::APPLICATIONS)?;
+            let others = demands.iter().filter(|(other, _)| *other != name);
+            let others = others.map(|(other, (_, usage))| (other, &usage.scaling));
+            let why = self.scaling.refusal(&old.scaling, others)?;
+            let Limit { quota, key, .. } = limit;
+            Some(format!("failed quota: {quota}: it limits {key}, and {why}"))
+        })
+    }
 }
 
 /// What all applications but one take. One with a claim counts with the larger amounts.
 fn others(demands: &Demands, claims: &[Claim], but: &str) -> Amounts {
-    let stored = demands
-        .iter()
-        .map(|(app, (_, demand))| (app, &demand.amounts));
+    let stored = demands.iter().map(|(app, (_, usage))| (app, &usage.held));
     let mut each = BTreeMap::<&String, Amounts>::new();
     for (app, amounts) in stored.chain(claims.iter().map(|one| (&one.app, &one.amounts))) {
         quota::combine(each.entry(app).or_default(), amounts, u64::max);
@@ -111,7 +184,7 @@ impl Quotas {
         Self {
             catalog,
             demands: Mutex::default(),
-            turns: Mutex::default(),
+            turns: Turns::default(),
         }
     }
 
@@ -127,12 +200,9 @@ impl Quotas {
     /// Warnings about what the quotas of an application's namespace cannot count.
     pub fn uncounted(&self, app: &Value) -> Vec<String> {
         let limits = self.limits(app["metadata"]["namespace"].as_str().unwrap_or_default());
-        match limits
-            .iter()
-            .all(|limit| limit.resource == quota::APPLICATIONS)
-        {
-            true => Vec::new(),
-            false => quota::uncounted(app),
+        match count_pods(&limits) {
+            true => quota::uncounted(app),
+            false => Vec::new(),
         }
     }
 
@@ -151,11 +221,11 @@ impl Quotas {
             let same = known
                 .get(&app)
                 .filter(|(revision, _)| *revision == entry.modified);
-            let demand = same.cloned();
-            (
-                app,
-                demand.unwrap_or_else(|| (entry.modified, demand_of(&key, &entry))),
-            )
+            let usage = same.cloned().unwrap_or_else(|| {
+                let usage = Usage::of_stored(&self.catalog, &AppKey::new(namespace, &app), &entry);
+                (entry.modified, Arc::new(usage))
+            });
+            (app, usage)
         });
         let demands = Arc::new(demands.collect::<Demands>());
         let mut all = self.demands.lock();
@@ -188,13 +258,8 @@ impl Quotas {
         let limits = Some(self.limits(&app.namespace)).filter(|limits| !limits.is_empty())?;
         let demands = self.demands(&app.namespace);
         let old = demands.get(&app.name).cloned().map(|(_, old)| old);
-        let others = others(&demands, &[], &app.name);
-        quota::refusal(
-            &limits,
-            &others,
-            &old.unwrap_or_default(),
-            &quota::demand(object),
-        )
+        let old = old.unwrap_or_default();
+        Usage::of(object).refusal(&limits, (&app.name, &old), (&demands, &[]))
     }
 
     /// Whether a namespace has a quota.
@@ -210,9 +275,12 @@ impl Quotas {
         new: &Value,
     ) -> Option<String> {
         let limits = Some(self.limits(&app.namespace)).filter(|limits| !limits.is_empty())?;
-        let others = others(&self.demands(&app.namespace), &[], &app.name);
-        let old = old.map(quota::demand).unwrap_or_default();
-        quota::refusal(&limits, &others, &old, &quota::demand(new))
+        let (demands, old) = (self.demands(&app.namespace), old.map(Usage::of));
+        Usage::of(new).refusal(
+            &limits,
+            (&app.name, &old.unwrap_or_default()),
+            (&demands, &[]),
+        )
     }
 
     fn fence_of(&self, namespace: &str, app: &str) -> Option<Revision> {
@@ -237,20 +305,16 @@ impl Quotas {
         if limits.is_empty() {
             return Ok(None);
         }
-        let (new, group) = (quota::demand(object), self.catalog.group_of(app));
+        let (new, group) = (Usage::of(object), self.catalog.group_of(app));
         let key = records::object_key("applications", &app.namespace, &app.name);
         let stored = self.catalog.host.get(group, &key);
         let stored = stored.filter(|stored| Some(stored.modified) == replaces);
-        if stored.is_some_and(|old| !quota::grows(&limits, &demand_of(&key, &old), &new)) {
+        let stored = stored.and_then(|old| catalog::parse::<Value>(&key, &old));
+        if stored.is_some_and(|old| !new.grows(&limits, &Usage::of(&old))) {
             return Ok(None);
         }
-        let turn = {
-            let mut turns = self.turns.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(turns.entry(app.namespace.clone()).or_default())
-        };
-        let turn = tokio::time::timeout_at(deadline, turn.lock_owned()).await;
-        let turn = turn.map_err(|_| Denial::Busy)?;
+        let turn = self.turns.take(app.namespace.clone(), deadline).await;
+        let turn = turn.ok_or(Denial::Busy)?;
         let patient_until = Instant::now() + CLAIM_TIME;
         while Instant::now() < deadline {
             let is_patient = Instant::now() < patient_until;
@@ -266,7 +330,7 @@ impl Quotas {
     async fn try_claim(
         &self,
         app: &AppKey,
-        new: &Demand,
+        new: &Usage,
         replaces: Option<Revision>,
         is_patient: bool,
     ) -> Result<Option<Operation>, Denial> {
@@ -293,8 +357,7 @@ impl Quotas {
             return Err(Denial::Unwritten(ProposeError::Conflict { key, actual }));
         }
         let old = old.unwrap_or_default();
-        let refusal =
-            |claims| quota::refusal(&limits, &others(&demands, claims, &app.name), &old, new);
+        let refusal = |claims| new.refusal(&limits, (&app.name, &old), (&demands, claims));
         if let Some(why) = refusal(&[]) {
             return Err(Denial::Exceeded(why));
         }
@@ -307,7 +370,7 @@ impl Quotas {
         }
         claims.push(Claim {
             app: app.name.clone(),
-            amounts: new.amounts.clone(),
+            amounts: new.demand.amounts.clone(),
             fence: own,
         });
         let command = Command::new(vec![put(key, records::write(&claims), expecting(revision))]);

@@ -243,6 +243,9 @@ impl Reflector {
             let command = Command::new(operations);
             // A full shard still takes a status, but no further objects.
             let written = match is_new {
+                true if crate::shares::refusal(&self.catalog, group, namespace).is_some() => {
+                    continue;
+                }
                 true => host.submit(group, command, PATIENCE).await,
                 false => host.propose(group, command, PATIENCE).await,
             };

@@ -5,6 +5,7 @@ mod follow;
 pub(crate) mod history;
 pub(crate) mod lent;
 mod merge;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -30,11 +31,13 @@ use tokio::time::Instant;
 use self::ahead::Ahead;
 use self::follow::follow;
 use self::merge::Merge;
+pub(crate) use self::room::Writer;
 use crate::audit;
 use crate::catalog::{self, Catalog, PATIENCE};
 use crate::kinds::access::QUOTAS;
 use crate::quota::{Denial, Quotas};
 use crate::records;
+use crate::turns::Turns;
 
 /// The room for events of watches over all shards. The shards' own logs together get as much, and
 /// so does the meta group's. A client that was cut off for a while can continue from these events
@@ -98,6 +101,8 @@ pub struct CatalogStore {
     /// Whether a client has asked for a kind of which Applications show objects. Until then, no
     /// events are made of their manifests.
     lends: AtomicBool,
+    /// The large writes of each namespace and group.
+    turns: Turns,
     /// The quotas that applications must keep.
     pub quotas: Arc<Quotas>,
 }
@@ -173,6 +178,7 @@ impl CatalogStore {
             quotas,
             ahead: Ahead::default(),
             lends: AtomicBool::new(false),
+            turns: Turns::default(),
         });
         for (group, changes) in past {
             for change in changes {
@@ -427,17 +433,17 @@ impl CatalogStore {
         }
     }
 
-    /// With `removes`, the write is a step of a removal, which even a full group accepts.
+    /// With `uses_reserve`, even a full group accepts the write.
     async fn propose(
         &self,
         group: GroupId,
         name: &str,
         operations: Vec<Operation>,
-        removes: bool,
+        uses_reserve: bool,
     ) -> Result<Revision, ProposeError> {
         let command = audit::command(operations, name);
         let host = &self.catalog.host;
-        let committed = if removes {
+        let committed = if uses_reserve {
             host.propose(group, command, PATIENCE).await?
         } else {
             host.submit(group, command, PATIENCE).await?
@@ -445,11 +451,11 @@ impl CatalogStore {
         Ok(committed.revision)
     }
 
-    /// Writes an object that replaces a revision, or is new. An application must keep the quotas of
-    /// its namespace.
-    async fn put(
+    /// Writes an object that replaces a revision, or is new. It must keep the share of its
+    /// namespace, and an application also its quotas.
+    pub(crate) async fn put(
         &self,
-        kind: &Kind,
+        (kind, writer): (&Kind, Writer),
         mut object: Value,
         replaces: Option<Revision>,
     ) -> Result<Arc<Value>, ApiError> {
@@ -465,12 +471,15 @@ impl CatalogStore {
         }
         let value = stored(&mut object);
         let expect = replaces.map_or(Expect::Absent, Expect::Revision);
-        let removes = object.pointer("/metadata/deletionTimestamp").is_some();
-        let history = match replaces.filter(|_| kind.plural == "applications") {
-            Some(replaces) => self.history(&app, &object, replaces).await?,
-            None => None,
-        };
         let deadline = Instant::now() + PATIENCE;
+        let fit = self.fit(
+            (kind, writer),
+            (group, &app),
+            (&object, &value),
+            replaces,
+            deadline,
+        );
+        let fit = fit.await?;
         let error = loop {
             let permit = match kind.plural.as_str() {
                 "applications" => self.quotas.claim(&app, &object, replaces, deadline).await,
@@ -490,10 +499,11 @@ impl CatalogStore {
                 }
             };
             let mut operations = vec![catalog::put(&key, value.clone(), expect)];
-            operations.extend(history.clone());
+            operations.extend(fit.history.clone());
             operations.extend(permit.iter().map(|permit| permit.fence.clone()));
             match (
-                self.propose(group, &name, operations, removes).await,
+                self.propose(group, &name, operations, fit.uses_reserve)
+                    .await,
                 permit,
             ) {
                 (Ok(revision), _) => {
@@ -734,7 +744,7 @@ impl Store for CatalogStore {
     }
 
     async fn create(&self, kind: &Kind, object: Value) -> Result<Arc<Value>, ApiError> {
-        self.put(kind, object, None).await
+        self.put((kind, Writer::Client), object, None).await
     }
 
     async fn update(
@@ -743,8 +753,8 @@ impl Store for CatalogStore {
         object: Value,
         expected: u64,
     ) -> Result<Arc<Value>, ApiError> {
-        self.put(kind, object, Some(Revision::from_number(expected)))
-            .await
+        let replaces = Some(Revision::from_number(expected));
+        self.put((kind, Writer::Client), object, replaces).await
     }
 
     async fn remove(

@@ -2,7 +2,8 @@
 //!
 //! - [`identity`] has the objects that say who a client is, and [`token`] the tokens of users.
 //! - [`rbac`] decides about requests, with the [`roles`] that every federation has.
-//! - [`quota`] counts what applications take of their namespace.
+//! - [`quota`] counts what applications take of their namespace, and [`scaling`] keeps
+//!   autoscalers where it can count them.
 //! - [`audit`] has the record of a request.
 
 pub mod audit;
@@ -10,4 +11,5 @@ pub mod identity;
 pub mod quota;
 pub mod rbac;
 pub mod roles;
+pub mod scaling;
 pub mod token;

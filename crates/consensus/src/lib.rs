@@ -177,7 +177,7 @@ pub use crate::host::{Config, Earlier, Host, Listed, Part, Staleness};
 pub use crate::inspect::{
     Activity, Counters, Details, Durations, GroupDetail, GroupStatus, PeerProgress,
 };
-pub use crate::machine::{Batch, Change, Entry, GROUP_BYTES_MAX};
+pub use crate::machine::{Batch, Change, Entry, GROUP_BYTES_MAX, SUBMITTED_BYTES_MAX};
 pub use crate::medium::disk_syncs;
 pub use crate::transport::Transport;
 pub use crate::voters::{MemberInfo, Rule, desired_voters, unmet_rule, voter_count};

@@ -54,7 +54,7 @@ pub(crate) mod memory {
 pub const GROUP_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The same limit for writes of clients. The rest is for records of the federation itself, so that
 /// it can still move and delete applications.
-pub(crate) const SUBMITTED_BYTES_MAX: usize = GROUP_BYTES_MAX - 8 * 1024 * 1024;
+pub const SUBMITTED_BYTES_MAX: usize = GROUP_BYTES_MAX - 8 * 1024 * 1024;
 /// Bytes that count for each entry beside its key and value.
 const ENTRY_OVERHEAD: usize = 64;
 

@@ -1,12 +1,11 @@
 //! Checks `spec.expose`, and fills in its defaults.
 
-use std::collections::BTreeSet;
-
 use krake_model::ApplicationSpec;
 use krake_model::ids::is_dns_label;
 use krake_model::traffic::{Expose, Protocol};
 use krake_workload::patch::patched;
-use krake_workload::services::{Service, ingress_ends, ingress_hosts, services};
+use krake_workload::possible::{COPIED_BYTES_MAX, Content};
+use krake_workload::services::{Service, ingress_hosts, services};
 use serde_json::Value;
 
 use crate::spec::FieldError;
@@ -139,7 +138,9 @@ pub fn for_earlier(spec: &ApplicationSpec, manifests: &[Value], former: &[Expose
 /// The manifests as each override of an Ingress leaves them, with the position of the override. A
 /// patch replaces the rules as a whole, so a site has those of the manifests or of one of these.
 fn overridden(spec: &ApplicationSpec) -> impl Iterator<Item = (usize, Vec<Value>)> {
-    let entries = spec.overrides.iter().enumerate();
+    let is_read =
+        !spec.expose.is_empty() && Content::of_spec(spec).copied_bytes() <= COPIED_BYTES_MAX;
+    let entries = spec.overrides.iter().enumerate().filter(move |_| is_read);
     let entries = entries.filter(|(_, entry)| entry.patch["kind"] == "Ingress");
     entries.map(|(index, entry)| (index, patched(&spec.source.manifests, [&entry.patch])))
 }
@@ -148,16 +149,6 @@ fn overridden(spec: &ApplicationSpec) -> impl Iterator<Item = (usize, Vec<Value>
 pub fn entrances_anywhere(spec: &ApplicationSpec) -> Vec<Entrance> {
     let others = overridden(spec).flat_map(|(_, all)| entrances_of(&spec.expose, &all).0);
     entrances(spec).0.into_iter().chain(others).collect()
-}
-
-/// The hosts that the Ingresses of a spec have at any site, exposed or not.
-pub fn ruled_anywhere(spec: &ApplicationSpec) -> BTreeSet<String> {
-    let [mut all, _] = ingress_ends(&spec.source.manifests);
-    for (_, manifests) in overridden(spec) {
-        let [hosts, _] = ingress_ends(&manifests);
-        all.extend(hosts);
-    }
-    all
 }
 
 /// The errors of `spec.expose`, and of the overrides that would break one of its entries.
@@ -320,6 +311,8 @@ fn port_of(name: &str, entry: &Expose, services: &[Service]) -> Result<(u16, Pro
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use serde_json::{Value, json};
 
     use super::*;
@@ -439,7 +432,8 @@ mod tests {
         let exposed = entrances_anywhere(&spec).into_iter();
         let exposed: BTreeSet<String> = exposed.flat_map(|one| one.hosts).collect();
         assert_eq!(Vec::from_iter(&exposed), ["a.example.org", "b.example.org"]);
-        assert_eq!((ruled_anywhere(&spec), errors(&spec)), (exposed, vec![]));
+        let named = krake_workload::hosts::anywhere(&Content::of_spec(&spec));
+        assert_eq!((named, errors(&spec)), (exposed, vec![]));
         let wrong = errors(&with_host("*.example.org"));
         assert_eq!(wrong[0].path, "spec.overrides[0].patch");
     }

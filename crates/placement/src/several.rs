@@ -7,6 +7,7 @@ use krake_model::application::{ApplicationSpec, FailoverMode, PlacementSpec};
 use krake_model::several::{Bundle, JobsAt, Override, RolloutSpec, SITES_MAX, Strict};
 use krake_workload::needs::kind_of;
 use krake_workload::pods::pods_of;
+use krake_workload::possible::{COPIED_BYTES_MAX, Content};
 use krake_workload::scalers::scalers;
 use krake_workload::variant::{is_divisible, is_job};
 use krake_workload::{data::Claims, patch, title};
@@ -264,7 +265,17 @@ impl Check {
             self.error("spec.overrides", format!("has at most {SITES_MAX} entries"));
             return Vec::new();
         }
-        for (index, entry) in spec.overrides.iter().enumerate() {
+        let copied = Content::of_spec(spec).copied_bytes();
+        if copied > COPIED_BYTES_MAX {
+            self.error("spec.overrides", format!(
+                "copy {copied} bytes into the objects, the limit is {COPIED_BYTES_MAX}: a patch without `metadata.name` goes into each object of its kind, so name the object"
+            ));
+            return Vec::new();
+        }
+        let patches = spec.overrides.iter().map(|entry| &entry.patch);
+        let is_whole = spec.source.namespace.is_none();
+        let checked = patch::check_all(&spec.source.manifests, patches, is_whole);
+        for (index, (entry, checked)) in spec.overrides.iter().zip(checked).enumerate() {
             let path = format!("spec.overrides[{index}]");
             let sites = self.entries(&format!("{path}.where"), &entry.sites, definitions);
             let names = sites.iter().filter(|one| matches!(one, Home::Site(_)));
@@ -276,11 +287,7 @@ impl Check {
                     "all entries must hold, and no site has two names: write `site in (A, B)`",
                 );
             }
-            if let Err(message) = patch::check(
-                &spec.source.manifests,
-                &entry.patch,
-                spec.source.namespace.is_none(),
-            ) {
+            if let Err(message) = checked {
                 self.error(format!("{path}.patch"), message);
             }
         }

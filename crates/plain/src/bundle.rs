@@ -37,11 +37,6 @@ pub fn of<'a>(objects: impl IntoIterator<Item = &'a Value>, before: &[Value]) ->
     sent.map(manifest).collect()
 }
 
-/// The size of manifests in bytes.
-pub fn bytes(manifests: &[Value]) -> usize {
-    manifests.iter().map(|one| one.to_string().len()).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;

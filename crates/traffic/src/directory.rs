@@ -8,7 +8,9 @@ use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
 use krake_placement::constraint::{self, Constraint};
 use krake_placement::definitions::Definitions;
-use krake_placement::expose::{Entrance, entrances_anywhere, ruled_anywhere};
+use krake_placement::expose::{Entrance, entrances_anywhere};
+use krake_workload::hosts;
+use krake_workload::possible::Content;
 
 use crate::offering::{Offering, Version};
 use crate::routes::{Announcement, Destination, Several};
@@ -75,8 +77,10 @@ pub struct App {
     pub(crate) offered: Arc<Offering>,
     /// The entrances that overrides give its spec.
     overridden: Vec<Entrance>,
-    /// The hosts that the Ingresses of its spec have at any site.
+    /// The hosts that the objects of its spec name at any site.
     ruled: BTreeSet<String>,
+    /// Those of the earlier revisions that a failover or a rollback can start.
+    pub ruled_earlier: BTreeSet<String>,
     /// Its constraints on labels, if it is exposed.
     pub(crate) require: Vec<Constraint>,
     /// The backends of all its copies, by the names that their gateways have or would have.
@@ -117,7 +121,8 @@ impl App {
             newest,
             running: Vec::new(),
             overridden,
-            ruled: ruled_anywhere(spec),
+            ruled: hosts::anywhere(&Content::of_spec(spec)),
+            ruled_earlier: BTreeSet::new(),
             require: require
                 .filter(|one| matches!(one, Constraint::Label { .. }))
                 .collect(),
@@ -242,9 +247,16 @@ impl App {
         self.newest.entrances.iter().chain(&self.overridden)
     }
 
-    /// Whether one of its Ingresses has a rule for a host, or may get one.
+    /// Whether one of its objects names a host or a wildcard over it, or may come to.
     pub(crate) fn rules(&self, host: &str) -> bool {
-        self.ruled.contains(host) || self.offered.ingress_hosts.contains(host)
+        let wildcard = hosts::wildcard_over(host).unwrap_or_default();
+        let all = [
+            &self.ruled,
+            &self.ruled_earlier,
+            &self.offered.ingress_hosts,
+        ];
+        all.iter()
+            .any(|named| named.contains(host) || named.contains(&wildcard))
     }
 
     /// Whether its constraints allow a gateway to carry its public traffic.

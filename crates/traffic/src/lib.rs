@@ -7,6 +7,7 @@
 pub mod arrivals;
 pub mod claims;
 mod directory;
+mod hosts;
 mod namespace;
 mod offering;
 mod reach;

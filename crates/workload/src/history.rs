@@ -134,9 +134,11 @@ impl History {
     /// of the Application.
     pub fn services_added(&self, newest: &[Value]) -> BTreeMap<String, Timestamp> {
         let earlier = self.manifests.iter();
-        let earlier = earlier.filter_map(|(digest, one)| Some((digest.clone(), services::name_of(one)?)));
+        let earlier =
+            earlier.filter_map(|(digest, one)| Some((digest.clone(), services::name_of(one)?)));
         let present = newest.iter();
-        let present = present.filter_map(|one| services::name_of(one).map(|name| (digest(one), name)));
+        let present =
+            present.filter_map(|one| services::name_of(one).map(|name| (digest(one), name)));
         let names: BTreeMap<String, String> = earlier.chain(present).collect();
         let of = |revision: &Revision| -> BTreeSet<&String> {
             let digests = revision.manifests.iter();
@@ -196,6 +198,14 @@ impl History {
             };
         }
         self.revisions.push(newest);
+    }
+
+    /// Drops all earlier revisions but those with the digest `ready`.
+    pub fn prune(&mut self, ready: Option<&str>) {
+        let newest = self.revisions.last().map(|one| one.number);
+        self.revisions
+            .retain(|one| Some(one.number) == newest || Some(&*one.digest) == ready);
+        self.collect();
     }
 
     /// Drops the manifests that no revision has. Returns the size of the rest.

@@ -18,8 +18,14 @@ pub struct Scaler<'a> {
     pub to_zero: bool,
 }
 
+/// Whether objects of a kind are autoscalers.
+pub fn is_scaler(kind: &str) -> bool {
+    matches!(kind, "HorizontalPodAutoscaler" | "ScaledObject")
+}
+
 impl<'a> Scaler<'a> {
-    fn read(manifest: &'a Value) -> Option<Self> {
+    /// Reads a manifest. `None` if it is no autoscaler, or names no target.
+    pub fn read(manifest: &'a Value) -> Option<Self> {
         let spec = &manifest["spec"];
         let (least, most, to_zero) = match manifest["kind"].as_str()? {
             "HorizontalPodAutoscaler" => ("minReplicas", "maxReplicas", spec["minReplicas"] == 0),
@@ -37,9 +43,10 @@ impl<'a> Scaler<'a> {
         })
     }
 
-    /// Whether it scales the object of this manifest.
+    /// Whether it scales the object of this manifest. Kubernetes also finds a kind in lower case.
     pub fn scales(&self, manifest: &Value) -> bool {
-        manifest["kind"] == self.target.0 && manifest["metadata"]["name"] == self.target.1
+        let kind = manifest["kind"].as_str().unwrap_or_default();
+        kind.eq_ignore_ascii_case(self.target.0) && manifest["metadata"]["name"] == self.target.1
     }
 }
 

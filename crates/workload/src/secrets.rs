@@ -1,8 +1,14 @@
 //! Hides the Secrets among the manifests of an application, and what machines are set up with.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
+use crate::hooks::HOOK;
+use crate::list;
 use crate::machines::{MACHINE, STACK, is_machine};
+use crate::possible::Content;
+use crate::shipped::{GENERATION, OBJECT};
 
 /// The annotation in which `kubectl apply` keeps a copy of the whole object.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -10,6 +16,21 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub const HIDDEN: &str = "(hidden)";
 /// The fields of a machine's spec that usually have passwords and keys.
 const OF_MACHINES: [&str; 3] = ["userData", "template", "parameters"];
+/// The fields of a Secret with its values.
+const OF_SECRETS: [&str; 2] = ["data", "stringData"];
+/// The fields of a Secret that have none. All others are hidden, because a typo can have any name.
+const SHOWN: [&str; 6] = [
+    "apiVersion",
+    "kind",
+    "metadata",
+    "type",
+    "immutable",
+    "items",
+];
+/// The fewest bytes of an annotation that has a copy of an Application, also in a compressed form.
+const COPY_BYTES_MIN: usize = 128;
+/// The fewest bytes of a value that is looked for in messages. Shorter ones are in ordinary words.
+const QUOTED_BYTES_MIN: usize = 4;
 
 fn is_secret(manifest: &Value) -> bool {
     let is_set = |field: &&str| !manifest["spec"][field].is_null();
@@ -20,75 +41,146 @@ fn is_secret(manifest: &Value) -> bool {
             .any(|kind| manifest["kind"] == *kind);
     manifest["kind"] == "Secret"
         || ((is_machine(manifest) || is_patch) && OF_MACHINES.iter().any(is_set))
-        || manifest["items"].as_array().is_some_and(|list| any(list))
-}
-
-fn any(manifests: &[Value]) -> bool {
-    manifests.iter().any(is_secret)
+        || list(manifest, "items").iter().any(is_secret)
 }
 
 /// Whether an application has a Secret among its manifests or overrides.
 pub fn has_secrets(application: &Value) -> bool {
-    let manifests = application["spec"]["source"]["manifests"].as_array();
-    let mut overrides = crate::list(&application["spec"], "overrides").iter();
-    manifests.is_some_and(|manifests| any(manifests))
-        || overrides.any(|entry| is_secret(&entry["patch"]))
+    let spec = &application["spec"];
+    let patches = list(spec, "overrides").iter().map(|entry| &entry["patch"]);
+    let mut written = list(&spec["source"], "manifests").iter().chain(patches);
+    written.any(is_secret)
 }
 
 /// An application without the values of its Secrets. `None` if it has nothing to hide.
 pub fn hide(application: &Value) -> Option<Value> {
-    // The copy may have a Secret that was removed later.
-    let copy = application["metadata"]["annotations"][LAST_APPLIED].as_str();
-    let is_in_copy = |kind: &&str| copy.is_some_and(|copy| copy.contains(kind));
-    if !has_secrets(application) && !["Secret", MACHINE, STACK].iter().any(is_in_copy) {
+    let has_secrets = has_secrets(application);
+    // Tools keep copies in annotations. Such a copy may have a Secret that was removed later.
+    let is_copy = |value: &Value| {
+        let text = value.as_str().unwrap_or_default();
+        let has_kind = |kind: &&str| text.contains(kind) && text.contains("kind");
+        (has_secrets && text.len() >= COPY_BYTES_MIN)
+            || ["Secret", MACHINE, STACK].iter().any(has_kind)
+    };
+    let annotations = application["metadata"]["annotations"].as_object();
+    if !has_secrets && !annotations.is_some_and(|all| all.values().any(is_copy)) {
         return None;
     }
     let mut shown = application.clone();
-    hide_copy(&mut shown);
-    hide_in(shown.pointer_mut("/spec/source/manifests"));
-    let overrides = shown
-        .pointer_mut("/spec/overrides")
-        .and_then(Value::as_array_mut);
-    let patches = overrides
-        .into_iter()
-        .flatten()
-        .filter_map(|entry| entry.get_mut("patch"));
-    hide_each(patches);
+    hide_annotations(&mut shown, |_, value| is_copy(value));
+    items(shown.pointer_mut("/spec/source/manifests")).for_each(hide_in);
+    let overrides = items(shown.pointer_mut("/spec/overrides"));
+    overrides
+        .filter_map(|entry| entry.get_mut("patch"))
+        .for_each(hide_in);
     Some(shown)
 }
 
-fn hide_copy(object: &mut Value) {
-    let annotations = object.pointer_mut("/metadata/annotations");
-    if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
-        annotations.remove(LAST_APPLIED);
+fn items(list: Option<&mut Value>) -> impl Iterator<Item = &mut Value> {
+    list.and_then(Value::as_array_mut).into_iter().flatten()
+}
+
+fn hide_annotations(object: &mut Value, is_hidden: impl Fn(&str, &Value) -> bool) {
+    if let Some(Value::Object(all)) = object.pointer_mut("/metadata/annotations") {
+        all.remove(LAST_APPLIED);
+        for (_, value) in all.iter_mut().filter(|(key, value)| is_hidden(key, value)) {
+            *value = HIDDEN.into();
+        }
     }
 }
 
-fn hide_in(manifests: Option<&mut Value>) {
-    let manifests = manifests
-        .and_then(Value::as_array_mut)
+/// Hides a value. The keys of a map stay.
+fn blank(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(|one| *one = HIDDEN.into()),
+        other => *other = HIDDEN.into(),
+    }
+}
+
+fn hide_in(manifest: &mut Value) {
+    if !is_secret(manifest) {
+        return;
+    }
+    hide_annotations(manifest, |key, _| {
+        ![OBJECT, GENERATION, HOOK].contains(&key)
+    });
+    items(manifest.get_mut("items")).for_each(hide_in);
+    for field in OF_MACHINES {
+        if let Some(value) = manifest.pointer_mut(&format!("/spec/{field}")) {
+            *value = HIDDEN.into();
+        }
+    }
+    if manifest["kind"] != "Secret" {
+        return;
+    }
+    for (field, value) in manifest.as_object_mut().into_iter().flatten() {
+        if !SHOWN.contains(&field.as_str()) {
+            blank(value);
+        }
+    }
+    // Wrong indentation puts the values below `metadata`.
+    for (field, value) in manifest
+        .get_mut("metadata")
+        .and_then(Value::as_object_mut)
         .into_iter()
-        .flatten();
-    hide_each(manifests);
-}
-
-fn hide_each<'a>(manifests: impl Iterator<Item = &'a mut Value>) {
-    for secret in manifests.filter(|manifest| is_secret(manifest)) {
-        hide_copy(secret);
-        hide_in(secret.get_mut("items"));
-        for field in OF_MACHINES {
-            if let Some(value) = secret.pointer_mut(&format!("/spec/{field}")) {
-                *value = HIDDEN.into();
-            }
-        }
-        for field in ["data", "stringData"] {
-            match secret.get_mut(field) {
-                Some(Value::Object(data)) => data.values_mut().for_each(|one| *one = HIDDEN.into()),
-                Some(other) => *other = HIDDEN.into(),
-                None => {}
-            }
+        .flatten()
+    {
+        let is_shown = match field.as_str() {
+            "name" | "namespace" => true,
+            "labels" | "annotations" => value.is_object(),
+            _ => false,
+        };
+        if !is_shown {
+            blank(value);
         }
     }
+}
+
+/// The fields of a Secret that are no strings. A cluster would quote them in its refusal.
+pub fn mistyped(secret: &Value) -> Vec<String> {
+    let of_field = |field: &str| match &secret[field] {
+        Value::Null => Vec::new(),
+        Value::Object(values) => {
+            let wrong = values
+                .iter()
+                .filter(|(_, one)| !one.is_string() && !one.is_null());
+            Vec::from_iter(wrong.map(|(key, _)| format!("{field}.{}", key.escape_debug())))
+        }
+        _ => vec![field.to_owned()],
+    };
+    OF_SECRETS.into_iter().flat_map(of_field).collect()
+}
+
+fn leaves(value: &Value) -> Vec<String> {
+    match value {
+        Value::Null => Vec::new(),
+        Value::String(text) => vec![text.clone()],
+        Value::Array(items) => items.iter().flat_map(leaves).collect(),
+        Value::Object(fields) => fields.values().flat_map(leaves).collect(),
+        other => vec![other.to_string()],
+    }
+}
+
+/// A cluster's message without the values of the Secrets among `manifests`. Users who may not read
+/// Secrets see such messages in statuses and events.
+pub fn scrub(message: &str, manifests: &[Value]) -> String {
+    let (content, mut values) = (Content::new(manifests, &[]), Vec::new());
+    for secret in content.objects(|kind| kind == "Secret") {
+        for text in OF_SECRETS
+            .iter()
+            .flat_map(|field| leaves(&secret.object[field]))
+        {
+            let decoded = STANDARD.decode(&text).ok();
+            values.extend(decoded.and_then(|bytes| String::from_utf8(bytes).ok()));
+            let quoted = Value::from(&*text).to_string();
+            values.push(quoted[1..quoted.len() - 1].to_owned());
+            values.extend([STANDARD.encode(&text), text]);
+        }
+    }
+    values.retain(|value| value.len() >= QUOTED_BYTES_MIN);
+    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
+    let hide = |message: String, value: &String| message.replace(value, HIDDEN);
+    values.iter().fold(message.to_owned(), hide)
 }
 
 #[cfg(test)]
@@ -108,6 +200,29 @@ mod tests {
             json!({"spec": {"overrides": patches.map(|patch| json!({"patch": patch}))}})
         };
         assert_eq!(hide(&app("password")), Some(app(HIDDEN)));
+    }
+
+    #[test]
+    fn annotations_and_misspelt_fields_are_hidden() {
+        let packed = json!({"packed": "hunter2".repeat(20), "team": "blue"});
+        let secret = json!({"kind": "Secret", "stringdata": {"a": "hunter2"}, "metadata":
+            {"name": "db", "annotations": {"copy": "hunter2"}, "data": {"a": "hunter2"}}});
+        let app = json!({"metadata": {"annotations": packed},
+            "spec": {"source": {"manifests": [secret]}}});
+        let shown = hide(&app).unwrap().to_string();
+        assert!(!shown.contains("hunter2"), "{shown}");
+        assert!(shown.contains("blue") && shown.contains("db"), "{shown}");
+    }
+
+    #[test]
+    fn a_refusal_keeps_no_value_of_a_secret() {
+        let secret = json!({"kind": "Secret", "stringData": {"k": 918_273_645, "l": "a\"b c"},
+            "data": {"m": STANDARD.encode("hunter2"), "empty": null}});
+        assert_eq!(mistyped(&secret), ["stringData.k"]);
+        assert_eq!(
+            scrub(r#"got &{Value:918273645}, "a\"b c", hunter2"#, &[secret]),
+            r#"got &{Value:(hidden)}, "(hidden)", (hidden)"#
+        );
     }
 
     #[test]

@@ -119,16 +119,38 @@ pub fn name_of(manifest: &Value) -> Option<String> {
         .or_else(|| Some(of_machine(manifest)?.name))
 }
 
+/// The numbers of the named ports of containers.
+fn named_ports(manifests: &[Value]) -> BTreeMap<&str, &Value> {
+    let pods = manifests.iter().filter_map(pods::spec_in);
+    let containers = pods.flat_map(|(_, pod)| list(pod, "containers"));
+    let mut named = BTreeMap::new();
+    for port in containers.flat_map(|container| list(container, "ports")) {
+        if let Some(name) = port["name"].as_str() {
+            named.entry(name).or_insert(&port["containerPort"]);
+        }
+    }
+    named
+}
+
 /// The number of the `targetPort` in the entry of a Service's port.
-fn target_port(entry: &Value, manifests: &[Value]) -> Option<u16> {
+fn target_port(entry: &Value, named: &BTreeMap<&str, &Value>) -> Option<u16> {
     let target = entry.get("targetPort")?;
-    let named = || {
-        let pods = manifests.iter().filter_map(pods::spec_in);
-        let containers = pods.flat_map(|(_, pod)| list(pod, "containers"));
-        let mut ports = containers.flat_map(|container| list(container, "ports"));
-        ports.find(|port| port["name"] == *target)?["containerPort"].as_u64()
-    };
+    let named = || named.get(target.as_str()?)?.as_u64();
     u16::try_from(target.as_u64().or_else(named)?).ok()
+}
+
+/// The strings in the specs of objects that route requests. The names of Services are among them.
+fn routed_names(manifests: &[Value]) -> BTreeSet<String> {
+    let routes = manifests.iter().filter(|one| {
+        let kind = one["kind"].as_str().unwrap_or_default();
+        let parts = ["Ingress", "Route", "Proxy", "VirtualService"];
+        parts.iter().any(|part| kind.contains(part))
+    });
+    let strings = |route: &Value| {
+        let text = route["spec"].to_string();
+        Vec::from_iter(text.split('"').map(str::to_owned))
+    };
+    routes.flat_map(strings).collect()
 }
 
 /// The Services among the manifests, and those of machines.
@@ -138,12 +160,12 @@ pub fn services(manifests: &[Value]) -> Vec<Service> {
         let template = manifest.pointer(place.strip_suffix("/spec")?)?;
         Some(labels_in(&template["metadata"]["labels"]))
     });
+    let templates: Vec<Labels> = templates.collect();
+    let (ports, routed) = (named_ports(manifests), routed_names(manifests));
     let read = |(name, manifest): (&str, &Value)| {
         let selector = labels_in(&manifest["spec"]["selector"]);
-        let selected = templates
-            .clone()
-            .filter(|labels| selects(&selector, labels));
-        let mut pods: Vec<Labels> = selected.collect();
+        let selected = templates.iter().filter(|labels| selects(&selector, labels));
+        let mut pods: Vec<Labels> = selected.cloned().collect();
         if selector.is_empty() || manifest["spec"]["type"] == "ExternalName" {
             pods.clear();
         } else if pods.is_empty() {
@@ -154,25 +176,17 @@ pub fn services(manifests: &[Value]) -> Vec<Service> {
             (number, port["name"].as_str().unwrap_or_default().to_owned())
         };
         let offer = manifest["metadata"]["annotations"][OFFER].as_str();
-        let routes_to_it = |other: &Value| {
-            let kind = other["kind"].as_str().unwrap_or_default();
-            let is_route = ["Ingress", "Route", "Proxy", "VirtualService"]
-                .iter()
-                .any(|part| kind.contains(part));
-            is_route && other["spec"].to_string().contains(&format!("\"{name}\""))
-        };
         let is_headless = manifest["spec"]["clusterIP"] == "None";
         let names_pods = |other: &Value| is_headless && other["spec"]["serviceName"] == name;
-        let direct = |(port, entry)| (port, target_port(entry, manifests).unwrap_or(port));
+        let direct = |(port, entry)| (port, target_port(entry, &ports).unwrap_or(port));
         Service {
             direct_ports: is_headless.then(|| tcp_ports(manifest).map(direct).collect()),
             is_outward: matches!(
                 manifest["spec"]["type"].as_str(),
                 Some("LoadBalancer" | "NodePort")
             ) || !list(&manifest["spec"], "externalIPs").is_empty()
-                || manifests
-                    .iter()
-                    .any(|other| routes_to_it(other) || names_pods(other)),
+                || routed.contains(name)
+                || manifests.iter().any(names_pods),
             name: name.to_owned(),
             ports: tcp_ports(manifest).map(named).collect(),
             pods,
@@ -210,16 +224,12 @@ pub fn ingress_hosts(manifests: &[Value], name: &str) -> Option<Vec<String>> {
     )
 }
 
-/// The hosts of all Ingresses, and the Services that they lead to.
+/// The hosts of all Ingresses and other routes, and the Services that the Ingresses lead to.
 pub fn ingress_ends(manifests: &[Value]) -> [BTreeSet<String>; 2] {
-    let [mut hosts, mut services] = [BTreeSet::new(), BTreeSet::new()];
+    let hosts = manifests.iter().flat_map(crate::hosts::of).collect();
+    let mut services = BTreeSet::new();
     for (_, ingress) in of_kind(manifests, "networking.k8s.io/v1", "Ingress") {
         let rules = list(&ingress["spec"], "rules");
-        hosts.extend(
-            rules
-                .iter()
-                .filter_map(|rule| Some(rule["host"].as_str()?.to_owned())),
-        );
         let paths = rules.iter().flat_map(|rule| list(&rule["http"], "paths"));
         let backends = paths
             .map(|path| &path["backend"])

@@ -8,7 +8,7 @@ use crate::{list, title};
 /// The annotation of a shipped manifest with the UID of its plain object.
 pub const OBJECT: &str = "krake.dev/object";
 /// The annotation of a shipped manifest with the generation of its plain object.
-const GENERATION: &str = "krake.dev/generation";
+pub(crate) const GENERATION: &str = "krake.dev/generation";
 /// The annotation of a plain object that its sites refuse, with their reason. Such an object keeps
 /// no copy from being admitted or ready, because no copy that runs has it.
 pub const REFUSED: &str = "krake.dev/refused";

@@ -29,7 +29,7 @@ use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of};
 use crate::namespaces::one_in;
 use crate::plain::{admission as plain, stored};
 use crate::store::{CatalogStore, read_error};
-use crate::{formats, level, volumes};
+use crate::{formats, level, shares, volumes};
 
 /// The largest size of such an object in bytes. Every node reads all of them after each change.
 const OBJECT_BYTES_MAX: usize = 64 * 1024;
@@ -462,14 +462,23 @@ impl Admission for AccessAdmission {
             .admit(kind, old, object, subresource, dry_run)
             .await?;
         moves::check_level(&self.federation, &kind.plural, object).map_err(invalid)?;
+        if dry_run {
+            self.store.check_share(kind, old, object)?;
+        }
         match kind.plural.as_str() {
+            "namespaces" if shares::is_exempt(object) && !old.is_some_and(shares::is_exempt) => {
+                // An exemption is a decision about limits, as a quota is.
+                let wanted = Wanted::new("update", "", QUOTAS);
+                caller.map_or(Ok(()), |caller| caller.require(&wanted))
+            }
             "applications" => {
                 if let Some(caller) = caller.filter(|_| self.federation.has_access()) {
                     sign(object, old, &caller.principal.name);
                 }
                 let app = AppKey::new(namespace, &name);
                 moves::check(&self.federation, &app, old, object).map_err(invalid)?;
-                traffic::claim(&self.federation, &app, old, object, dry_run).await?;
+                let change = (old.unwrap_or(&Value::Null), &*object);
+                traffic::claim(&self.federation, &app.namespace, change, dry_run, invalid).await?;
                 let refusal = dry_run.then(|| self.store.quotas.refusal(&app, object));
                 refusal
                     .flatten()

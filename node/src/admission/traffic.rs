@@ -1,6 +1,6 @@
 //! Claims the host names of an application, and warns about Services that it would not reach.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_consensus::{Command, Expect};
 use krake_kube_api::{ApiError, Cause};
@@ -9,95 +9,96 @@ use krake_model::{AppKey, GroupId};
 use krake_owner::world::World as _;
 use krake_placement::constraint::{self, Constraint};
 use krake_placement::decide::SiteState;
-use krake_placement::expose::{entrances, entrances_anywhere, ruled_anywhere};
+use krake_placement::expose::{entrances, entrances_anywhere};
 use krake_traffic::claims::of_host;
+use krake_workload::hosts;
+use krake_workload::possible::Content;
 use serde_json::Value;
 
 use crate::catalog::{PATIENCE, put};
 use crate::federation::Federation;
-use crate::kinds::{GROUP, manifests_of, spec_of};
-use crate::records;
+use crate::kinds::spec_of;
 use crate::store::{read_error, write_error};
+use crate::{records, shares};
 
 /// How often a claim is tried while others claim the same names.
 const TRIES_MAX: usize = 3;
+/// The most claims that one command writes.
+const CLAIMS_MAX: usize = 200;
 
-fn hosts_of(application: Option<&Value>) -> BTreeSet<String> {
-    let exposed = application.filter(|application| application["spec"].get("expose").is_some());
-    let entrances = exposed
-        .into_iter()
-        .flat_map(|application| entrances_anywhere(&spec_of(application).0));
+/// The hosts that gateways serve for an application at any site.
+fn exposed(application: &Value) -> BTreeSet<String> {
+    let spec = application["spec"]
+        .get("expose")
+        .map(|_| spec_of(application).0);
+    let entrances = spec.iter().flat_map(entrances_anywhere);
     entrances.flat_map(|entrance| entrance.hosts).collect()
 }
 
-/// Reserves the new host names of an application for its namespace. With `dry_run` it only checks
-/// that they are free.
+/// The hosts that the objects of `new` name and those of `old` do not, with their fields.
+fn newly_named(old: &Value, new: &Value) -> BTreeMap<String, String> {
+    let mut named = BTreeMap::new();
+    for one in Content::of(new).objects(hosts::is_routing) {
+        for host in hosts::of(&one.object) {
+            named.entry(host).or_insert_with(|| one.field.clone());
+        }
+    }
+    let known = hosts::anywhere(&Content::of(old));
+    named.retain(|host, _| !known.contains(host));
+    named
+}
+
+/// Reserves the host names that an Application newly exposes for its namespace. With `dry_run` it
+/// only checks that they are free. An ingress controller also follows objects that are not exposed,
+/// so the hosts that these name must not belong to another namespace either.
 pub(crate) async fn claim(
     federation: &Federation,
-    app: &AppKey,
-    old: Option<&Value>,
-    object: &Value,
+    namespace: &str,
+    (old, new): (&Value, &Value),
     dry_run: bool,
+    invalid: impl Fn(Cause) -> ApiError,
 ) -> Result<(), ApiError> {
-    let hosts = &hosts_of(Some(object)) - &hosts_of(old);
-    let invalid = |field: &str, why| {
-        ApiError::invalid(
-            GROUP,
-            "Application",
-            &app.name,
-            vec![Cause::new(field, why)],
-        )
-    };
-    // A public ingress controller would also follow the rules of an Ingress that is not exposed.
-    let ruled = |application: Option<&Value>| {
-        let is_ingress = |manifest: &Value| manifest["kind"] == "Ingress";
-        let routing = application.filter(|one| manifests_of(one).iter().any(is_ingress));
-        routing.map_or_else(BTreeSet::new, |one| ruled_anywhere(&spec_of(one).0))
-    };
-    let known = federation.traffic.directory().unwrap_or_default();
-    if let Some(why) = (&ruled(Some(object)) - &ruled(old))
-        .iter()
-        .find_map(|host| known.refusal(&app.namespace, host))
-    {
-        return Err(invalid("spec.source.manifests", why));
-    }
+    let (mut wanted, named) = (&exposed(new) - &exposed(old), newly_named(old, new));
     let (catalog, mut tried) = (&federation.catalog, 0);
-    while !hosts.is_empty() {
+    while !(wanted.is_empty() && named.is_empty()) {
         let caught_up = catalog.host.read_barrier(&[GroupId::META], PATIENCE).await;
         caught_up.map_err(|error| read_error(&error))?;
-        let key_of = |host: &String| format!("{}{}", records::CLAIMS, of_host(host));
-        let held = hosts.iter().filter_map(|host| {
-            Some((
-                of_host(host),
-                catalog.read::<String>(GroupId::META, &key_of(host))?.0,
-            ))
-        });
-        let mut directory = known.clone();
+        let held = catalog.read_all::<String>(GroupId::META, records::CLAIMS);
+        let held = (held.into_iter())
+            .map(|(key, holder, _)| (key[records::CLAIMS.len()..].to_owned(), holder));
+        let mut directory = federation.traffic.directory().unwrap_or_default();
         directory.claims = std::sync::Arc::new(held.collect());
-        if let Some(why) = hosts
-            .iter()
-            .find_map(|host| directory.new_refusal(&app.namespace, host))
-        {
-            return Err(invalid("spec.expose", why));
+        for (host, field) in &named {
+            if let Some(why) = directory.naming_refusal(namespace, host) {
+                return Err(invalid(Cause::new(field.clone(), why)));
+            }
         }
-        let free = hosts
+        if let Some(why) = wanted
             .iter()
-            .filter(|host| !dry_run && !directory.claims.contains_key(&of_host(host)));
-        let claims: Vec<_> = free
-            .map(|host| put(key_of(host), records::write(&app.namespace), Expect::Absent))
-            .collect();
-        if claims.is_empty() {
+            .find_map(|host| directory.new_refusal(namespace, host))
+        {
+            return Err(invalid(Cause::new("spec.expose", why)));
+        }
+        wanted.retain(|host| !directory.claims.contains_key(&of_host(host)));
+        if wanted.is_empty() {
             break;
         }
-        tried += 1;
-        match catalog
-            .host
-            .propose(GroupId::META, Command::new(claims), PATIENCE)
-            .await
-        {
-            Ok(_) => break,
-            Err(error) if tried == TRIES_MAX => return Err(write_error(&error)),
-            Err(_) => {}
+        if let Some(why) = shares::refusal(catalog, GroupId::META, namespace) {
+            return Err(ApiError::forbidden(why));
+        }
+        if dry_run {
+            break;
+        }
+        let claims = wanted.iter().take(CLAIMS_MAX).map(|host| {
+            let key = format!("{}{}", records::CLAIMS, of_host(host));
+            put(key, records::write(&namespace), Expect::Absent)
+        });
+        let command = Command::new(claims.collect());
+        match catalog.host.submit(GroupId::META, command, PATIENCE).await {
+            Ok(_) if wanted.len() <= CLAIMS_MAX => break,
+            Ok(_) => {}
+            Err(error) if tried + 1 == TRIES_MAX => return Err(write_error(&error)),
+            Err(_) => tried += 1,
         }
     }
     Ok(())

@@ -87,11 +87,10 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         shared.parts.access.broken_issuers(),
         super::gateways::findings(&shared.parts)
     );
-    findings.extend(
-        gateways
-            .into_iter()
-            .map(|(problem, help)| Finding { problem, help }),
-    );
+    let told = crate::shares::findings(&federation.catalog)
+        .into_iter()
+        .chain(gateways);
+    findings.extend(told.map(|(problem, help)| Finding { problem, help }));
     findings.extend(backends);
     findings.extend(issuers.into_iter().map(|(issuer, why)| Finding {
         problem: format!("{} cannot read the keys of the issuer {issuer}: {why}", federation.site),

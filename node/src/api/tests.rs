@@ -3,7 +3,9 @@
 mod apart;
 mod dashboard;
 mod plain;
+mod requests;
 mod rights;
+mod shares;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,16 +1,17 @@
 //! Checks and completes the plain objects that clients write, and the Application that runs them.
 
 use krake_kube_api::{ApiError, Cause, Hold, Kind};
+use krake_model::ApplicationSpec;
 use krake_model::ids::is_dns_label;
 use krake_model::plain::{APP, app_of};
 use krake_placement::spec::{Defaults, resolve};
 use krake_plain::{bundle, is_composed, is_deleted, lent};
 use krake_workload::data::CLAIM;
-use krake_workload::{full_names, shipped, title};
+use krake_workload::{full_names, hosts, shipped, title};
 use serde_json::{Value, json};
 
 use super::{limits, stored};
-use crate::admission::traffic;
+use crate::admission::{contents, traffic};
 use crate::catalog::Catalog;
 use crate::federation::Federation;
 use crate::kinds::manifests_of;
@@ -70,31 +71,31 @@ fn keep_annotations(old: Option<&Value>, object: &mut Value) {
 /// nothing in the whole namespace.
 fn conflicts(
     federation: &Federation,
-    defaults: &Defaults,
+    (defaults, mut spec): (&Defaults, ApplicationSpec),
     old: Option<&Value>,
     object: &Value,
 ) -> Vec<Cause> {
     let namespace = names(object).0;
-    let mut spec = stored::settings(&federation.catalog, namespace);
     let mut errors = |object: Option<&Value>| {
         spec.source.manifests = bundle::of(object, &[]);
         resolve(&spec, namespace, &federation.definitions(), defaults).2
     };
     let (known, all) = (errors(old), errors(Some(object)));
     let new = all.into_iter().filter(|error| !known.contains(error));
-    new.map(
-        |error| match error.path.strip_prefix("spec.source.manifests[0].") {
-            Some(field) => Cause::new(field, error.message),
-            None => {
-                let (path, why) = (error.path, error.message);
-                Cause::new(
-                    "spec",
-                    format!("does not suit {path} of the Application {APP}: {why}"),
-                )
-            }
-        },
-    )
-    .collect()
+    new.map(|error| about_object(Cause::new(error.path, error.message)))
+        .collect()
+}
+
+/// Turns an error in an Application with one manifest into an error in that object.
+fn about_object(cause: Cause) -> Cause {
+    let (path, why) = (cause.field, cause.message);
+    match path.strip_prefix("spec.source.manifests[0]") {
+        Some(field) => Cause::new(field.strip_prefix('.').unwrap_or("metadata"), why),
+        None => Cause::new(
+            "spec",
+            format!("does not suit {path} of the Application {APP}: {why}"),
+        ),
+    }
 }
 
 /// Checks and completes a plain object. `old` is the object that it replaces.
@@ -113,16 +114,34 @@ pub(crate) async fn admit(
     krake_kube_kinds::admit(kind, old, object)?;
     keep_annotations(old, object);
     let (namespace, name) = names(object);
-    let causes = conflicts(federation, defaults, old, object);
+    let settings = stored::settings(catalog, namespace);
+    let [before, after] = [old, Some(&*object)].map(|one| {
+        let mut application = json!({"spec": settings});
+        application["spec"]["source"]["manifests"] = Value::from_iter(one.cloned());
+        application
+    });
+    let mut causes = conflicts(federation, (defaults, settings), old, object);
+    causes.extend(
+        contents::new_faults(&before, &after)
+            .into_iter()
+            .map(about_object),
+    );
     if !causes.is_empty() {
         return Err(ApiError::invalid(&kind.group, &kind.kind, name, causes));
     }
-    if kind.kind == "Ingress" {
-        let whole = |one: &Value| json!({"spec": {"source": {"manifests": [one]}}});
-        let (app, old) = (app_of(namespace), old.map(whole));
-        traffic::claim(federation, &app, old.as_ref(), &whole(object), dry_run).await?;
+    limits::check(
+        (catalog, quotas),
+        kind,
+        (namespace, name),
+        (object, &after["spec"]),
+    )
+    .await?;
+    if hosts::is_routing(&kind.kind) {
+        let invalid =
+            |cause| ApiError::invalid(&kind.group, &kind.kind, name, vec![about_object(cause)]);
+        traffic::claim(federation, namespace, (&before, &after), dry_run, invalid).await?;
     }
-    limits::check((catalog, quotas), kind, (namespace, name), object).await
+    Ok(())
 }
 
 /// Warnings about a plain object that was written.

@@ -8,13 +8,14 @@ use anyhow::Context as _;
 use futures::StreamExt as _;
 use krake_consensus::{Batch, Change, Command, Entry, Expect, Operation};
 use krake_kube_api::store::revision_of;
-use krake_kube_api::{ApiError, Kind, Store as _, marked};
-use krake_model::GroupId;
+use krake_kube_api::{ApiError, Kind, marked};
 use krake_model::plain::{APP, KINDS, app_of};
+use krake_model::{GroupId, Revision};
 use krake_owner::status::EventDraft;
 use krake_placement::spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
 use krake_plain::compose::{self, Contents, Step};
 use krake_plain::{bundle, is_deleted};
+use krake_workload::possible::Content;
 use krake_workload::shipped::manifest_of;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -28,7 +29,7 @@ use crate::catalog::{self, Catalog, PATIENCE, put};
 use crate::clock::now;
 use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
 use crate::records::{self, OBJECTS};
-use crate::store::CatalogStore;
+use crate::store::{CatalogStore, Writer};
 use crate::tasks::Tasks;
 
 /// How long no object must have changed. Clients write the objects of one version one by one.
@@ -77,6 +78,11 @@ fn is_news(change: &Change) -> bool {
         Some(bundle::is_sent(&object).then(|| manifest_of(&object)))
     };
     change.previous.as_ref().map(sent) != change.entry.as_ref().map(sent)
+}
+
+/// Whether a write has failed because of a quota, a limit or a full shard.
+fn is_held_back(error: &ApiError) -> bool {
+    matches!(error.code, 403 | 413)
 }
 
 impl Composer {
@@ -232,7 +238,7 @@ impl Composer {
                 let mut empty = new.clone();
                 empty["spec"]["source"]["manifests"] = json!([]);
                 let written = self.write(new, None).await;
-                if written.as_ref().is_err_and(|error| error.code == 403) {
+                if written.as_ref().is_err_and(is_held_back) {
                     self.write(empty, None).await?;
                 }
                 Ok(written?)
@@ -241,7 +247,7 @@ impl Composer {
                 let old = contents.application.as_ref();
                 let written = self.write(new, old).await;
                 if let (Err(error), Some(old)) = (&written, old)
-                    && error.code == 403
+                    && is_held_back(error)
                 {
                     self.tell(namespace, old, &error.message).await?;
                 }
@@ -252,7 +258,7 @@ impl Composer {
 
     /// Stores the Application as a client would, so with its history and within its quotas.
     async fn write(&self, mut new: Value, old: Option<&Value>) -> Result<(), ApiError> {
-        let (count, bytes) = (manifests_of(&new).len(), bundle::bytes(manifests_of(&new)));
+        let (count, bytes) = (manifests_of(&new).len(), Content::of(&new).bytes());
         if count > PLAIN_OBJECTS_MAX || bytes > MANIFEST_BYTES_MAX {
             return Err(ApiError::forbidden(format!(
                 "the namespace has {count} objects with {bytes} bytes, which is too much: delete some"
@@ -261,11 +267,9 @@ impl Composer {
         if old.is_none_or(|old| old["spec"] != new["spec"]) {
             new["metadata"]["annotations"][CHANGED_BY] = USER.into();
         }
-        let (store, kind) = (&self.store, &self.applications);
-        match old {
-            Some(old) => store.update(kind, new, revision_of(old)).await.map(drop),
-            None => store.create(kind, new).await.map(drop),
-        }
+        let replaces = old.map(|old| Revision::from_number(revision_of(old)));
+        let written = (self.store).put((&self.applications, Writer::Composer), new, replaces);
+        written.await.map(drop)
     }
 
     /// Says in an event why the sites do not get the newest objects.

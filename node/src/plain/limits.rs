@@ -10,17 +10,19 @@ use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
 use serde_json::{Value, json};
 
 use super::stored;
+use crate::admission::contents;
 use crate::catalog::{Catalog, PATIENCE};
 use crate::quota::Quotas;
 use crate::records;
 use crate::store::read_error;
 
-/// Refuses an object with which its namespace would grow beyond a limit.
+/// Refuses an object with which its namespace would grow beyond a limit. `settings` is the spec of
+/// its Application.
 pub(super) async fn check(
     (catalog, quotas): (&Catalog, &Quotas),
     kind: &Kind,
     (namespace, name): (&str, &str),
-    object: &Value,
+    (object, settings): (&Value, &Value),
 ) -> Result<(), ApiError> {
     let (app, has_quota) = (app_of(namespace), quotas.apply_to(namespace));
     if has_quota {
@@ -43,7 +45,9 @@ pub(super) async fn check(
             "the namespace would store {after} bytes with Helm's releases, the limit is {STORED_BYTES_MAX}: keep fewer releases (helm upgrade --history-max), or use another namespace"
         ));
     }
-    let is_small = after <= BYTES_MAX && entries.len() < PLAIN_OBJECTS_MAX / 2;
+    let is_small = after <= BYTES_MAX
+        && entries.len() < PLAIN_OBJECTS_MAX / 2
+        && settings["overrides"].is_null();
     if !bundle::is_sent(object) || (is_small && !has_quota) {
         return Ok(());
     }
@@ -62,17 +66,17 @@ pub(super) async fn check(
             "a namespace has at most {PLAIN_OBJECTS_MAX} objects: delete some, or use another namespace"
         ));
     }
-    let bytes = bundle::bytes(&new);
-    if bytes > BYTES_MAX && bytes > bundle::bytes(&old) {
-        return refuse(format!(
-            "the objects of the namespace would have {bytes} bytes, the limit is {BYTES_MAX}: put large files into an image, or use another namespace"
-        ));
-    }
     // The status says which Jobs have completed.
     let [old, new] = [old, new].map(|all| {
-        json!({"status": sent["status"], "spec": {"placement": sent["spec"]["placement"],
-            "source": {"namespace": {}, "manifests": all}}})
+        let mut application = json!({"status": sent["status"], "spec": settings});
+        application["spec"]["source"]["manifests"] = all.into();
+        application
     });
+    if let Some(bytes) = contents::excess(&old, &new, BYTES_MAX) {
+        return refuse(format!(
+            "the objects of the namespace would have {bytes} bytes at a site, the limit is {BYTES_MAX}: put large files into an image, or use another namespace"
+        ));
+    }
     let old = Some(&old).filter(|_| !entries.is_empty() || !sent.is_null());
     quotas
         .refusal_of_change(&app, old, &new)

@@ -1,6 +1,5 @@
 //! Writes the history of an application in the same command as its new manifests or overrides.
 
-use krake_consensus::{Expect, Operation};
 use krake_kube_api::ApiError;
 use krake_kube_api::store::revision_of;
 use krake_model::{AppKey, Revision};
@@ -9,7 +8,7 @@ use krake_workload::list;
 use serde_json::Value;
 
 use super::{CatalogStore, read_error};
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, PATIENCE};
 use crate::clock::now;
 use crate::kinds::{CHANGED_BY, manifests_of, spec_of};
 use crate::level;
@@ -50,14 +49,14 @@ pub fn history_of(catalog: &Catalog, app: &AppKey, application: &Value) -> Histo
 }
 
 impl CatalogStore {
-    /// The write of the history, if `object` has other manifests or overrides than the revision
-    /// that it replaces.
+    /// The new history, if `object` has other manifests or overrides than the revision that it
+    /// replaces.
     pub(super) async fn history(
         &self,
         app: &AppKey,
         object: &Value,
         replaces: Revision,
-    ) -> Result<Option<Operation>, ApiError> {
+    ) -> Result<Option<History>, ApiError> {
         // An older node would change the manifests without the history, which refers to them.
         if object["metadata"]["generation"] == 1 || level::of(&self.catalog) < level::NEWEST {
             return Ok(None);
@@ -95,10 +94,6 @@ impl CatalogStore {
             origin(object, now().to_seconds_string()),
             ready,
         );
-        Ok(Some(put(
-            records::history_key(app),
-            records::write(&history),
-            Expect::Any,
-        )))
+        Ok(Some(history))
     }
 }

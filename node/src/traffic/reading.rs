@@ -9,6 +9,8 @@ use krake_model::several::Bundle;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_traffic::{App, Located, Records, Version, gateway_name};
 use krake_workload::history::History;
+use krake_workload::hosts;
+use krake_workload::possible::{self, Content};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -86,7 +88,7 @@ pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -
         spec: OnceCell::new(),
         history: OnceCell::new(),
     };
-    let app = match known
+    let mut app = match known
         .filter(|known| (known.uid, known.generation) == (metadata.uid, metadata.generation))
     {
         Some(known) => known.clone(),
@@ -104,6 +106,14 @@ pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -
     };
     let (status, mut copies) = (status.unwrap_or_default(), Vec::new());
     let ready = status.last_ready.as_ref().map(|last| &*last.revision);
+    app.ruled_earlier.clear();
+    if metadata.generation > 1 && ready.is_some() {
+        let object = serde_json::from_slice(&entry.value).unwrap_or_default();
+        for one in possible::earlier(&object, || stored.history().cloned()) {
+            let content = Content::new(&one.manifests, &one.overrides);
+            app.ruled_earlier.extend(hosts::anywhere(&content));
+        }
+    }
     // The status follows the assignment with a delay, in which new pods need their neighbours.
     for (slot, assigned, _) in catalog.assignments(key).unwrap_or_default() {
         for copy in &assigned.copies {

@@ -1,111 +1,404 @@
-//! What one user does, or could once do, does not reach the others.
+//! What keeps the users of different namespaces apart, however their objects are delivered.
 
-use super::rights::{binding, object};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::plain::{core, deployment};
+use super::rights::object;
 use super::*;
 
-const OWN: &str = "/apis/krake.dev/v1/namespaces/own/applications";
-const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/own/rolebindings";
+const TAKEN: &str = "www.example.org";
+const MARKER: &str = "not-for-viewers";
 
-fn with_secret(name: &str, value: &str) -> Value {
-    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name},
-        "stringData": {"password": value}});
+pub(super) fn apps(namespace: &str) -> String {
+    format!("/apis/krake.dev/v1/namespaces/{namespace}/applications")
+}
+
+/// The path at which an object is created as a plain one, if its kind can be.
+pub(super) fn plain_path(namespace: &str, manifest: &Value) -> Option<String> {
+    let kind = krake_plain::lent::kind_of(manifest)?;
+    let root = if kind.group.is_empty() { "api" } else { "apis" };
+    let version = manifest["apiVersion"].as_str()?;
+    Some(format!(
+        "/{root}/{version}/namespaces/{namespace}/{}",
+        kind.plural
+    ))
+}
+
+pub(super) fn app(name: &str, manifests: &[Value]) -> Value {
     object(
         "Application",
         name,
-        &json!({"source": {"manifests": [secret]}}),
+        &json!({"source": {"manifests": manifests}}),
     )
 }
 
+fn composed() -> Value {
+    object(
+        "Application",
+        "objects",
+        &json!({"source": {"namespace": {}}}),
+    )
+}
+
+fn with_overrides(mut app: Value, patches: &[Value]) -> Value {
+    let entries = patches
+        .iter()
+        .map(|patch| json!({"where": ["oslo"], "patch": patch}));
+    app["spec"]["overrides"] = entries.collect();
+    app
+}
+
+fn named(version: &str, kind: &str, spec: Value) -> Value {
+    json!({"apiVersion": version, "kind": kind, "metadata": {"name": "it"}, "spec": spec})
+}
+
+fn exposing(name: &str, entries: &[Vec<String>]) -> Value {
+    let service = |at: usize| {
+        let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
+        core("Service", &format!("{name}{at}"), "spec", &spec)
+    };
+    let mut app = app(name, &Vec::from_iter((0..entries.len()).map(service)));
+    let entry = |(at, hosts)| json!({"service": format!("{name}{at}"), "hosts": hosts});
+    app["spec"]["expose"] = entries.iter().enumerate().map(entry).collect();
+    app
+}
+
+/// The ways in which an object gets to a site.
+#[derive(Debug, Clone, Copy)]
+enum Delivery {
+    Manifest,
+    Hook,
+    Override,
+    Update,
+    Plain,
+    OverrideThenPlain,
+    PlainThenOverride,
+}
+
+impl Delivery {
+    const ALL: [Self; 7] = [
+        Self::Manifest,
+        Self::Hook,
+        Self::Override,
+        Self::Update,
+        Self::Plain,
+        Self::OverrideThenPlain,
+        Self::PlainThenOverride,
+    ];
+
+    /// The objects to create or replace, with their collections. An override or an update turns
+    /// `harmless` into `wanted`.
+    fn writes(
+        self,
+        namespace: &str,
+        [harmless, mut wanted]: [Value; 2],
+        rng: &mut StdRng,
+    ) -> Vec<(String, Value)> {
+        let among_others = |one: &Value, rng: &mut StdRng| {
+            let other = |at| core("ConfigMap", &format!("c{at}"), "data", &json!({}));
+            let mut all = Vec::from_iter((0..rng.random_range(1..4)).map(other));
+            all.insert(rng.random_range(0..=all.len()), one.clone());
+            app("app", &all)
+        };
+        let mut patch = wanted.clone();
+        for (parent, field) in [("", "apiVersion"), ("/metadata", "name")] {
+            let fields = patch.pointer_mut(parent).unwrap().as_object_mut().unwrap();
+            fields.retain(|key, _| key != field || rng.random());
+        }
+        let (apps, plain) = (apps(namespace), plain_path(namespace, &wanted));
+        let settings = (apps.clone(), with_overrides(composed(), &[patch.clone()]));
+        match (self, plain) {
+            (Self::Hook, _) => {
+                wanted["metadata"]["annotations"]["helm.sh/hook"] = "pre-install".into();
+                vec![(apps, among_others(&wanted, rng))]
+            }
+            (Self::Override, _) => {
+                vec![(apps, with_overrides(among_others(&harmless, rng), &[patch]))]
+            }
+            (Self::Update, _) => Vec::from(
+                [&harmless, &wanted, &harmless].map(|one| (apps.clone(), among_others(one, rng))),
+            ),
+            (Self::Plain, Some(path)) => vec![(path, wanted)],
+            (Self::OverrideThenPlain, Some(path)) => vec![settings, (path, harmless)],
+            (Self::PlainThenOverride, Some(path)) => vec![(path, harmless), settings],
+            _ => vec![(apps, among_others(&wanted, rng))],
+        }
+    }
+}
+
 impl Node {
-    async fn watch_with(&self, token: &str) -> Response {
-        let request = Request::get(format!("{OWN}?watch=true"));
-        let request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
-        let router = router(&self.shared, &Handle::current(), Way::Tcp);
-        let answer = router.oneshot(request.body(Body::empty()).unwrap());
-        answer.await.unwrap()
+    /// Creates an object, or replaces the one of its name.
+    pub(super) async fn write(&self, path: &str, object: &Value) -> Answered {
+        let own = format!("{path}/{}", object["metadata"]["name"].as_str().unwrap());
+        let stored = self.get(&own).await;
+        if stored.status != 200 {
+            return self.ask(Method::POST, path, object).await;
+        }
+        let mut object = object.clone();
+        object["metadata"]["resourceVersion"] = stored.json()["metadata"]["resourceVersion"].take();
+        self.ask(Method::PUT, &own, &object).await
+    }
+
+    /// The first refusal of these writes.
+    async fn refusal_of(&self, writes: &[(String, Value)]) -> Option<String> {
+        for (path, object) in writes {
+            let answer = self.write(path, object).await;
+            if !answer.status.is_success() {
+                assert!(answer.status.is_client_error(), "{}", answer.text);
+                return Some(answer.text);
+            }
+        }
+        None
+    }
+
+    /// Waits until the composer has passed on the plain object of a namespace.
+    async fn until_composed(&self, namespace: &str) {
+        let path = format!("{}/objects", apps(namespace));
+        let has_both = async || {
+            let manifests = self.get(&path).await.json()["spec"]["source"]["manifests"].take();
+            (manifests.as_array()?.len() > 1).then_some(())
+        };
+        until("the objects are composed", has_both).await;
+    }
+
+    pub(super) fn start_composer(&self) {
+        let parts = &self.shared.parts;
+        let tasks = crate::tasks::Tasks::default();
+        crate::plain::composer::start(&tasks, &parts.federation.catalog, &parts.store);
     }
 }
 
-/// Everything that a watch sends until its end.
-async fn rest_of(watch: Response) -> String {
-    assert_eq!(watch.status(), 200);
-    let all = tokio::time::timeout(LIMIT, watch.into_body().collect()).await;
-    String::from_utf8_lossy(&all.expect("it ends").unwrap().to_bytes()).into_owned()
+/// An object that names a host, in one of the places for that.
+fn naming(host: &str, place: usize) -> Value {
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let ingress = |mut spec: Value| {
+        spec["defaultBackend"] = backend.clone();
+        named("networking.k8s.io/v1", "Ingress", spec)
+    };
+    let route = |spec| named("route.openshift.io/v1", "Route", spec);
+    let (_, domain) = host.split_once('.').unwrap();
+    match place {
+        0 => ingress(json!({"rules": [{"host": "mine.test"}, {"host": host}]})),
+        1 => ingress(json!({"tls": [{"hosts": [host]}]})),
+        2 => ingress(json!({"rules": [{"host": format!("*.{domain}")}]})),
+        3 => route(json!({"host": host.to_uppercase()})),
+        4 => route(json!({"host": format!("any.{domain}"), "wildcardPolicy": "Subdomain"})),
+        _ => named(
+            "gateway.networking.k8s.io/v1",
+            "HTTPRoute",
+            json!({"hostnames": [host]}),
+        ),
+    }
+}
+
+/// A Secret with a text in one of the places where values end up.
+fn secret(text: &str, place: usize) -> Value {
+    let mut secret = core("Secret", "it", "stringData", &json!({"other": "x"}));
+    let copy = json!({"kind": "Secret", "stringData": {"key": text}}).to_string();
+    match place {
+        0 => secret["stringData"]["key"] = text.into(),
+        1 => secret["metadata"]["annotations"]["kapp.k14s.io/original"] = copy.into(),
+        2 => secret["metadata"]["annotations"]["note"] = text.into(),
+        3 => secret["stringdata"]["key"] = text.into(),
+        4 => secret["stringData"]["key"] = json!([text]),
+        _ => secret["data"] = text.into(),
+    }
+    secret
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_shows_secrets_ends_with_the_right_to_them() {
-    let node = Node::with_users().await;
-    node.create(BINDINGS, &binding("also", "e", "view", true))
+async fn a_forbidden_host_is_refused_in_any_place_and_any_way_of_delivery() {
+    let node = Node::with_plain_objects().await;
+    let holder = exposing("shop", &[vec![TAKEN.to_owned()]]);
+    node.create(&apps("holder"), &holder).await;
+    for seed in 0..100 {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let (way, place) = (*Delivery::ALL.choose(rng).unwrap(), rng.random_range(0..6));
+        for (namespace, host) in [("free", "www.free.test"), ("taken", TAKEN)] {
+            let objects = ["www.harmless.test", host].map(|host| naming(host, place));
+            let writes = way.writes(&format!("{namespace}{seed}"), objects, rng);
+            let refusal = node.refusal_of(&writes).await;
+            let is_taken = refusal
+                .as_ref()
+                .map(|why| why.contains("belongs to another namespace"));
+            assert_eq!(
+                is_taken,
+                (host == TAKEN).then_some(true),
+                "{seed}: {writes:?}: {refusal:?}"
+            );
+        }
+    }
+    let own = naming(TAKEN, 2);
+    node.create(&plain_path("holder", &own).unwrap(), &own)
         .await;
-    let mut watch = node.watch_with(&node.token_of('e')).await;
-    node.create(OWN, &with_secret("before", "swordfish")).await;
-    let first = watch.body_mut().frame().await.unwrap().unwrap();
-    assert!(String::from_utf8_lossy(first.data_ref().unwrap()).contains("swordfish"));
-    let rest = tokio::spawn(rest_of(watch));
-    let taken = format!("{BINDINGS}/e");
-    node.ask(Method::DELETE, &taken, &Value::Null).await;
-    node.create(OWN, &with_secret("after", "marlin")).await;
-    assert!(!rest.await.unwrap().contains("marlin"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_ends_with_its_session_and_with_the_admin_token() {
-    let node = Node::with_users().await;
-    for token in [&node.token_of('e'), node.token.trim()] {
-        let (login, shown) = (Request::post("/v1/session"), json!({"token": token}));
-        let session = node.send(Way::Tcp, login, &shown).await.json();
-        let session = session["session"].as_str().unwrap();
-        let watch = node.watch_with(session).await;
-        let logout = Request::delete("/v1/session");
-        let logout = logout.header(header::AUTHORIZATION, format!("Bearer {session}"));
-        node.send(Way::Tcp, logout, &Value::Null).await;
-        rest_of(watch).await;
-    }
-    let watch = node.watch_with(node.token.trim()).await;
-    node.ask(Method::POST, admin_token::PATH, &Value::Null)
+async fn a_secret_is_refused_or_hidden_in_any_place_and_any_way_of_delivery() {
+    let node = Node::with_plain_objects().await;
+    node.start_composer();
+    let everywhere = rights::binding("everywhere", "v", "view", false);
+    node.create(
+        "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+        &everywhere,
+    )
+    .await;
+    node.until_answer(&node.token_of('v'), &apps("any"), 200)
         .await;
-    rest_of(watch).await;
+    let mut stored = Vec::new();
+    for seed in 0..100 {
+        let (rng, namespace) = (&mut StdRng::seed_from_u64(seed), format!("n{seed}"));
+        let (way, place) = (*Delivery::ALL.choose(rng).unwrap(), rng.random_range(0..6));
+        let writes = way.writes(&namespace, [secret("x", 0), secret(MARKER, place)], rng);
+        if let Some(why) = node.refusal_of(&writes).await {
+            assert!(place >= 3, "{seed}: {why}");
+            continue;
+        }
+        assert!(
+            place < 4,
+            "{seed}: a cluster would quote the value: {writes:?}"
+        );
+        let is_plain = writes.iter().any(|(path, _)| *path != apps(&namespace));
+        if is_plain {
+            let web = deployment("web", 1);
+            node.create(&plain_path(&namespace, &web).unwrap(), &web)
+                .await;
+        }
+        stored.push((namespace, is_plain));
+    }
+    let mut found = 0;
+    for (namespace, is_plain) in &stored {
+        if *is_plain {
+            node.until_composed(namespace).await;
+        }
+        let name = if *is_plain { "objects" } else { "app" };
+        for path in [apps(namespace), format!("/v1/revisions/{namespace}/{name}")] {
+            found += usize::from(node.get(&path).await.text.contains(MARKER));
+            let seen = node.ask_as('v', "GET", &path, &Value::Null).await;
+            assert!(
+                seen.status == 200 && !seen.text.contains(MARKER),
+                "{path}: {}",
+                seen.text
+            );
+        }
+    }
+    assert!(found > stored.len(), "an administrator sees the values");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_gets_only_a_share_of_the_watches() {
-    let node = Node::with_users_and(Limits::new(8, 8, 8, 4)).await;
-    let mut watches = Vec::new();
-    for (user, status) in [('e', 200), ('e', 200), ('e', 429), ('v', 200)] {
-        let watch = node.watch_with(&node.token_of(user)).await;
-        assert_eq!(watch.status(), status, "{user}");
-        watches.push(watch);
-    }
-    let refusal = watches.remove(2).into_body().collect().await.unwrap();
-    assert!(
-        String::from_utf8_lossy(&refusal.to_bytes()).contains("its share of this node's watches")
+async fn the_marks_of_krake_are_refused_in_any_way_of_delivery() {
+    let node = Node::with_plain_objects().await;
+    let (map, web) = (
+        core("ConfigMap", "it", "data", &json!({})),
+        deployment("it", 1),
     );
+    let (mut ledger, mut marked) = (map.clone(), web.clone());
+    ledger["metadata"]["labels"] = json!({"krake.dev/ledger": "true"});
+    marked["spec"]["template"]["metadata"]["labels"]["krake.dev/app-uid"] = "other".into();
+    let rng = &mut StdRng::seed_from_u64(0);
+    for (at, way) in Delivery::ALL.into_iter().enumerate() {
+        for (name, objects) in [("map", [&map, &ledger]), ("web", [&web, &marked])] {
+            let writes = way.writes(&format!("{name}{at}"), objects.map(Value::clone), rng);
+            let why = node.refusal_of(&writes).await.unwrap_or_default();
+            assert!(why.contains("recognises its own objects"), "{way:?}: {why}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn errors_and_warnings_repeat_no_control_characters() {
-    let node = Node::start(Limits::default()).await;
-    let odd = "a\u{1b}[2J\u{9b}\r";
-    let mut app = with_secret(odd, "");
-    app["spec"]["placement"] = json!({"spread": {odd: 2}});
-    for (path, body) in [(APPS, app.clone()), ("/v1/plan", json!({odd: [app]}))] {
-        let answer = node.ask(Method::POST, path, &body).await;
-        assert!(
-            answer.status.is_client_error() && answer.text.contains("[2J"),
-            "{}",
-            answer.text
-        );
-        let as_json = ["\\u001b", "\u{9b}"];
-        assert!(
-            !as_json.iter().any(|one| answer.text.contains(one)),
-            "{}",
-            answer.text
-        );
+async fn sizes_count_what_the_overrides_make_of_the_objects() {
+    let node = Node::with_plain_objects().await;
+    let map = |at: usize| core("ConfigMap", &format!("c{at}"), "data", &json!({}));
+    let maps = |count| app("maps", &Vec::from_iter((0..count).map(map)));
+    let patch = |bytes| json!({"kind": "ConfigMap", "data": {"k": "x".repeat(bytes)}});
+    for (app, says) in [
+        (
+            with_overrides(maps(199), &[patch(400_000)]),
+            "with their overrides",
+        ),
+        (
+            with_overrides(maps(2), &[patch(300_000)]),
+            "with their overrides",
+        ),
+        (
+            with_overrides(composed(), &vec![patch(300_000); 2]),
+            "the limit is 524288",
+        ),
+    ] {
+        node.refuses(Method::POST, &apps("own"), &app, says).await;
     }
-    let mut app = with_secret("db", "");
-    app[odd] = 1.into();
-    let path = format!("{APPS}?fieldValidation=Warn");
-    let answer = node.ask(Method::POST, &path, &app).await;
-    assert!(answer.header("warning").unwrap().contains("[2J"));
+    node.create(&apps("own"), &with_overrides(composed(), &[patch(300_000)]))
+        .await;
+    let path = plain_path("own", &map(0)).unwrap();
+    node.create(&path, &map(0)).await;
+    node.create(&path, &map(1)).await;
+    node.refuses(Method::POST, &path, &map(2), "bytes at a site")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_autoscaler_does_not_get_around_a_quota() {
+    let node = Node::with_plain_objects().await;
+    let scaler = |name: &str| {
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": name});
+        let spec = json!({"scaleTargetRef": target, "maxReplicas": 20});
+        named("autoscaling/v2", "HorizontalPodAutoscaler", spec)
+    };
+    let scaling = app("scaler", &[scaler("a")]);
+    node.create(&apps("free"), &scaling).await;
+    let quota = core(
+        "ResourceQuota",
+        "small",
+        "spec",
+        &json!({"hard": {"pods": "4"}}),
+    );
+    node.create("/api/v1/namespaces/own/resourcequotas", &quota)
+        .await;
+    node.refuses(Method::POST, &apps("own"), &scaling, "has its target")
+        .await;
+    node.create(&apps("own"), &app("b", &[deployment("b", 1)]))
+        .await;
+    let path = plain_path("own", &scaler("b")).unwrap();
+    node.refuses(Method::POST, &path, &scaler("b"), "of the application b")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_rollout_holds_the_quota_of_the_revision_that_runs() {
+    let node = Node::with_plain_objects().await;
+    let quota = core(
+        "ResourceQuota",
+        "small",
+        "spec",
+        &json!({"hard": {"pods": "4"}}),
+    );
+    node.create("/api/v1/namespaces/own/resourcequotas", &quota)
+        .await;
+    let (large, key) = ([deployment("a", 4)], AppKey::new("own", "a"));
+    node.create(&apps("own"), &app("a", &large)).await;
+    let catalog = &node.shared.parts.federation.catalog;
+    let (group, key) = (catalog.group_of(&key), records::app_key(&key));
+    let (mut stored, _) = node.record(group, &key).await;
+    let revision = krake_workload::history::digest_of(&large);
+    stored["status"] = json!({"lastReady": {"revision": revision, "site": "oslo"}});
+    let command = Command::new(vec![put(key, records::write(&stored), Expect::Any)]);
+    catalog.host.propose(group, command, LIMIT).await.unwrap();
+    let mut small = app("a", &[deployment("a", 1)]);
+    small["spec"]["rollout"] = json!({"paused": true});
+    assert_eq!(node.write(&apps("own"), &small).await.status, 200);
+    let other = app("b", &[deployment("b", 3)]);
+    node.refuses(Method::POST, &apps("own"), &other, "the others use 4 of 4")
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_most_hosts_of_an_application_are_all_claimed() {
+    let node = Node::with_plain_objects().await;
+    let hosts = |entry| Vec::from_iter((0..20).map(|at| format!("s{entry}h{at}.example.net")));
+    let entries = Vec::from_iter((0..20).map(hosts));
+    node.create(&apps("own"), &exposing("many", &entries)).await;
+    let host = &node.shared.parts.federation.catalog.host;
+    assert_eq!(host.list(GroupId::META, records::CLAIMS).0.len(), 400);
 }

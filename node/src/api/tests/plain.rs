@@ -9,11 +9,11 @@ const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/own/rolebi
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/own/deployments";
 const OWN_APPS: &str = "/apis/krake.dev/v1/namespaces/own/applications";
 
-fn core(kind: &str, name: &str, field: &str, value: &Value) -> Value {
+pub(super) fn core(kind: &str, name: &str, field: &str, value: &Value) -> Value {
     json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, field: value})
 }
 
-fn deployment(name: &str, replicas: u32) -> Value {
+pub(super) fn deployment(name: &str, replicas: u32) -> Value {
     let labels = json!({"app": name});
     json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name},
         "spec": {"replicas": replicas, "selector": {"matchLabels": labels}, "template": {
@@ -27,13 +27,13 @@ impl Node {
         host.propose(GroupId::META, command, LIMIT).await.unwrap();
     }
 
-    async fn with_plain_objects() -> Self {
+    pub(super) async fn with_plain_objects() -> Self {
         let node = Self::with_users().await;
         node.set_level(level::NEWEST).await;
         node
     }
 
-    async fn refuses(&self, method: Method, path: &str, body: &Value, says: &str) {
+    pub(super) async fn refuses(&self, method: Method, path: &str, body: &Value, says: &str) {
         let answer = self.ask(method, path, body).await;
         assert!(
             answer.status.is_client_error() && answer.text.contains(says),

@@ -1,0 +1,58 @@
+//! Checks the objects that a write can bring to a site, in whichever way they get there.
+//!
+//! Only what a write adds is refused. An application that an earlier version accepted stays
+//! changeable.
+
+use std::collections::BTreeMap;
+
+use krake_kube_api::Cause;
+use krake_placement::spec::ERRORS_MAX;
+use krake_workload::possible::Content;
+use krake_workload::{reserved, secrets, title};
+use serde_json::Value;
+
+/// The faults of an application's objects, by a key that is the same wherever the fault is written.
+fn faults(application: &Value) -> BTreeMap<String, Cause> {
+    let mut faults = BTreeMap::new();
+    for possible in Content::of(application).objects(|_| true) {
+        let (object, title) = (&*possible.object, title(&possible.object));
+        let mut add = |key: String, why: String| {
+            let cause = || Cause::new(possible.field.clone(), why);
+            faults.entry(format!("{title} {key}")).or_insert_with(cause);
+        };
+        for (key, value) in reserved::used_in(object) {
+            add(
+                format!("{key}={value}"),
+                format!(
+                    "must not have the label or annotation {key}, because Krake recognises its own objects by it: leave it out"
+                ),
+            );
+        }
+        if object["kind"] == "Secret" {
+            for field in secrets::mistyped(object) {
+                let why = match field.contains('.') {
+                    true => format!("{field} of a Secret must be a string: put it in quotes"),
+                    false => format!("{field} of a Secret must be a map of keys and strings"),
+                };
+                add(field, why);
+            }
+        }
+    }
+    faults
+}
+
+/// The faults that the Application `new` has, and `old` had not.
+pub(crate) fn new_faults(old: &Value, new: &Value) -> Vec<Cause> {
+    let mut found = faults(new);
+    if !found.is_empty() {
+        let known = faults(old);
+        found.retain(|key, _| !known.contains_key(key));
+    }
+    found.into_values().take(ERRORS_MAX).collect()
+}
+
+/// The most bytes that a site gets of the Application `new`, if it grows beyond a limit.
+pub(crate) fn excess(old: &Value, new: &Value, limit: usize) -> Option<usize> {
+    let bytes = Content::of(new).bytes();
+    (bytes > limit && bytes > Content::of(old).bytes()).then_some(bytes)
+}

@@ -9,7 +9,7 @@ use kube::api::{Api, DynamicObject, Patch, PatchParams, PostParams};
 use serde_json::{Value, json};
 
 use super::apply::Begun;
-use super::objects::{DUPLICATES, brought, other_strategy, reference};
+use super::objects::{DUPLICATES, brought, other_strategy, reference, scrubbed};
 use super::{AT_ONCE, Inner, MANAGER, hooks};
 use crate::cluster::{call, call_unless, write};
 use crate::ledger::ObjectRef;
@@ -40,7 +40,7 @@ pub(super) async fn try_create(
     // The cluster reports a taken name last, so a conflict means that all else is fine. An
     // exceeded quota does not count: removing the old object frees its share.
     match call_unless(409, what, api.create(&params, &next)).await {
-        Err(error) if error.code != Code::NoCapacity => Err(error),
+        Err(error) if error.code != Code::NoCapacity => Err(scrubbed(error, manifest)),
         _ => Ok(()),
     }
 }
@@ -174,7 +174,7 @@ impl Inner {
                     false => Err(error),
                 }
             }
-            Err(error) => Err(error),
+            Err(error) => Err(scrubbed(error, &manifest)),
         }
     }
 }

@@ -9,6 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::AppUid;
 use krake_workload::scalers::scalers_of;
+use krake_workload::secrets::scrub;
 use krake_workload::{digest, is_custom, list};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions};
 use serde_json::{Map, Value, json};
@@ -312,7 +313,7 @@ impl Inner {
             let message = format!("{what} has completed and is being replaced by its new version");
             return Err(BackendError::new(Code::Busy, message));
         }
-        let applied = applied?;
+        let applied = applied.map_err(|error| scrubbed(error, &manifest))?;
         let applied = serde_json::to_value(&applied).unwrap_or_default();
         let fingerprint = fingerprint(&applied);
         Ok(Some((object, fingerprint)))
@@ -567,6 +568,14 @@ pub(super) fn taken(object: &ObjectRef, other: &str) -> BackendError {
         Code::Conflict,
         format!("{object} belongs to application {other}; rename one of the two"),
     )
+}
+
+/// The cluster's refusal of a manifest, without the values of a Secret that it quotes.
+pub(super) fn scrubbed(mut error: BackendError, manifest: &Value) -> BackendError {
+    if let Some((object, words)) = error.message.split_once(": ") {
+        error.message = format!("{object}: {}", scrub(words, std::slice::from_ref(manifest)));
+    }
+    error
 }
 
 pub(super) fn reference(manifest: &Value) -> Result<ObjectRef, BackendError> {
@@ -831,6 +840,15 @@ mod tests {
         assert_eq!(applied("example.org/v1", &exported), exported);
         let headless = json!({"clusterIP": "None", "clusterIPs": ["None"]});
         assert_eq!(applied("v1", &headless), headless);
+    }
+
+    #[test]
+    fn a_refusal_names_a_secret_but_not_its_values() {
+        let secret = json!({"kind": "Secret", "data": {"key": "cG9zdGdyZXM="}});
+        let words = "Secret/postgres: data[key]: Invalid value: \"postgres\"";
+        let shown = scrubbed(BackendError::new(Code::Invalid, words), &secret).message;
+        assert!(shown.starts_with("Secret/postgres: data[key]: Invalid value: "));
+        assert_eq!(shown.matches("postgres").count(), 1);
     }
 
     #[test]

@@ -435,7 +435,8 @@ fn warnings(headers: &HeaderMap) -> Vec<String> {
             let inner = text
                 .strip_prefix('"')
                 .and_then(|text| text.strip_suffix('"'));
-            inner.unwrap_or(text).replace("\\\"", "\"")
+            let parts = inner.unwrap_or(text).split("\\\\");
+            Vec::from_iter(parts.map(|part| part.replace("\\\"", "\""))).join("\\")
         })
         .collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! A patch is merged without a schema, so that it works for every kind, and the same at every node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -130,22 +130,25 @@ pub(crate) fn largest(values: &[&Value]) -> usize {
     let fields = by_field(values).into_iter();
     let fields =
         fields.map(|(name, values)| Value::from(&**name).to_string().len() + 2 + largest(&values));
-    let (mut items, mut replacing) = (BTreeMap::<_, Vec<&Value>>::new(), 0);
+    let (mut items, mut replacing, mut repeated) = (BTreeMap::<_, Vec<&Value>>::new(), 0, 0);
     for value in values.iter().filter(|value| !value.is_object()) {
         if !has_keys(value) {
             replacing = replacing.max(value.to_string().len());
             continue;
         }
-        // A list keeps all of its items that have the same key.
-        let mut seen = BTreeMap::<_, usize>::new();
+        // A list that replaces another value keeps all of its items that have the same key. Later
+        // changes go to the first of them.
+        let (mut seen, mut bytes) = (BTreeSet::new(), 0);
         for item in items_of(value) {
-            let before = seen.entry(key_of(item)).or_default();
-            items.entry((key_of(item), *before)).or_default().push(item);
-            *before += 1;
+            items.entry(key_of(item)).or_default().push(item);
+            if !seen.insert(key_of(item)) {
+                bytes += item.to_string().len() + 1;
+            }
         }
+        repeated = repeated.max(bytes);
     }
     let items = items.values().map(|values| largest(values) + 1);
-    replacing.max(2 + fields.sum::<usize>().max(items.sum()))
+    replacing.max(2 + fields.sum::<usize>().max(repeated + items.sum::<usize>()))
 }
 
 fn counted_field(value: &Value) -> Option<&str> {

@@ -3,12 +3,13 @@
 use serde_json::{Value, json};
 
 /// A text that is safe on a terminal. Errors and warnings repeat parts of requests and of other
-/// users' objects, and clients print them unchanged.
+/// users' objects, and clients print them unchanged. Line breaks stay: some errors draw a mark below
+/// the wrong word.
 pub fn escaped(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for one in text.chars() {
         let turns_text = matches!(one, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        match one.is_control() || turns_text {
+        match (one.is_control() && one != '\n') || turns_text {
             true => safe.extend(one.escape_default()),
             false => safe.push(one),
         }

@@ -647,7 +647,8 @@ fn with_warnings(mut response: Response<Body>, warnings: &[Cause]) -> Response<B
     let more = (more > 0).then(|| format!("and {more} more warnings"));
     let texts = warnings.iter().take(WARNINGS_MAX).map(|one| &one.message);
     for warning in texts.chain(&more) {
-        let quoted = escaped(warning).replace('\\', "\\\\").replace('"', "\\\"");
+        let quoted = escaped(warning).replace('\n', "\\n");
+        let quoted = quoted.replace('\\', "\\\\").replace('"', "\\\"");
         let text = format!("299 - \"{quoted}\"");
         if let Ok(value) = HeaderValue::from_str(&text) {
             response.headers_mut().append(header::WARNING, value);

@@ -135,7 +135,7 @@ impl History {
         let starts = places.values().filter_map(|place| place.spans.first());
         let since = starts.map(|(from, _)| *from).min().unwrap_or(until);
         let since = since.max(period.since.as_millis());
-        let since = since.max(now - HOURS_KEPT * hour.millis());
+        let since = since.max(until - HOURS_KEPT * hour.millis());
         let start = match since < until {
             true => since - since.rem_euclid(hour.millis()),
             false => until,

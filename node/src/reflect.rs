@@ -1,5 +1,5 @@
 //! Writes what sites report into the plain objects of the shards that this node leads.
-//! [`krake_reflect`] decides what.
+//! [`krake_plain::reflect`] decides what.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use krake_model::decision::Outcome;
 use krake_model::plain::{self, KINDS};
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
 use krake_owner::status::EventDraft;
-use krake_reflect::{Changes, Namespace, SiteCopy, Warning, reflect};
+use krake_plain::reflect::{Changes, Namespace, SiteCopy, Warning, reflect};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Sends the same requests to `crates/kube-api` and to a real API server, and reports every
+//! Sends the same requests to `crates/api/kube-api` and to a real API server, and reports every
 //! difference between their answers.
 //!
 //! A [`Server`] is one of the two. [`generate`] creates a sequence of [`Request`]s from a seed

@@ -1,9 +1,9 @@
-//! Compares `crates/kube-api` with a real API server: the same kinds and requests must give the
+//! Compares `crates/api/kube-api` with a real API server: the same kinds and requests must give the
 //! same answers.
 //!
 //! The kinds are those of the node, and one more with the features that they lack (lists that
 //! merge, defaults). The real API server gets them as CustomResourceDefinitions, and
-//! `crates/kube-api` serves them from memory. Both receive the same sequences of requests, each
+//! `crates/api/kube-api` serves them from memory. Both receive the same sequences of requests, each
 //! generated from a seed. A failure prints the shortest sequence that shows the difference, and the
 //! command that repeats it:
 //!
@@ -46,7 +46,7 @@ struct Deliberate {
     is: fn(&Request, &Answer, &Answer) -> bool,
 }
 
-/// The intended differences between `crates/kube-api` and a real API server. A sequence ends when
+/// The intended differences between `crates/api/kube-api` and a real API server. A sequence ends when
 /// one of them makes the objects of the two servers differ.
 const DELIBERATE: &[Deliberate] = &[
     Deliberate {

@@ -1,4 +1,4 @@
-//! Compares the built-in kinds of `crates/kube-kinds` with those of a real API server.
+//! Compares the built-in kinds of `crates/api/kube-kinds` with those of a real API server.
 //!
 //! Both get the objects of `builtin.yaml`, and then dry runs with changes of them. We check less
 //! than a cluster, so there are two rules. A request that we refuse, the real server refuses too.

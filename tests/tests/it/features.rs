@@ -40,7 +40,7 @@ fn every_program_has_the_features_of_the_workspace() {
         let differences: Vec<String> = differences.collect();
         assert!(
             differences.is_empty(),
-            "add features in crates/features/Cargo.toml. {package} has:\n{}",
+            "add features in crates/base/features/Cargo.toml. {package} has:\n{}",
             differences.join("\n")
         );
     }

@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn a_certificate_of_version_1_is_refused_with_what_to_create() {
-        let identity = Some(include_bytes!("../../../tls/certificates/version-1.crt").to_vec());
+        let identity =
+            Some(include_bytes!("../../../base/tls/certificates/version-1.crt").to_vec());
         let (tls, mut url) = (
             Tls {
                 identity,

@@ -112,11 +112,11 @@ async fn a_busy_cluster_is_asked_again_when_it_says_and_is_not_lost() {
 
 #[test]
 fn certificates_that_kubectl_takes_are_taken() {
-    let root = include_bytes!("../../../tls/certificates/self-signed.crt");
+    let root = include_bytes!("../../../base/tls/certificates/self-signed.crt");
     let root = CertificateDer::from_pem_slice(root).unwrap();
     let mut config = kube::Config::new(http::Uri::from_static("https://127.0.0.1:6443"));
     config.root_cert = Some(vec![root.to_vec()]);
-    let certificates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tls/certificates");
+    let certificates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../base/tls/certificates");
     let file = |name: &str| Some(certificates.join(name).display().to_string());
     let user = AuthInfo {
         client_certificate: file("version-1.crt"),

@@ -19,8 +19,8 @@ use krake_model::decision::Candidate;
 use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
-pub use crate::copies::SiteCopy;
-pub use crate::warnings::Warning;
+pub use self::copies::SiteCopy;
+pub use self::warnings::Warning;
 
 /// What is known of a namespace.
 #[derive(Clone, Copy, Debug, Default)]

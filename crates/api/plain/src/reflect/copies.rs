@@ -23,35 +23,35 @@ pub struct SiteCopy<'a> {
 }
 
 impl<'a> SiteCopy<'a> {
-    pub(crate) fn is_live(&self, role: CopyRole) -> bool {
+    pub(super) fn is_live(&self, role: CopyRole) -> bool {
         self.role == role && self.state != CopyState::Unknown
     }
 
     /// The report about this object, and not about an earlier one of its name.
-    pub(crate) fn report(&self, object: &Value) -> Option<&'a ObjectReport> {
+    pub(super) fn report(&self, object: &Value) -> Option<&'a ObjectReport> {
         let report = self.objects?.get(&title(object));
         report.filter(|report| object["metadata"]["uid"] == report.uid)
     }
 }
 
 /// What the copies that count say about one object.
-pub(crate) struct Seen<'a> {
+pub(super) struct Seen<'a> {
     /// The reports of live copies that have the object.
-    pub(crate) live: Vec<&'a ObjectReport>,
+    pub(super) live: Vec<&'a ObjectReport>,
     /// The last reports of lost copies.
-    pub(crate) lost: Vec<&'a ObjectReport>,
+    pub(super) lost: Vec<&'a ObjectReport>,
     /// Whether there is a live copy, and all of them have the newest generation.
-    pub(crate) is_current: bool,
+    pub(super) is_current: bool,
 }
 
 /// Whether a report is about the newest generation of an object.
-pub(crate) fn is_current(report: &ObjectReport, object: &Value) -> bool {
+pub(super) fn is_current(report: &ObjectReport, object: &Value) -> bool {
     report.generation == object["metadata"]["generation"].as_i64().unwrap_or(0)
 }
 
 /// The active copies count. During a move, an outgoing copy stands in for one that is not ready.
 /// `None` while a copy that runs has not reported to this leader.
-pub(crate) fn seen<'a>(object: &Value, copies: &[SiteCopy<'a>]) -> Option<Seen<'a>> {
+pub(super) fn seen<'a>(object: &Value, copies: &[SiteCopy<'a>]) -> Option<Seen<'a>> {
     let outgoing = copies.iter().filter(|one| one.is_live(CopyRole::Outgoing));
     let is_unheard = |copy: &SiteCopy<'_>| {
         copy.objects.is_none() && matches!(copy.state, CopyState::Ready | CopyState::Degraded)

@@ -21,7 +21,7 @@ const SITES: [(&str, f64, f64); 4] = [
 
 /// Carbon and price by site and hour.
 fn values() -> BTreeMap<(&'static str, i64), [f64; 2]> {
-    let lines = include_str!("../../../examples/day.csv").lines();
+    let lines = include_str!("../../../../examples/day.csv").lines();
     let rows = lines.filter_map(|line| {
         let [hour, site, carbon, price] = line.split(',').collect::<Vec<_>>()[..] else {
             return None;

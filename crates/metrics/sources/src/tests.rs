@@ -175,7 +175,7 @@ async fn the_sources_in_the_manual_read_the_answers_of_their_services() {
     };
     let period = |start: i64, price: f64| json!({"start_timestamp": start * 1000, "end_timestamp": (start + 3600) * 1000, "marketprice": price, "unit": "Eur/MWh"});
     let intensity = json!({"forecast": 171, "actual": null, "index": "moderate"});
-    let manual = include_str!("../../../docs/operate/metric-sources.md");
+    let manual = include_str!("../../../../docs/operate/metric-sources.md");
     for (name, answer, expected) in [
         (
             "electricity-maps",

@@ -338,7 +338,7 @@ impl World {
         }
     }
 
-    /// The owner's part, as in `crates/owner/src/leases.rs`.
+    /// The owner's part, as in `crates/control/owner/src/leases.rs`.
     fn decide(&mut self, leader: usize) {
         let heard: Vec<usize> = (0..SITES)
             .filter(|site| self.hears(leader, *site))

@@ -6,8 +6,8 @@ use krake_workload::pods::spec_in;
 use krake_workload::shipped::{is_refused, is_right, origin};
 use serde_json::{Value, json};
 
-use crate::Namespace;
-use crate::copies::{SiteCopy, is_current, seen};
+use super::Namespace;
+use super::copies::{SiteCopy, is_current, seen};
 
 /// A problem that an object has now.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct Warning {
 }
 
 /// The warnings of a namespace. Those about objects with pods come first.
-pub(crate) fn of(namespace: Namespace<'_>) -> Vec<Warning> {
+pub(super) fn of(namespace: Namespace<'_>) -> Vec<Warning> {
     let mut manifests = Vec::from_iter(namespace.manifests);
     manifests.sort_by_key(|manifest| spec_in(manifest).is_none());
     let unplaced = why_unplaced(namespace);

@@ -5,12 +5,12 @@ use krake_workload::scalers::scalers_of;
 use krake_workload::shipped::{ASSIGNED, assigned};
 use serde_json::{Value, json};
 
-use crate::copies::{Seen, is_current};
-use crate::{annotate, kind, remove};
+use super::copies::{Seen, is_current};
+use super::{annotate, kind, remove};
 
 /// Shows the values of one copy where the user has set none. `all` are the objects of the
 /// namespace.
-pub(crate) fn show(object: &mut Value, seen: &Seen<'_>, all: &[Value]) {
+pub(super) fn show(object: &mut Value, seen: &Seen<'_>, all: &[Value]) {
     let mut live = seen.live.iter();
     let found = live.find(|one| one.spec.is_object() && is_current(one, object));
     // A site's own selector has the UID of its Job, which changes with a move.

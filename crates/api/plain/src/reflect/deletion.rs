@@ -6,8 +6,8 @@ use krake_workload::list;
 use krake_workload::shipped::{has_ended, is_own_finalizer, is_protected, origin};
 use serde_json::Value;
 
-use crate::Namespace;
-use crate::copies::SiteCopy;
+use super::Namespace;
+use super::copies::SiteCopy;
 
 fn is_deleted(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
@@ -15,7 +15,7 @@ fn is_deleted(object: &Value) -> bool {
 
 /// Removes the finalizers of Krake and Kubernetes from a deleted object that no live site has any
 /// more. Returns whether it has no others.
-pub(crate) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
+pub(super) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
     let mut shipped = namespace.manifests.iter().filter_map(origin);
     let may_have_it = |copy: &SiteCopy<'_>| {
         let is_live = copy.is_live(CopyRole::Active) || copy.is_live(CopyRole::Outgoing);
@@ -37,7 +37,7 @@ pub(crate) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
 }
 
 /// When a Job with `ttlSecondsAfterFinished` is removed. A finalizer keeps it.
-pub(crate) fn end_of_life(job: &Value) -> Option<Timestamp> {
+pub(super) fn end_of_life(job: &Value) -> Option<Timestamp> {
     let seconds = job["spec"]["ttlSecondsAfterFinished"].as_i64()?;
     if !has_ended(job) || !list(&job["metadata"], "finalizers").is_empty() {
         return None;

@@ -6,8 +6,8 @@ use krake_workload::history::REVISIONS_MAX;
 use krake_workload::shipped::{REFUSED, REVISION};
 use serde_json::{Value, json};
 
-use crate::status::number;
-use crate::{Changes, annotate, kind};
+use super::status::number;
+use super::{Changes, annotate, kind};
 
 /// The label that tells the ReplicaSets of a Deployment apart.
 const HASH: &str = "pod-template-hash";
@@ -19,7 +19,7 @@ fn revision_of(derived: &Value) -> u64 {
 }
 
 /// Brings the `history` of an object in line with its template and its status.
-pub(crate) fn keep(owner: &mut Value, mut history: Vec<&Value>, changes: &mut Changes) {
+pub(super) fn keep(owner: &mut Value, mut history: Vec<&Value>, changes: &mut Changes) {
     let is_deployment = match kind(owner) {
         "Deployment" => true,
         "StatefulSet" | "DaemonSet" => false,

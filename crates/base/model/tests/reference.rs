@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use krake_model::ApplicationSpec;
 use serde_json::Value;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/application.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/application.md");
 /// The width of a line, less the mark of a list.
 const COLUMNS: usize = 98;
 const HEAD: &str = "# Application

@@ -3,12 +3,14 @@
 //!
 //! - [`bundle`]: which objects go to the sites, and how many may
 //! - [`compose`]: the next step for the Application of a namespace
+//! - [`reflect`]: what the objects show of their copies
 //! - [`rights`]: the roles and bindings that are meant for the sites
 //! - [`lent`]: the objects of other Applications
 
 pub mod bundle;
 pub mod compose;
 pub mod lent;
+pub mod reflect;
 pub mod rights;
 
 use serde_json::Value;

@@ -6,12 +6,12 @@ use krake_model::decision::{Candidate, Filter};
 use krake_workload::shipped::{BLAME, REFUSED, blame};
 use serde_json::{Value, json};
 
-use crate::copies::is_current;
-use crate::status::{condition, put_condition};
-use crate::{Namespace, annotate, kind, remove};
+use super::copies::is_current;
+use super::status::{condition, put_condition};
+use super::{Namespace, annotate, kind, remove};
 
 /// The condition of a refused object. Flux counts an object that has it as failed.
-pub(crate) const STALLED: &str = "Stalled";
+pub(super) const STALLED: &str = "Stalled";
 /// The kinds whose status has no conditions.
 const WITHOUT_CONDITIONS: [&str; 6] = [
     "ConfigMap",
@@ -23,7 +23,7 @@ const WITHOUT_CONDITIONS: [&str; 6] = [
 ];
 
 /// Notes or removes the refusal of an object. Returns it if it is new.
-pub(crate) fn show(object: &mut Value, namespace: Namespace<'_>, now: Timestamp) -> Option<String> {
+pub(super) fn show(object: &mut Value, namespace: Namespace<'_>, now: Timestamp) -> Option<String> {
     let copies = namespace.copies;
     let reports = |role| {
         let live = copies.iter().filter(move |copy| copy.is_live(role));

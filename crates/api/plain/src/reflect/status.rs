@@ -6,8 +6,8 @@ use krake_workload::list;
 use krake_workload::shipped::{has_ended, has_ended_as};
 use serde_json::{Value, json};
 
-use crate::copies::Seen;
-use crate::{kind, remove};
+use super::copies::Seen;
+use super::{kind, remove};
 
 /// The numbers of pods that work. Those of a lost site count as zero.
 const READY: [&str; 4] = [
@@ -32,7 +32,7 @@ const DESIRED: &str = "desiredNumberScheduled";
 const OBSERVED: &str = "observedGeneration";
 
 /// Writes the status of an object.
-pub(crate) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
+pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
     let before = &object["status"];
     let mut status = match kind(object) {
         "Deployment" | "StatefulSet" | "DaemonSet" => summed(object, seen, now),
@@ -59,13 +59,13 @@ pub(crate) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     conditions.into_iter().flatten().for_each(translate);
     // That condition is the federation's own.
-    if let Some(stalled) = condition(before, crate::refusals::STALLED) {
+    if let Some(stalled) = condition(before, super::refusals::STALLED) {
         put_condition(&mut status, stalled.clone());
     }
     object["status"] = status;
 }
 
-pub(crate) fn number(status: &Value, key: &str) -> u64 {
+pub(super) fn number(status: &Value, key: &str) -> u64 {
     status[key].as_u64().unwrap_or(0)
 }
 
@@ -154,13 +154,13 @@ fn of_any(before: &Value, seen: &Seen<'_>) -> Value {
     status
 }
 
-pub(crate) fn condition<'a>(status: &'a Value, name: &str) -> Option<&'a Value> {
+pub(super) fn condition<'a>(status: &'a Value, name: &str) -> Option<&'a Value> {
     let mut all = list(status, "conditions").iter();
     all.find(|condition| condition["type"] == name)
 }
 
 /// Adds a condition, or replaces the one of its type.
-pub(crate) fn put_condition(status: &mut Value, new: Value) {
+pub(super) fn put_condition(status: &mut Value, new: Value) {
     let mut all = list(status, "conditions").to_vec();
     match all.iter_mut().find(|old| old["type"] == new["type"]) {
         Some(old) => *old = new,

@@ -542,8 +542,8 @@ mod tests {
         text["replicas"] = json!({"Deployment/web": 8});
         text["lease"] = json!({"runMillis": 1, "stopMillis": 2, "number": 3});
         is(&moving, &text);
-        moving.legacy.data_at = Some(target());
-        moving.legacy.completed.insert("0a".to_owned());
+        moving.carry_over.data_at = Some(target());
+        moving.carry_over.completed.insert("0a".to_owned());
         text["legacy"] = json!({"dataAt": target_text(), "completed": ["0a"]});
         is(&moving, &text);
         let tombstone = Tombstone {

@@ -1,9 +1,9 @@
 //! Stores the API's objects in the catalog.
 
 mod ahead;
+pub(crate) mod derived;
 mod follow;
 pub(crate) mod history;
-pub(crate) mod lent;
 mod merge;
 mod room;
 #[cfg(test)]
@@ -100,7 +100,7 @@ pub struct CatalogStore {
     ahead: Ahead,
     /// Whether a client has asked for a kind of which Applications show objects. Until then, no
     /// events are made of their manifests.
-    lends: AtomicBool,
+    watches_derived: AtomicBool,
     /// The large writes of each namespace and group.
     turns: Turns,
     /// The quotas that applications must keep.
@@ -177,7 +177,7 @@ impl CatalogStore {
             overlay: Arc::new(WithUsage(Arc::clone(&quotas), overlay)),
             quotas,
             ahead: Ahead::default(),
-            lends: AtomicBool::new(false),
+            watches_derived: AtomicBool::new(false),
             turns: Turns::default(),
         });
         for (group, changes) in past {
@@ -278,8 +278,8 @@ impl CatalogStore {
     fn groups(&self, kind: &Kind, scope: Scope<'_>) -> Vec<GroupId> {
         match (kind.plural.as_str(), scope.namespace, scope.name) {
             _ if is_in_meta(kind) => vec![GroupId::META],
-            _ if lent::has(kind) => {
-                self.lends.store(true, Ordering::Relaxed);
+            _ if derived::has(kind) => {
+                self.watches_derived.store(true, Ordering::Relaxed);
                 self.catalog.shard_groups()
             }
             (_, Some(namespace), Some(name)) => vec![self.group(kind, Some(namespace), name)],
@@ -403,7 +403,7 @@ impl CatalogStore {
         mut groups: Vec<Listed>,
         revision: Revision,
     ) -> Listing {
-        groups.extend(lent::has(kind).then(|| lent::list(&self.catalog, kind, scope)));
+        groups.extend(derived::has(kind).then(|| derived::list(&self.catalog, kind, scope)));
         let mut more = groups.iter().map(|listed| listed.more).sum();
         let groups = groups.into_iter().map(|listed| listed.entries);
         let mut found: Vec<(String, Entry)> = groups
@@ -683,7 +683,8 @@ impl Store for CatalogStore {
                     name: Some(name),
                     ..Scope::default()
                 };
-                let found = lent::has(kind).then(|| lent::list(&self.catalog, kind, scope))?;
+                let found =
+                    derived::has(kind).then(|| derived::list(&self.catalog, kind, scope))?;
                 object(&key, &found.entries.first()?.1)
             })
             .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, name))?;
@@ -711,7 +712,7 @@ impl Store for CatalogStore {
             }
             // `kubectl rollout status` asks for any state of one object, right after it has changed
             // it. This node's list over all shards may be a second old.
-            _ if as_it_is && lent::has(kind) && scope.name.is_some() => {
+            _ if as_it_is && derived::has(kind) && scope.name.is_some() => {
                 match tokio::time::timeout(CUT_TIME, self.cut(&groups, range.part())).await {
                     Ok(Ok(found)) => found,
                     _ => self.local(&groups, range.part()).await?,

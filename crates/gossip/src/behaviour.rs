@@ -222,12 +222,12 @@ mod tests {
     const ELSEWHERE: &str = "/ip4/10.0.0.2/udp/1/quic-v1";
 
     /// Incoming connections with increasing numbers.
-    struct Door {
+    struct Inbound {
         members: MembersOnly<dummy::Behaviour>,
         made: usize,
     }
 
-    impl Door {
+    impl Inbound {
         fn begin(&mut self, from: &str) -> Option<ConnectionId> {
             self.made += 1;
             let connection = ConnectionId::new_unchecked(self.made);
@@ -275,10 +275,10 @@ mod tests {
         }
     }
 
-    fn door(member: PeerId) -> Door {
+    fn inbound(member: PeerId) -> Inbound {
         let members = MemberSet::default();
         members.write().insert(member);
-        Door {
+        Inbound {
             members: MembersOnly::new(dummy::Behaviour, members),
             made: 0,
         }
@@ -287,34 +287,34 @@ mod tests {
     #[test]
     fn outsiders_take_no_places_of_members() {
         let (member, outsider) = (PeerId::random(), PeerId::random());
-        let mut door = door(member);
-        let made: Vec<_> = std::iter::from_fn(|| door.meet(outsider, ELSEWHERE)).collect();
+        let mut inbound = inbound(member);
+        let made: Vec<_> = std::iter::from_fn(|| inbound.meet(outsider, ELSEWHERE)).collect();
         assert_eq!(made.len(), OUTSIDERS_MAX);
         for _ in 0..2 * OUTSIDERS_MAX {
-            assert!(door.meet(member, ELSEWHERE).is_some());
+            assert!(inbound.meet(member, ELSEWHERE).is_some());
         }
-        door.close(outsider, made[0]);
-        assert!(door.meet(PeerId::random(), ELSEWHERE).is_some());
-        assert!(door.meet(PeerId::random(), ELSEWHERE).is_none());
+        inbound.close(outsider, made[0]);
+        assert!(inbound.meet(PeerId::random(), ELSEWHERE).is_some());
+        assert!(inbound.meet(PeerId::random(), ELSEWHERE).is_none());
     }
 
     #[test]
     fn connections_from_a_members_address_do_not_wait_for_strangers() {
         let member = PeerId::random();
-        let mut door = door(member);
-        door.meet(member, HOME).unwrap();
-        let begun: Vec<_> = std::iter::from_fn(|| door.begin(ELSEWHERE)).collect();
+        let mut inbound = inbound(member);
+        inbound.meet(member, HOME).unwrap();
+        let begun: Vec<_> = std::iter::from_fn(|| inbound.begin(ELSEWHERE)).collect();
         assert_eq!(begun.len(), STRANGERS_MAX);
         for _ in 0..2 * STRANGERS_MAX {
-            assert!(door.begin(HOME).is_some());
+            assert!(inbound.begin(HOME).is_some());
         }
-        door.fail(begun[0]);
-        assert!(door.begin(ELSEWHERE).is_some() && door.begin(ELSEWHERE).is_none());
+        inbound.fail(begun[0]);
+        assert!(inbound.begin(ELSEWHERE).is_some() && inbound.begin(ELSEWHERE).is_none());
         // The address is forgotten when its member has left and another member is met.
         let other = PeerId::random();
-        *door.members.members.write() = BTreeSet::from([other]);
-        door.fail(begun[1]);
-        door.meet(other, "/ip4/10.0.0.3/tcp/1").unwrap();
-        assert!(door.begin(HOME).is_some() && door.begin(HOME).is_none());
+        *inbound.members.members.write() = BTreeSet::from([other]);
+        inbound.fail(begun[1]);
+        inbound.meet(other, "/ip4/10.0.0.3/tcp/1").unwrap();
+        assert!(inbound.begin(HOME).is_some() && inbound.begin(HOME).is_none());
     }
 }

@@ -13,7 +13,7 @@ use krake_model::report::Reading;
 
 use crate::decide::SiteState;
 use crate::definitions::Definitions;
-use crate::wishes::Company;
+use crate::wishes::OtherSlots;
 
 /// The metric that these places change.
 const LATENCY: &str = "latency";
@@ -196,7 +196,7 @@ fn estimated(distance: f64) -> Latency {
 /// their share of the farthest places is left to them.
 pub fn set_latency(
     sites: &mut [SiteState],
-    (near, company): (&[Place], &Company),
+    (near, other_slots): (&[Place], &OtherSlots),
     geography: &Geography,
     definitions: &Definitions,
 ) {
@@ -213,14 +213,14 @@ pub fn set_latency(
     };
     let order = |one: &Latency, other: &Latency| one.millis.total_cmp(&other.millis);
     let served = |place: &Place| {
-        let copies = company.placed.iter();
+        let copies = other_slots.placed.iter();
         copies
             .filter_map(|copy| between(place, copy.node))
             .min_by(order)
     };
     let served: Vec<Option<Latency>> = near.iter().map(served).collect();
-    let decided = company.placed.len() + 1;
-    let counted = (near.len() * decided / (decided + company.searching)).max(1);
+    let decided = other_slots.placed.len() + 1;
+    let counted = (near.len() * decided / (decided + other_slots.searching)).max(1);
     for site in sites {
         let node = site.target.node;
         let from = |(place, served): (&Place, &Option<Latency>)| {
@@ -337,7 +337,7 @@ mod tests {
             let near: Vec<Place> = near.iter().map(|one| Place::parse(one).unwrap()).collect();
             set_latency(
                 &mut sites,
-                (&near, &Company::default()),
+                (&near, &OtherSlots::default()),
                 &geography,
                 &definitions,
             );

@@ -42,7 +42,7 @@ impl Wish {
 
 /// The other slots of an application.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Company {
+pub struct OtherSlots {
     /// Where they run, or are going to.
     pub placed: Vec<Target>,
     /// How many of them still look for a site.
@@ -105,16 +105,16 @@ fn of_neighbours<'a>(
 pub fn set_wishes(
     sites: &mut [SiteState],
     several: &Several,
-    company: &Company,
+    other_slots: &OtherSlots,
     neighbours: &Neighbours,
 ) {
-    let placed = states(sites, &company.placed);
+    let placed = states(sites, &other_slots.placed);
     let spread: Vec<_> = (several.spread.iter())
         .map(|(label, least)| (label, *least, values(&placed, label)))
-        .filter(|(_, least, values)| values.len() + company.searching < *least as usize)
+        .filter(|(_, least, values)| values.len() + other_slots.searching < *least as usize)
         .collect();
     let uncovered = uncovered(several, &placed);
-    let is_short = several.sites != Sites::All && uncovered.len() > company.searching;
+    let is_short = several.sites != Sites::All && uncovered.len() > other_slots.searching;
     for site in sites {
         let mut broken = Vec::new();
         for (label, least, values) in &spread {
@@ -155,7 +155,7 @@ pub fn set_wishes(
             is_strict: several.strict.contains(&key),
             message,
         };
-        site.wishes = match company.occupied.contains(&site.target.node) {
+        site.wishes = match other_slots.occupied.contains(&site.target.node) {
             true => vec![Wish::excluding("it has another copy of the application")],
             false => broken.into_iter().map(wish).collect(),
         };

@@ -542,7 +542,7 @@ impl Admission for AccessAdmission {
         match kind.plural.as_str() {
             "applications" => return plain::check_deletion(catalog, object),
             plural if kind_of_plural(plural).is_some() => {
-                return plain::check_lender(catalog, kind, object);
+                return plain::check_not_derived(catalog, kind, object);
             }
             _ => {}
         }

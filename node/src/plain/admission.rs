@@ -5,7 +5,7 @@ use krake_model::ApplicationSpec;
 use krake_model::ids::is_dns_label;
 use krake_model::plain::{APP, app_of};
 use krake_placement::spec::{Defaults, resolve};
-use krake_plain::{bundle, is_composed, is_deleted, lent};
+use krake_plain::{bundle, derived, is_composed, is_deleted};
 use krake_workload::data::CLAIM;
 use krake_workload::{full_names, hosts, shipped, title};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ use crate::catalog::Catalog;
 use crate::federation::Federation;
 use crate::kinds::manifests_of;
 use crate::quota::Quotas;
-use crate::store::lent::lender;
+use crate::store::derived::origin;
 use crate::{level, records};
 
 /// The annotations that only the federation writes.
@@ -28,9 +28,13 @@ fn names(object: &Value) -> (&str, &str) {
 }
 
 /// Refuses a write to an object that an ordinary Application has.
-pub(crate) fn check_lender(catalog: &Catalog, kind: &Kind, object: &Value) -> Result<(), ApiError> {
+pub(crate) fn check_not_derived(
+    catalog: &Catalog,
+    kind: &Kind,
+    object: &Value,
+) -> Result<(), ApiError> {
     let (namespace, name) = names(object);
-    lender(catalog, kind, namespace, name).map_or(Ok(()), |app| {
+    origin(catalog, kind, namespace, name).map_or(Ok(()), |app| {
         let text = format!(
             "{}/{name} belongs to the Application {app}: change that one (kubectl edit application {app} -n {namespace}), or use another name",
             kind.kind
@@ -107,7 +111,7 @@ pub(crate) async fn admit(
     dry_run: bool,
 ) -> Result<(), ApiError> {
     let catalog = &federation.catalog;
-    check_lender(catalog, kind, object)?;
+    check_not_derived(catalog, kind, object)?;
     if old.is_none() {
         check_namespace(catalog, names(object).0)?;
     }
@@ -209,7 +213,7 @@ pub(crate) fn application(
         return Ok(());
     }
     let group = catalog.group_of(&app_of(namespace));
-    let taken = lent::manifests(object).find(|(kind, name, _)| {
+    let taken = derived::manifests(object).find(|(kind, name, _)| {
         let key = records::object_key(kind.plural, namespace, name);
         catalog.host.get(group, &key).is_some()
     });

@@ -17,7 +17,7 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
-use super::{CatalogStore, WATCHED, lent, newest, object};
+use super::{CatalogStore, WATCHED, derived, newest, object};
 use crate::catalog::{Catalog, PATIENCE};
 use crate::kinds::GROUP;
 use crate::records;
@@ -85,9 +85,9 @@ impl CatalogStore {
         changes: &[Change],
     ) {
         let mut events = self.events_of(revision.number(), changes);
-        if self.lends.load(Ordering::Relaxed) {
-            let lent: Vec<Change> = changes.iter().flat_map(lent::changes).collect();
-            events.extend(self.events_of(revision.number(), &lent));
+        if self.watches_derived.load(Ordering::Relaxed) {
+            let derived: Vec<Change> = changes.iter().flat_map(derived::changes).collect();
+            events.extend(self.events_of(revision.number(), &derived));
         }
         if events.is_empty() {
             return;

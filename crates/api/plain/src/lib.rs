@@ -5,11 +5,11 @@
 //! - [`compose`]: the next step for the Application of a namespace
 //! - [`reflect`]: what the objects show of their copies
 //! - [`rights`]: the roles and bindings that are meant for the sites
-//! - [`lent`]: the objects of other Applications
+//! - [`derived`]: the objects of other Applications
 
 pub mod bundle;
 pub mod compose;
-pub mod lent;
+pub mod derived;
 pub mod reflect;
 pub mod rights;
 

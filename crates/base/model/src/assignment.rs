@@ -59,8 +59,12 @@ pub struct Assigned {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<Lease>,
     /// What lasts from one copy to the next.
-    #[serde(default, skip_serializing_if = "Legacy::is_empty")]
-    pub legacy: Box<Legacy>,
+    #[serde(
+        rename = "legacy",
+        default,
+        skip_serializing_if = "CarryOver::is_empty"
+    )]
+    pub carry_over: Box<CarryOver>,
     /// How the manifests of the active copy differ from those in the Application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub variant: Option<Box<Variant>>,
@@ -79,7 +83,7 @@ impl Assigned {
             back: None,
             replicas: BTreeMap::new(),
             lease: None,
-            legacy: Box::default(),
+            carry_over: Box::default(),
             variant: None,
         }
     }
@@ -105,14 +109,14 @@ impl Assigned {
         let active = self.copy(CopyRole::Active).map(|copy| &copy.target);
         active
             .or(self.pending.as_ref())
-            .or(self.legacy.data_at.as_ref())
+            .or(self.carry_over.data_at.as_ref())
     }
 }
 
 /// What earlier copies of an application pass on to later ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct Legacy {
+pub struct CarryOver {
     /// The backend with the newest data, until a copy has proven itself. Only a copy at this
     /// backend may use kept volumes. If its site has joined again, this still names the old node.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -138,7 +142,7 @@ pub struct Legacy {
     pub losses: Vec<Loss>,
 }
 
-impl Legacy {
+impl CarryOver {
     /// Whether there is nothing to pass on.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -181,7 +181,7 @@ impl Records {
     fn removal(&self, uid: AppUid, epoch: Epoch, backend: Option<String>) -> Removal {
         let mut tombstones = self.tombstones.iter();
         let mut assign = self.assign.iter();
-        let is_retired = assign.any(|(assign, _)| assign.legacy.retired.contains(&self.own));
+        let is_retired = assign.any(|(assign, _)| assign.carry_over.retired.contains(&self.own));
         let disposal = match self.application_of(uid) {
             Some(application) => application.deletion.unwrap_or(match is_retired {
                 true => Disposal::Retire,
@@ -265,7 +265,7 @@ fn manifests(
 ) -> Vec<Value> {
     let newest = &application.spec.source.manifests;
     let earlier = || {
-        let fallback = assign.legacy.fallback.as_ref();
+        let fallback = assign.carry_over.fallback.as_ref();
         let fallback = fallback.filter(|fallback| fallback.instead_of == digest_of(newest))?;
         let history = application.history.as_ref()?;
         history.manifests(history.find(&fallback.revision)?, newest)
@@ -278,9 +278,12 @@ fn manifests(
         (Some(variant), None) => render(&own(), &application.spec.overrides, variant, site),
         (None, _) => own(),
     };
-    if !assign.legacy.completed.is_empty() {
+    if !assign.carry_over.completed.is_empty() {
         manifests.retain(|manifest| {
-            !assign.legacy.completed.contains(&source_digest(manifest))
+            !assign
+                .carry_over
+                .completed
+                .contains(&source_digest(manifest))
                 || obeyed.is_some_and(|obeyed| obeyed.manifests.contains(manifest))
         });
     }
@@ -301,13 +304,14 @@ fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> R
             .is_empty()
     };
     // A word that has brought the application here says nothing about the loss of its data.
-    let is_new = pin.is_some_and(|pin| assign.legacy.pinned.as_ref() != Some(&pin.requested_at));
+    let is_new =
+        pin.is_some_and(|pin| assign.carry_over.pinned.as_ref() != Some(&pin.requested_at));
     let unless_told = |reuse| match word.filter(|_| is_new) {
         Some(PinVolumes::Kept) => Reuse::Any,
         Some(PinVolumes::Empty) => Reuse::Nothing,
         None => reuse,
     };
-    if assign.legacy.data_at.is_none() && application.has_claims && has_disks() {
+    if assign.carry_over.data_at.is_none() && application.has_claims && has_disks() {
         // The machines were here.
         return unless_told(Reuse::Undecided);
     }
@@ -316,7 +320,7 @@ fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> R
         spec.migration.as_ref().and_then(|one| one.enabled),
         spec.failover.as_ref().and_then(|one| one.mode),
     );
-    match (&assign.legacy.data_at, word) {
+    match (&assign.carry_over.data_at, word) {
         (Some(at), Some(PinVolumes::Kept)) if *at == copy.target => Reuse::Any,
         (Some(at), _) if *at == copy.target => Reuse::Last,
         // The site has joined again, maybe with another cluster.
@@ -359,7 +363,7 @@ mod tests {
         assert_eq!(run(&records, None).reuse, Reuse::Inherited);
         records.application.as_mut().unwrap().has_claims = true;
         assert_eq!(run(&records, None).reuse, Reuse::Undecided);
-        records.assign.as_mut().unwrap().0.legacy.pinned = Some("then".to_owned());
+        records.assign.as_mut().unwrap().0.carry_over.pinned = Some("then".to_owned());
         for (word, at, reuse) in [
             ("empty", "then", Reuse::Undecided),
             ("empty", "now", Reuse::Nothing),
@@ -433,7 +437,7 @@ mod tests {
         for (newest, runs) in [(&bad, &good), (&[json!(3)], &[json!(3)])] {
             let mut records = records(CopyRole::Active, newest);
             records.application.as_mut().unwrap().history = Some(history.clone());
-            records.assign.as_mut().unwrap().0.legacy.fallback = Some(fallback.clone());
+            records.assign.as_mut().unwrap().0.carry_over.fallback = Some(fallback.clone());
             assert_eq!(run(&records, None).assignment.manifests, runs);
         }
     }
@@ -448,7 +452,7 @@ mod tests {
             .as_mut()
             .unwrap()
             .0
-            .legacy
+            .carry_over
             .completed
             .insert(digest(&both[0]));
         assert_eq!(run(&records, Some(&obeyed)).assignment.manifests, both);

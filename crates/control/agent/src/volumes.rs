@@ -362,7 +362,7 @@ mod tests {
             node: krake_model::NodeId::from_bytes([2; 32]),
             ..target()
         };
-        records.assign.as_mut().unwrap().0.legacy.data_at = Some(former);
+        records.assign.as_mut().unwrap().0.carry_over.data_at = Some(former);
         let reuse = run(&records, None).reuse;
         assert_eq!(start(&[], reuse).unwrap_err().code, Code::Invalid);
         let changes = start(&[kept(KeptReason::Moved)], reuse).unwrap();
@@ -389,7 +389,7 @@ mod tests {
             .as_mut()
             .unwrap()
             .0
-            .legacy
+            .carry_over
             .retired
             .insert(records.own);
         let [(_, Order::Remove(removal))] = &records.orders(&Default::default(), |_| None)[..]

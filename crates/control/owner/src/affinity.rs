@@ -34,7 +34,7 @@ fn namesakes(app: &StoredApp) -> impl Iterator<Item = &VolumeSpec> + Clone {
 
 /// Where the newest data is while no copy has proven itself.
 fn data_at(app: &StoredApp) -> Option<&Target> {
-    app.legacy()?.data_at.as_ref()
+    app.carry_over()?.data_at.as_ref()
 }
 
 /// The backend with the volumes of a deleted application of the same name, while this one has no
@@ -49,7 +49,9 @@ pub(crate) fn inherited(app: &StoredApp) -> Option<&Target> {
 
 /// What the user has said about volumes, unless a move has used that already.
 fn word(app: &StoredApp, pin: &Pin) -> Option<PinVolumes> {
-    let used = app.legacy().and_then(|legacy| legacy.pinned.as_ref());
+    let used = app
+        .carry_over()
+        .and_then(|carry_over| carry_over.pinned.as_ref());
     pin.volumes.filter(|_| used != Some(&pin.requested_at))
 }
 
@@ -133,7 +135,7 @@ pub(crate) fn note_move(
     next: &mut Assigned,
 ) {
     let has_outgoing = app.copies().any(|copy| copy.role == CopyRole::Outgoing);
-    let legacy = &mut next.legacy;
+    let carry_over = &mut next.carry_over;
     if let Some(old) = app
         .active()
         .map(|copy| &copy.target)
@@ -142,8 +144,8 @@ pub(crate) fn note_move(
         // A copy at a lost site may have started, and written newer data, without a report.
         let is_lost = classify(app, memory, world, old).is_lost() && !has_outgoing;
         let has_data = may_have_data(app, memory, old) || machines_at(app, memory) == Some(old);
-        if is_lost || (legacy.data_at.is_none() && has_data) {
-            legacy.data_at = Some(old.clone());
+        if is_lost || (carry_over.data_at.is_none() && has_data) {
+            carry_over.data_at = Some(old.clone());
         }
     }
     let pin = app
@@ -152,10 +154,10 @@ pub(crate) fn note_move(
         .as_deref()
         .filter(|pin| pin.site == chosen.site);
     if let Some((pin, word)) = pin.and_then(|pin| Some((pin, word(app, pin)?))) {
-        legacy.pinned = Some(pin.requested_at.clone());
+        carry_over.pinned = Some(pin.requested_at.clone());
         match word {
-            PinVolumes::Kept => legacy.data_at = Some(chosen.clone()),
-            PinVolumes::Empty => drop(legacy.data_at.take_if(|at| at == chosen)),
+            PinVolumes::Kept => carry_over.data_at = Some(chosen.clone()),
+            PinVolumes::Empty => drop(carry_over.data_at.take_if(|at| at == chosen)),
         }
     }
 }
@@ -212,7 +214,9 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
         .as_ref()
         .is_some_and(|at| memory.backoff.refusals.contains_key(at))
     {
-        let failures = app.legacy().map_or(&[][..], |legacy| &legacy.failures);
+        let failures = app
+            .carry_over()
+            .map_or(&[][..], |carry_over| &carry_over.failures);
         refuse(problem, |site| {
             let failure = failures
                 .iter()

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode};
-use krake_model::assignment::{Assigned, AssignedCopy, Legacy};
+use krake_model::assignment::{Assigned, AssignedCopy, CarryOver};
 use krake_model::several::Bundle;
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
@@ -169,7 +169,9 @@ impl StoredApp {
         let is_found = || {
             !self.status.claims.is_empty()
                 || self.copies().any(has_claims)
-                || self.legacy().is_some_and(|legacy| legacy.data_at.is_some())
+                || self
+                    .carry_over()
+                    .is_some_and(|carry_over| carry_over.data_at.is_some())
         };
         if self.needs.has_data || !is_found() {
             return Cow::Borrowed(self);
@@ -206,8 +208,8 @@ impl StoredApp {
     }
 
     /// What its earlier copies have passed on.
-    pub(crate) fn legacy(&self) -> Option<&Legacy> {
-        self.assigned().map(|assign| &*assign.legacy)
+    pub(crate) fn carry_over(&self) -> Option<&CarryOver> {
+        self.assigned().map(|assign| &*assign.carry_over)
     }
 
     /// An assignment to change: the present one, or one without copies.

@@ -35,7 +35,7 @@ pub(crate) fn leaving_with_data<'a>(
 pub(crate) fn awaited<'a>(app: &'a StoredApp, world: &dyn World) -> Option<&'a Target> {
     let assign = app.assigned()?;
     let waits = Phase::of(assign) == Phase::Unplaced && !app.allows_empty_volumes && !has_word(app);
-    let data = assign.legacy.data_at.as_ref();
+    let data = assign.carry_over.data_at.as_ref();
     data.filter(|data| waits && world.has_left(&data.node))
 }
 
@@ -63,10 +63,11 @@ pub(crate) fn follow(app: &StoredApp, memory: &Memory, world: &dyn World, next: 
         return;
     };
     // Without its copy, nothing else would say that the application has data.
-    next.legacy.data_at = Some(data.clone());
+    next.carry_over.data_at = Some(data.clone());
     let is_back = |site: &&SiteState| {
         let node = &site.target.node;
-        let is_taken = (app.order.as_ref()).is_some_and(|one| one.company.occupied.contains(node));
+        let is_taken =
+            (app.order.as_ref()).is_some_and(|one| one.other_slots.occupied.contains(node));
         site.target.is_same_place(data)
             && !(site.leaving || is_taken)
             && world.knows_lost_data(node)
@@ -131,7 +132,7 @@ mod tests {
         assert_eq!(play.app.active().unwrap().target.node, node(9));
         play.report(9, ReportedState::Ready);
         play.show();
-        assert_eq!(play.app.legacy().unwrap().data_at, None);
+        assert_eq!(play.app.carry_over().unwrap().data_at, None);
         assert_eq!(condition(&play.app.status, STARTED_WITHOUT_DATA), None);
     }
 

@@ -43,13 +43,13 @@ pub(crate) fn note_start(app: &StoredApp, memory: &Memory, world: &dyn World, ne
     let before = app.active().map(|copy| &copy.target);
     let active = next.copy(CopyRole::Active).map(|copy| copy.target.clone());
     let new = active.filter(|active| before != Some(active));
-    let Some((empty_at, data_at)) = new.zip(next.legacy.data_at.clone()) else {
+    let Some((empty_at, data_at)) = new.zip(next.carry_over.data_at.clone()) else {
         return;
     };
     if empty_at.is_same_place(&data_at) || !has_had_data(app, memory) {
         return;
     }
-    let losses = &mut next.legacy.losses;
+    let losses = &mut next.carry_over.losses;
     // An earlier attempt to start without the same data has failed.
     losses.pop_if(|last| last.data_at == data_at);
     let loss = Loss {
@@ -113,7 +113,10 @@ pub(crate) fn shown(
         let at = at.clone();
         seen = (!volumes.is_empty()).then(|| Box::new(SeenData { at, volumes }));
     }
-    let moved = app.legacy().into_iter().flat_map(|legacy| &legacy.losses);
+    let moved = app
+        .carry_over()
+        .into_iter()
+        .flat_map(|carry_over| &carry_over.losses);
     let mut all: Vec<Loss> = moved.cloned().chain(replaced).collect();
     all.retain(|loss| !app.confirmed.contains(&loss.id));
     (all, seen)

@@ -40,7 +40,7 @@ pub(crate) fn moved(
     {
         revisions::note_failure(app, memory, old, &mut next);
     }
-    next.legacy.fallback =
+    next.carry_over.fallback =
         revisions::falling_back(app, revisions::next_revision(app, memory, world));
     // A site has one copy of an application at a time, even with several backends.
     let stays = old.as_ref().is_some_and(|old| old.node == chosen.node);
@@ -109,7 +109,7 @@ pub(crate) fn advance(
     next.pending
         .take_if(|at| world.has_left(&at.node) || memory.backoff.refusals.contains_key(at));
     departed::follow(app, memory, world, &mut next);
-    let losses = &mut next.legacy.losses;
+    let losses = &mut next.carry_over.losses;
     losses.retain(|loss| !app.confirmed.contains(&loss.id));
     let mut step = Move {
         app,
@@ -229,19 +229,19 @@ impl Move<'_> {
         let report = self.memory.copies.current(self.app, &copy.target);
         let is_up = self.state(&copy.target) == State::Up;
         if is_up || report.is_some_and(|report| report.ready > 0) {
-            let legacy = &mut self.next.legacy;
-            if (legacy.data_at.take()).is_some_and(|data| data.is_same_place(&copy.target)) {
-                losses::note_return(self.app, &copy.target, &mut legacy.losses);
+            let carry_over = &mut self.next.carry_over;
+            if (carry_over.data_at.take()).is_some_and(|data| data.is_same_place(&copy.target)) {
+                losses::note_return(self.app, &copy.target, &mut carry_over.losses);
             }
             // A word about volumes that needed no move must not allow a later one.
             let pin = self.app.policy.pin.as_deref();
             if let Some(pin) =
                 pin.filter(|pin| pin.site == copy.target.site && pin.volumes.is_some())
             {
-                let used = legacy.pinned.replace(pin.requested_at.clone());
-                if used != legacy.pinned && pin.volumes == Some(PinVolumes::Empty) {
+                let used = carry_over.pinned.replace(pin.requested_at.clone());
+                if used != carry_over.pinned && pin.volumes == Some(PinVolumes::Empty) {
                     // Its user abandons the data that it has started without.
-                    legacy.losses.clear();
+                    carry_over.losses.clear();
                 }
             }
         }
@@ -253,13 +253,13 @@ impl Move<'_> {
                 .start_of(copy, self.next.generation, now)
                 .at;
             if is_up || now - started > self.app.policy.ready_timeout {
-                self.next.legacy.fallback = None;
+                self.next.carry_over.fallback = None;
             }
         }
         if is_up {
             // From now on its autoscaler decides.
             self.next.replicas.clear();
-            self.next.legacy.failures.clear();
+            self.next.carry_over.failures.clear();
         }
     }
 
@@ -386,7 +386,7 @@ impl Move<'_> {
             }
             (_, Arrival::Failed(why)) => {
                 self.fail(&new.target, why);
-                if !self.next.legacy.failures.is_empty() {
+                if !self.next.carry_over.failures.is_empty() {
                     revisions::note_failure(self.app, self.memory, &new.target, &mut self.next);
                 }
                 (old, new)
@@ -394,8 +394,8 @@ impl Move<'_> {
             (_, Arrival::Starting) if from_silent && self.takes_back(&old.target) => (old, new),
             (_, Arrival::Up(_) | Arrival::Starting) => return,
         };
-        if stays == old && self.next.legacy.data_at.is_some() {
-            self.next.legacy.data_at = Some(old.target.clone());
+        if stays == old && self.next.carry_over.data_at.is_some() {
+            self.next.carry_over.data_at = Some(old.target.clone());
         }
         self.assign(&goes.target, CopyRole::Deleting);
         self.assign(&stays.target, CopyRole::Active);
@@ -426,9 +426,9 @@ impl Move<'_> {
             return;
         }
         let app = self.app;
-        let legacy = &mut self.next.legacy;
-        legacy.data_at = app.needs.has_data.then(|| back.clone());
-        legacy.fallback = revisions::falling_back(app, revisions::last_good(app, self.memory));
+        let carry_over = &mut self.next.carry_over;
+        carry_over.data_at = app.needs.has_data.then(|| back.clone());
+        carry_over.fallback = revisions::falling_back(app, revisions::last_good(app, self.memory));
         match &self.next.copies[..] {
             // It is being deleted, and is wanted again.
             [old] if old.target == *back => self.assign(back, CopyRole::Active),

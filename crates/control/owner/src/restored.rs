@@ -58,7 +58,7 @@ pub(crate) fn recall(app: &StoredApp, memory: &Memory, world: &dyn World) -> Opt
         };
         // The word in a restored pin is older than this copy, and must not abandon its machines.
         let pin = app.policy.pin.as_deref().filter(|_| app.keeps_machines());
-        next.legacy.pinned = pin.map(|pin| pin.requested_at.clone());
+        next.carry_over.pinned = pin.map(|pin| pin.requested_at.clone());
         for copy in &mut next.copies {
             set_role(copy, CopyRole::Deleting, now);
         }

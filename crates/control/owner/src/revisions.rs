@@ -22,13 +22,13 @@ pub(crate) const NO_IMAGE: &str = "no image";
 
 /// The earlier revision that is assigned instead of the newest one.
 pub(crate) fn fallback(app: &StoredApp) -> Option<&Fallback> {
-    let fallback = app.legacy()?.fallback.as_ref();
+    let fallback = app.carry_over()?.fallback.as_ref();
     fallback.filter(|fallback| is_same(&fallback.instead_of, &app.revision()))
 }
 
 /// The earlier revision that an assignment names, as far as it is known.
 pub fn assigned_earlier<'a>(app: &'a StoredApp, assign: &Assigned) -> Option<&'a Revision> {
-    let fallback = assign.legacy.fallback.as_ref()?;
+    let fallback = assign.carry_over.fallback.as_ref()?;
     let earlier = app.earlier.as_deref();
     earlier.filter(|earlier| earlier.name() == fallback.revision)
 }
@@ -99,9 +99,9 @@ pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
         .iter()
         .flat_map(|report| &report.completed);
     let noted = app
-        .legacy()
+        .carry_over()
         .into_iter()
-        .flat_map(|legacy| &legacy.completed);
+        .flat_map(|carry_over| &carry_over.completed);
     let all = reports.chain(noted).chain(&app.status.completed_jobs);
     let is_run_once = |job: &&String| {
         let earlier = app.earlier.as_ref();
@@ -114,35 +114,37 @@ pub(crate) fn completed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
 
 /// Brings what an assignment passes on to later copies up to date.
 pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
-    let legacy = &mut next.legacy;
+    let carry_over = &mut next.carry_over;
     let is_up = |copy: &AssignedCopy| {
         memory
             .copies
             .current(app, &copy.target)
             .is_some_and(|report| report.ready > 0)
     };
-    let is_starting = app.legacy().is_some_and(|legacy| legacy.fallback.is_some())
+    let is_starting = app
+        .carry_over()
+        .is_some_and(|carry_over| carry_over.fallback.is_some())
         && !app.active().is_some_and(is_up)
         && fallback(app).is_none();
-    legacy
+    carry_over
         .fallback
         .take_if(|fallback| !is_same(&fallback.instead_of, &app.revision()));
     // No pods of the earlier revision would serve while a new one is tried.
     let is_between_sites = app
         .assigned()
         .is_some_and(|now| now.pending.is_some() || now.back.is_some());
-    if legacy.fallback.is_none() && (is_between_sites || is_starting) && !app.is_newest() {
-        legacy.fallback = falling_back(app, last_good(app, memory));
+    if carry_over.fallback.is_none() && (is_between_sites || is_starting) && !app.is_newest() {
+        carry_over.fallback = falling_back(app, last_good(app, memory));
     }
-    let revision = legacy
+    let revision = carry_over
         .fallback
         .as_ref()
         .map_or_else(|| app.revision(), |one| one.revision.clone());
-    legacy
+    carry_over
         .failures
         .retain(|failure| is_same(&failure.revision, &revision));
-    legacy.completed = completed(app, memory);
-    legacy.pinned.take_if(|_| app.policy.pin.is_none());
+    carry_over.completed = completed(app, memory);
+    carry_over.pinned.take_if(|_| app.policy.pin.is_none());
 }
 
 /// Why a copy is not ready, in words that are the same at every site.
@@ -159,7 +161,7 @@ pub(crate) fn cause(report: Option<&CopyReport>) -> &'static str {
 
 /// Notes that the copy at `target` never became ready.
 pub(crate) fn note_failure(app: &StoredApp, memory: &Memory, target: &Target, next: &mut Assigned) {
-    let failures = &mut next.legacy.failures;
+    let failures = &mut next.carry_over.failures;
     failures.retain(|failure| failure.target != *target);
     failures.push(Failure {
         target: target.clone(),
@@ -173,7 +175,7 @@ pub(crate) fn note_failure(app: &StoredApp, memory: &Memory, target: &Target, ne
 pub(crate) fn same_failure<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Target> {
     let (assign, active) = (app.assigned()?, app.active()?);
     let cause = cause(memory.copies.newest(app, &active.target));
-    let failures = &assign.legacy.failures;
+    let failures = &assign.carry_over.failures;
     let mut others = failures
         .iter()
         .filter(|one| one.target != active.target && is_same(&one.revision, &assigned(app)));

@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(play.copies(), "site2:active");
         play.report(2, ReportedState::Ready).has_data = true;
         play.settle();
-        assert_eq!(play.app.legacy().unwrap().data_at, None);
+        assert_eq!(play.app.carry_over().unwrap().data_at, None);
     }
 
     #[test]
@@ -362,7 +362,7 @@ mod tests {
         play.settle();
         assert_eq!(play.copies(), "site2:active");
         // This tells the new site that it may build empty machines.
-        let data_at = play.app.legacy().unwrap().data_at.as_ref();
+        let data_at = play.app.carry_over().unwrap().data_at.as_ref();
         assert_eq!(data_at.unwrap().site, "site1");
     }
 

@@ -30,7 +30,7 @@ use krake_model::decision::{Target, Verdict};
 use krake_model::several::{Coordination, SlotNumber, Strict, Variant};
 use krake_model::{DecisionRecord, Resources, Steady};
 use krake_placement::several::{Several, Sites};
-use krake_placement::wishes::Company;
+use krake_placement::wishes::OtherSlots;
 
 pub use self::preview::{Preview, preview};
 use self::seat::{Asking, Seat};
@@ -216,7 +216,7 @@ impl<'a> Round<'a> {
     }
 
     /// The slots beside the one with this number.
-    fn company(&self, number: Option<SlotNumber>) -> Company {
+    fn other_slots(&self, number: Option<SlotNumber>) -> OtherSlots {
         let is_other = |seat: &&Seat| Some(seat.number) != number;
         let others = self.members().filter(is_other);
         let is_full = others
@@ -224,7 +224,7 @@ impl<'a> Round<'a> {
             .any(|seat| seat.is_stuck() && seat.destination().is_none());
         let searching = others.clone().filter(|seat| seat.searches() && !is_full);
         let named = self.seats.iter().filter(is_other).flat_map(Seat::targets);
-        Company {
+        OtherSlots {
             placed: others.filter_map(Seat::destination).cloned().collect(),
             searching: searching.count(),
             occupied: named.map(|target| target.node).collect(),
@@ -264,7 +264,7 @@ impl<'a> Round<'a> {
             good: Arc::clone(self.stored.shape(Some(&self.record.good))),
             is_changed: seat.crew.decided != Some(self.app.generation),
             stays_anyway: is_queued || self.is_everywhere(),
-            company: self.company(Some(seat.number)),
+            other_slots: self.other_slots(Some(seat.number)),
             variant: seat.variant.clone(),
             shape: Arc::clone(self.stored.shape(seat.variant.bundle.as_ref())),
             growth: seat.growth,

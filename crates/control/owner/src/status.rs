@@ -371,7 +371,9 @@ fn volumes(
         })
     };
     let mut copies = before.copies.iter();
-    let data_at = app.legacy().and_then(|legacy| legacy.data_at.as_ref());
+    let data_at = app
+        .carry_over()
+        .and_then(|carry_over| carry_over.data_at.as_ref());
     let uses_kept = |at: &Target| data_at == Some(at);
     if copies.any(|copy| copy.role == CopyRole::Outgoing && is_same(copy))
         || placed.is_some_and(|copy| uses_kept(&copy.target))

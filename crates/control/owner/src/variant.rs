@@ -61,14 +61,14 @@ pub(crate) fn set(app: &StoredApp, world: &dyn World, next: &mut Assigned) {
         next.variant = variant_of(app, earlier, world, &active.target).map(Box::new);
     }
     // The coordinator chooses the revision of a slot.
-    next.legacy.fallback.take_if(|_| app.order.is_some());
+    next.carry_over.fallback.take_if(|_| app.order.is_some());
     let copies = &next.copies;
     let is_going = |node: &_| {
         copies
             .iter()
             .any(|copy| copy.target.node == *node && copy.role == CopyRole::Deleting)
     };
-    next.legacy.retired.retain(is_going);
+    next.carry_over.retired.retain(is_going);
 }
 
 /// The assignment that changes the variant of the active copy where it runs, if that is due.

@@ -11,7 +11,7 @@ use krake_placement::appraisal::may_stay;
 use krake_placement::decide::{Problem, SiteState};
 use krake_placement::near::set_latency;
 use krake_placement::several::{Several, Sites};
-use krake_placement::wishes::{self, Company, Wish, set_wishes};
+use krake_placement::wishes::{self, OtherSlots, Wish, set_wishes};
 
 use crate::placement::problem_for;
 use crate::world::World;
@@ -33,18 +33,21 @@ pub fn nodes_of(assignments: &[Assigned], is_followed: bool) -> BTreeSet<NodeId>
 
 /// Gives the sites the latency and the broken wishes that the application would have there.
 pub fn judge(app: &StoredApp, world: &dyn World, sites: &mut [SiteState]) {
-    let alone = Company::default();
-    let company = app.order.as_ref().map_or(&alone, |order| &order.company);
+    let alone = OtherSlots::default();
+    let other_slots = app
+        .order
+        .as_ref()
+        .map_or(&alone, |order| &order.other_slots);
     let several = app.policy.several.as_deref();
     // No copy of an application at all sites is chosen for the sake of a place.
     let is_everywhere = several.is_some_and(|several| several.sites == Sites::All);
     let near = (
         &*app.policy.near,
-        if is_everywhere { &alone } else { company },
+        if is_everywhere { &alone } else { other_slots },
     );
     set_latency(sites, near, world.geography(), world.definitions());
     if let Some(several) = several {
-        set_wishes(sites, several, company, &app.neighbours);
+        set_wishes(sites, several, other_slots, &app.neighbours);
     }
 }
 

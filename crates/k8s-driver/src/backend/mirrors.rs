@@ -9,7 +9,7 @@
 //! The selector is changed and never removed, because Kubernetes would then keep the old endpoints.
 //!
 //! The mirror of a headless Service is headless, too, so its name never vanishes. Its clients dial
-//! the port of the pods, which the gateway does not have. So its EndpointSlice names a *door*: a
+//! the port of the pods, which the gateway does not have. So its EndpointSlice names a *relay*: a
 //! second mirror with a cluster IP and those ports.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,22 +117,24 @@ fn service_of(name: &str, mirror: &Mirror) -> Value {
     json!({"apiVersion": SERVICE.0, "kind": SERVICE.1, "metadata": {"name": name}, "spec": spec})
 }
 
-/// The place of the door of a headless Service.
-fn door_of((namespace, name): &Place) -> Place {
+/// The place of the relay of a headless Service.
+fn relay_of((namespace, name): &Place) -> Place {
     let hash = digest(&name.as_str().into());
     (namespace.clone(), format!("{name:.50}-via-{hash:.6}"))
 }
 
-/// A mirror as it is written at `place`: a headless one leads to its door.
+/// A mirror as it is written at `place`: a headless one leads to its relay.
 fn leading(place: &Place, mirror: &Mirror, written: &BTreeMap<Place, Written>) -> Mirror {
     let mut mirror = mirror.clone();
     if mirror.is_headless {
-        let door = written.get(&door_of(place)).and_then(|door| door.address);
+        let relay = written
+            .get(&relay_of(place))
+            .and_then(|relay| relay.address);
         for port in &mut mirror.ports {
             port.gateway = port
                 .gateway
-                .and(door)
-                .map(|door| SocketAddr::new(door, port.port));
+                .and(relay)
+                .map(|relay| SocketAddr::new(relay, port.port));
         }
     }
     mirror
@@ -333,12 +335,12 @@ impl Inner {
                 let place = (namespace.clone(), name.clone());
                 if mirror.is_headless {
                     // It belongs to no application, so it stays when that comes and goes.
-                    let door = Mirror {
+                    let relay = Mirror {
                         app: AppUid::new(uuid::Uuid::nil()),
                         is_headless: false,
                         ..mirror.clone()
                     };
-                    places.insert(door_of(&place), Some(door));
+                    places.insert(relay_of(&place), Some(relay));
                 }
                 places.insert(place, Some(mirror.clone()));
             }

@@ -40,7 +40,7 @@ use tracing::warn;
 use self::config::Config;
 pub use self::keys::Keys;
 use self::links::Peers;
-use self::meters::{Door, Meters};
+use self::meters::{Entrypoint, Meters};
 use self::ports::Ports;
 use self::slots::Slots;
 
@@ -154,36 +154,37 @@ impl Gateway {
                 "`gateway.{key}`: cannot listen at {at}; choose another address, or stop the program that has it (ports below 1024 need CAP_NET_BIND_SERVICE)"
             )
         };
-        let open = |key, at, door| sockets::listen(at, door).with_context(|| failed(key, at));
+        let open =
+            |key, at, entrypoint| sockets::listen(at, entrypoint).with_context(|| failed(key, at));
         let stop = || self.stop.clone();
         for at in &config.listen {
             self.accept(
-                open("listen", *at, Door::Link)?,
-                Door::Link,
+                open("listen", *at, Entrypoint::Link)?,
+                Entrypoint::Link,
                 stop(),
                 links::serve,
             );
         }
         for at in &config.http {
             self.accept(
-                open("http", *at, Door::Http)?,
-                Door::Http,
+                open("http", *at, Entrypoint::Http)?,
+                Entrypoint::Http,
                 stop(),
                 web::serve,
             );
         }
         for at in &config.tls {
             self.accept(
-                open("tls", *at, Door::Tls)?,
-                Door::Tls,
+                open("tls", *at, Entrypoint::Tls)?,
+                Entrypoint::Tls,
                 stop(),
                 streams::serve_tls,
             );
         }
         for at in &config.dns {
             self.accept(
-                open("dns", *at, Door::Dns)?,
-                Door::Dns,
+                open("dns", *at, Entrypoint::Dns)?,
+                Entrypoint::Dns,
                 stop(),
                 dns::serve_tcp,
             );
@@ -195,7 +196,7 @@ impl Gateway {
         for (key, range) in [("tcp", &config.tcp), ("pods", &config.pods)] {
             // Its ports are opened later, but a wrong address shows now.
             if let Some(range) = range {
-                open(key, (range.address, 0).into(), Door::Tcp)?;
+                open(key, (range.address, 0).into(), Entrypoint::Tcp)?;
             }
         }
         Ok(())

@@ -26,7 +26,7 @@ use tokio_rustls::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use crate::meters::{Door, Failure, Metered};
+use crate::meters::{Entrypoint, Failure, Metered};
 use crate::pulse::{Beat, Pulse, smoothed};
 use crate::reach::{Hop, Scope, Upstream};
 use crate::sockets::{self, Client};
@@ -249,7 +249,11 @@ impl Peer {
 
     async fn dial(&self, gateway: &Gateway, at: impl tokio::net::ToSocketAddrs) -> Option<Link> {
         let handshake = async {
-            let stream = Metered::new(sockets::dial(at).await.ok()?, &gateway.meters, Door::Link);
+            let stream = Metered::new(
+                sockets::dial(at).await.ok()?,
+                &gateway.meters,
+                Entrypoint::Link,
+            );
             // The name only tells apart the sessions that can be resumed.
             let name = format!("g{}", &blake3::hash(self.key.as_bytes()).to_hex()[..32]);
             let link = gateway

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 
 /// A way into a gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Door {
+pub(crate) enum Entrypoint {
     Http,
     Tls,
     Tcp,
@@ -24,8 +24,8 @@ pub(crate) enum Door {
     Dns,
 }
 
-/// The names of the doors, in their order.
-const DOORS: [&str; 6] = ["http", "tls", "tcp", "pods", "link", "dns"];
+/// The names of the entrypoints, in their order.
+const ENTRYPOINTS: [&str; 6] = ["http", "tls", "tcp", "pods", "link", "dns"];
 
 /// Why a gateway has not served a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +64,7 @@ struct Meter {
 
 #[derive(Debug, Default)]
 pub(crate) struct Meters {
-    doors: [Meter; DOORS.len()],
+    entrypoints: [Meter; ENTRYPOINTS.len()],
     failures: Mutex<[u64; FAILURES.len()]>,
 }
 
@@ -75,20 +75,24 @@ impl Meters {
 
     /// Counts a query and its answer that had no connection.
     pub(crate) fn datagram(&self, received: usize, sent: usize) {
-        let meter = &self.doors[Door::Dns as usize];
+        let meter = &self.entrypoints[Entrypoint::Dns as usize];
         meter.accepted.fetch_add(1, Relaxed);
         meter.received.fetch_add(received as u64, Relaxed);
         meter.sent.fetch_add(sent as u64, Relaxed);
     }
 
     pub(crate) fn traffic(&self) -> BTreeMap<String, Counts> {
-        let counts = self.doors.iter().map(|meter| Counts {
+        let counts = self.entrypoints.iter().map(|meter| Counts {
             accepted: meter.accepted.load(Relaxed),
             open: meter.open.load(Relaxed),
             received: meter.received.load(Relaxed),
             sent: meter.sent.load(Relaxed),
         });
-        DOORS.map(str::to_owned).into_iter().zip(counts).collect()
+        ENTRYPOINTS
+            .map(str::to_owned)
+            .into_iter()
+            .zip(counts)
+            .collect()
     }
 
     pub(crate) fn errors(&self) -> BTreeMap<String, u64> {
@@ -105,15 +109,15 @@ impl Meters {
 pub(crate) struct Metered {
     pub(crate) socket: TcpStream,
     meters: Arc<Meters>,
-    door: Door,
+    entrypoint: Entrypoint,
 }
 
 impl Metered {
-    pub(crate) fn new(socket: TcpStream, meters: &Arc<Meters>, door: Door) -> Self {
+    pub(crate) fn new(socket: TcpStream, meters: &Arc<Meters>, entrypoint: Entrypoint) -> Self {
         let own = Self {
             socket,
             meters: Arc::clone(meters),
-            door,
+            entrypoint,
         };
         own.meter().accepted.fetch_add(1, Relaxed);
         own.meter().open.fetch_add(1, Relaxed);
@@ -121,7 +125,7 @@ impl Metered {
     }
 
     fn meter(&self) -> &Meter {
-        &self.meters.doors[self.door as usize]
+        &self.meters.entrypoints[self.entrypoint as usize]
     }
 
     fn count(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {

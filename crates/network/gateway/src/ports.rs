@@ -6,7 +6,7 @@ use std::sync::Arc;
 use krake_traffic::routes::Routes;
 use tokio_util::sync::DropGuard;
 
-use crate::meters::Door;
+use crate::meters::Entrypoint;
 use crate::slots::SHARE;
 use crate::{Gateway, sockets, streams};
 
@@ -72,7 +72,7 @@ impl Ports {
                 continue;
             }
             let listener = match range.ports.contains(&port) {
-                true => sockets::listen((range.address, port).into(), Door::Tcp),
+                true => sockets::listen((range.address, port).into(), Entrypoint::Tcp),
                 false => Err(std::io::Error::other(
                     "it is not among those of `gateway.tcp`",
                 )),
@@ -81,7 +81,7 @@ impl Ports {
                 Ok(listener) => {
                     let end = gateway.stop.child_token();
                     let serve = move |gateway, client| streams::serve_tcp(gateway, client, port);
-                    gateway.accept(listener, Door::Tcp, end.clone(), serve);
+                    gateway.accept(listener, Entrypoint::Tcp, end.clone(), serve);
                     self.public.insert(port, end.drop_guard());
                 }
                 Err(error) => {
@@ -128,7 +128,7 @@ impl Ports {
             let bind = |port| {
                 Some((
                     port,
-                    sockets::listen((range.address, port).into(), Door::Pods).ok()?,
+                    sockets::listen((range.address, port).into(), Entrypoint::Pods).ok()?,
                 ))
             };
             let Some((port, listener)) = before
@@ -149,7 +149,7 @@ impl Ports {
             let (end, name) = (gateway.stop.child_token(), Arc::<str>::from(key.as_str()));
             let serve =
                 move |gateway, client| streams::serve_pod(gateway, client, Arc::clone(&name));
-            gateway.accept(listener, Door::Pods, end.clone(), serve);
+            gateway.accept(listener, Entrypoint::Pods, end.clone(), serve);
             self.pods.insert(key.clone(), (port, end.drop_guard()));
         }
     }

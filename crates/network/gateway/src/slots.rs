@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::meters::Door;
+use crate::meters::Entrypoint;
 
 /// The most sockets of applications, however many files the process may open.
 const SOCKETS_MAX: usize = 100_000;
@@ -108,8 +108,11 @@ impl Slots {
     }
 
     /// Admits a connection. If there are too many, the one that has been silent longest ends.
-    pub(crate) fn welcome(self: &Arc<Self>, door: Door) -> Newcomer {
-        let ((keep, evicted), queue) = (oneshot::channel(), usize::from(door == Door::Link));
+    pub(crate) fn welcome(self: &Arc<Self>, entrypoint: Entrypoint) -> Newcomer {
+        let ((keep, evicted), queue) = (
+            oneshot::channel(),
+            usize::from(entrypoint == Entrypoint::Link),
+        );
         let mut state = self.state.lock();
         state.arrived += 1;
         let number = state.arrived;

@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use crate::Gateway;
-use crate::meters::{Door, Failure, Metered};
+use crate::meters::{Entrypoint, Failure, Metered};
 use crate::slots::Newcomer;
 
 /// The time after which a connection is probed. It ends when three probes are not answered.
@@ -45,10 +45,10 @@ fn open(at: SocketAddr, kind: Type) -> io::Result<Socket> {
 }
 
 /// Opens a port. Its connections inherit the options.
-pub(crate) fn listen(at: SocketAddr, door: Door) -> io::Result<TcpListener> {
+pub(crate) fn listen(at: SocketAddr, entrypoint: Entrypoint) -> io::Result<TcpListener> {
     let socket = open(at, Type::STREAM)?;
     tune(&socket)?;
-    socket.set_tcp_user_timeout((door == Door::Http).then_some(UNREAD_TIME))?;
+    socket.set_tcp_user_timeout((entrypoint == Entrypoint::Http).then_some(UNREAD_TIME))?;
     socket.set_reuse_address(true)?;
     socket.bind(&at.into())?;
     socket.listen(4096)?;
@@ -77,7 +77,7 @@ impl Gateway {
     pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         listener: TcpListener,
-        door: Door,
+        entrypoint: Entrypoint,
         end: CancellationToken,
         serve: impl Fn(Arc<Self>, Client) -> F + Send + 'static,
     ) {
@@ -90,9 +90,9 @@ impl Gateway {
                     continue;
                 };
                 let client = Client {
-                    stream: Metered::new(socket, &gateway.meters, door),
+                    stream: Metered::new(socket, &gateway.meters, entrypoint),
                     address: from.ip().to_canonical(),
-                    newcomer: gateway.slots.welcome(door),
+                    newcomer: gateway.slots.welcome(entrypoint),
                 };
                 tokio::spawn(serve(Arc::clone(&gateway), client));
             }

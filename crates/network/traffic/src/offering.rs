@@ -145,7 +145,7 @@ impl Version {
     pub fn of(assigned: &Assigned, copy: &AssignedCopy, ready: Option<&str>) -> Self {
         let (variant, is_active) = (assigned.variant.as_deref(), copy.role == CopyRole::Active);
         let bundle = variant.and_then(|variant| variant.bundle.clone());
-        let source = match (bundle, &assigned.legacy.fallback, ready) {
+        let source = match (bundle, &assigned.carry_over.fallback, ready) {
             (Some(digest), ..) => Source::Bundle(digest),
             (None, _, Some(ready)) if !is_active => Source::SpecOr(ready.to_owned()),
             (None, Some(fallback), _) => Source::Fallback {

@@ -17,7 +17,7 @@ pub(super) fn apps(namespace: &str) -> String {
 
 /// The path at which an object is created as a plain one, if its kind can be.
 pub(super) fn plain_path(namespace: &str, manifest: &Value) -> Option<String> {
-    let kind = krake_plain::lent::kind_of(manifest)?;
+    let kind = krake_plain::derived::kind_of(manifest)?;
     let root = if kind.group.is_empty() { "api" } else { "apis" };
     let version = manifest["apiVersion"].as_str()?;
     Some(format!(

@@ -125,12 +125,12 @@ async fn objects_of_an_application_are_read_and_watched_but_not_written() {
     };
     node.create(DEPLOYMENTS, &deployment("plain", 1)).await;
     let before = node.get(DEPLOYMENTS).await.json()["metadata"]["resourceVersion"].take();
-    node.create(OWN_APPS, &app("lent")).await;
+    node.create(OWN_APPS, &app("derived")).await;
 
-    let one = format!("{DEPLOYMENTS}/lent");
+    let one = format!("{DEPLOYMENTS}/derived");
     assert_eq!(node.get(&one).await.json()["spec"]["replicas"], 2);
     let page = node.get(&format!("{DEPLOYMENTS}?limit=1")).await.json();
-    assert_eq!(page["items"][0]["metadata"]["name"], "lent");
+    assert_eq!(page["items"][0]["metadata"]["name"], "derived");
     let next = page["metadata"]["continue"].as_str().unwrap();
     let page = node
         .get(&format!("{DEPLOYMENTS}?limit=1&continue={next}"))
@@ -143,9 +143,10 @@ async fn objects_of_an_application_are_read_and_watched_but_not_written() {
     })
     .await;
 
-    let (lent, named) = (deployment("lent", 3), "the Application lent-app");
-    node.refuses(Method::POST, DEPLOYMENTS, &lent, named).await;
-    node.refuses(Method::PUT, &one, &lent, named).await;
+    let (derived, named) = (deployment("derived", 3), "the Application derived-app");
+    node.refuses(Method::POST, DEPLOYMENTS, &derived, named)
+        .await;
+    node.refuses(Method::PUT, &one, &derived, named).await;
     node.refuses(Method::DELETE, &one, &Value::Null, named)
         .await;
     node.refuses(Method::POST, OWN_APPS, &app("plain"), "is a plain object")

@@ -105,7 +105,7 @@ impl Agent {
         let mut application = object.and_then(|(object, _)| application_of(&object));
         let falls_back = assign
             .as_ref()
-            .is_some_and(|(assign, _)| assign.legacy.fallback.is_some());
+            .is_some_and(|(assign, _)| assign.carry_over.fallback.is_some());
         if let Some(application) = application.as_mut().filter(|_| falls_back) {
             application.history = catalog
                 .find(group, &records::history_key(app))?

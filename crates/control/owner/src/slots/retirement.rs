@@ -98,7 +98,7 @@ impl Round<'_> {
                 set_role(copy, CopyRole::Outgoing, world.now());
             } else {
                 set_role(copy, CopyRole::Deleting, world.now());
-                next.legacy.retired.insert(copy.target.node);
+                next.carry_over.retired.insert(copy.target.node);
             }
         }
         next
@@ -135,7 +135,7 @@ impl Round<'_> {
         }
         for other in others {
             next.copies.extend(other.copies.iter().cloned());
-            next.legacy.retired.extend(&other.legacy.retired);
+            next.carry_over.retired.extend(&other.carry_over.retired);
         }
         let mut single = self.app.clone();
         single.assign = None;

@@ -9,7 +9,7 @@ use krake_model::decision::{Outcome, Target};
 use krake_model::several::{Coordination, SlotNumber, Variant};
 use krake_model::{Resources, Steady};
 use krake_placement::several::Sites;
-use krake_placement::wishes::Company;
+use krake_placement::wishes::OtherSlots;
 
 use super::rollout::Trial;
 use super::{Round, Shape, runs};
@@ -23,7 +23,7 @@ use crate::{Memory, StoredApp};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Order {
     /// The other slots.
-    pub(crate) company: Company,
+    pub(crate) other_slots: OtherSlots,
     /// What it runs, without the overrides of its site.
     pub(crate) variant: Variant,
     /// The bundle of that variant.
@@ -166,13 +166,13 @@ impl Seat {
             .hash(&mut hasher);
         self.view.generation.hash(&mut hasher);
         if !order.is_pinned || self.state.is_none() {
-            let company = &order.company;
-            let placed: Vec<_> = company
+            let other_slots = &order.other_slots;
+            let placed: Vec<_> = other_slots
                 .placed
                 .iter()
                 .map(|at| (at.node, &at.backend))
                 .collect();
-            (placed, company.searching, &company.occupied).hash(&mut hasher);
+            (placed, other_slots.searching, &other_slots.occupied).hash(&mut hasher);
         }
         if std::mem::replace(&mut self.crew.order, hasher.finish()) != self.crew.order {
             self.crew.memory.reconsider(true);
@@ -180,7 +180,7 @@ impl Seat {
         let view = &mut self.view;
         (view.needs, view.outline) = (order.shape.needs(&sought), order.shape.outline.clone());
         view.kept
-            .retain(|kept| !order.company.occupied.contains(&kept.target.node));
+            .retain(|kept| !order.other_slots.occupied.contains(&kept.target.node));
         view.order = Some(Box::new(order));
         self.sought = sought;
     }

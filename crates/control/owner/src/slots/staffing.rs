@@ -197,7 +197,7 @@ impl Round<'_> {
             let site = appraised
                 .iter()
                 .find(|one| Some(&one.site.target) == seat.destination());
-            let others: Vec<Target> = self.company(Some(seat.number)).placed;
+            let others: Vec<Target> = self.other_slots(Some(seat.number)).placed;
             let lack = |several| lack_of_spread(several, &problem.sites, &others);
             let homes = &self.app.policy.home;
             let home = site.and_then(|one| homes.iter().position(|home| home.means(one.site)));

@@ -476,7 +476,7 @@ fn the_worst_slot_goes_when_the_others_are_ready_and_keeps_its_volumes() {
     let last = tour.app.assigned().unwrap();
     assert_eq!(last.copy(CopyRole::Active).unwrap().target.site, "site4");
     assert_eq!(
-        (&last.legacy.retired, &last.variant),
+        (&last.carry_over.retired, &last.variant),
         (&[node(1)].into(), &None)
     );
 }

@@ -258,7 +258,7 @@ impl Simulation {
                             next.app,
                             copies.collect::<Vec<_>>(),
                             next.pending.as_ref().map(ToString::to_string),
-                            next.legacy,
+                            next.carry_over,
                             decision.as_ref().map(|one| &one.reason)
                         )
                     });

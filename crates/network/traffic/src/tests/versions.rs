@@ -190,7 +190,7 @@ fn a_fallback_and_a_copy_that_leaves_are_reached_at_the_port_of_their_revision()
         [(80, "")]
     );
     let mut earlier = assigned(None, &[]);
-    earlier.legacy.fallback = Some(Fallback {
+    earlier.carry_over.fallback = Some(Fallback {
         revision: digest_of(&app.old.source.manifests),
         instead_of: digest_of(&app.new.source.manifests),
         is_untried: false,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::{is_composed, manifests_of};
 
 /// Whether manifests of a kind are shown. Pods come from the sites instead.
-pub fn is_lent(kind: &PlainKind) -> bool {
+pub fn is_derived(kind: &PlainKind) -> bool {
     kind.is_written && kind.kind != "Pod"
 }
 

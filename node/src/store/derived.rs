@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use krake_consensus::{Change, Entry, Listed};
 use krake_kube_api::{Kind, Scope, schema};
 use krake_model::plain::{self, PlainKind};
-use krake_plain::lent;
+use krake_plain::derived;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ const APPLICATIONS: &str = "applications/";
 
 /// Whether Applications show objects of a kind.
 pub(super) fn has(kind: &Kind) -> bool {
-    plain::kind_of_plural(&kind.plural).is_some_and(lent::is_lent)
+    plain::kind_of_plural(&kind.plural).is_some_and(derived::is_derived)
 }
 
 /// The fields of an Application on which its objects depend. The generation stands for the spec.
@@ -61,9 +61,9 @@ fn object(kind: &Kind, manifest: &Value, application: &Value, is_ready: bool) ->
     if object["apiVersion"] != kind.api_version() || !schema::check(schema, &object).is_empty() {
         return None;
     }
-    lent::adopt(&mut object, application);
+    derived::adopt(&mut object, application);
     krake_kube_kinds::admit(kind, None, &mut object).ok()?;
-    if let Some(status) = lent::ready_status(&object).filter(|_| is_ready) {
+    if let Some(status) = derived::ready_status(&object).filter(|_| is_ready) {
         object["status"] = status;
     }
     Some(object)
@@ -85,8 +85,9 @@ fn entries(entry: &Entry, is_chosen: impl Fn(&PlainKind, &str) -> bool) -> BTree
     let application: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
     let namespace = application["metadata"]["namespace"].as_str();
     let is_ready = Outline::of(entry).is_ready();
-    let chosen = lent::manifests(&application);
-    let chosen = chosen.filter(|(kind, name, _)| lent::is_lent(kind) && is_chosen(kind, name));
+    let chosen = derived::manifests(&application);
+    let chosen =
+        chosen.filter(|(kind, name, _)| derived::is_derived(kind) && is_chosen(kind, name));
     let shown = chosen.filter_map(|(plain, name, manifest)| {
         let kind = SERVED.iter().find(|kind| kind.plural == plain.plural)?;
         let value = records::write(&object(kind, manifest, &application, is_ready)?);
@@ -139,14 +140,15 @@ pub(super) fn list(catalog: &Catalog, kind: &Kind, scope: Scope<'_>) -> Listed {
 }
 
 /// The name of the ordinary Application that has an object, unless that is a plain object.
-pub fn lender(catalog: &Catalog, kind: &Kind, namespace: &str, name: &str) -> Option<String> {
+pub fn origin(catalog: &Catalog, kind: &Kind, namespace: &str, name: &str) -> Option<String> {
     if is_stored(catalog, &records::object_key(&kind.plural, namespace, name)) {
         return None;
     }
     let candidates = mentioning(catalog, Some(namespace), &[&kind.kind, name]);
     candidates.iter().find_map(|entry| {
         let application: Value = serde_json::from_slice(&entry.value).ok()?;
-        lent::manifests(&application).find(|one| one.0.plural == kind.plural && one.1 == name)?;
+        derived::manifests(&application)
+            .find(|one| one.0.plural == kind.plural && one.1 == name)?;
         Some(application["metadata"]["name"].as_str()?.to_owned())
     })
 }

@@ -4,40 +4,45 @@
 //! A segment of the log is removed when no group needs an entry in it any more. A group that sleeps
 //! would hold old segments permanently, so its entries are written again at the end.
 
+mod error;
 mod failed;
+mod files;
+pub(crate) mod location;
 mod places;
 mod record;
 mod replayed;
+pub(crate) mod rollback;
 mod storing;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use krake_model::codec::{self, CodecError, RECORD_BYTES_MAX};
+use krake_model::codec::{self, CodecError};
 use krake_model::ids::GroupId;
 use krake_model::revision::Revision;
-use nix::errno::Errno;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
+pub use self::error::DiskError;
+use self::error::{Problem, damaged};
+use self::files::{SNAPSHOT_PREFIX, read_kept, read_snapshot};
+pub use self::location::create;
+pub(crate) use self::location::{DirectoryLocation, Location};
 use self::places::Places;
 use self::replayed::Replayed;
+pub(crate) use self::rollback::Rollback;
+use self::rollback::{ROLLBACK, ROLLBACK_VERSION};
 use self::storing::{Reading, Storing};
-use crate::frame::{self, Found};
+use crate::frame;
 use crate::gate;
 use crate::log::{GroupLog, HardState};
-use crate::machine::Machine;
 use crate::medium::{Directory, RealDirectory, UNFINISHED};
 use crate::planted::{self, Bug};
 use crate::wal::{self, Owner, Wal, WalError};
 use crate::wire::{ENTRY_BYTES, Entry, Snapshot};
 
-const SNAPSHOT_VERSION: u8 = 1;
 /// A record is closed when its entries have about this many bytes.
 const PIECE_BYTES: usize = 4 * 1024 * 1024;
 /// Memory that is kept for the next record.
@@ -46,117 +51,12 @@ const KEPT_BYTES: usize = 1024 * 1024;
 const SEGMENTS_MIN: usize = 4;
 /// The number of portions in which the bytes of one segment are written again.
 const REWRITE_PORTIONS: u64 = 16;
-const SNAPSHOT_PREFIX: &str = "snapshot-";
 /// See [`Disk::keep_clock`].
 const CLOCK: &str = "clock";
 const CLOCK_VERSION: u8 = 1;
 /// See [`Disk::keep_end`].
 const END: &str = "end";
 const END_VERSION: u8 = 1;
-/// See [`Disk::keep_rollback`].
-const ROLLBACK: &str = "set-back";
-const ROLLBACK_VERSION: u8 = 1;
-/// A file that is written and removed to find out whether there is room. It is large enough for the
-/// spare segments, too, which were given up.
-const PROBE: &str = "room.tmp";
-const PROBE_BYTES: usize = 64 * 1024 * 1024;
-
-/// A failure of the catalog's files. The host stops, because it must not act on a state that is not
-/// on the disk.
-#[derive(Debug, Error)]
-pub enum DiskError {
-    /// Reading or writing failed.
-    #[error("the catalog's files failed: {0}")]
-    Io(String),
-    /// A file cannot be read.
-    #[error("the catalog's files failed: {0}")]
-    Unread(String),
-    /// Room on the disk is missing, or file descriptors. Nothing of the last write may be relied
-    /// on. The catalog can be opened again later, as after a crash.
-    #[error("{0}")]
-    Full(String),
-    /// The catalog does not exist.
-    #[error("there is no catalog in {}: what this node promised to the others is lost", .0.display())]
-    Missing(PathBuf),
-    /// The catalog exists already.
-    #[error("there is a catalog in {} already", .0.display())]
-    Present(PathBuf),
-    /// The catalog belongs to another node.
-    #[error("the catalog in {} is of node {} in federation {}: files of two data directories were mixed", path.display(), owner.node, owner.federation)]
-    Foreign {
-        /// The directory.
-        path: PathBuf,
-        /// The owner of the files.
-        owner: Owner,
-    },
-    /// A file is damaged: its contents are not what was written.
-    #[error("{} is damaged at byte {offset}: {reason}", path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// The position in the file.
-        offset: u64,
-        /// What is wrong.
-        reason: String,
-    },
-    /// A file has a newer version than this program reads.
-    #[error("{} was written by a newer version of krake-node: {reason}", path.display())]
-    Version {
-        /// The file.
-        path: PathBuf,
-        /// The version that was found.
-        reason: String,
-    },
-    /// The files were rolled back: they lack entries that this node has acknowledged. It must not
-    /// vote with them.
-    #[error(
-        "the catalog's files were rolled back, perhaps by an old copy or snapshot of the disk: this node has acknowledged entry {acknowledged} of group {group}, but its log ended at {last}. Run `krake-node rejoin`: it puts the files aside and gets everything from the other nodes. If these have no majority without this node (one of two sites), first restore the catalog on one of them: run `krake-node backup` and `krake-node restore` there"
-    )]
-    RolledBack {
-        /// The group.
-        group: GroupId,
-        /// The last entry that this node has acknowledged.
-        acknowledged: u64,
-        /// The last entry in the log.
-        last: u64,
-    },
-    /// A record cannot be encoded.
-    #[error("a record of group {group} cannot be written: {source}")]
-    Encode {
-        /// The group.
-        group: GroupId,
-        /// The reason.
-        source: CodecError,
-    },
-}
-
-/// Proof that this node's files were rolled back: a log that ends at `last` although entries up to
-/// `acknowledged` were here. That cannot happen otherwise, because a replica acknowledges an entry
-/// only after the sync.
-///
-/// Either a leader knows that this replica had them, or this replica leads and another one has them
-/// committed, although this one sent it nothing beyond `last`.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Rollback {
-    pub(crate) group: GroupId,
-    pub(crate) acknowledged: u64,
-    pub(crate) last: u64,
-}
-
-impl From<Rollback> for DiskError {
-    fn from(found: Rollback) -> Self {
-        let Rollback {
-            group,
-            acknowledged,
-            last,
-        } = found;
-        Self::RolledBack {
-            group,
-            acknowledged,
-            last,
-        }
-    }
-}
 
 /// What a round has to write for one group.
 #[derive(Debug, Clone)]
@@ -216,67 +116,6 @@ impl std::fmt::Debug for Disk {
     }
 }
 
-/// Adds the path to errors of the log.
-struct Problem {
-    path: PathBuf,
-}
-
-impl Problem {
-    fn of(&self, error: WalError) -> DiskError {
-        match error {
-            WalError::Io(error) => match lack(&error) {
-                Some(lack) => {
-                    let path = self.path.display();
-                    DiskError::Full(format!("the catalog in {path} cannot be written: {lack}"))
-                }
-                None => DiskError::Io(error.to_string()),
-            },
-            WalError::Unread { error, .. } if lack(&error).is_some() => {
-                self.of(WalError::Io(error))
-            }
-            WalError::Unread { file, error } => {
-                let path = self.path.join(file);
-                DiskError::Unread(format!("{} cannot be read: {error}", path.display()))
-            }
-            WalError::Missing => DiskError::Missing(self.path.clone()),
-            WalError::Foreign(owner) => DiskError::Foreign {
-                path: self.path.clone(),
-                owner,
-            },
-            WalError::Damaged {
-                file,
-                offset,
-                reason,
-            } => DiskError::Damaged {
-                path: self.path.join(file),
-                offset,
-                reason,
-            },
-            WalError::Version { file, reason } => DiskError::Version {
-                path: self.path.join(file),
-                reason,
-            },
-        }
-    }
-}
-
-/// What is missing and what to do, if the files themselves are intact.
-fn lack(error: &std::io::Error) -> Option<&'static str> {
-    if matches!(
-        error.kind(),
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded
-    ) {
-        return Some("there is no room left; free 256 MiB or more");
-    }
-    match Errno::from_raw(error.raw_os_error()?) {
-        Errno::EMFILE => {
-            Some("this process has reached its limit of open files and connections; raise it")
-        }
-        Errno::ENFILE => Some("the system has reached its limit of open files; close some"),
-        _ => None,
-    }
-}
-
 enum OpenError {
     Wal(WalError),
     Record(u64, CodecError),
@@ -286,141 +125,6 @@ impl From<WalError> for OpenError {
     fn from(error: WalError) -> Self {
         Self::Wal(error)
     }
-}
-
-fn snapshot_name(group: GroupId) -> String {
-    format!("{SNAPSHOT_PREFIX}{:05}", group.number())
-}
-
-/// The place of a catalog, from which it can be opened again after a failure.
-pub(crate) trait Location: Send {
-    /// Opens the catalog and reads the log of every group.
-    fn open(&self) -> Result<(Disk, Vec<(GroupId, GroupLog)>), DiskError>;
-    /// Finds out whether there is enough room to continue.
-    fn has_room(&self) -> Result<bool, DiskError>;
-}
-
-/// A directory of the file system.
-#[derive(Debug)]
-pub(crate) struct DirectoryLocation {
-    pub(crate) path: PathBuf,
-    pub(crate) owner: Owner,
-}
-
-impl Location for DirectoryLocation {
-    fn open(&self) -> Result<(Disk, Vec<(GroupId, GroupLog)>), DiskError> {
-        check_rollback(&RealDirectory::new(&self.path), &self.path)?;
-        Disk::open(&self.path, self.owner)
-    }
-
-    fn has_room(&self) -> Result<bool, DiskError> {
-        let free = nix::sys::statvfs::statvfs(&self.path).ok();
-        #[allow(clippy::unnecessary_cast, reason = "the types differ between systems")]
-        let free = free.map(|disk| disk.blocks_available() as u64 * disk.fragment_size() as u64);
-        let bytes = PROBE_BYTES + 2 * self.largest_snapshot();
-        has_room(&RealDirectory::new(&self.path), &self.path, free, bytes)
-    }
-}
-
-impl DirectoryLocation {
-    /// The size of the largest snapshot, in bytes. The next one can be twice as large, and is
-    /// written beside it.
-    fn largest_snapshot(&self) -> usize {
-        let entries = std::fs::read_dir(&self.path)
-            .into_iter()
-            .flatten()
-            .flatten();
-        let snapshots = entries.filter(|entry| {
-            let name = entry.file_name();
-            name.to_string_lossy().starts_with(SNAPSHOT_PREFIX)
-        });
-        let sizes = snapshots.filter_map(|entry| entry.metadata().ok());
-        sizes.map(|file| file.len() as usize).max().unwrap_or(0)
-    }
-}
-
-/// Fails if the files were once found to be rolled back. They can be read, as for a backup, but the
-/// node must not vote with them.
-pub(crate) fn check_rollback(directory: &dyn Directory, path: &Path) -> Result<(), DiskError> {
-    match read_kept::<Rollback>(directory, ROLLBACK, ROLLBACK_VERSION) {
-        Err(WalError::Unread { error, .. }) if error.kind() == std::io::ErrorKind::NotFound => {
-            Ok(())
-        }
-        Ok(found) => Err(found.into()),
-        Err(error) => Err(Problem {
-            path: path.to_owned(),
-        }
-        .of(error)),
-    }
-}
-
-/// Whether `bytes` can be written, enough for a segment and the next snapshot. This writes them for
-/// a test, since a quota or the file system may not allow what is `free`. It does not try without
-/// enough free space, because other programs could not write for that moment.
-pub(crate) fn has_room(
-    directory: &dyn Directory,
-    path: &Path,
-    free: Option<u64>,
-    bytes: usize,
-) -> Result<bool, DiskError> {
-    if free.is_some_and(|free| free < bytes as u64) {
-        return Ok(false);
-    }
-    let probe = |zeros: &[u8]| {
-        let file = directory.create(PROBE)?;
-        for piece in 0..bytes.div_ceil(zeros.len()) {
-            file.write_at((piece * zeros.len()) as u64, zeros)?;
-        }
-        file.sync()
-    };
-    let written = probe(&[0; 64 * 1024]);
-    let removed = match directory.remove(PROBE) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    };
-    match removed.and(written) {
-        Ok(()) => Ok(true),
-        Err(error) if lack(&error).is_some() => Ok(false),
-        Err(error) => Err(Problem {
-            path: path.to_owned(),
-        }
-        .of(WalError::Io(error))),
-    }
-}
-
-/// Creates an empty catalog in the directory `path`, which must not exist or be empty.
-///
-/// # Errors
-/// [`DiskError::Present`], or if it cannot be written.
-pub fn create(path: &Path, owner: Owner) -> Result<(), DiskError> {
-    let io = |error: std::io::Error| DiskError::Io(format!("{}: {error}", path.display()));
-    // The catalog holds secrets of users.
-    let mut builder = std::fs::DirBuilder::new();
-    builder.recursive(true).mode(0o700);
-    builder.create(path).map_err(io)?;
-    let directory = RealDirectory::new(path);
-    if !directory.list().map_err(io)?.is_empty() {
-        return Err(DiskError::Present(path.to_owned()));
-    }
-    create_in(&directory, owner).map_err(|error| {
-        Problem {
-            path: path.to_owned(),
-        }
-        .of(error)
-    })?;
-    // The name of the directory has to be durable, too.
-    if let Some(parent) = path.parent() {
-        std::fs::File::open(parent)
-            .and_then(|parent| parent.sync_all())
-            .map_err(io)?;
-    }
-    Ok(())
-}
-
-pub(crate) fn create_in(directory: &dyn Directory, owner: Owner) -> Result<(), WalError> {
-    let nothing = record::encode(&[], Revision::NONE)
-        .map_err(|error| std::io::Error::other(error.to_string()))?;
-    Wal::create(directory, owner, &nothing).map(|_| ())
 }
 
 impl Disk {
@@ -770,51 +474,4 @@ fn pieces(changes: Vec<Change>) -> Vec<Vec<Change>> {
         pieces.push(piece);
     }
     pieces
-}
-
-fn damaged(name: &str, reason: String) -> WalError {
-    WalError::Damaged {
-        file: name.to_owned(),
-        offset: 0,
-        reason,
-    }
-}
-
-/// The payload of a file that consists of one frame.
-fn read_whole<'a>(bytes: &'a [u8], name: &str) -> Result<&'a [u8], WalError> {
-    let Found::Frame { payload, .. } = frame::read(bytes, 0, 1, frame::SECTOR) else {
-        let reason = "its contents are not what was written";
-        return Err(damaged(name, reason.to_owned()));
-    };
-    Ok(payload)
-}
-
-fn read_snapshot(directory: &dyn Directory, name: &str) -> Result<(GroupId, Snapshot), WalError> {
-    decode_snapshot(&wal::read_file(directory, name)?, name)
-}
-
-/// Decodes the contents of the file `name`.
-fn decode_snapshot(bytes: &[u8], name: &str) -> Result<(GroupId, Snapshot), WalError> {
-    let payload = read_whole(bytes, name)?;
-    let (group, snapshot): (GroupId, Snapshot) = codec::decode_large(SNAPSHOT_VERSION, payload)
-        .map_err(|error| WalError::undecoded(name.to_owned(), &error))?;
-    Machine::check_version(&snapshot.data)
-        .map_err(|error| WalError::undecoded(name.to_owned(), &error))?;
-    if snapshot_name(group) != name {
-        let reason = format!("it is the snapshot of group {group}");
-        return Err(damaged(name, reason));
-    }
-    Ok((group, snapshot))
-}
-
-/// Reads a file that [`Disk::keep`] has written.
-fn read_kept<T: DeserializeOwned>(
-    directory: &dyn Directory,
-    name: &str,
-    version: u8,
-) -> Result<T, WalError> {
-    let bytes = wal::read_file(directory, name)?;
-    let payload = read_whole(&bytes, name)?;
-    codec::decode(version, payload, RECORD_BYTES_MAX)
-        .map_err(|error| WalError::undecoded(name.to_owned(), &error))
 }

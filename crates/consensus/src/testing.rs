@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use krake_model::ids::{FederationId, GroupId, NodeId};
 
-use crate::disk::{Disk, create_in};
+use crate::disk::Disk;
+use crate::disk::location::create_in;
 use crate::engine::ROUND_BYTES;
 use crate::group::Group;
 use crate::log::GroupLog;

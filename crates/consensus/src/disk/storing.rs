@@ -7,7 +7,8 @@ use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use krake_model::codec;
 use krake_model::ids::GroupId;
 
-use super::{Change, Disk, DiskError, Problem, SNAPSHOT_VERSION, decode_snapshot, snapshot_name};
+use super::files::{SNAPSHOT_VERSION, decode_snapshot, snapshot_name};
+use super::{Change, Disk, DiskError, Problem};
 use crate::frame;
 use crate::medium::Store;
 use crate::wal::WalError;
@@ -176,7 +177,8 @@ mod tests {
     use krake_model::ids::{FederationId, NodeId};
 
     use super::*;
-    use crate::disk::{Write, create_in};
+    use crate::disk::Write;
+    use crate::disk::location::create_in;
     use crate::log::{GroupLog, HardState};
     use crate::medium::Directory as _;
     use crate::medium::memory::MemoryDirectory;

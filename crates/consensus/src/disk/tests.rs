@@ -7,6 +7,11 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use nix::errno::Errno;
+
+use super::files::{SNAPSHOT_VERSION, snapshot_name};
+use super::location::{PROBE_BYTES, create_in, has_room};
+use super::rollback::check_rollback;
 use super::*;
 use crate::medium::memory::MemoryDirectory;
 use crate::wire::{Configuration, EntryKind};

@@ -15,8 +15,8 @@ use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
 use krake_model::ApplicationSpec;
 use krake_model::application::FailoverMode;
 use krake_model::kinds::descriptor;
-use krake_placement::definitions::Definitions;
-use krake_placement::spec::{Defaults, FieldError, cluster_kinds, validate};
+use krake_spec::definitions::Definitions;
+use krake_spec::{Defaults, FieldError, cluster_kinds, validate};
 use serde_json::{Value, json};
 
 use crate::kinds::{

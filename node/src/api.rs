@@ -52,7 +52,7 @@ use http::StatusCode;
 use krake_access::identity::ENTRANCE_PATH;
 use krake_kube_api::{ApiError, Service};
 use krake_model::NodeId;
-use krake_placement::spec::Defaults;
+use krake_spec::Defaults;
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::runtime::Handle;

@@ -12,9 +12,10 @@ use krake_gossip::{Network, Opinions, Seen, Verdict, View, verdict};
 use krake_model::decision::Target;
 use krake_model::{Genesis, GroupId, NodeId, Revision, Steady, Timestamp};
 use krake_placement::decide::SiteState;
-use krake_placement::definitions::Definitions;
-use krake_placement::near::{Geography, Position};
-use krake_placement::spec::metrics_of;
+use krake_placement::near::Geography;
+use krake_spec::definitions::Definitions;
+use krake_spec::metrics_of;
+use krake_spec::place::Position;
 use parking_lot::Mutex;
 use serde_json::Value;
 

@@ -11,7 +11,7 @@ use krake_model::metric::{MetricSpec, PlacementDefaultsSpec};
 use krake_model::volume::{KEEP_VOLUMES, VolumeSpec};
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_owner::status::EventDraft;
-use krake_placement::spec::FieldError;
+use krake_spec::FieldError;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_placement::constraint::unknown_metric;
+use krake_spec::constraint::unknown_metric;
 use nix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::Signal;
 use tracing::{info, warn};

@@ -12,7 +12,7 @@ use krake_gossip::{Network, NetworkConfig};
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
 use krake_model::{AppKey, FederationId};
 use krake_owner::world::World as _;
-use krake_placement::spec::Defaults;
+use krake_spec::Defaults;
 use serde_json::json;
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};

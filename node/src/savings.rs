@@ -6,8 +6,8 @@ mod residents;
 mod retention;
 mod stored;
 
-use krake_placement::spec::Defaults;
 use krake_savings::Hour;
+use krake_spec::Defaults;
 
 use self::accountant::Accountant;
 pub use self::stored::{days, runs, watts_of};

@@ -17,10 +17,10 @@ use krake_model::metric::default_weights;
 use krake_model::resources::Resources;
 use krake_model::time::Timestamp;
 use krake_placement::appraisal::{appraise, best_site};
-use krake_placement::constraint;
 use krake_placement::decide::{Problem, SiteState, decide};
-use krake_placement::definitions::Definitions;
-use krake_placement::spec::ResolvedPolicy;
+use krake_spec::ResolvedPolicy;
+use krake_spec::constraint;
+use krake_spec::definitions::Definitions;
 use krake_workload::needs::Needs;
 
 /// A site with as many labels, metrics and kinds as a real one.

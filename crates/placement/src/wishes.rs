@@ -10,7 +10,7 @@ use krake_model::several::Strict;
 use krake_model::{NodeId, Resources};
 
 use crate::decide::{Problem, SiteState, expected_metrics, filter};
-use crate::several::{Several, Sites};
+use krake_spec::several::{Several, Sites};
 
 /// The most sites that a message names.
 const NAMED_MAX: usize = 3;
@@ -70,7 +70,7 @@ pub fn uncovered(several: &Several, sites: &[&SiteState]) -> Vec<usize> {
     let is_free = |at: &usize| {
         sites
             .iter()
-            .all(|site| several.weight_at(site) != Some(*at))
+            .all(|site| site.weight_in(several) != Some(*at))
     };
     (0..several.weights.len()).filter(is_free).collect()
 }
@@ -128,7 +128,7 @@ pub fn set_wishes(
                 format!("{what}, and `spread` asks for {least} values"),
             ));
         }
-        match several.weight_at(site) {
+        match site.weight_in(several) {
             Some(at) if is_short && !uncovered.contains(&at) => {
                 let entry = &several.weights[uncovered[0]].0;
                 broken.push((
@@ -241,7 +241,7 @@ pub fn unmet(
     }
     for at in uncovered(several, &sites) {
         let why = obstacles(problem, "it means no site", |site| {
-            several.weight_at(site) == Some(at)
+            site.weight_in(several) == Some(at)
         });
         unmet.push(format!(
             "no copy for the weight of `{}` ({why})",

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use krake_kube_api::Cause;
-use krake_placement::spec::ERRORS_MAX;
+use krake_spec::ERRORS_MAX;
 use krake_workload::possible::Content;
 use krake_workload::{reserved, secrets, title};
 use serde_json::Value;

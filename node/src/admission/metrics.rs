@@ -7,9 +7,9 @@ use krake_model::ApplicationSpec;
 use krake_model::metric::{
     EMISSIONS, ENERGY_COST, MetricSpec, PlacementDefaultsSpec, built_in, default_definitions,
 };
-use krake_placement::definitions::{Definitions, check_defaults, check_metric};
-use krake_placement::expression::Expression;
-use krake_placement::spec::{FieldError, metrics_of};
+use krake_spec::definitions::{Definitions, check_defaults, check_metric};
+use krake_spec::expression::Expression;
+use krake_spec::{FieldError, metrics_of};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use krake_kube_api::Cause;
 use krake_model::{AppKey, GroupId};
-use krake_placement::home::Home;
+use krake_spec::home::Home;
 use krake_workload::list;
 use krake_workload::needs::has_data;
 use serde_json::Value;

@@ -5,7 +5,7 @@ mod restarts;
 use std::collections::BTreeSet;
 
 use krake_kube_api::Cause;
-use krake_placement::spec::is_cluster_scoped;
+use krake_spec::is_cluster_scoped;
 use krake_workload::machines::ignored_user_data;
 use serde_json::Value;
 

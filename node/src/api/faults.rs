@@ -61,7 +61,7 @@ pub(super) async fn metric(State(shared): State<ApiState>, request: Request) -> 
         return Err(ProblemJson::new(
             StatusCode::BAD_REQUEST,
             "krake::unknown-metric",
-            krake_placement::constraint::unknown_metric(&request.name, known),
+            krake_spec::constraint::unknown_metric(&request.name, known),
         ));
     }
     let answer = json!({"name": request.name, "value": request.value});

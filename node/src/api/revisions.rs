@@ -6,7 +6,7 @@ use http::StatusCode;
 use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
 use krake_model::several::{Bundle, Coordination};
-use krake_placement::expose::for_earlier;
+use krake_spec::expose::for_earlier;
 use krake_workload::history::{History, overrides_digest};
 use krake_workload::secrets;
 use serde_json::{Value, json};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{Request, State};
 use http::StatusCode;
-use krake_placement::constraint::unknown_metric;
-use krake_placement::definitions::Definitions;
+use krake_spec::constraint::unknown_metric;
+use krake_spec::definitions::Definitions;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -7,7 +7,7 @@ use anyhow::bail;
 use futures::future::join_all;
 use krake_model::MetricDefinition;
 use krake_model::metric::{MetricSpec, founding_definitions};
-use krake_placement::constraint::unknown_metric;
+use krake_spec::constraint::unknown_metric;
 use serde_json::json;
 
 use super::{ask_node, read_node};

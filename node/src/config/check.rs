@@ -51,7 +51,7 @@ impl Config {
                 key: "metrics",
                 problem: format!(
                     "has an {}",
-                    krake_placement::constraint::unknown_metric(name, definitions)
+                    krake_spec::constraint::unknown_metric(name, definitions)
                 ),
             }),
         }

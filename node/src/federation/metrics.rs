@@ -8,7 +8,7 @@ use krake_gossip::{Seen, View};
 use krake_model::metric::{DEFAULT_STICKINESS, MetricSpec, PlacementDefaultsSpec, built_in};
 use krake_model::report::{Reading, SiteReport};
 use krake_model::{Genesis, GroupId, NodeId};
-use krake_placement::definitions::{Definitions, Values};
+use krake_spec::definitions::{Definitions, Values};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

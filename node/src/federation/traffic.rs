@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use krake_model::application::{CopyRole, CopyState};
 use krake_model::decision::Target;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
-use krake_placement::expose;
+use krake_spec::expose;
 use krake_traffic::{App, Directory, Gateway, Located, Reach, Version, gateway_name};
 use parking_lot::Mutex;
 use tokio::sync::watch;

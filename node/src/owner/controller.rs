@@ -7,7 +7,7 @@ use futures::future::OptionFuture;
 use krake_consensus::{Batch, Change, Entry};
 use krake_model::decision::Target;
 use krake_model::{AppKey, GroupId, Revision};
-use krake_placement::spec::Defaults;
+use krake_spec::Defaults;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;

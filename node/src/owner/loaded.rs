@@ -6,9 +6,9 @@ use krake_consensus::Entry;
 use krake_model::{AppKey, ApplicationSpec, GroupId, Revision};
 use krake_owner::StoredApp;
 use krake_owner::slots::Slots;
-use krake_placement::constraint::Constraint;
-use krake_placement::definitions::Definitions;
-use krake_placement::spec::{Defaults, resolve};
+use krake_spec::constraint::Constraint;
+use krake_spec::definitions::Definitions;
+use krake_spec::{Defaults, resolve};
 use krake_workload::history::{is_same, name_of_ready};
 use serde::Deserialize;
 use serde_json::Value;
@@ -177,10 +177,7 @@ fn read(
     Some(stored)
 }
 
-type Resolved = (
-    krake_placement::spec::ResolvedPolicy,
-    krake_workload::needs::Needs,
-);
+type Resolved = (krake_spec::ResolvedPolicy, krake_workload::needs::Needs);
 
 /// Reads everything that is stored about an application. An unchanged object is taken from
 /// `before`. `None`: it does not exist, or is damaged.

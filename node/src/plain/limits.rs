@@ -5,8 +5,8 @@
 
 use krake_kube_api::{ApiError, Kind};
 use krake_model::plain::app_of;
-use krake_placement::spec::PLAIN_OBJECTS_MAX;
 use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
+use krake_spec::PLAIN_OBJECTS_MAX;
 use serde_json::{Value, json};
 
 use super::stored;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use krake_model::decision::Target;
 use krake_owner::world::World as _;
-use krake_placement::spec::Defaults;
 use krake_savings::{Book, Hour, Watts};
+use krake_spec::Defaults;
 use tokio::time::MissedTickBehavior;
 
 use super::outbox::Outbox;

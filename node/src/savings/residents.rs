@@ -4,10 +4,10 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use krake_model::decision::Trigger;
 use krake_model::{AppKey, AppUid};
-use krake_placement::constraint::Constraint;
 use krake_placement::decide::SiteState;
-use krake_placement::spec::{Defaults, resolve};
 use krake_savings::{Resident, Run, Size};
+use krake_spec::constraint::Constraint;
+use krake_spec::{Defaults, resolve};
 use serde_json::Value;
 
 use super::stored::runs_prefix;

@@ -12,7 +12,7 @@ use krake_model::metric::{DEFAULT_STICKINESS, default_definitions, default_weigh
 use krake_model::resources::Resources;
 use krake_model::time::Timestamp;
 use krake_placement::decide::{Problem, SiteState};
-use krake_placement::spec::ResolvedPolicy;
+use krake_spec::ResolvedPolicy;
 use krake_workload::needs::Needs;
 
 const CORE: u64 = 1000;

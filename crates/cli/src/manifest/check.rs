@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use krake_model::metric::{Direction, MetricDefinition, default_definitions};
 use krake_model::{ApplicationSpec, metric};
-use krake_placement::constraint;
-use krake_placement::definitions::Definitions;
-use krake_placement::spec::{Defaults, FieldError, validate};
+use krake_spec::constraint;
+use krake_spec::definitions::Definitions;
+use krake_spec::{Defaults, FieldError, validate};
 use serde_json::Value;
 
 use super::load::Document;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use krake_model::metric::{Direction, built_in, default_definitions};
-use krake_placement::definitions::check_metric;
+use krake_spec::definitions::check_metric;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

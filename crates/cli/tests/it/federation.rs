@@ -20,7 +20,7 @@ use krake_kube_api::service::FieldValidation;
 use krake_kube_api::{Freshness, MemoryStore, Registry, Service};
 use krake_model::GroupId;
 use krake_node::admission::KrakeAdmission;
-use krake_placement::spec::Defaults;
+use krake_spec::Defaults;
 use serde_json::{Value, json};
 
 /// The token that the nodes accept.

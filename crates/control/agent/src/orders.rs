@@ -7,7 +7,7 @@ use krake_model::assignment::{Assigned, AssignedCopy, Lease, Tombstone};
 use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
 use krake_model::{AppUid, Epoch, NodeId};
-use krake_placement::spec::failover_mode;
+use krake_spec::failover_mode;
 use krake_workload::data::{Claims, allows_empty_volumes};
 use krake_workload::history::{History, digest_of};
 use krake_workload::needs::needs_of;

@@ -7,8 +7,8 @@ use krake_model::Steady;
 use krake_model::application::{CONTAINER_TROUBLE, FailoverMode};
 use krake_model::assignment::{AssignedCopy, CopyReport, ReportedState};
 use krake_model::decision::Target;
-use krake_placement::constraint::Constraint;
 use krake_placement::decide::SiteState;
+use krake_spec::constraint::Constraint;
 
 use crate::restart::liveness_of;
 use crate::world::{Liveness, World};

@@ -9,7 +9,7 @@ use krake_model::assignment::ReportedState;
 use krake_model::decision::{Filter, Rejection, Target, Trigger};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
-use krake_placement::spec::ResolvedPolicy;
+use krake_spec::ResolvedPolicy;
 use krake_workload::jobs::runs_once;
 use krake_workload::needs::Needs;
 

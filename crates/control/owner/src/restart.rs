@@ -6,7 +6,7 @@ use std::time::Duration;
 use krake_model::application::FailoverMode;
 use krake_model::decision::Target;
 use krake_placement::decide::SiteState;
-use krake_placement::spec::ResolvedPolicy;
+use krake_spec::ResolvedPolicy;
 
 use crate::world::{Liveness, World};
 

@@ -29,8 +29,8 @@ use krake_model::assignment::{Assigned, Tombstone};
 use krake_model::decision::{Target, Verdict};
 use krake_model::several::{Coordination, SlotNumber, Strict, Variant};
 use krake_model::{DecisionRecord, Resources, Steady};
-use krake_placement::several::{Several, Sites};
 use krake_placement::wishes::OtherSlots;
+use krake_spec::several::{Several, Sites};
 
 pub use self::preview::{Preview, preview};
 use self::seat::{Asking, Seat};

@@ -13,7 +13,7 @@ use krake_model::assignment::AssignedCopy;
 use krake_model::decision::Target;
 use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
 use krake_model::{DecisionRecord, Epoch, Timestamp};
-use krake_placement::constraint::Constraint;
+use krake_spec::constraint::Constraint;
 use krake_traffic::Finding;
 use krake_workload::jobs::runs_once;
 use krake_workload::shipped::WITHOUT_RIGHTS;

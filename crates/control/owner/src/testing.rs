@@ -9,9 +9,9 @@ use krake_model::assignment::{CopyReport, ReportedState, Tombstone};
 use krake_model::decision::Target;
 use krake_model::{AppKey, AppUid, Epoch, NodeId, Resources, Steady, Timestamp};
 use krake_placement::decide::SiteState;
-use krake_placement::definitions::Definitions;
 use krake_placement::near::Geography;
-use krake_placement::spec::{Defaults, validate};
+use krake_spec::definitions::Definitions;
+use krake_spec::{Defaults, validate};
 use serde_json::json;
 
 use crate::status::status;

@@ -40,7 +40,7 @@ pub fn variant_of(
     };
     let overrides = match world.sites().iter().find(|site| site.target == *target) {
         Some(site) => {
-            let is_meant = |at: &usize| entries[*at].iter().all(|entry| entry.means(site));
+            let is_meant = |at: &usize| entries[*at].iter().all(|entry| site.matches(entry));
             (0..entries.len()).filter(is_meant).collect()
         }
         // The labels of its backend are not known now, which changes nothing (I11).

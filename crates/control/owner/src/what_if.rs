@@ -13,8 +13,8 @@ use krake_model::decision::{Target, Trigger};
 use krake_model::{NodeId, Resources, Steady, Timestamp};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{SiteState, decide};
-use krake_placement::definitions::{Definitions, LOAD};
 use krake_placement::near::Geography;
+use krake_spec::definitions::{Definitions, LOAD};
 
 use crate::placement::problem_for;
 use crate::slots::{Slots, preview};

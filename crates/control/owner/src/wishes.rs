@@ -10,8 +10,8 @@ use krake_model::several::Strict;
 use krake_placement::appraisal::may_stay;
 use krake_placement::decide::{Problem, SiteState};
 use krake_placement::near::set_latency;
-use krake_placement::several::{Several, Sites};
 use krake_placement::wishes::{self, OtherSlots, Wish, set_wishes};
+use krake_spec::several::{Several, Sites};
 
 use crate::placement::problem_for;
 use crate::world::World;

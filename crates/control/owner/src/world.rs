@@ -8,8 +8,8 @@ use std::time::Duration;
 use krake_model::decision::Target;
 use krake_model::{NodeId, Steady, Timestamp};
 use krake_placement::decide::SiteState;
-use krake_placement::definitions::Definitions;
 use krake_placement::near::Geography;
+use krake_spec::definitions::Definitions;
 
 /// Whether the node of a site is heard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

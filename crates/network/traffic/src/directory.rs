@@ -6,9 +6,9 @@ use std::sync::Arc;
 use krake_model::application::{CopyRole, CopyState};
 use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
-use krake_placement::constraint::{self, Constraint};
-use krake_placement::definitions::Definitions;
-use krake_placement::expose::{Entrance, entrances_anywhere};
+use krake_spec::constraint::{self, Constraint};
+use krake_spec::definitions::Definitions;
+use krake_spec::expose::{Entrance, entrances_anywhere};
 use krake_workload::hosts;
 use krake_workload::possible::Content;
 

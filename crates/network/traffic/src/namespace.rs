@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use krake_model::Timestamp;
 use krake_model::traffic::Protocol;
-use krake_placement::expose::Entrance;
+use krake_spec::expose::Entrance;
 use krake_workload::services::{OFFER, Policy, Service};
 
 use crate::claims::{of_host, service_port};

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use krake_model::AppKey;
 use krake_model::traffic::{Mirror, MirrorPort, Mirrors, Protocol, Wiring};
-use krake_placement::expose::Entrance;
+use krake_spec::expose::Entrance;
 use krake_workload::services::Service;
 
 use crate::claims::service_port;

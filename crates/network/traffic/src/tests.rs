@@ -4,7 +4,7 @@ use std::sync::Arc;
 use krake_model::application::{CopyRole, CopyState};
 use krake_model::traffic::{Protocol, Wiring};
 use krake_model::{AppKey, AppUid};
-use krake_placement::definitions::Definitions;
+use krake_spec::definitions::Definitions;
 use serde_json::{Value, json};
 
 use crate::routes::Announcement;

@@ -4,7 +4,8 @@ use krake_model::decision::Target;
 
 use krake_model::several::Strict;
 
-use super::{Judged, Problem, SiteState, best_of, first_rejection};
+use super::wording::{best_of, first_rejection};
+use super::{Judged, Problem, SiteState};
 
 /// The position in `spec.placement.home` of the first entry that means this site, counted from 1.
 /// `None` if there is none, or if the site's operator does not let the application's namespace call
@@ -14,7 +15,7 @@ pub(crate) fn home(problem: &Problem, site: &SiteState) -> Option<u32> {
         .policy
         .home
         .iter()
-        .position(|home| home.means(site))?;
+        .position(|home| site.matches(home))?;
     is_allowed(problem, site).then(|| u32::try_from(position + 1).unwrap_or(u32::MAX))
 }
 
@@ -117,7 +118,7 @@ pub(super) fn explain(problem: &Problem, judged: &[Judged<'_>], by_score: String
 /// The site that the first entry of `spec.placement.home` means, if possible one that is home.
 fn missed<'a, 'b>(problem: &Problem, judged: &'a [Judged<'b>]) -> Option<&'a Judged<'b>> {
     let wanted = problem.policy.home.first()?;
-    let meant = judged.iter().filter(|site| wanted.means(site.site));
+    let meant = judged.iter().filter(|site| site.site.matches(wanted));
     meant.min_by_key(|site| rank(site.candidate.home))
 }
 

@@ -1,17 +1,28 @@
-use krake_model::application::{FailoverMode, MigrationStrategy};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_model::application::{AppKey, FailoverMode, MigrationStrategy, ScoreStrategy};
+use krake_model::decision::{Candidate, DECISION_BYTES_MAX, Filter, Outcome, Trigger};
 use krake_model::ids::NodeId;
 use krake_model::metric::{
     Direction, MetricDefinition, PlacementDefaultsSpec, WhenMissing, built_in, default_definitions,
     default_weights,
 };
+use krake_model::report::{REACH, RoomReport};
+use krake_model::resources::Resources;
+use krake_spec::ResolvedPolicy;
+use krake_spec::constraint::Constraint;
+use krake_spec::definitions::Definitions;
+use krake_workload::needs::Needs;
 use proptest::bool::weighted;
 use proptest::option;
 use proptest::prelude::*;
 
 use super::*;
 use crate::appraisal::{Entry, appraise, best_site};
-use crate::constraint;
-use crate::home::Home;
+use krake_spec::constraint;
+use krake_spec::home::Home;
 
 fn target(name: &str) -> Target {
     Target {

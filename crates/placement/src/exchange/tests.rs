@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::appraisal::appraise;
 use crate::decide::JOB;
-use crate::home::Home;
-use crate::spec::ResolvedPolicy;
+use krake_spec::ResolvedPolicy;
+use krake_spec::home::Home;
 use krake_workload::needs::Needs;
 
 pub(crate) fn uid(number: u128) -> AppUid {

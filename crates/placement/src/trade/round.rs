@@ -11,7 +11,7 @@ use krake_model::time::Timestamp;
 
 use crate::appraisal::Appraisal;
 use crate::exchange::NEWS;
-use crate::spec::ResolvedPolicy;
+use krake_spec::ResolvedPolicy;
 
 /// The length of a round, in multiples of `holdFor`.
 const HOLDS: u64 = 20;

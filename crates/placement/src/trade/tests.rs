@@ -215,7 +215,7 @@ fn an_application_that_has_moved_often_stays_and_gains_need_to_be_larger() {
 #[test]
 fn guests_make_way_for_an_application_that_is_at_home_there() {
     let mut at = crowded(Some(50.0));
-    at.policy.home = vec![crate::home::Home::Site("site2".to_owned())];
+    at.policy.home = vec![krake_spec::home::Home::Site("site2".to_owned())];
     let actions = bid(&mut Trade::default(), &mut at);
     assert!(matches!(&asked(&actions)[..], [(_, Some(budget), _)] if *budget > 1e6));
 }
@@ -282,7 +282,7 @@ fn the_search_for_a_first_place_or_for_home_has_no_end() {
     homeless.sites[2].free = Resources::ZERO;
     homeless.sites[0].prices = Arc::default();
     let mut away = crowded(Some(0.5));
-    away.policy.home = vec![crate::home::Home::Site("site2".to_owned())];
+    away.policy.home = vec![krake_spec::home::Home::Site("site2".to_owned())];
     for mut at in [homeless, away] {
         let mut trade = Trade::default();
         assert!(last_bid(&mut trade, &mut at, 100) >= Some(98) && trade.is_bidding());

@@ -13,8 +13,8 @@ use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_placement::exchange::{Leaver, Price, Stake, weight};
 use krake_placement::pace::Limit;
-use krake_placement::spec::ResolvedPolicy;
 use krake_placement::trade::{Action, Answer, Leg, Newcomer, Terms, Trade};
+use krake_spec::ResolvedPolicy;
 use krake_workload::needs::Needs;
 
 use crate::crowd::{Crowd, METRICS, Random};

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use krake_model::decision::Target;
 use krake_model::several::{Division, Part, SlotNumber, Variant};
 use krake_placement::decide::SiteState;
-use krake_placement::several::Several;
 use krake_placement::shares::{Shares, divide};
 use krake_placement::wishes::uncovered;
+use krake_spec::several::Several;
 
 use super::Round;
 use super::seat::Seat;
@@ -64,7 +64,7 @@ impl Round<'_> {
                 _ => site.map(|site| site.free),
             };
             let entry = site
-                .and_then(|site| several.weight_at(site))
+                .and_then(|site| site.weight_in(several))
                 .or_else(|| spare.next());
             let weight = entry.map_or(1, |at| several.weights[at].1);
             (

@@ -229,7 +229,7 @@ impl Round<'_> {
             .as_ref()?
             .waves
             .iter()
-            .position(|wave| wave.means(site))
+            .position(|wave| site.matches(wave))
     }
 
     /// The slots in the order in which they get a revision. Within a wave, a slot that has tried

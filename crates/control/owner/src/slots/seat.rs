@@ -8,8 +8,8 @@ use krake_model::assignment::{Assigned, CopyReport};
 use krake_model::decision::{Outcome, Target};
 use krake_model::several::{Coordination, SlotNumber, Variant};
 use krake_model::{Resources, Steady};
-use krake_placement::several::Sites;
 use krake_placement::wishes::OtherSlots;
+use krake_spec::several::Sites;
 
 use super::rollout::Trial;
 use super::{Round, Shape, runs};

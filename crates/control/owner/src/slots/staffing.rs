@@ -7,10 +7,10 @@ use krake_model::application::{CopyRole, FailoverMode};
 use krake_model::decision::Target;
 use krake_model::several::{SITES_MAX, SlotNumber};
 use krake_placement::appraisal::{Entry, appraise};
-use krake_placement::constraint::Constraint;
 use krake_placement::decide::{Problem, SiteState};
-use krake_placement::several::Sites;
 use krake_placement::wishes::lack_of_spread;
+use krake_spec::constraint::Constraint;
+use krake_spec::several::Sites;
 
 use super::seat::{Crew, Seat};
 use super::{Change, Round, runs};
@@ -200,7 +200,7 @@ impl Round<'_> {
             let others: Vec<Target> = self.other_slots(Some(seat.number)).placed;
             let lack = |several| lack_of_spread(several, &problem.sites, &others);
             let homes = &self.app.policy.home;
-            let home = site.and_then(|one| homes.iter().position(|home| home.means(one.site)));
+            let home = site.and_then(|one| homes.iter().position(|home| one.site.matches(home)));
             let is_pinned = pin
                 .zip(site)
                 .is_some_and(|(pin, one)| pin.site == one.site.target.site);

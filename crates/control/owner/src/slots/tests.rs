@@ -2,8 +2,8 @@ use krake_model::application::AppPhase;
 use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::several::RolloutState;
 use krake_model::{ApplicationSpec, Epoch};
-use krake_placement::near::Position;
-use krake_placement::several::bundle_of;
+use krake_spec::place::Position;
+use krake_spec::several::bundle_of;
 use krake_workload::variant::bundle_digest;
 use serde_json::{Value, json};
 

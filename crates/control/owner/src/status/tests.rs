@@ -1,7 +1,7 @@
 //! The status of an application whose plan is stepped through.
 
-use krake_placement::constraint::Constraint;
 use krake_placement::decide::JOB;
+use krake_spec::constraint::Constraint;
 use serde_json::json;
 
 use super::events::volumes_event;

@@ -12,8 +12,8 @@ use krake_model::volume::KeptReason;
 use krake_model::{AppKey, AppUid, ApplicationSpec, NodeId};
 use krake_owner::slots::Slots;
 use krake_owner::{Revision, StoredApp};
-use krake_placement::definitions::Definitions;
-use krake_placement::spec::{Defaults, validate};
+use krake_spec::definitions::Definitions;
+use krake_spec::{Defaults, validate};
 use krake_workload::history::{History, Origin};
 use serde_json::{Value, json};
 

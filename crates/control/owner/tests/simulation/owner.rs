@@ -10,8 +10,8 @@ use krake_owner::status::{says_the_same, status};
 use krake_owner::world::{Liveness, World};
 use krake_owner::{Memory, Step, plan};
 use krake_placement::decide::SiteState;
-use krake_placement::definitions::Definitions;
 use krake_placement::near::Geography;
+use krake_spec::definitions::Definitions;
 
 use crate::{Mistake, Simulation, trace, wall};
 

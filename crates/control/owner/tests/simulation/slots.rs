@@ -12,8 +12,8 @@ use krake_owner::Memory;
 use krake_owner::exchange::is_voluntary;
 use krake_owner::slots::{Ask, Change, Commit, Next, Shape, Slots, StoredSlot, coordinate};
 use krake_owner::status::says_the_same;
-use krake_placement::definitions::Definitions;
-use krake_placement::several::bundle_of;
+use krake_spec::definitions::Definitions;
+use krake_spec::several::bundle_of;
 use krake_workload::variant::bundle_digest;
 use serde_json::{Value, json};
 

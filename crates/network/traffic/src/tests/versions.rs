@@ -5,7 +5,7 @@ use krake_model::assignment::{Assigned, AssignedCopy, Fallback};
 use krake_model::decision::Target;
 use krake_model::several::{Bundle, Variant};
 use krake_model::{NodeId, Timestamp};
-use krake_placement::several::bundle_of;
+use krake_spec::several::bundle_of;
 use krake_workload::history::{History, Origin, digest_of};
 
 use super::*;

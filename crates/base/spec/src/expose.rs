@@ -8,7 +8,7 @@ use krake_workload::possible::{COPIED_BYTES_MAX, Content};
 use krake_workload::services::{Service, ingress_hosts, services};
 use serde_json::Value;
 
-use crate::spec::FieldError;
+use crate::FieldError;
 
 /// The most entries of `spec.expose`, and the most hosts of each.
 pub const EXPOSE_MAX: usize = 20;

@@ -9,9 +9,9 @@ use krake_model::metric::{
     default_definitions, default_weights,
 };
 
+use crate::FieldError;
 use crate::constraint::{check_key, unknown_metric};
 use crate::expression::Expression;
-use crate::spec::FieldError;
 
 /// The metric that an application itself changes.
 pub const LOAD: &str = "load";
@@ -378,7 +378,7 @@ pub fn check_defaults(
     spec: &PlacementDefaultsSpec,
     metrics: &BTreeMap<String, MetricDefinition>,
 ) -> Vec<FieldError> {
-    let mut errors = crate::spec::check_weights("spec.weights", &spec.weights, metrics);
+    let mut errors = crate::check::check_weights("spec.weights", &spec.weights, metrics);
     if !(0.0..=1.0).contains(&spec.stickiness) {
         errors.push(FieldError {
             path: "spec.stickiness".to_owned(),

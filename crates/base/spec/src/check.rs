@@ -1,23 +1,19 @@
-//! Checks an application's spec and fills in defaults.
+//! The checks and limits of the fields of a spec.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
-use krake_model::application::{
-    ApplicationSpec, FailoverMode, MigrationStrategy, Pin, ScoreStrategy, Source,
-};
+use krake_model::application::{ApplicationSpec, FailoverMode, MigrationStrategy, Source};
 use krake_model::metric::MetricDefinition;
+use krake_workload::machines;
+use krake_workload::needs;
 use serde_json::Value;
 
+use crate::cluster_scope::NAMESPACE;
 use crate::constraint::{self, Constraint};
 use crate::definitions::Definitions;
-use crate::expose::{self, Gateway};
 use crate::home::Home;
-use crate::near::Place;
-use crate::several::Several;
-use krake_workload::machines;
-use krake_workload::needs::{self, Needs};
+use crate::place::Place;
 
 /// The largest number of manifests of an application.
 pub const MANIFESTS_MAX: usize = 200;
@@ -37,65 +33,6 @@ pub const ERRORS_MAX: usize = 20;
 /// The longest duration that a spec may set: one week.
 const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// The values that a node uses where a spec sets none.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Defaults {
-    /// How long a site must be silent before it counts as lost.
-    pub detect_after: Duration,
-    /// How long a new copy may take to become ready.
-    pub ready_timeout: Duration,
-    /// How long both copies of a move run after the new one has become ready.
-    pub overlap: Duration,
-    /// Time between two looks at all sites.
-    pub reschedule_interval: Duration,
-    /// How long another site must have been better before the application moves.
-    pub hold_for: Duration,
-    /// Sites with older reports are not considered.
-    pub max_metric_age: Duration,
-}
-
-/// An application's policy with all defaults filled in.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ResolvedPolicy {
-    /// Constraints, all of which must hold.
-    pub require: Vec<Constraint>,
-    /// Where the application runs if it can, in order of preference.
-    pub home: Vec<Home>,
-    /// Where the application's users are.
-    pub near: Vec<Place>,
-    /// The site that the application's user has chosen.
-    pub pin: Option<Box<Pin>>,
-    /// How a site's score is computed.
-    pub strategy: ScoreStrategy,
-    /// The weight of each metric. None is negative, and at least one is above 0.
-    pub weights: BTreeMap<String, f64>,
-    /// The bonus of the current site, 0 to 1. The strategy decides how it counts.
-    pub stickiness: f64,
-    /// Sites with older reports are not considered.
-    pub max_metric_age: Duration,
-    /// Time between two looks at all sites.
-    pub reschedule_interval: Duration,
-    /// How long another site must have been better before the application moves.
-    pub hold_for: Duration,
-    /// Whether the application may move to a better site. `None` means yes, unless it has volumes
-    /// or a Job, which would start over there.
-    pub migration_enabled: Option<bool>,
-    /// Whether the new copy starts before the old one is deleted, or after.
-    pub migration_strategy: MigrationStrategy,
-    /// How long a new copy may take to become ready.
-    pub ready_timeout: Duration,
-    /// How long both copies of a move run after the new one has become ready.
-    pub overlap: Duration,
-    /// How long the application's site must be silent before it counts as lost.
-    pub detect_after: Duration,
-    /// Whether the application is then started at another site.
-    pub failover_mode: FailoverMode,
-    /// The gateway that its backend must have.
-    pub gateway: Gateway,
-    /// Its keys for several sites, neighbours and overrides, if it has any.
-    pub several: Option<Arc<Several>>,
-}
-
 /// One error in a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldError {
@@ -105,197 +42,9 @@ pub struct FieldError {
     pub message: String,
 }
 
-/// No site admits this kind: an application stays in its namespace.
-const NAMESPACE: &str = "Namespace";
-/// Kinds whose objects belong to the whole cluster, not to a namespace. Each site's operator
-/// decides which of them applications may bring. For other kinds, the site asks its cluster.
-const CLUSTER_SCOPED: [(&str, &str); 24] = [
-    ("", "Namespace"),
-    ("", "Node"),
-    ("", "PersistentVolume"),
-    ("", "ComponentStatus"),
-    (
-        "admissionregistration.k8s.io",
-        "MutatingWebhookConfiguration",
-    ),
-    ("admissionregistration.k8s.io", "ValidatingAdmissionPolicy"),
-    (
-        "admissionregistration.k8s.io",
-        "ValidatingAdmissionPolicyBinding",
-    ),
-    (
-        "admissionregistration.k8s.io",
-        "ValidatingWebhookConfiguration",
-    ),
-    ("apiextensions.k8s.io", "CustomResourceDefinition"),
-    ("apiregistration.k8s.io", "APIService"),
-    ("certificates.k8s.io", "CertificateSigningRequest"),
-    ("certificates.k8s.io", "ClusterTrustBundle"),
-    ("flowcontrol.apiserver.k8s.io", "FlowSchema"),
-    ("flowcontrol.apiserver.k8s.io", "PriorityLevelConfiguration"),
-    ("networking.k8s.io", "IngressClass"),
-    ("networking.k8s.io", "ServiceCIDR"),
-    ("node.k8s.io", "RuntimeClass"),
-    ("rbac.authorization.k8s.io", "ClusterRole"),
-    ("rbac.authorization.k8s.io", "ClusterRoleBinding"),
-    ("resource.k8s.io", "DeviceClass"),
-    ("scheduling.k8s.io", "PriorityClass"),
-    ("storage.k8s.io", "CSIDriver"),
-    ("storage.k8s.io", "CSINode"),
-    ("storage.k8s.io", "StorageClass"),
-];
-
-/// The manifests of kinds that belong to the whole cluster, as errors. Nodes of earlier versions
-/// refuse such a spec, so it can be used only when all members read it.
-pub fn cluster_kinds(spec: &ApplicationSpec) -> Vec<FieldError> {
-    let manifests = spec.source.manifests.iter().enumerate();
-    let errors = manifests.filter_map(|(index, manifest)| {
-        let text = |key: &str| manifest.get(key).and_then(Value::as_str).unwrap_or("");
-        let kind = text("kind");
-        let is_meant = kind != NAMESPACE && is_cluster_scoped(text("apiVersion"), kind);
-        is_meant.then(|| FieldError {
-            path: format!("spec.source.manifests[{index}]"),
-            message: in_whole_cluster(kind),
-        })
-    });
-    errors.collect()
-}
-
-fn in_whole_cluster(kind: &str) -> String {
-    format!(
-        "{kind} belongs to a whole cluster; an application brings only objects in its namespace. Leave it out, and let the operators of the sites create it"
-    )
-}
-
-/// Whether objects of a kind are known to belong to the whole cluster.
-pub fn is_cluster_scoped(api_version: &str, kind: &str) -> bool {
-    let group = api_version.split_once('/').map_or("", |(group, _)| group);
-    CLUSTER_SCOPED.contains(&(group, kind))
-}
-
-/// Whether an application waits for a lost site or is started elsewhere.
-///
-/// By default, an application with data waits, because its site may come back with the data. It
-/// does not wait if its user allows it to move without the data (`migration.enabled: true`).
-pub fn failover_mode(spec: &ApplicationSpec, needs: &Needs) -> FailoverMode {
-    let asked = spec.failover.as_ref().and_then(|failover| failover.mode);
-    let migration = spec.migration.as_ref();
-    let may_leave = migration.and_then(|migration| migration.enabled) == Some(true);
-    asked.unwrap_or(if needs.has_data && !may_leave {
-        FailoverMode::Never
-    } else {
-        FailoverMode::Prompt
-    })
-}
-
-/// Checks the spec of an application in `namespace`, and reports all errors, not only the first.
-///
-/// # Errors
-/// Everything that is wrong, up to [`ERRORS_MAX`].
-pub fn validate(
-    spec: &ApplicationSpec,
-    namespace: &str,
-    definitions: &Definitions,
-    defaults: &Defaults,
-) -> Result<(ResolvedPolicy, Needs), Vec<FieldError>> {
-    let (policy, needs, errors) = resolve(spec, namespace, definitions, defaults);
-    if errors.is_empty() {
-        Ok((policy, needs))
-    } else {
-        Err(errors)
-    }
-}
-
-/// Like [`validate`], but also returns a policy when the spec has errors, with defaults in place of
-/// invalid values.
-pub fn resolve(
-    spec: &ApplicationSpec,
-    namespace: &str,
-    definitions: &Definitions,
-    defaults: &Defaults,
-) -> (ResolvedPolicy, Needs, Vec<FieldError>) {
-    let mut check = Check { errors: Vec::new() };
-    check.manifests(&spec.source, namespace);
-    let needs = needs::needs_of(&spec.source.manifests).unwrap_or_else(|errors| {
-        for (path, message) in errors {
-            check.error(path, message);
-        }
-        Needs::default()
-    });
-    let placement = spec.placement.clone().unwrap_or_default();
-    let reschedule = placement.reschedule.clone().unwrap_or_default();
-    let migration = spec.migration.clone().unwrap_or_default();
-    let failover = spec.failover.clone().unwrap_or_default();
-    let mut policy = ResolvedPolicy {
-        require: check.require(&placement.require, definitions),
-        home: check.home(&placement.home, definitions),
-        near: check.near(&placement.near),
-        pin: placement.pin.map(Box::new),
-        strategy: placement.strategy.unwrap_or_default(),
-        weights: match placement.weights {
-            Some(weights) => {
-                let wrong = check_weights("spec.placement.weights", &weights, definitions);
-                check.errors.extend(wrong);
-                weights
-            }
-            None => definitions.defaults.weights.clone(),
-        },
-        stickiness: match placement.stickiness {
-            Some(stickiness) => check.stickiness(stickiness),
-            None => definitions.defaults.stickiness,
-        },
-        max_metric_age: check.duration(
-            "spec.placement.maxMetricAge",
-            placement.max_metric_age,
-            defaults.max_metric_age,
-            1,
-        ),
-        reschedule_interval: check.duration(
-            "spec.placement.reschedule.interval",
-            reschedule.interval,
-            defaults.reschedule_interval,
-            1,
-        ),
-        hold_for: check.duration(
-            "spec.placement.reschedule.holdFor",
-            reschedule.hold_for,
-            defaults.hold_for,
-            0,
-        ),
-        migration_enabled: migration.enabled,
-        migration_strategy: check.strategy(spec, migration.strategy),
-        ready_timeout: check.duration(
-            "spec.migration.readyTimeout",
-            migration.ready_timeout,
-            defaults.ready_timeout,
-            1,
-        ),
-        overlap: check.duration(
-            "spec.migration.overlap",
-            migration.overlap,
-            defaults.overlap,
-            0,
-        ),
-        detect_after: check.duration(
-            "spec.failover.detectAfter",
-            failover.detect_after,
-            defaults.detect_after,
-            3,
-        ),
-        failover_mode: failover_mode(spec, &needs),
-        gateway: expose::needed(spec),
-        several: None,
-    };
-    policy.several = check
-        .several(spec, definitions, policy.overlap)
-        .map(Arc::new);
-    check.errors.extend(expose::errors(spec));
-    (policy, needs, shortened(check.errors))
-}
-
 /// Limits the number of errors and adds how many more there are. A program that submits nonsense
 /// must not get megabytes back.
-fn shortened(mut errors: Vec<FieldError>) -> Vec<FieldError> {
+pub(crate) fn shortened(mut errors: Vec<FieldError>) -> Vec<FieldError> {
     let more = errors.len().saturating_sub(ERRORS_MAX);
     errors.truncate(ERRORS_MAX);
     if more > 0 {
@@ -422,7 +171,7 @@ impl Check {
 
     /// An exclusive application never runs twice, so the old copy always ends first. Everything
     /// that has pods must be of a kind that can be stopped without being deleted.
-    fn strategy(
+    pub(crate) fn strategy(
         &mut self,
         spec: &ApplicationSpec,
         asked: Option<MigrationStrategy>,
@@ -486,7 +235,11 @@ impl Check {
         }
     }
 
-    fn require(&mut self, texts: &[String], definitions: &Definitions) -> Vec<Constraint> {
+    pub(crate) fn require(
+        &mut self,
+        texts: &[String],
+        definitions: &Definitions,
+    ) -> Vec<Constraint> {
         let path = "spec.placement.require";
         if texts.len() > REQUIRE_MAX {
             let message = format!(
@@ -505,7 +258,7 @@ impl Check {
         require
     }
 
-    fn home(
+    pub(crate) fn home(
         &mut self,
         entries: &[String],
         definitions: &BTreeMap<String, MetricDefinition>,
@@ -528,7 +281,7 @@ impl Check {
         homes
     }
 
-    fn near(&mut self, entries: &[String]) -> Vec<Place> {
+    pub(crate) fn near(&mut self, entries: &[String]) -> Vec<Place> {
         let path = "spec.placement.near";
         if entries.len() > NEAR_MAX {
             let many = entries.len();
@@ -547,7 +300,7 @@ impl Check {
         places
     }
 
-    fn stickiness(&mut self, value: f64) -> f64 {
+    pub(crate) fn stickiness(&mut self, value: f64) -> f64 {
         if !(0.0..=1.0).contains(&value) {
             self.error(
                 "spec.placement.stickiness",
@@ -557,7 +310,7 @@ impl Check {
         value
     }
 
-    fn manifests(&mut self, source: &Source, namespace: &str) {
+    pub(crate) fn manifests(&mut self, source: &Source, namespace: &str) {
         let (path, manifests) = ("spec.source.manifests", &source.manifests);
         let (least, most) = match source.namespace {
             Some(_) => (0, PLAIN_OBJECTS_MAX),
@@ -683,6 +436,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::{Defaults, cluster_kinds, resolve, validate};
 
     fn defaults() -> Defaults {
         Defaults {

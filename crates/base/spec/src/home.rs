@@ -57,11 +57,6 @@ impl Home {
         }
     }
 
-    /// Whether this site is meant.
-    pub fn means(&self, site: &crate::decide::SiteState) -> bool {
-        self.is_at(&site.target.site, &site.labels)
-    }
-
     /// Whether a site with this name and these labels is meant.
     pub fn is_at(&self, site: &str, labels: &BTreeMap<String, String>) -> bool {
         match self {

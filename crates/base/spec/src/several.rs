@@ -13,11 +13,10 @@ use krake_workload::variant::{is_divisible, is_job};
 use krake_workload::{data::Claims, patch, title};
 use serde_json::Value;
 
+use crate::check::Check;
 use crate::constraint::check_key;
-use crate::decide::SiteState;
 use crate::definitions::Definitions;
 use crate::home::Home;
-use crate::spec::Check;
 
 /// The most applications in `with`, or in `apart`.
 const NEIGHBOURS_MAX: usize = 10;
@@ -86,11 +85,6 @@ impl Several {
             true => &self.apart,
             false => &[],
         }
-    }
-
-    /// The position of the first weight that means a site.
-    pub fn weight_at(&self, site: &SiteState) -> Option<usize> {
-        self.weights.iter().position(|(entry, _)| entry.means(site))
     }
 }
 
@@ -453,7 +447,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::spec::{Defaults, resolve};
+    use crate::{Defaults, resolve};
 
     fn errors(extra: &Value, kind: &str) -> String {
         let object = |kind: &str| {

@@ -1,0 +1,29 @@
+//! Reads what users write: checks a spec, and fills in its defaults. The code is pure.
+//!
+//! [`validate`] turns a spec into a [`ResolvedPolicy`]. The modules read its parts:
+//!
+//! - [`constraint`]: the grammar of `spec.placement.require`
+//! - [`home`]: entries that mean sites, by name or by labels
+//! - [`place`]: the entries of `spec.placement.near`
+//! - [`several`]: the keys for several sites
+//! - [`expose`]: `spec.expose`
+//!
+//! [`definitions`] says what each metric means, and computes derived metrics with [`expression`].
+
+mod check;
+mod cluster_scope;
+pub mod constraint;
+pub mod definitions;
+pub mod expose;
+pub mod expression;
+pub mod home;
+pub mod place;
+mod policy;
+pub mod several;
+
+pub use crate::check::{
+    ERRORS_MAX, FieldError, HOME_MAX, MANIFEST_BYTES_MAX, MANIFESTS_MAX, NEAR_MAX,
+    PLAIN_OBJECTS_MAX, REQUIRE_MAX, metrics_of,
+};
+pub use crate::cluster_scope::{cluster_kinds, is_cluster_scoped};
+pub use crate::policy::{Defaults, ResolvedPolicy, failover_mode, resolve, validate};

@@ -1,0 +1,240 @@
+//! Whether an application is placed, stays or moves, and when.
+
+use krake_model::decision::{Filter, Outcome, Rejection, Target, Trigger};
+use krake_model::several::Strict;
+use krake_model::time::Timestamp;
+use krake_spec::constraint::Constraint;
+
+use super::filters::filter_of;
+use super::preference::{by_wishes, continues, explain, explain_move, is_drawn, mended};
+use super::scores::{limits_load, weighs_load};
+use super::wording::{best_of, first_rejection, stickiness_text, unplaceable};
+use super::{Judged, Problem, SiteState};
+
+pub(crate) struct Choice {
+    pub(crate) outcome: Outcome,
+    pub(crate) chosen: Option<Target>,
+    pub(crate) reason: String,
+    pub(crate) better_since: Option<(Target, Timestamp)>,
+}
+
+pub(super) fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
+    let best = judged.first().filter(|j| j.candidate.score.is_some());
+    let own = judged
+        .iter()
+        .find(|j| problem.current.as_ref() == Some(&j.site.target));
+    let stay = |reason: String, better_since| Choice {
+        outcome: Outcome::Kept,
+        chosen: problem.current.clone(),
+        reason,
+        better_since,
+    };
+    let Some(best) = best else {
+        // A running copy stays as long as no other site fits.
+        if let Some(own) = own.filter(|own| !own.site.lost) {
+            let why = first_rejection(own);
+            return stay(
+                format!(
+                    "{} stays although {why}: no other site fits",
+                    own.site.target
+                ),
+                None,
+            );
+        }
+        return Choice {
+            outcome: Outcome::Unplaceable,
+            chosen: None,
+            reason: unplaceable(judged),
+            better_since: None,
+        };
+    };
+    let Some(current) = &problem.current else {
+        return Choice {
+            outcome: Outcome::Placed,
+            chosen: Some(best.site.target.clone()),
+            reason: explain(problem, judged, best_of(judged)),
+            better_since: None,
+        };
+    };
+    let moved = |reason: String| Choice {
+        outcome: Outcome::Moved,
+        chosen: Some(best.site.target.clone()),
+        reason,
+        better_since: None,
+    };
+    if best.site.target == *current {
+        let next = judged.get(1).and_then(|j| Some((j, j.candidate.score?)));
+        let reason = match (next, best.candidate.score) {
+            (Some((next, score)), Some(own)) => format!(
+                "{current} stays: {} is better by {:.3} at most, the stickiness is {}",
+                next.site.target,
+                (score - (own - best.candidate.stickiness)).max(0.0),
+                stickiness_text(problem, Some(best))
+            ),
+            _ => format!("{current} stays: no other site fits"),
+        };
+        return stay(
+            explain(problem, judged, by_wishes(judged).unwrap_or(reason)),
+            None,
+        );
+    }
+    if let Some(reason) = held_by_data(problem, current, own) {
+        return stay(reason, None);
+    }
+    let leaves = own.is_some_and(|own| own.site.leaving);
+    let is_done = problem.has_ended && problem.trigger != Trigger::SpecChanged && !leaves;
+    if own.is_none_or(|own| own.site.lost && !is_done) {
+        let what = match own {
+            Some(own) if own.site.is_silent() => "the cluster of ",
+            _ => "",
+        };
+        let why = format!("{what}{current} is lost");
+        return moved(explain_move(problem, judged, &why));
+    }
+    if is_done {
+        return stay(format!("{current} stays: it has completed"), None);
+    }
+    // The user's setting keeps an application from moving to a better site, not from leaving one
+    // that cannot run it.
+    let fails = own.is_some_and(|own| own.site.runs_nothing || !own.site.refusals.is_empty());
+    if problem.policy.migration_enabled == Some(false) && !fails {
+        return stay(
+            format!("{current} stays: migration is disabled (spec.migration.enabled)"),
+            None,
+        );
+    }
+    timed(problem, current, own, best, judged, moved, stay)
+}
+
+/// Why the application stays with its data, whatever speaks for another site.
+///
+/// `None` if it has no data, if its user allows it to restart elsewhere with empty volumes, or if
+/// its site will not come back or could not run it.
+fn held_by_data(problem: &Problem, current: &Target, own: Option<&Judged<'_>>) -> Option<String> {
+    let comes_back = |site: &SiteState| !site.leaving && !site.lost;
+    let is_there = match own {
+        Some(own) => comes_back(own.site) && own.site.refusals.is_empty(),
+        // The operator may have renamed the backend.
+        None => {
+            let mut sites = problem.sites.iter();
+            sites.any(|site| site.target.node == current.node && comes_back(site))
+        }
+    };
+    if !is_there || !problem.needs.has_data || problem.policy.migration_enabled == Some(true) {
+        return None;
+    }
+    let although = match own.map(first_rejection) {
+        Some(why) if why.is_empty() => String::new(),
+        Some(why) => format!(" although {why}"),
+        None => " although its site no longer has this backend".to_owned(),
+    };
+    Some(format!(
+        "{current} stays{although}: it has volumes, whose data cannot move with it; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`"
+    ))
+}
+
+/// Whether the application's site breaks a hard condition, so that the application leaves at once.
+///
+/// Two conditions do not count. A missing kind: an API server that is starting does not know all of
+/// its kinds. And a limit on the load: all applications with such a limit would leave together, for
+/// the same emptier site.
+fn is_driven_out(problem: &Problem, own: &Judged<'_>) -> bool {
+    let site = own.site;
+    let metrics = site.own_metrics();
+    let breaks = |constraint: &Constraint| {
+        let is_known = filter_of(constraint, &metrics) == Filter::Metric;
+        !limits_load(problem, constraint)
+            && is_known
+            && constraint.check(&site.labels, &metrics).is_err()
+    };
+    let mut rejections = own.candidate.rejections.iter();
+    rejections.any(|rejection| match rejection.filter {
+        Filter::Stale | Filter::Lost | Filter::Kind => false,
+        Filter::Metric => problem.policy.require.iter().any(breaks),
+        Filter::Cordoned | Filter::Label | Filter::Capacity | Filter::Refused => true,
+    })
+}
+
+/// Decides whether to move to a better site now or to wait.
+///
+/// The other site must stay better for a while, unless the user has just changed the spec or the
+/// current site breaks a hard condition.
+fn timed(
+    problem: &Problem,
+    current: &Target,
+    own: Option<&Judged<'_>>,
+    best: &Judged<'_>,
+    judged: &[Judged<'_>],
+    moved: impl Fn(String) -> Choice,
+    stay: impl Fn(String, Option<(Target, Timestamp)>) -> Choice,
+) -> Choice {
+    let broken: Vec<&Rejection> = own
+        .iter()
+        .flat_map(|own| &own.candidate.rejections)
+        .collect();
+    let mended = mended(best, own);
+    // An application follows its neighbour at once, because that one has waited already.
+    let hard = own.is_some_and(|own| own.site.runs_nothing || is_driven_out(problem, own))
+        || mended.is_some_and(|wish| wish.key == Strict::With);
+    let why = match (broken.first(), mended) {
+        (Some(rejection), _) => format!("{current}: {}", rejection.message),
+        _ if is_drawn(best, own) => {
+            format!("{} is home and has been able to take it", best.site.target)
+        }
+        (None, Some(wish)) => format!("{current} breaks a wish: {}", wish.message),
+        (None, None) => format!(
+            "{} is better than {current} by more than the stickiness {}",
+            best.site.target,
+            stickiness_text(problem, own)
+        ),
+    };
+    if problem.has_pending_job() && broken.is_empty() && problem.policy.migration_enabled.is_none()
+    {
+        return stay(
+            format!(
+                "{current} stays: it has a Job, which would start over elsewhere; to allow that, set `spec.migration.enabled: true`"
+            ),
+            None,
+        );
+    }
+    let since = problem
+        .better_since
+        .as_ref()
+        .filter(|(before, _)| continues(best, before, judged))
+        .map_or(problem.now, |(_, since)| *since);
+    let lasted = problem.now.millis_since(since);
+    let hold = hold(problem, own);
+    if hard || problem.trigger == Trigger::SpecChanged || lasted >= hold {
+        return moved(explain_move(problem, judged, &why));
+    }
+    let (lasted, hold) = (lasted / 1000, hold / 1000);
+    let reason = if problem.trigger == Trigger::Plan {
+        // Only the application's owner knows since when the other site has been better.
+        format!("{why}; it moves when that has lasted for {hold} s")
+    } else {
+        format!("{why} for {lasted} s; it moves after {hold} s")
+    };
+    stay(reason, Some((best.site.target.clone(), since)))
+}
+
+/// For how many milliseconds another site has to be better before the application moves.
+///
+/// If the load matters, the time is up to twice as long, and differs between applications.
+/// Otherwise all applications that see the same emptier site would move there at once, and later
+/// back. The same holds for two applications that wish to be apart.
+fn hold(problem: &Problem, own: Option<&Judged<'_>>) -> u64 {
+    let hold = problem.policy.hold_for.as_millis() as u64;
+    let is_for_load = |own: &&Judged<'_>| match own.candidate.score {
+        Some(_) => {
+            weighs_load(problem) || own.site.wishes.iter().any(|wish| wish.key == Strict::Apart)
+        }
+        // No site metric but the load lets the application wait here; all others make it leave at
+        // once.
+        None => {
+            let mut rejections = own.candidate.rejections.iter();
+            rejections.any(|rejection| rejection.filter == Filter::Metric)
+        }
+    };
+    let spread = own.filter(is_for_load).map_or(0, |own| own.tie[0]);
+    hold + hold * u64::from(spread) / 256
+}

@@ -574,6 +574,7 @@ mod tests {
             wanted: 2,
             namespace: Some("krake-default".to_owned()),
             message: None,
+            cause: None,
             services: BTreeMap::new(),
             retry_elsewhere: true,
             works: false,

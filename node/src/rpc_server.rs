@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use krake_gossip::Handler;
+use krake_model::cause::Cause;
 use krake_model::{GroupId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -124,7 +125,11 @@ impl Services {
 /// Reads the report about a copy. A node may only report about copies at its own site.
 fn report_of(from: NodeId, bytes: &[u8]) -> Option<CopyReport> {
     let report = records::read::<CopyReport>("a copy's report", bytes);
-    report.ok().filter(|report| report.node == from)
+    let mut report = report.ok().filter(|report| report.node == from)?;
+    if report.cause.is_none() {
+        report.cause = report.message.as_deref().map(Cause::of_older_site);
+    }
+    Some(report)
 }
 
 /// Receives what the network delivers.

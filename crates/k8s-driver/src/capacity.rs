@@ -21,6 +21,7 @@ use crate::cluster::{CALL_TIME, WATCH_PAUSE, WATCH_PAUSE_MAX, WATCH_SECONDS};
 use crate::endpoints::Addressed;
 use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
 use crate::ledger::ObjectRef;
+use crate::trouble::{self, Trouble};
 
 /// The namespaces of the site's applications.
 pub(crate) type Used = Arc<parking_lot::Mutex<BTreeSet<String>>>;
@@ -139,7 +140,7 @@ impl State {
                 .known
                 .get(&namespace, &name)
                 .and_then(Placed::trouble);
-            if crate::trouble::of_pod(&pod.data["status"]).as_deref() != before
+            if trouble::of_pod(&pod.data["status"]).as_ref() != before
                 && let Some(pod) = Placed::read(pod)
             {
                 // If the queue is full, the node's periodic check finds the change.
@@ -302,11 +303,11 @@ impl Capacity {
     }
 
     /// Why a container of this object's pods does not run, if there is such a container.
-    pub(crate) fn trouble(&self, object: &ObjectRef, namespace: &str) -> Option<String> {
+    pub(crate) fn trouble(&self, object: &ObjectRef, namespace: &str) -> Option<Trouble> {
         let state = self.state.borrow();
         let mut pods = state.pods.known.troubled();
         let pod = pods.find(|pod| pod.is_of(namespace, &object.kind, &object.name))?;
-        pod.trouble().map(str::to_owned)
+        pod.trouble().cloned()
     }
 
     /// Why a pod of this object fits on no node, if there is such a pod.

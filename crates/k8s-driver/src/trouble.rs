@@ -1,13 +1,24 @@
 //! Why a container of a pod does not run, in the pod's own words.
 
 use krake_model::application::CONTAINER_TROUBLE;
+use krake_model::cause::Cause;
 use krake_workload::list;
 use serde_json::Value;
 
 /// Reasons of containers that wait as every new one does.
 const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+/// Reasons of containers whose image cannot be pulled.
+const NO_IMAGE: [&str; 3] = ["ErrImagePull", "ErrImageNeverPull", "ImagePullBackOff"];
 /// The most bytes of a message of the kubelet that are passed on.
 const MESSAGE_MAX: usize = 300;
+
+/// A container that has failed or cannot start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Trouble {
+    pub(crate) cause: Cause,
+    /// The name of the container, and the reason.
+    pub(crate) message: String,
+}
 
 fn of_container(container: &Value) -> Option<String> {
     let ended = |state: &Value| {
@@ -35,13 +46,18 @@ fn of_container(container: &Value) -> Option<String> {
 }
 
 /// The first container in a pod's `status` that has failed or cannot start, with the reason.
-pub(crate) fn of_pod(status: &Value) -> Option<String> {
+pub(crate) fn of_pod(status: &Value) -> Option<Trouble> {
     let lists = ["initContainerStatuses", "containerStatuses"].into_iter();
     lists
         .flat_map(|field| list(status, field))
         .find_map(|container| {
             let (name, why) = (container["name"].as_str()?, of_container(container)?);
-            Some(format!("{CONTAINER_TROUBLE}{name}`: {why}"))
+            let cause = match container["state"]["waiting"]["reason"].as_str() {
+                Some(reason) if NO_IMAGE.contains(&reason) => Cause::Image,
+                _ => Cause::Container,
+            };
+            let message = format!("{CONTAINER_TROUBLE}{name}`: {why}");
+            Some(Trouble { cause, message })
         })
 }
 
@@ -57,6 +73,12 @@ mod tests {
         let ended = |code: u8| json!({"terminated": {"exitCode": code, "reason": "OOMKilled"}});
         for (state, why) in [
             (waits("ImagePullBackOff"), Some("ImagePullBackOff: details")),
+            (waits("ErrImagePull"), Some("ErrImagePull: details")),
+            (
+                waits("ErrImageNeverPull"),
+                Some("ErrImageNeverPull: details"),
+            ),
+            (waits("InvalidImageName"), Some("InvalidImageName: details")),
             (
                 waits("CrashLoopBackOff"),
                 Some("CrashLoopBackOff, exit code 137 (OOMKilled)"),
@@ -70,9 +92,13 @@ mod tests {
                 let status =
                     json!({field: [{"name": "web", "state": state, "lastState": ended(137)}]});
                 assert_eq!(
-                    of_pod(&status),
+                    of_pod(&status).map(|trouble| trouble.message),
                     why.map(|why| format!("container `web`: {why}"))
                 );
+                // Owners of older versions read the text, and must come to the same cause.
+                if let Some(Trouble { cause, message }) = of_pod(&status) {
+                    assert_eq!(cause, Cause::of_older_site(&message), "{message}");
+                }
             }
         }
     }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::application::{CopyRole, CopyState};
+use crate::cause::Cause;
 use crate::decision::Target;
 use crate::loss::Loss;
 use crate::several::Variant;
@@ -244,6 +245,9 @@ pub struct CopyReport {
     pub namespace: Option<String>,
     /// Why the copy is not ready.
     pub message: Option<String>,
+    /// The kind of trouble that `message` describes. Decisions use this, and never the text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
     /// Addresses as `host:port` at which its services can be reached from outside, by service name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, Vec<String>>,
@@ -321,6 +325,7 @@ impl CopyReport {
             wanted: 0,
             namespace: None,
             message: None,
+            cause: None,
             services: BTreeMap::new(),
             retry_elsewhere: false,
             works: false,

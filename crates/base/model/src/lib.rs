@@ -8,12 +8,14 @@
 //!
 //! - [`application`]: what users submit, and the status that they read
 //! - [`assignment`]: what owners and sites tell each other about copies
+//! - [`phase`]: how far the move of an application is
 //! - [`member`]: the federation, its members and how a site joins
 //! - [`report`]: what each site tells the others about itself
 //! - [`decision`]: why an application runs where it does
 
 pub mod application;
 pub mod assignment;
+pub mod cause;
 pub mod codec;
 pub mod decision;
 pub mod epoch;
@@ -22,6 +24,7 @@ pub mod kinds;
 pub mod loss;
 pub mod member;
 pub mod metric;
+pub mod phase;
 pub mod plain;
 pub mod report;
 pub mod resources;

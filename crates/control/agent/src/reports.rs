@@ -6,6 +6,7 @@ use krake_driver::{BackendError, Observed, Phase};
 use krake_model::NodeId;
 use krake_model::application::Assignment;
 use krake_model::assignment::{CopyReport, ReportedState};
+use krake_model::cause::Cause;
 use krake_workload::digest;
 use krake_workload::pods::pods_of;
 use krake_workload::variant::source_digest;
@@ -33,6 +34,7 @@ impl Reports<'_> {
             ..
         } = self.assignment;
         CopyReport {
+            cause: message.is_some().then_some(Cause::Other),
             message,
             ..CopyReport::new(*uid, app.clone(), (self.node, backend), *epoch, state)
         }
@@ -68,6 +70,7 @@ impl Reports<'_> {
                 .map(|job| self.source_of(job))
                 .collect(),
             objects: observed.objects.clone(),
+            cause: observed.message.is_some().then_some(observed.cause),
             ..self.state(state, observed.message.clone())
         }
     }
@@ -104,6 +107,7 @@ impl Reports<'_> {
         CopyReport {
             state,
             message,
+            cause: Some(Cause::Other),
             retry_elsewhere,
             works: false,
             ..known

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use krake_model::Steady;
-use krake_model::application::{CONTAINER_TROUBLE, FailoverMode};
+use krake_model::application::FailoverMode;
 use krake_model::assignment::{AssignedCopy, CopyReport, ReportedState};
+use krake_model::cause::Cause;
 use krake_model::decision::Target;
 use krake_placement::constraint::Constraint;
 use krake_placement::decide::SiteState;
@@ -72,8 +73,10 @@ pub(crate) fn is_up(report: &CopyReport) -> bool {
 
 /// Whether a copy that was up has failed, and is not merely changing its number of pods.
 pub(crate) fn has_died(report: &CopyReport) -> bool {
-    let message = report.message.as_deref().unwrap_or_default();
-    report.ready == 0 || message.contains(CONTAINER_TROUBLE)
+    match report.cause {
+        Some(Cause::Image | Cause::Container) => true,
+        Some(Cause::Other) | None => report.ready == 0,
+    }
 }
 
 /// The state of every copy at a backend that cannot be reached.

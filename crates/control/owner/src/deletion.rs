@@ -5,7 +5,7 @@ use krake_model::application::CopyRole;
 use krake_model::assignment::{AssignedCopy, Tombstone};
 
 use crate::classify::{State, classify};
-use crate::phase::set_role;
+use crate::roles::set_role;
 use crate::world::{Liveness, World};
 use crate::{Memory, Step, StoredApp};
 

@@ -7,10 +7,11 @@
 use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
+use krake_model::phase::Phase;
 use krake_placement::decide::{Problem, SiteState};
 
 use crate::affinity::{has_word, newest_data};
-use crate::phase::{Phase, assign_role};
+use crate::roles::assign_role;
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp};
 

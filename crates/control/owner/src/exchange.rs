@@ -5,6 +5,7 @@ use std::borrow::Cow;
 
 use krake_model::application::FailoverMode;
 use krake_model::decision::{Target, Trigger};
+use krake_model::phase::Phase;
 use krake_model::{AppKey, AppUid, DecisionRecord, Resources, Timestamp};
 use krake_placement::decide::{Problem, SiteState};
 use krake_placement::exchange::Stake;
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use crate::classify::is_up;
 use crate::memory::HOLD_MS;
 use crate::migration::moved;
-use crate::phase::Phase;
 use crate::placement::problem_for;
 use crate::world::{Liveness, World};
 use crate::{Memory, Step, StoredApp};

@@ -9,7 +9,7 @@ use krake_model::assignment::{Assigned, AssignedCopy, Lease};
 use krake_model::decision::Target;
 use krake_model::{DecisionRecord, Revision, Steady, Timestamp};
 
-use crate::phase::set_role;
+use crate::roles::set_role;
 use crate::world::World;
 use crate::{Memory, StoredApp};
 

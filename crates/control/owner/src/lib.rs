@@ -7,7 +7,7 @@
 //! Each step first classifies, then decides:
 //!
 //! 1. `classify.rs` gives each copy one named state.
-//! 2. `phase.rs` names the phase of the move from the assignment.
+//! 2. [`krake_model::phase::Phase`] names the phase of the move from the assignment.
 //! 3. `migration.rs` continues a move, and `running.rs` decides whether one should begin.
 //! 4. `placement.rs` chooses its site, within the limits that `affinity.rs` sets.
 //!
@@ -26,12 +26,12 @@ pub mod leases;
 mod losses;
 mod memory;
 mod migration;
-mod phase;
 mod placement;
 mod plan;
 pub mod restart;
 mod restored;
 mod revisions;
+mod roles;
 mod running;
 pub mod slots;
 pub mod status;

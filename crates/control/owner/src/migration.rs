@@ -6,9 +6,10 @@ use krake_model::Steady;
 use krake_model::application::{CopyRole, FailoverMode, MigrationStrategy, PinVolumes};
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport};
 use krake_model::decision::Target;
+use krake_model::phase::Phase;
 
 use crate::classify::{State, classify, has_died, takes_back};
-use crate::phase::{Phase, assign_role, set_role};
+use crate::roles::{assign_role, set_role};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp, affinity, departed, leases, losses, revisions};
@@ -124,7 +125,7 @@ pub(crate) fn advance(
             Phase::Running(copy) => step.run(copy),
             Phase::Surging { old, new } => step.surge(old, new),
             Phase::Stranded { old } => step.assign(&old.target, CopyRole::Active),
-            Phase::Stopping { next } => step.start(next),
+            Phase::Stopping { next, .. } => step.start(next),
             Phase::Recreating { new, back } => step.recreate(new, back),
             Phase::Returning { back } => step.go_back(back),
         }

@@ -6,12 +6,12 @@
 use krake_model::application::CopyRole;
 use krake_model::assignment::{Assigned, Tombstone};
 use krake_model::decision::{Target, Trigger};
+use krake_model::phase::Phase;
 use krake_model::{DecisionRecord, Steady};
 
 use crate::classify::note_silence;
 use crate::deletion::plan_deletion;
 use crate::migration::{advance, next_check};
-use crate::phase::Phase;
 use crate::placement::plan_placement;
 use crate::restart::liveness_of;
 use crate::restored::recall;
@@ -119,7 +119,7 @@ fn step(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
     }
     match Phase::of(assign) {
         Phase::Running(copy) => plan_running(app, &copy, memory, world),
-        Phase::Stopping { next } => memory.hold(&next, now, now.plus_millis(1000)),
+        Phase::Stopping { next, .. } => memory.hold(&next, now, now.plus_millis(1000)),
         Phase::Surging { new, .. } => needs_decision(app, &new, memory, world)
             .unwrap_or_else(|| Step::Wait(next_check(app, memory, now))),
         Phase::Recreating { new, back } => needs_decision(app, &new, memory, world)

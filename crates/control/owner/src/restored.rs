@@ -6,7 +6,7 @@ use krake_model::decision::Target;
 use krake_model::{Epoch, NodeId};
 
 use crate::classify::is_up;
-use crate::phase::set_role;
+use crate::roles::set_role;
 use crate::world::World;
 use crate::{Memory, StoredApp};
 

@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use krake_model::application::{CONTAINER_TROUBLE, CopyRole};
+use krake_model::application::CopyRole;
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport, Failure, Fallback};
+use krake_model::cause::Cause;
 use krake_model::decision::Target;
 use krake_workload::history::{is_same, name_of_ready};
 
@@ -149,13 +150,11 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
 
 /// Why a copy is not ready, in words that are the same at every site.
 pub(crate) fn cause(report: Option<&CopyReport>) -> &'static str {
-    let message = report.and_then(|report| report.message.as_deref());
-    let trouble = message.and_then(|message| message.split_once(CONTAINER_TROUBLE));
-    match trouble {
+    match report.and_then(|report| report.cause) {
         _ if report.is_some_and(|report| report.retry_elsewhere) => NO_ROOM,
-        Some((_, why)) if why.contains("ErrImage") || why.contains("ImagePull") => NO_IMAGE,
+        Some(Cause::Image) => NO_IMAGE,
         // Between two crashes a container runs for a moment, so these two cannot be told apart.
-        Some(_) | None => "not ready",
+        Some(Cause::Container | Cause::Other) | None => "not ready",
     }
 }
 

@@ -2,6 +2,7 @@
 //! this node sees. No copy at a lost site is shown as ready.
 
 mod events;
+mod parts;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,13 +13,15 @@ use krake_model::application::{
 use krake_model::assignment::AssignedCopy;
 use krake_model::decision::Target;
 use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
-use krake_model::{DecisionRecord, Epoch, Timestamp};
+use krake_model::phase::Phase;
+use krake_model::{Epoch, Timestamp};
 use krake_placement::constraint::Constraint;
 use krake_traffic::Finding;
 use krake_workload::jobs::runs_once;
 use krake_workload::shipped::WITHOUT_RIGHTS;
 
 pub use self::events::{EventDraft, assign_event, status_events};
+use self::parts::{Parts, Shown, status_of};
 use crate::migration::{Handover, handover};
 use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
@@ -56,15 +59,19 @@ struct Inputs<'a> {
     memory: &'a Memory,
     /// The last status. Unchanged states and conditions keep their times.
     before: &'a ApplicationStatus,
+    /// What the phase of its move makes of its copies.
+    parts: Parts<'a>,
 }
 
 /// Makes the current status.
 pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> ApplicationStatus {
     let app = &*app.with_found_data(memory);
+    let phase = app.assigned().map(Phase::of).unwrap_or_default();
     let inputs = Inputs {
         app,
         memory,
         before: &app.status,
+        parts: Parts::of(&phase),
     };
     let copies = copies(inputs, world);
     let (phase, mut conditions) = conditions(inputs, &copies, world);
@@ -76,7 +83,7 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         observed_generation: Some(app.generation),
         phase: Some(phase),
         conditions,
-        copies,
+        copies: copies.into_iter().map(|(_, status)| status).collect(),
         addresses: (app.reach.as_ref())
             .map_or(&app.status.addresses, |reach| &reach.addresses)
             .clone(),
@@ -96,26 +103,26 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
 }
 
 /// The copies. During a move, clients that use the first address never get one that does not serve.
-fn copies(inputs: Inputs<'_>, world: &dyn World) -> Vec<CopyStatus> {
-    let app = inputs.app;
+fn copies<'a>(inputs: Inputs<'a>, world: &dyn World) -> Vec<Shown<'a>> {
+    let Inputs { app, parts, .. } = inputs;
     let (epoch, limit) = (app.epoch().unwrap_or_default(), app.policy.detect_after);
-    let mut copies: Vec<CopyStatus> = app
+    let mut copies: Vec<Shown<'_>> = app
         .copies()
-        .map(|copy| copy_status(copy, epoch, inputs, world, limit))
+        .map(|copy| (copy, copy_status(copy, epoch, inputs, world, limit)))
         .collect();
-    let serves =
-        |copy: &CopyStatus| copy.role == CopyRole::Outgoing && copy.state == CopyState::Ready;
+    let previous = status_of(&copies, parts.previous);
+    let previous_serves = previous.is_some_and(|copy| copy.state == CopyState::Ready);
     let stage = handover(app, inputs.memory, world.steady());
-    let hidden = match stage {
-        Some(Handover::Old) if copies.iter().any(serves) => CopyRole::Active,
-        Some(Handover::New) => CopyRole::Outgoing,
-        _ => CopyRole::Deleting,
+    let is_hidden = |copy| match stage {
+        Some(Handover::Old) if previous_serves => Some(copy) == parts.current,
+        Some(Handover::New) => Some(copy) == parts.previous,
+        _ => parts.removes(copy),
     };
-    for copy in copies.iter_mut().filter(|copy| copy.role == hidden) {
-        copy.services.clear();
+    for (_, status) in copies.iter_mut().filter(|(copy, _)| is_hidden(copy)) {
+        status.services.clear();
     }
     if matches!(stage, Some(Handover::Both | Handover::New)) {
-        copies.sort_by_key(|copy| copy.role != CopyRole::Active);
+        copies.sort_by_key(|(copy, _)| Some(*copy) != parts.current);
     }
     copies
 }
@@ -128,9 +135,10 @@ fn claims(inputs: Inputs<'_>) -> BTreeSet<String> {
         .clone()
 }
 
-/// The report of the active copy. One without a namespace is from a site that could not look at it.
-fn seen(Inputs { app, memory, .. }: Inputs<'_>) -> Option<&krake_model::assignment::CopyReport> {
-    let report = memory.copies.current(app, &app.active()?.target);
+/// The report of the current copy. One without a namespace is from a site that could not look at it.
+fn seen(inputs: Inputs<'_>) -> Option<&krake_model::assignment::CopyReport> {
+    let Inputs { app, memory, .. } = inputs;
+    let report = memory.copies.current(app, &inputs.parts.current?.target);
     report.filter(|report| report.namespace.is_some())
 }
 
@@ -149,7 +157,7 @@ fn rolled_back(app: &StoredApp) -> Option<String> {
 
 fn conditions(
     inputs: Inputs<'_>,
-    copies: &[CopyStatus],
+    copies: &[Shown<'_>],
     world: &dyn World,
 ) -> (AppPhase, Vec<Condition>) {
     let Inputs { app, memory, .. } = inputs;
@@ -157,9 +165,10 @@ fn conditions(
     let awaited = departed::awaited(app, world).filter(|_| !app.deleting);
     let (phase, mut message) = match awaited {
         Some(data) => (AppPhase::Unplaceable, departed::waiting(app, data)),
-        None => phase(app, memory, copies),
+        None => phase(inputs, copies, world),
     };
-    let placed = app.active();
+    let placed = inputs.parts.current;
+    let current = status_of(copies, placed);
     let is_stuck = placed.is_some_and(|copy| never_became_ready(app, memory, &copy.target));
     if let Some(other) = revisions::same_failure(app, memory).filter(|_| is_stuck) {
         message += &format!(
@@ -172,18 +181,17 @@ fn conditions(
     }
     let is_newest = app.is_newest() && !revisions::is_untried(app);
     let runs = matches!(phase, AppPhase::Running | AppPhase::Moving);
-    let has_ended = runs && has_ended(app, memory, copies);
+    let has_ended = runs && current.is_some_and(|copy| has_ended(app, memory, copy));
     let reason = if has_ended {
         ENDED.to_owned()
     } else {
         format!("{phase:?}")
     };
-    let synced = copies.iter().any(|copy| {
-        copy.role == CopyRole::Active
-            && matches!(
-                copy.state,
-                CopyState::Ready | CopyState::Progressing | CopyState::Degraded
-            )
+    let synced = current.is_some_and(|copy| {
+        matches!(
+            copy.state,
+            CopyState::Ready | CopyState::Progressing | CopyState::Degraded
+        )
     }) && is_newest
         && rolled_back.is_none();
     let condition = |kind: &str, holds: bool, reason: String, message: String| {
@@ -382,11 +390,7 @@ fn volumes(
         return None;
     }
     let mut copies = before.copies.iter().filter(has_run);
-    let is_kept = |copy: &&CopyStatus| {
-        app.assigned()
-            .is_some_and(|assign| assign.pending.as_ref().is_some_and(uses_kept))
-            || is_same(copy)
-    };
+    let is_kept = |copy: &&CopyStatus| inputs.parts.next.is_some_and(uses_kept) || is_same(copy);
     let Some(left) = copies.find(|copy| !is_kept(copy)) else {
         let mut said = before.conditions.iter();
         return said.find(|said| said.kind == VOLUMES).cloned();
@@ -457,6 +461,10 @@ fn was_applied(Inputs { app, before, .. }: Inputs<'_>) -> bool {
         && before.conditions.iter().any(is_newest)
 }
 
+fn is_lost(app: &StoredApp, world: &dyn World, copy: &AssignedCopy) -> bool {
+    liveness_of(&app.policy, world, &copy.target) == Liveness::Lost
+}
+
 fn copy_status(
     copy: &AssignedCopy,
     epoch: Epoch,
@@ -464,17 +472,21 @@ fn copy_status(
     world: &dyn World,
     lost_after: Duration,
 ) -> CopyStatus {
+    let is_current = Some(copy) == inputs.parts.current;
+    let is_previous = Some(copy) == inputs.parts.previous;
+    let is_removed = inputs.parts.removes(copy);
     let reported = inputs
         .memory
         .copies
         .newest(inputs.app, &copy.target)
-        .filter(|report| report.epoch == epoch || copy.role == CopyRole::Outgoing);
-    let lost = liveness_of(&inputs.app.policy, world, &copy.target) == Liveness::Lost;
+        .filter(|report| report.epoch == epoch || is_previous);
+    let lost = is_lost(inputs.app, world, copy);
     let old = inputs
         .before
         .copies
         .iter()
         .find(|c| c.site == copy.target.site && c.backend == copy.target.backend);
+    let was_removed = old.is_some_and(|old| old.role == CopyRole::Deleting);
     // A new owner has not seen how long the cluster has been silent, and relies on the last status.
     let was_silent = old.is_some_and(|old| old.state == CopyState::Unknown);
     let limit = if was_silent {
@@ -491,18 +503,17 @@ fn copy_status(
     // Each step of a move has a new epoch, and a new owner has no reports yet.
     let said = old.filter(|old| {
         let is_same_spec = old.epoch.incarnation == epoch.incarnation && was_applied(inputs);
-        let runs = ![old.role, copy.role].contains(&CopyRole::Deleting);
-        let same = old.epoch == epoch || (is_same_spec && runs);
+        let same = old.epoch == epoch || (is_same_spec && !was_removed && !is_removed);
         same && old.state != CopyState::Unknown && reported.is_none()
     });
-    let state = match (copy.role, unknown, reported) {
+    let state = match (is_removed, unknown, reported) {
         (_, true, _) => CopyState::Unknown,
-        (CopyRole::Deleting, false, _) => CopyState::Deleting,
+        (true, false, _) => CopyState::Deleting,
         (_, false, Some(report)) => report.state.copy_state(),
         (_, false, None) => said.map_or(CopyState::Pending, |said| said.state),
     };
     let message = if unknown {
-        let waits = if copy.role == CopyRole::Active {
+        let waits = if is_current {
             waiting(inputs.app)
         } else {
             String::new()
@@ -527,9 +538,7 @@ fn copy_status(
         (true, _) => None,
         (false, Some(report)) => Some(&report.services),
         (false, None) => old
-            .filter(|old| {
-                old.role == copy.role || ![old.role, copy.role].contains(&CopyRole::Deleting)
-            })
+            .filter(|_| was_removed == is_removed)
             .map(|old| &old.services),
     };
     CopyStatus {
@@ -551,7 +560,10 @@ fn copy_status(
     }
 }
 
-fn phase(app: &StoredApp, memory: &Memory, copies: &[CopyStatus]) -> (AppPhase, String) {
+fn phase(inputs: Inputs<'_>, copies: &[Shown<'_>], world: &dyn World) -> (AppPhase, String) {
+    let Inputs {
+        app, memory, parts, ..
+    } = inputs;
     if app.deleting {
         let message = if copies.is_empty() {
             "no copy is left".to_owned()
@@ -560,56 +572,47 @@ fn phase(app: &StoredApp, memory: &Memory, copies: &[CopyStatus]) -> (AppPhase, 
         };
         return (AppPhase::Deleting, message);
     }
-    let active = copies.iter().find(|c| c.role == CopyRole::Active);
-    let outgoing = copies.iter().find(|c| c.role == CopyRole::Outgoing);
-    match (active, outgoing, &memory.search.unplaceable) {
-        (Some(new), Some(old), _) if old.state == CopyState::Ready => (
+    let current = status_of(copies, parts.current);
+    let previous = status_of(copies, parts.previous);
+    match (current, previous, &memory.search.unplaceable, parts.next) {
+        (Some(new), Some(old), ..) if old.state == CopyState::Ready => (
             AppPhase::Moving,
             format!("moves from {} to {}", old.site, new.site),
         ),
-        (Some(copy), ..) if has_ended(app, memory, copies) => {
+        (Some(copy), ..) if has_ended(app, memory, copy) => {
             let message = format!("completed at {}", copy.site);
             (AppPhase::Running, message)
         }
-        (Some(copy), _, unplaceable) => phase_of_active(copy, unplaceable.as_deref()),
-        (None, _, Some(decision)) => (AppPhase::Unplaceable, decision.reason.clone()),
-        (None, _, None) => {
-            let assign = app.assign.as_ref().map(|(assign, _)| assign);
-            match assign.and_then(|assign| assign.pending.as_ref()) {
-                Some(next) => {
-                    let left = what_is_left(copies);
-                    let has_lease = assign.is_some_and(|assign| assign.lease.is_some());
-                    let end = if has_lease {
-                        "has certainly stopped at"
-                    } else {
-                        "is gone from"
-                    };
-                    let message = format!("starts at {next} when its copy {end} {left}");
-                    (AppPhase::Progressing, message)
-                }
-                None => (AppPhase::Pending, "waiting for a decision".to_owned()),
-            }
+        (Some(copy), ..) => phase_of_current(copy, inputs, world),
+        (None, _, Some(decision), _) => (AppPhase::Unplaceable, decision.reason.clone()),
+        (None, _, None, Some(next)) => {
+            let left = what_is_left(copies);
+            let end = if app.assigned().is_some_and(|assign| assign.lease.is_some()) {
+                "has certainly stopped at"
+            } else {
+                "is gone from"
+            };
+            let message = format!("starts at {next} when its copy {end} {left}");
+            (AppPhase::Progressing, message)
         }
+        (None, _, None, None) => (AppPhase::Pending, "waiting for a decision".to_owned()),
     }
 }
 
 /// The sites that still have a copy, with the reason if it is known.
-fn what_is_left(copies: &[CopyStatus]) -> String {
-    let left = copies.iter().map(|copy| match &copy.message {
+fn what_is_left(copies: &[Shown<'_>]) -> String {
+    let left = copies.iter().map(|(_, copy)| match &copy.message {
         Some(message) => format!("{} ({message})", copy.site),
         None => copy.site.clone(),
     });
     left.collect::<Vec<_>>().join(", ")
 }
 
-/// Whether all jobs of an application have ended. It stays so when the site or its cluster does not
-/// answer later.
-fn has_ended(app: &StoredApp, memory: &Memory, copies: &[CopyStatus]) -> bool {
-    let ended = |copy: &CopyStatus| {
-        copy.state == CopyState::Ready || memory.copies.was_ready == Some(copy.epoch)
-    };
-    let mut active = copies.iter().filter(|copy| copy.role == CopyRole::Active);
-    app.is_newest() && runs_once(&app.needs) && active.any(ended)
+/// Whether all jobs of the current copy have ended. It stays so when the site or its cluster does
+/// not answer later.
+fn has_ended(app: &StoredApp, memory: &Memory, copy: &CopyStatus) -> bool {
+    let ended = copy.state == CopyState::Ready || memory.copies.was_ready == Some(copy.epoch);
+    app.is_newest() && runs_once(&app.needs) && ended
 }
 
 /// Whether a status says that all jobs have ended.
@@ -618,7 +621,11 @@ pub fn has_completed(status: &ApplicationStatus) -> bool {
     conditions.any(|condition| condition.kind == "Ready" && condition.reason == ENDED)
 }
 
-fn phase_of_active(copy: &CopyStatus, unplaceable: Option<&DecisionRecord>) -> (AppPhase, String) {
+fn phase_of_current(
+    copy: &CopyStatus,
+    inputs: Inputs<'_>,
+    world: &dyn World,
+) -> (AppPhase, String) {
     let detail = |text: &str| match &copy.message {
         Some(message) => format!("{text} at {}: {message}", copy.site),
         None => format!("{text} at {}", copy.site),
@@ -639,18 +646,17 @@ fn phase_of_active(copy: &CopyStatus, unplaceable: Option<&DecisionRecord>) -> (
         CopyState::Failed => (AppPhase::Failed, detail("cannot run")),
         CopyState::Deleting => (AppPhase::Progressing, detail("is being replaced")),
         CopyState::Unknown => {
+            let Inputs {
+                app, memory, parts, ..
+            } = inputs;
+            let unplaceable = memory.search.unplaceable.as_ref();
             let next = unplaceable.map_or_else(String::new, |d| format!("; {}", d.reason));
-            let message = copy.message.as_deref().unwrap_or_default();
-            let (text, waits) = match message.strip_prefix(SILENT) {
-                Some(waits) => (
-                    format!("the cluster of site {} does not answer", copy.site),
-                    waits,
-                ),
-                None => (
-                    format!("site {} is lost", copy.site),
-                    message.strip_prefix(LOST).unwrap_or_default(),
-                ),
+            let text = if parts.current.is_some_and(|copy| is_lost(app, world, copy)) {
+                format!("site {} is lost", copy.site)
+            } else {
+                format!("the cluster of site {} does not answer", copy.site)
             };
+            let waits = waiting(app);
             (AppPhase::Lost, format!("{text}{waits}{next}"))
         }
     }

@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
 use krake_model::assignment::ObjectReport;
+use krake_model::cause::Cause;
 use krake_model::traffic::{Mirrors, Wiring};
 use krake_model::volume::{Keeping, KeptVolume};
 use krake_model::{AppKey, AppUid, Epoch, Resources};
@@ -188,6 +189,8 @@ pub struct Observed {
     pub namespace: String,
     /// Why the application is not ready, or else a warning.
     pub message: Option<String>,
+    /// The kind of trouble that `message` describes.
+    pub cause: Cause,
     /// Addresses as `host:port` at which its services can be reached from outside the backend, by
     /// service name.
     pub services: BTreeMap<String, Vec<String>>,
@@ -224,6 +227,7 @@ impl Observed {
             replicas: BTreeMap::new(),
             namespace: String::new(),
             message: None,
+            cause: Cause::Other,
             services: BTreeMap::new(),
             works: false,
             has_data: false,

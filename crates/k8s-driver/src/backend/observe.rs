@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use krake_driver::{Observed, Phase};
+use krake_model::cause::Cause;
 use krake_workload::data::{CLAIM, is_numbered, mounted_by, templates_of};
 use krake_workload::is_custom;
 use krake_workload::pods::spec_in;
@@ -36,6 +37,8 @@ const WITH_PODS: [&str; 7] = [
 /// The state of a release that is not done.
 struct Hook {
     health: Health,
+    /// The kind of trouble that the message of `health` describes.
+    cause: Cause,
     /// Whether another apply would get further.
     continues: bool,
 }
@@ -308,9 +311,24 @@ impl Inner {
         told.into_iter().take(SERVICES_MAX).collect()
     }
 
+    /// Why the pods of an object do not run. A pod that is `unplaced` comes before any container.
+    fn trouble_of(
+        &self,
+        object: &ObjectRef,
+        namespace: &str,
+        unplaced: Option<String>,
+    ) -> (Cause, Option<String>) {
+        let capacity = self.capacity.get().filter(|_| unplaced.is_none());
+        match capacity.and_then(|capacity| capacity.trouble(object, namespace)) {
+            Some(trouble) => (trouble.cause, Some(trouble.message)),
+            None => (Cause::Other, unplaced),
+        }
+    }
+
     /// The hook that keeps a release from being done.
     fn hook_of(&self, known: &Known) -> Option<Hook> {
         let (ledger, release) = (&known.ledger, known.ledger.release.as_ref()?);
+        let mut cause = Cause::Other;
         let (health, continues) = match &release.progress {
             Progress::Done => return None,
             Progress::Next => (Health::waiting("its next hook is about to start"), true),
@@ -334,7 +352,8 @@ impl Inner {
                 let (capacity, namespace) = (self.capacity.get(), &ledger.namespace);
                 let unplaced = capacity.and_then(|all| all.why_unplaced(object, namespace));
                 health.refused |= unplaced.is_some();
-                let trouble = unplaced.or_else(|| capacity?.trouble(object, namespace));
+                let trouble;
+                (cause, trouble) = self.trouble_of(object, namespace, unplaced);
                 let parts = [
                     Some(format!("{object} ({event} hook)")),
                     health.message,
@@ -344,7 +363,11 @@ impl Inner {
                 (health, continues)
             }
         };
-        Some(Hook { health, continues })
+        Some(Hook {
+            health,
+            cause,
+            continues,
+        })
     }
 
     pub(super) fn observe_known(&self, known: &Known) -> Observed {
@@ -361,7 +384,7 @@ impl Inner {
     fn observe_objects(&self, known: &Known) -> Observed {
         let ledger = &known.ledger;
         let (mut ready, mut wanted, mut all, mut broken) = (0_u32, 0_u32, true, false);
-        let mut message = None;
+        let (mut message, mut cause) = (None, Cause::Other);
         let (mut have_pods, mut homeless) = (false, false);
         let mut plain = (0_u32, 0_u32);
         let (mut works, mut has_data) = (true, !ledger.with_data.is_empty());
@@ -404,10 +427,11 @@ impl Inner {
                 let why = why.filter(|why| !(is_machine && kubevirt::waits_for_disk(why)));
                 homeless |= why.is_some() || health.refused && known.plain.is_none();
                 message.get_or_insert_with(|| {
-                    let trouble = capacity.and_then(|all| all.trouble(object, namespace));
+                    let trouble;
+                    (cause, trouble) = self.trouble_of(object, namespace, why);
                     // The status of a machine may repeat the scheduler's words.
                     let own = health.message.as_deref().unwrap_or_default();
-                    let more = why.or(trouble).filter(|more| !own.contains(more));
+                    let more = trouble.filter(|more| !own.contains(more));
                     let parts = [health.message, more].into_iter().flatten();
                     format!("{object}: {}", parts.collect::<Vec<_>>().join(": "))
                 });
@@ -424,7 +448,7 @@ impl Inner {
                 .as_ref()
                 .is_some_and(|release| release.is_applied);
             works &= is_applied && hook.health.ready > 0;
-            (all, message) = (false, hook.health.message);
+            (all, message, cause) = (false, hook.health.message, hook.cause);
             broken |= hook.health.broken;
             homeless |= hook.health.refused;
         }
@@ -445,6 +469,7 @@ impl Inner {
             replicas,
             namespace: ledger.namespace.clone(),
             message,
+            cause,
             services: self.services(ledger),
             works: works && !all,
             has_data: has_data || !claims.is_empty(),

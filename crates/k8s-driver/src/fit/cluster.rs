@@ -14,6 +14,7 @@ use super::amounts::{Amounts, offered, requests};
 use super::growth::Growth;
 use super::pods::Pods;
 use super::selector::{Labels, Near};
+use crate::trouble::{self, Trouble};
 
 /// Labels that differ between all pods of an object. Without them, these pods share one
 /// [`Footprint`].
@@ -267,7 +268,7 @@ pub struct Placed {
     /// Why the scheduler finds no machine for it.
     refusal: Option<Box<str>>,
     /// Why one of its containers does not run.
-    trouble: Option<Box<str>>,
+    trouble: Option<Box<Trouble>>,
 }
 
 impl Placed {
@@ -297,7 +298,7 @@ impl Placed {
             text(condition, "type") == "PodScheduled"
                 && text(condition, "reason") == "Unschedulable"
         });
-        let trouble = crate::trouble::of_pod(status).filter(|_| !footprint.leaving);
+        let trouble = trouble::of_pod(status).filter(|_| !footprint.leaving);
         Some(Self {
             trouble: trouble.map(Into::into),
             footprint: Arc::new(footprint),
@@ -317,7 +318,7 @@ impl Placed {
     }
 
     /// Why one of its containers does not run.
-    pub fn trouble(&self) -> Option<&str> {
+    pub(crate) fn trouble(&self) -> Option<&Trouble> {
         self.trouble.as_deref()
     }
 

@@ -2,12 +2,13 @@
 
 use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
+use krake_model::phase::Phase;
 
 use super::seat::Seat;
 use super::{CHANGES_MAX, Change, Next, Round, runs};
 use crate::classify::{State, classify};
-use crate::phase::{Phase, set_role};
 use crate::plan::next_verdict;
+use crate::roles::set_role;
 
 impl Round<'_> {
     /// Takes the next step with each slot that is to go.

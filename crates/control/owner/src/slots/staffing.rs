@@ -16,8 +16,8 @@ use super::seat::{Crew, Seat};
 use super::{Change, Round, runs};
 use crate::Memory;
 use crate::departed::{awaited, held_at};
-use crate::phase::assign_role;
 use crate::restored::forgotten;
+use crate::roles::assign_role;
 use crate::status::EventDraft;
 use crate::wishes::one_more;
 

@@ -1,11 +1,13 @@
 //! The events that follow from changes of an application's assignment and status.
 
 use krake_model::DecisionRecord;
-use krake_model::application::{AppPhase, ApplicationStatus, CopyRole};
+use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::assignment::Assigned;
-use krake_model::decision::Trigger;
+use krake_model::decision::{Target, Trigger};
+use krake_model::phase::Phase;
 use krake_workload::shipped::WITHOUT_RIGHTS;
 
+use super::parts::Parts;
 use super::{ROLLED_BACK, VOLUMES};
 use crate::Memory;
 
@@ -27,20 +29,17 @@ pub fn assign_event(
     decision: Option<&DecisionRecord>,
     memory: &Memory,
 ) -> Option<EventDraft> {
-    let active = |assign: &Assigned| {
-        assign
-            .copy(CopyRole::Active)
-            .map(|copy| copy.target.to_string())
-    };
-    let before = old.and_then(active);
+    let (old_phase, new_phase) = (old.map(Phase::of).unwrap_or_default(), Phase::of(new));
+    let before = Parts::of(&old_phase).current.map(|copy| &copy.target);
+    let parts = Parts::of(&new_phase);
     let Some(decision) = decision else {
-        return called_off(old?, new, memory);
+        return called_off(before?, new, parts, memory);
     };
-    if before == active(new) {
+    let current = parts.current.map(|copy| &copy.target);
+    if before.map(ToString::to_string) == current.map(ToString::to_string) {
         return None;
     }
-    let pending = || new.pending.as_ref().map(ToString::to_string);
-    let site = active(new).or_else(pending)?;
+    let site = current.or(parts.next)?;
     let reason = match decision.trigger {
         Trigger::SiteLost => "FailedOver",
         _ if before.is_some() => "Moving",
@@ -94,14 +93,20 @@ pub(super) fn volumes_event(
 }
 
 /// The event for a move whose new copy has failed.
-fn called_off(old: &Assigned, new: &Assigned, memory: &Memory) -> Option<EventDraft> {
-    let failed = &old.copy(CopyRole::Active)?.target;
+fn called_off(
+    failed: &Target,
+    new: &Assigned,
+    parts: Parts<'_>,
+    memory: &Memory,
+) -> Option<EventDraft> {
     let why = &memory.backoff.refusals.get(failed)?.reason;
-    (new.copy_at(failed.node)?.role == CopyRole::Deleting).then(|| EventDraft {
-        kind: "Warning",
-        reason: "MoveCalledOff",
-        message: format!("{failed}: {why}"),
-    })
+    parts
+        .removes(new.copy_at(failed.node)?)
+        .then(|| EventDraft {
+            kind: "Warning",
+            reason: "MoveCalledOff",
+            message: format!("{failed}: {why}"),
+        })
 }
 
 /// The event for an application that has begun to run an earlier revision.

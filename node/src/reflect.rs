@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_consensus::{Batch, Command, Expect, Operation, ProposeError};
-use krake_model::application::CopyStatus;
+use krake_model::application::{CopyState, CopyStatus};
 use krake_model::decision::Outcome;
+use krake_model::phase::Phase;
 use krake_model::plain::{self, KINDS};
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
 use krake_owner::status::EventDraft;
-use krake_plain::reflect::{Changes, Namespace, SiteCopy, Warning, reflect};
+use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -273,17 +274,27 @@ impl Reflector {
         let mut reports = reports.unwrap_or_default();
         reports.retain(|_, report| metadata["uid"] == report.uid.to_string());
         let members = self.catalog.members();
-        let copies = status.copies.iter().map(|copy| {
-            let member = members.iter().find(|member| member.site.name == copy.site);
-            let report = member.and_then(|one| reports.get(&(one.node, copy.backend.clone())));
-            SiteCopy {
-                site: &copy.site,
-                role: copy.role,
-                state: copy.state,
-                objects: report.map(|report| &report.objects),
-                has_newest: report.is_some_and(|report| report.epoch >= copy.epoch),
+        let mut assignments = self.catalog.assignments(app)?;
+        assignments.retain(|(_, assign, _)| metadata["uid"] == assign.uid.to_string());
+        let mut copies = Vec::new();
+        for (_, assign, entry) in &assignments {
+            let phase = Phase::of(assign);
+            for copy in &assign.copies {
+                let (site, backend) = (&copy.target.site, &copy.target.backend);
+                let member = members.iter().find(|member| member.site.name == *site);
+                let report = member.and_then(|one| reports.get(&(one.node, backend.clone())));
+                // The status follows the assignment with a delay, and may lack a new copy.
+                let mut shown = status.copies.iter();
+                let shown = shown.find(|shown| (&shown.site, &shown.backend) == (site, backend));
+                copies.push(SiteCopy {
+                    site,
+                    standing: Standing::of(&phase, copy),
+                    state: shown.map_or(CopyState::Pending, |shown| shown.state),
+                    objects: report.map(|report| &report.objects),
+                    has_newest: report.is_some_and(|report| report.epoch >= entry.epoch()),
+                });
             }
-        });
+        }
         let key = records::object_key("placements", &app.namespace, &app.name);
         let placement = self.catalog.read::<Placement>(group, &key);
         let decision = placement.and_then(|(placement, _)| placement.status.decision);
@@ -295,7 +306,7 @@ impl Reflector {
             unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
             objects,
             manifests: krake_workload::list(&spec["source"], "manifests"),
-            copies: &copies.collect::<Vec<_>>(),
+            copies: &copies,
         };
         Ok(reflect(namespace, now()))
     }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use krake_model::application::{CopyRole, CopyState};
+use krake_model::application::CopyState;
 use krake_model::decision::Target;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_placement::expose;
-use krake_traffic::{App, Directory, Gateway, Located, Reach, Version, gateway_name};
+use krake_traffic::{App, Directory, Duty, Gateway, Located, Reach, Version, gateway_name};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -91,7 +91,7 @@ impl Federation {
         let only = names.first().filter(|_| names.len() == 1);
         let copy = only.map(|name| Located {
             gateway: name.clone(),
-            role: CopyRole::Active,
+            duty: Duty::Serves,
             state: CopyState::Pending,
             slot: 0,
             version: Version::default(),

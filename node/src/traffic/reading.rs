@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use krake_model::application::{CopyState, CopyStatus, LastReady};
 use krake_model::decision::Target;
+use krake_model::phase::Phase;
 use krake_model::several::Bundle;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
-use krake_traffic::{App, Located, Records, Version, gateway_name};
+use krake_traffic::{App, Duty, Located, Records, Version, gateway_name};
 use krake_workload::history::History;
 use krake_workload::hosts;
 use krake_workload::possible::{self, Content};
@@ -116,16 +117,18 @@ pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -
     }
     // The status follows the assignment with a delay, in which new pods need their neighbours.
     for (slot, assigned, _) in catalog.assignments(key).unwrap_or_default() {
+        let phase = Phase::of(&assigned);
         for copy in &assigned.copies {
+            let duty = Duty::of(&phase, copy);
             let (site, backend) = (&copy.target.site, &copy.target.backend);
             let mut shown = status.copies.iter();
             let shown = shown.find(|shown| (&shown.site, &shown.backend) == (site, backend));
             copies.push(Located {
                 gateway: gateway_name(site, backend),
-                role: copy.role,
+                duty,
                 slot,
                 state: shown.map_or(CopyState::Pending, |shown| shown.state),
-                version: Version::of(&assigned, copy, ready),
+                version: Version::of(&assigned, &copy.target, duty, ready),
             });
         }
     }

@@ -19,7 +19,7 @@ use krake_model::decision::Candidate;
 use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
-pub use self::copies::SiteCopy;
+pub use self::copies::{SiteCopy, Standing};
 pub use self::warnings::Warning;
 
 /// What is known of a namespace.

@@ -52,7 +52,8 @@ pub enum Phase {
 impl Phase {
     /// The phase of an assignment.
     pub fn of(assign: &Assigned) -> Self {
-        // Every field and role is named, so that a new one does not compile until it is judged here.
+        // Every field and role is named, so that a new one does not compile until it is judged
+        // here.
         let Assigned {
             copies,
             pending,

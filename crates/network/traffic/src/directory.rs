@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use krake_model::application::{CopyRole, CopyState};
+use krake_model::application::CopyState;
 use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
 use krake_placement::constraint::{self, Constraint};
@@ -12,6 +12,7 @@ use krake_placement::expose::{Entrance, entrances_anywhere};
 use krake_workload::hosts;
 use krake_workload::possible::Content;
 
+use crate::duty::Duty;
 use crate::offering::{Offering, Version};
 use crate::routes::{Announcement, Destination, Several};
 use crate::serving;
@@ -40,8 +41,8 @@ pub struct Gateway {
 pub struct Located {
     /// The name that the backend's gateway has or would have.
     pub gateway: String,
-    /// The purpose of the copy.
-    pub role: CopyRole,
+    /// What the copy does for clients.
+    pub duty: Duty,
     /// Its state.
     pub state: CopyState,
     /// Which of the application's sites it stands for.
@@ -185,11 +186,11 @@ impl App {
         }
         let name = |copy: &Located| copy.gateway.clone();
         let has_run = |copy: &Located| matches!(copy.state, CopyState::Ready | CopyState::Degraded);
-        let active = copies.iter().filter(|copy| copy.role == CopyRole::Active);
+        let active = copies.iter().filter(|copy| copy.duty == Duty::Serves);
         let (serving, several) = serving::order(copies);
         let proven = copies
             .iter()
-            .filter(|copy| has_run(copy) || copy.role == CopyRole::Outgoing);
+            .filter(|copy| has_run(copy) || copy.duty == Duty::Drains);
         Self {
             offered,
             backends: copies.iter().map(name).collect(),

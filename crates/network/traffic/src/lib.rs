@@ -7,6 +7,7 @@
 pub mod arrivals;
 pub mod claims;
 mod directory;
+mod duty;
 mod hosts;
 mod namespace;
 mod offering;
@@ -18,5 +19,6 @@ mod site;
 mod tests;
 
 pub use directory::{App, Directory, Gateway, Located, gateway_name};
+pub use duty::Duty;
 pub use offering::{Offering, Records, Version};
 pub use reach::{Finding, Reach, Tie};

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::ApplicationSpec;
-use krake_model::application::CopyRole;
-use krake_model::assignment::{Assigned, AssignedCopy};
+use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
 use krake_model::several::Bundle;
 use krake_model::traffic::Expose;
@@ -15,6 +14,8 @@ use krake_workload::history::{History, digest_of};
 use krake_workload::patch::patched;
 use krake_workload::services::{self, Policy, Service};
 use serde_json::Value;
+
+use crate::duty::Duty;
 
 /// What the manifests of one or more copies mean for traffic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -141,9 +142,10 @@ pub trait Records {
 }
 
 impl Version {
-    /// The version of a copy. `ready` is the digest of the revision that was ready last.
-    pub fn of(assigned: &Assigned, copy: &AssignedCopy, ready: Option<&str>) -> Self {
-        let (variant, is_active) = (assigned.variant.as_deref(), copy.role == CopyRole::Active);
+    /// The version of the copy at `target`. `ready` is the digest of the revision that was ready
+    /// last.
+    pub fn of(assigned: &Assigned, target: &Target, duty: Duty, ready: Option<&str>) -> Self {
+        let (variant, is_active) = (assigned.variant.as_deref(), duty == Duty::Serves);
         let bundle = variant.and_then(|variant| variant.bundle.clone());
         let source = match (bundle, &assigned.carry_over.fallback, ready) {
             (Some(digest), ..) => Source::Bundle(digest),
@@ -156,7 +158,7 @@ impl Version {
         };
         let patches = variant.map(|variant| match is_active {
             true => Patches::Listed(variant.overrides.clone()),
-            false => Patches::Meant(copy.target.clone()),
+            false => Patches::Meant(target.clone()),
         });
         Self { source, patches }
     }

@@ -2,26 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use krake_model::application::{CopyRole, CopyState};
+use krake_model::application::CopyState;
 use krake_model::several::SlotNumber;
 
 use crate::directory::Located;
+use crate::duty::Duty;
 use crate::routes::Several;
 
 /// The copies of one slot that may get connections, best first.
 fn of_slot<'a>(copies: &[&'a Located]) -> Vec<&'a Located> {
     let is_starting = copies.iter().any(|copy| {
-        copy.role == CopyRole::Active
+        copy.duty == Duty::Serves
             && matches!(copy.state, CopyState::Pending | CopyState::Progressing)
     });
-    let rank = |copy: &Located| match (copy.role, copy.state) {
-        (CopyRole::Active, CopyState::Ready) => Some(0),
-        (CopyRole::Outgoing, CopyState::Unknown) => Some(3),
-        (CopyRole::Outgoing, _) => Some(1),
-        (CopyRole::Active, _) => Some(2),
+    let rank = |copy: &Located| match (copy.duty, copy.state) {
+        (Duty::Serves, CopyState::Ready) => Some(0),
+        (Duty::Drains, CopyState::Unknown) => Some(3),
+        (Duty::Drains, _) => Some(1),
+        (Duty::Serves, _) => Some(2),
         // Only its node may be lost. It serves until its successor does, and never after that.
-        (CopyRole::Deleting, CopyState::Unknown) => is_starting.then_some(4),
-        (CopyRole::Deleting, _) => None,
+        (Duty::Ends, CopyState::Unknown) => is_starting.then_some(4),
+        (Duty::Ends, _) => None,
     };
     let mut serving: Vec<&Located> = copies.to_vec();
     serving.retain(|copy| rank(copy).is_some());
@@ -38,7 +39,7 @@ pub(crate) fn order(copies: &[Located]) -> (Vec<String>, Option<Several>) {
     }
     let (mut equals, mut others) = (Vec::new(), Vec::new());
     for copies in slots.values() {
-        let stays = copies.iter().any(|copy| copy.role == CopyRole::Active);
+        let stays = copies.iter().any(|copy| copy.duty == Duty::Serves);
         for (place, copy) in of_slot(copies).into_iter().enumerate() {
             // A copy that is not ready may still have ready pods, as during a rollout. Its gateway
             // knows.

@@ -1,14 +1,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use krake_model::application::{CopyRole, CopyState};
+use krake_model::application::CopyState;
 use krake_model::traffic::{Protocol, Wiring};
 use krake_model::{AppKey, AppUid};
 use krake_placement::definitions::Definitions;
 use serde_json::{Value, json};
 
 use crate::routes::Announcement;
-use crate::{App, Directory, Gateway, Located, Reach, Version};
+use crate::{App, Directory, Duty, Gateway, Located, Reach, Version};
 
 mod namesakes;
 mod versions;
@@ -56,11 +56,11 @@ fn uid(name: &str) -> AppUid {
         .unwrap()
 }
 
-fn read(key: &AppKey, spec: &Value, copies: &[(&str, CopyRole, CopyState)]) -> App {
+fn read(key: &AppKey, spec: &Value, copies: &[(&str, Duty, CopyState)]) -> App {
     let spec = serde_json::from_value(spec.clone()).unwrap();
-    let located = |(at, role, state): &(&str, _, _)| Located {
+    let located = |(at, duty, state): &(&str, _, _)| Located {
         gateway: (*at).to_owned(),
-        role: *role,
+        duty: *duty,
         state: *state,
         slot: 0,
         version: Version::default(),
@@ -80,11 +80,7 @@ fn run(directory: &mut Directory, name: &str, spec: &Value, at: &str) {
     let key = AppKey::new(namespace, name);
     directory.set(
         &key,
-        Some(read(
-            &key,
-            spec,
-            &[(at, CopyRole::Active, CopyState::Ready)],
-        )),
+        Some(read(&key, spec, &[(at, Duty::Serves, CopyState::Ready)])),
     );
 }
 
@@ -110,18 +106,18 @@ fn mirrored(directory: &Directory, at: &str) -> Vec<String> {
 
 #[test]
 fn new_connections_go_to_the_new_copy_when_it_is_ready_and_never_back_to_a_lost_one() {
-    use CopyRole::{Active, Deleting, Outgoing};
     use CopyState::{Degraded, Progressing, Ready, Unknown};
+    use Duty::{Drains, Ends, Serves};
     for (old, new, order) in [
-        ((Outgoing, Ready), Progressing, "old new"),
-        ((Outgoing, Ready), Ready, "new old"),
-        ((Outgoing, Unknown), Progressing, "new old"),
-        ((Deleting, Ready), Progressing, "new"),
-        ((Deleting, Unknown), Progressing, "new old"),
-        ((Deleting, Unknown), Ready, "new"),
-        ((Deleting, Unknown), Degraded, "new"),
+        ((Drains, Ready), Progressing, "old new"),
+        ((Drains, Ready), Ready, "new old"),
+        ((Drains, Unknown), Progressing, "new old"),
+        ((Ends, Ready), Progressing, "new"),
+        ((Ends, Unknown), Progressing, "new old"),
+        ((Ends, Unknown), Ready, "new"),
+        ((Ends, Unknown), Degraded, "new"),
     ] {
-        let copies = [("old", old.0, old.1), ("new", Active, new)];
+        let copies = [("old", old.0, old.1), ("new", Serves, new)];
         let app = read(&AppKey::new("shop", "db"), &spec("db", ""), &copies);
         assert_eq!(app.serving.join(" "), order, "{copies:?}");
     }
@@ -366,7 +362,7 @@ fn an_ingress_gets_traffic_while_pods_are_ready_and_only_for_services_at_its_sit
         Some(read(
             &key,
             &door,
-            &[("paris", CopyRole::Active, CopyState::Progressing)],
+            &[("paris", Duty::Serves, CopyState::Progressing)],
         )),
     );
     assert!(directory.new_refusal("evil", "www.example.org").is_some());
@@ -390,10 +386,10 @@ fn an_ingress_gets_traffic_while_pods_are_ready_and_only_for_services_at_its_sit
     );
 }
 
-fn in_slots(name: &str, spec: &Value, copies: &[(u32, &str, CopyRole, CopyState)]) -> App {
-    let located = |&(slot, at, role, state): &(_, &str, _, _)| Located {
+fn in_slots(name: &str, spec: &Value, copies: &[(u32, &str, Duty, CopyState)]) -> App {
+    let located = |&(slot, at, duty, state): &(_, &str, _, _)| Located {
         gateway: at.to_owned(),
-        role,
+        duty,
         state,
         slot,
         version: Version::default(),
@@ -404,17 +400,17 @@ fn in_slots(name: &str, spec: &Value, copies: &[(u32, &str, CopyRole, CopyState)
 
 #[test]
 fn the_best_copy_of_each_slot_shares_the_traffic() {
-    use CopyRole::{Active, Deleting, Outgoing};
     use CopyState::{Pending, Progressing, Ready, Unknown};
+    use Duty::{Drains, Ends, Serves};
     let copies = [
-        (0, "updating", Active, Progressing),
-        (1, "leaving", Outgoing, Ready),
-        (1, "starting", Active, Pending),
-        (2, "left", Outgoing, Ready),
-        (2, "arrived", Active, Ready),
-        (3, "retiring", Outgoing, Ready),
-        (4, "lost", Active, Unknown),
-        (5, "retired", Deleting, Ready),
+        (0, "updating", Serves, Progressing),
+        (1, "leaving", Drains, Ready),
+        (1, "starting", Serves, Pending),
+        (2, "left", Drains, Ready),
+        (2, "arrived", Serves, Ready),
+        (3, "retiring", Drains, Ready),
+        (4, "lost", Serves, Unknown),
+        (5, "retired", Ends, Ready),
     ];
     let app = in_slots("db", &spec("db", ""), &copies);
     assert_eq!(
@@ -429,7 +425,7 @@ fn the_best_copy_of_each_slot_shares_the_traffic() {
 fn neighbours_call_the_copy_at_their_site_while_it_has_a_ready_pod() {
     let mut directory = federation();
     let slots = [(0, "oslo"), (1, "paris"), (2, "rome")];
-    let slots = slots.map(|(slot, at)| (slot, at, CopyRole::Active, CopyState::Ready));
+    let slots = slots.map(|(slot, at)| (slot, at, Duty::Serves, CopyState::Ready));
     for (name, calls) in [("db", ""), ("front", "db")] {
         let app = in_slots(name, &spec(name, calls), &slots);
         directory.set(&AppKey::new("shop", name), Some(app));

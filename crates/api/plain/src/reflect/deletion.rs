@@ -1,13 +1,13 @@
 //! When objects go: deleted ones after their sites have removed them, and Jobs after their time.
 
 use krake_model::Timestamp;
-use krake_model::application::{CopyRole, CopyState};
+use krake_model::application::CopyState;
 use krake_workload::list;
 use krake_workload::shipped::{has_ended, is_own_finalizer, is_protected, origin};
 use serde_json::Value;
 
 use super::Namespace;
-use super::copies::SiteCopy;
+use super::copies::{SiteCopy, Standing};
 
 fn is_deleted(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
@@ -18,7 +18,7 @@ fn is_deleted(object: &Value) -> bool {
 pub(super) fn release(object: &mut Value, namespace: Namespace<'_>) -> bool {
     let mut shipped = namespace.manifests.iter().filter_map(origin);
     let may_have_it = |copy: &SiteCopy<'_>| {
-        let is_live = copy.is_live(CopyRole::Active) || copy.is_live(CopyRole::Outgoing);
+        let is_live = copy.is_live(Standing::Counts) || copy.is_live(Standing::StandsIn);
         let may_get_it = !copy.has_newest && copy.state != CopyState::Failed;
         is_live && (may_get_it || copy.report(object).is_some())
     };

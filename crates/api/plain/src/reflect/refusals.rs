@@ -1,12 +1,11 @@
 //! Shows a site's refusal on the object that it concerns.
 
 use krake_model::Timestamp;
-use krake_model::application::CopyRole;
 use krake_model::decision::{Candidate, Filter};
 use krake_workload::shipped::{BLAME, REFUSED, blame};
 use serde_json::{Value, json};
 
-use super::copies::is_current;
+use super::copies::{Standing, is_current};
 use super::status::{condition, put_condition};
 use super::{Namespace, annotate, kind, remove};
 
@@ -25,19 +24,20 @@ const WITHOUT_CONDITIONS: [&str; 6] = [
 /// Notes or removes the refusal of an object. Returns it if it is new.
 pub(super) fn show(object: &mut Value, namespace: Namespace<'_>, now: Timestamp) -> Option<String> {
     let copies = namespace.copies;
-    let reports = |role| {
-        let live = copies.iter().filter(move |copy| copy.is_live(role));
+    let reports = |standing| {
+        let live = copies.iter().filter(move |copy| copy.is_live(standing));
         live.filter_map(|copy| Some((copy.site, copy.report(object)?)))
     };
-    let has_it =
-        |role| reports(role).any(|(_, one)| one.refusal.is_none() && is_current(one, object));
-    let refusal = reports(CopyRole::Active)
+    let has_it = |standing| {
+        reports(standing).any(|(_, one)| one.refusal.is_none() && is_current(one, object))
+    };
+    let refusal = reports(Standing::Counts)
         .find_map(|(site, one)| Some(format!("{site} refuses it: {}", one.refusal.as_ref()?)));
     let why = match refusal {
         // With the note, the new copy would become ready without it, and replace one that has it.
-        Some(_) if has_it(CopyRole::Outgoing) => return None,
-        None if has_it(CopyRole::Active) => None,
-        None if has_it(CopyRole::Outgoing) => return None,
+        Some(_) if has_it(Standing::StandsIn) => return None,
+        None if has_it(Standing::Counts) => None,
+        None if has_it(Standing::StandsIn) => return None,
         None => Some(by_all(object, namespace.unsuitable)?),
         why => why,
     };

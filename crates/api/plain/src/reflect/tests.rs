@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 
 use krake_model::Timestamp;
-use krake_model::application::CopyRole::{self, Active, Outgoing};
 use krake_model::application::CopyState::{self, Progressing, Ready, Unknown};
 use krake_model::assignment::ObjectReport;
 use krake_workload::shipped::{FINALIZER, REFUSED, REVISION, manifest_of};
 use krake_workload::title;
 use serde_json::{Value, json};
 
+use super::Standing::{self, Counts, StandsIn};
 use super::{Changes, Namespace, SiteCopy};
 
 const NOW: Timestamp = Timestamp::from_millis(1_000_000);
@@ -52,15 +52,15 @@ fn running(generation: i64, ready: u64) -> ObjectReport {
 
 /// Stores the changes that follow from reports about the first object, and checks that nothing
 /// else follows, and that sites get the same manifest unless a refusal has come or gone.
-fn play(objects: &mut Vec<Value>, sites: &[(CopyRole, CopyState, ObjectReport)]) -> Changes {
+fn play(objects: &mut Vec<Value>, sites: &[(Standing, CopyState, ObjectReport)]) -> Changes {
     let reports = sites.iter();
     let reports: Vec<_> = reports
         .map(|(.., one)| BTreeMap::from([(title(&objects[0]), one.clone())]))
         .collect();
     let copies: Vec<_> = (sites.iter().zip(&reports))
-        .map(|((role, state, _), objects)| SiteCopy {
+        .map(|((standing, state, _), objects)| SiteCopy {
             site: "oslo",
-            role: *role,
+            standing: *standing,
             state: *state,
             objects: Some(objects),
             has_newest: true,
@@ -85,14 +85,14 @@ fn play(objects: &mut Vec<Value>, sites: &[(CopyRole, CopyState, ObjectReport)])
 fn a_generation_is_observed_when_all_live_copies_have_it_and_lost_ones_count_as_not_ready() {
     let mut objects = vec![deployment("a")];
     let mut shown = |second: (CopyState, i64)| {
-        let other = (Active, second.0, running(second.1, 2));
-        play(&mut objects, &[(Active, Ready, running(2, 2)), other]);
+        let other = (Counts, second.0, running(second.1, 2));
+        play(&mut objects, &[(Counts, Ready, running(2, 2)), other]);
         ["observedGeneration", "readyReplicas"].map(|key| objects[0]["status"][key].as_u64())
     };
     assert_eq!(shown((Ready, 1)), [None, Some(4)]);
     assert_eq!(shown((Ready, 2)), [Some(2), Some(4)]);
     assert_eq!(shown((Unknown, 2)), [Some(2), Some(2)]);
-    play(&mut objects, &[(Active, Unknown, running(2, 2))]);
+    play(&mut objects, &[(Counts, Unknown, running(2, 2))]);
     assert_eq!(objects[0]["status"]["readyReplicas"], 0);
     assert_eq!(objects[0]["status"]["conditions"][0]["status"], "False");
 }
@@ -100,12 +100,12 @@ fn a_generation_is_observed_when_all_live_copies_have_it_and_lost_ones_count_as_
 #[test]
 fn a_move_shows_the_copy_that_serves_and_a_new_leader_waits_for_reports() {
     let mut objects = vec![deployment("a")];
-    let new = (Active, Progressing, running(2, 0));
-    play(&mut objects, &[new, (Outgoing, Ready, running(2, 2))]);
+    let new = (Counts, Progressing, running(2, 0));
+    play(&mut objects, &[new, (StandsIn, Ready, running(2, 2))]);
     assert_eq!(objects[0]["status"]["readyReplicas"], 2);
     let unheard = SiteCopy {
         site: "oslo",
-        role: Active,
+        standing: Counts,
         state: Ready,
         objects: None,
         has_newest: false,
@@ -116,7 +116,7 @@ fn a_move_shows_the_copy_that_serves_and_a_new_leader_waits_for_reports() {
 #[test]
 fn each_template_has_a_replica_set_and_one_that_comes_back_gets_a_new_number() {
     let mut objects = vec![deployment("a")];
-    let sites = [(Active, Ready, running(2, 2))];
+    let sites = [(Counts, Ready, running(2, 2))];
     for image in ["a", "b", "a"] {
         objects[0]["spec"] = deployment(image)["spec"].take();
         play(&mut objects, &sites);
@@ -139,15 +139,15 @@ fn a_refusal_is_told_once_and_never_lets_a_move_lose_the_object() {
         refusal: Some("no".to_owned()),
         ..running(1, 2)
     };
-    let new = (Active, Progressing, refused);
-    let moving = [new.clone(), (Outgoing, Ready, running(2, 2))];
+    let new = (Counts, Progressing, refused);
+    let moving = [new.clone(), (StandsIn, Ready, running(2, 2))];
     let told = [&moving[..], &moving[..1], &moving[..1]]
         .map(|sites| play(&mut objects, sites).refusals.len());
     assert_eq!(told, [0, 1, 0]);
     let annotations = &objects[0]["metadata"]["annotations"];
     assert_eq!(annotations[REFUSED], "oslo refuses it: no");
     assert_eq!(objects[0]["status"]["conditions"][1]["type"], "Stalled");
-    play(&mut objects, &[(Active, Ready, running(2, 2))]);
+    play(&mut objects, &[(Counts, Ready, running(2, 2))]);
     assert!(!objects[0].to_string().contains("refuse"), "{}", objects[0]);
 }
 
@@ -158,7 +158,7 @@ fn a_service_shows_the_address_and_ports_of_its_present_site() {
     for (address, port) in [("10.0.0.1", 31000), ("10.9.0.1", 32000)] {
         let spec = json!({"clusterIP": address,
             "ports": [{"port": 1, "nodePort": port}, {"port": 2, "nodePort": 30002}]});
-        let site = (Active, Ready, report(2, json!({}), spec.clone()));
+        let site = (Counts, Ready, report(2, json!({}), spec.clone()));
         play(&mut objects, &[site]);
         assert_eq!(objects[0]["spec"], spec);
     }
@@ -170,7 +170,7 @@ fn the_end_of_a_job_stays_until_its_time_is_over() {
     let done = json!({"conditions": [{"type": "Complete", "status": "True",
         "lastTransitionTime": NOW.to_seconds_string()}]});
     for status in [done.clone(), json!({"active": 1})] {
-        let site = (Active, Ready, report(2, status, Value::Null));
+        let site = (Counts, Ready, report(2, status, Value::Null));
         assert_eq!(
             play(&mut objects, &[site]).again,
             Some(NOW.plus_millis(60_000))
@@ -193,7 +193,7 @@ fn a_deleted_claim_stays_while_a_live_site_has_it_or_may_get_it() {
     let goes = |state, objects, has_newest, manifests| {
         let copy = SiteCopy {
             site: "oslo",
-            role: Active,
+            standing: Counts,
             state,
             objects: Some(objects),
             has_newest,
@@ -249,7 +249,7 @@ fn a_refused_role_and_a_version_for_which_no_site_has_room_get_a_warning() {
         let reports: BTreeMap<_, _> = manifests.iter().map(title).zip(reports).collect();
         let copy = SiteCopy {
             site: "oslo",
-            role: Active,
+            standing: Counts,
             state: Ready,
             objects: Some(&reports),
             has_newest: true,

@@ -1,13 +1,12 @@
 //! Problems that only an event shows: refused rights, and objects for which there is no site.
 
-use krake_model::application::CopyRole;
 use krake_model::decision::Filter;
 use krake_workload::pods::spec_in;
 use krake_workload::shipped::{is_refused, is_right, origin};
 use serde_json::{Value, json};
 
 use super::Namespace;
-use super::copies::{SiteCopy, is_current, seen};
+use super::copies::{SiteCopy, Standing, is_current, seen};
 
 /// A problem that an object has now.
 #[derive(Debug, PartialEq, Eq)]
@@ -49,7 +48,7 @@ pub(super) fn of(namespace: Namespace<'_>) -> Vec<Warning> {
 }
 
 fn refusal(object: &Value, copies: &[SiteCopy<'_>]) -> Option<String> {
-    let mut live = copies.iter().filter(|copy| copy.is_live(CopyRole::Active));
+    let mut live = copies.iter().filter(|copy| copy.is_live(Standing::Counts));
     live.find_map(|copy| {
         let why = copy.report(object)?.refusal.as_ref()?;
         Some(format!("{} refuses it: {why}", copy.site))

@@ -7,7 +7,7 @@ use super::*;
 /// Runs an application that is older than all others, and has just got its Service `db`.
 fn add_later(directory: &mut Directory, spec: &Value, at: &str) {
     let key = AppKey::new("shop", "ancient");
-    let mut app = read(&key, spec, &[(at, CopyRole::Active, CopyState::Ready)]);
+    let mut app = read(&key, spec, &[(at, Duty::Serves, CopyState::Ready)]);
     app.created = Timestamp::from_millis(-1);
     app.added.insert("db".to_owned(), Timestamp::from_millis(1));
     directory.set(&key, Some(app));

@@ -1,10 +1,10 @@
 //! Copies that do not run the spec as it is.
 
 use krake_model::ApplicationSpec;
-use krake_model::assignment::{Assigned, AssignedCopy, Fallback};
+use krake_model::NodeId;
+use krake_model::assignment::{Assigned, Fallback};
 use krake_model::decision::Target;
 use krake_model::several::{Bundle, Variant};
-use krake_model::{NodeId, Timestamp};
 use krake_placement::several::bundle_of;
 use krake_workload::history::{History, Origin, digest_of};
 
@@ -50,29 +50,24 @@ impl Two {
     }
 
     /// The federation with these copies, each in a slot of its own, and a neighbour in Rome.
-    fn at(&self, copies: &[(&str, CopyRole, Assigned)]) -> Directory {
+    fn at(&self, copies: &[(&str, Duty, Assigned)]) -> Directory {
         let (key, definitions) = (AppKey::new("shop", "web"), Definitions::default());
         let ready = digest_of(&self.old.source.manifests);
         let located = copies
             .iter()
             .zip(0..)
-            .map(|((site, role, assigned), slot)| {
+            .map(|((site, duty, assigned), slot)| {
                 let target = Target {
                     node: NodeId::from_bytes([1; 32]),
                     site: (*site).to_owned(),
                     backend: "default".to_owned(),
                 };
-                let copy = AssignedCopy {
-                    target,
-                    role: *role,
-                    since: Timestamp::default(),
-                };
                 Located {
                     gateway: (*site).to_owned(),
-                    role: *role,
+                    duty: *duty,
                     state: CopyState::Ready,
                     slot,
-                    version: Version::of(assigned, &copy, Some(&ready)),
+                    version: Version::of(assigned, &target, *duty, Some(&ready)),
                 }
             });
         let app = App::new(
@@ -136,7 +131,7 @@ fn finds(directory: &Directory, site: &str, service: &str, port: u16) -> bool {
 
 #[test]
 fn a_host_leads_to_old_and_new_copies_although_the_service_has_changed() {
-    let active = |site, bundle| (site, CopyRole::Active, assigned(Some(bundle), &[]));
+    let active = |site, bundle| (site, Duty::Serves, assigned(Some(bundle), &[]));
     for (service, port) in [("web", 81), ("shop", 80)] {
         let app = Two::new(&served("web", 80), &served(service, port));
         let rolling = app.at(&[active("paris", "new"), active("oslo", "old")]);
@@ -155,8 +150,8 @@ fn a_host_leads_to_old_and_new_copies_although_the_service_has_changed() {
 #[test]
 fn neighbours_reach_each_port_at_the_copies_that_have_it() {
     let directory = Two::new(&served("web", 80), &served("web", 81)).at(&[
-        ("paris", CopyRole::Active, assigned(Some("new"), &[])),
-        ("oslo", CopyRole::Active, assigned(Some("old"), &[])),
+        ("paris", Duty::Serves, assigned(Some("new"), &[])),
+        ("oslo", Duty::Serves, assigned(Some("old"), &[])),
     ]);
     let mirrors = directory.mirrors("rome", &BTreeMap::new(), None);
     let ports = mirrors.values().flat_map(|mirror| &mirror.ports);
@@ -174,7 +169,7 @@ fn neighbours_reach_each_port_at_the_copies_that_have_it() {
 #[test]
 fn a_fallback_and_a_copy_that_leaves_are_reached_at_the_port_of_their_revision() {
     let app = Two::new(&served("web", 80), &served("web", 81));
-    let leaving = app.at(&[("oslo", CopyRole::Outgoing, assigned(None, &[]))]);
+    let leaving = app.at(&[("oslo", Duty::Drains, assigned(None, &[]))]);
     assert!(
         [80, 81]
             .iter()
@@ -195,7 +190,7 @@ fn a_fallback_and_a_copy_that_leaves_are_reached_at_the_port_of_their_revision()
         instead_of: digest_of(&app.new.source.manifests),
         is_untried: false,
     });
-    let fallen_back = app.at(&[("oslo", CopyRole::Active, earlier)]);
+    let fallen_back = app.at(&[("oslo", Duty::Serves, earlier)]);
     assert!(finds(&fallen_back, "oslo", "web", 80));
 }
 
@@ -205,10 +200,10 @@ fn the_host_of_an_override_leads_only_to_its_sites_and_stays_reserved_without_th
         "overrides": [{"where": ["country = FR"], "patch": ingress("fr.example.org")}]});
     let (app, oslo) = (
         Two::new(&door, &door),
-        ("oslo", CopyRole::Active, assigned(Some("new"), &[])),
+        ("oslo", Duty::Serves, assigned(Some("new"), &[])),
     );
-    for (role, listed) in [(CopyRole::Active, &[0][..]), (CopyRole::Outgoing, &[])] {
-        let both = app.at(&[oslo.clone(), ("paris", role, assigned(Some("new"), listed))]);
+    for (duty, listed) in [(Duty::Serves, &[0][..]), (Duty::Drains, &[])] {
+        let both = app.at(&[oslo.clone(), ("paris", duty, assigned(Some("new"), listed))]);
         assert_eq!(copies(&both, "www.example.org"), "oslo");
         assert_eq!(copies(&both, "fr.example.org"), "paris");
     }
@@ -221,8 +216,7 @@ fn the_host_of_an_override_leads_only_to_its_sites_and_stays_reserved_without_th
 fn an_earlier_revision_gets_no_host_that_was_never_exposed() {
     let old = json!({"source": {"manifests": [ingress("private.example.org")]}});
     let new = json!({"source": {"manifests": [ingress("www.example.org")]}, "expose": [{"ingress": "door"}]});
-    let directory =
-        Two::new(&old, &new).at(&[("oslo", CopyRole::Active, assigned(Some("old"), &[]))]);
+    let directory = Two::new(&old, &new).at(&[("oslo", Duty::Serves, assigned(Some("old"), &[]))]);
     assert_eq!(copies(&directory, "private.example.org"), "");
     assert_eq!(
         Vec::from_iter(directory.claims.keys()),

@@ -227,4 +227,25 @@ mod tests {
         assert_eq!(report_of(node(2), &bytes), None);
         assert_eq!(report_of(node(1), b"{}"), None);
     }
+
+    #[test]
+    fn only_the_report_of_an_older_site_gets_its_cause_from_the_text() {
+        let (node, uid) = (node(1), AppUid::new(uuid::Uuid::nil()));
+        let cause_of = |cause| {
+            let report = CopyReport {
+                message: Some("Deployment/web: container `web`: ErrImagePull".to_owned()),
+                cause,
+                ..CopyReport::new(
+                    uid,
+                    AppKey::new("default", "shop"),
+                    (node, "default"),
+                    Epoch::default(),
+                    ReportedState::Progressing,
+                )
+            };
+            report_of(node, &records::write(&report)).unwrap().cause
+        };
+        assert_eq!(cause_of(None), Some(Cause::Image));
+        assert_eq!(cause_of(Some(Cause::Other)), Some(Cause::Other));
+    }
 }

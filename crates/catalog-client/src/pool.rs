@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use krake_consensus::{Command, Committed, Entry, ProposeError};
 use krake_model::GroupId;
+use krake_model::backoff::Backoff;
 use krake_model::revision::Revision;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -17,9 +18,8 @@ use crate::client::{self, CatalogClient, Event, Watch};
 use crate::connection::{CatalogError, Endpoint, closed};
 use crate::protocol::{Ask, Freshness, Refusal, Reply};
 
-/// The first pause before a request is tried at another node. It doubles up to [`PAUSE_MAX`].
-const PAUSE: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The pauses before a request is tried at another node.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 /// How long one node may take before the next one is tried, which gets twice as long. The node may
 /// hang or be unreachable from here, or the request may be large.
 const ATTEMPT: Duration = Duration::from_secs(3);
@@ -251,7 +251,7 @@ impl CatalogPool {
         patience: Duration,
     ) -> Result<Listed, CatalogError> {
         let deadline = Instant::now() + patience;
-        let (mut pause, mut attempt) = (PAUSE, ATTEMPT);
+        let (mut backoff, mut attempt) = (BACKOFF, ATTEMPT);
         loop {
             let at = self.node_for(group);
             let found = self.list_at(at, group, (prefix, freshness), attempt);
@@ -269,11 +269,10 @@ impl CatalogPool {
                 // Find out whether the whole node hangs, or only the group.
                 tokio::spawn(self.clone().look(at, group));
             }
-            if !self.passes_on(at, group, &failed) || Instant::now() + pause >= deadline {
+            if !self.passes_on(at, group, &failed) || Instant::now() + backoff.peek() >= deadline {
                 return Err(failed);
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 
@@ -329,7 +328,7 @@ impl CatalogPool {
         patience: Duration,
     ) -> Result<Reply, CatalogError> {
         let deadline = Instant::now() + patience;
-        let (mut pause, mut attempt, mut again) = (PAUSE, ATTEMPT, Some(again));
+        let (mut backoff, mut attempt, mut again) = (BACKOFF, ATTEMPT, Some(again));
         loop {
             let at = self.node_for(group);
             let until = deadline.min(Instant::now() + attempt);
@@ -346,7 +345,7 @@ impl CatalogPool {
                     late()
                 }
             };
-            if !self.passes_on(at, group, &failed) || Instant::now() + pause >= deadline {
+            if !self.passes_on(at, group, &failed) || Instant::now() + backoff.peek() >= deadline {
                 return Err(failed);
             }
             if was_asked(&failed)
@@ -354,8 +353,7 @@ impl CatalogPool {
             {
                 ask = again();
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 
@@ -492,7 +490,7 @@ impl PoolWatch {
     /// revision. [`Refusal::TooManyWatches`] when no node accepts another watch of this client.
     /// Other errors that waiting does not solve.
     pub async fn next(&mut self) -> Result<Event, CatalogError> {
-        let mut pause = PAUSE;
+        let mut backoff = BACKOFF;
         loop {
             let failed = match self.try_next().await {
                 Ok(event) => return Ok(event),
@@ -514,8 +512,7 @@ impl PoolWatch {
                 return Err(failed);
             }
             self.node = (self.node + 1) % self.pool.0.nodes.len();
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use tracing::debug;
 
-use crate::cluster::{WATCH_PAUSE, WATCH_PAUSE_MAX, WATCH_SECONDS};
+use crate::cluster::{WATCH_BACKOFF, WATCH_SECONDS};
 use crate::ledger::{ObjectRef, UID_LABEL};
 
 /// A change of a labelled object.
@@ -110,7 +110,7 @@ impl Cache {
                 .labels(UID_LABEL)
                 .timeout(WATCH_SECONDS);
             let mut events = watcher::watcher(api, config).boxed();
-            let mut pause = WATCH_PAUSE;
+            let mut backoff = WATCH_BACKOFF;
             let mut listing: Option<BTreeSet<Key>> = None;
             loop {
                 let event = events.try_next().await;
@@ -119,15 +119,14 @@ impl Cache {
                 };
                 match event {
                     Ok(Some(event)) => {
-                        pause = WATCH_PAUSE;
+                        backoff.reset();
                         cache.take(&resource, event, &mut listing).await;
                     }
                     Ok(None) => return,
                     Err(error) => {
                         debug!(kind = resource.kind, %error, "a watch broke and is restarted");
                         drop(cache);
-                        tokio::time::sleep(pause).await;
-                        pause = (pause * 2).min(WATCH_PAUSE_MAX);
+                        tokio::time::sleep(backoff.next_pause()).await;
                     }
                 }
             }

@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::debug;
 
-use crate::cluster::{CALL_TIME, WATCH_PAUSE, WATCH_PAUSE_MAX, WATCH_SECONDS};
+use crate::cluster::{CALL_TIME, WATCH_BACKOFF, WATCH_SECONDS};
 use crate::endpoints::Addressed;
 use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
 use crate::ledger::ObjectRef;
@@ -325,7 +325,7 @@ impl Capacity {
 async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
     let config = watcher::Config::default().timeout(WATCH_SECONDS);
     let mut events = watcher::watcher(api, config).boxed();
-    let mut pause = WATCH_PAUSE;
+    let mut backoff = WATCH_BACKOFF;
     loop {
         let event = events.try_next().await;
         let Some(capacity) = capacity.upgrade() else {
@@ -333,7 +333,7 @@ async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
         };
         match event {
             Ok(Some(event)) => {
-                pause = WATCH_PAUSE;
+                backoff.reset();
                 capacity.state.send_modify(|state| take(state, &Ok(event)));
             }
             Ok(None) => return,
@@ -343,8 +343,7 @@ async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
                 capacity.state.send_modify(|state| take(state, &Err(error)));
                 capacity.broken.notify_one();
                 drop(capacity);
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(WATCH_PAUSE_MAX);
+                tokio::time::sleep(backoff.next_pause()).await;
             }
         }
     }

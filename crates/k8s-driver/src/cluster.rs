@@ -4,6 +4,7 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
+use krake_model::backoff::Backoff;
 use kube::Client;
 use kube::core::ApiResource;
 use parking_lot::RwLock;
@@ -19,9 +20,9 @@ pub(crate) const CALL_TIME: Duration = Duration::from_secs(10);
 const WRITE_TIME: Duration = Duration::from_secs(35);
 /// After this many seconds, a watch ends and is opened again.
 pub(crate) const WATCH_SECONDS: u32 = 280;
-/// Pause before a broken watch is restarted. It doubles up to [`WATCH_PAUSE_MAX`].
-pub(crate) const WATCH_PAUSE: Duration = Duration::from_millis(200);
-pub(crate) const WATCH_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The pauses before a broken watch is restarted.
+pub(crate) const WATCH_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// How long the list of kinds is used before it is read again.
 const KINDS_AGE: Duration = Duration::from_secs(15);
 /// How often the list of kinds is read again, at most, to look for an unknown kind.

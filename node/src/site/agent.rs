@@ -27,6 +27,7 @@ use krake_agent::machine::{Machine, PAUSE_MAX, PAUSE_MIN};
 use krake_consensus::Batch;
 use krake_driver::{Backend, Inventory};
 use krake_model::application::Assignment;
+use krake_model::backoff::Backoff;
 use krake_model::volume::KeptVolume;
 use krake_model::{AppKey, AppUid, Epoch, GroupId, NodeId, Resources};
 use parking_lot::Mutex;
@@ -118,7 +119,7 @@ struct Work {
     /// Applications to look at.
     queue: WorkQueue<AppKey>,
     /// The last pause after a failure.
-    pauses: BTreeMap<AppKey, Duration>,
+    pauses: BTreeMap<AppKey, Backoff>,
     /// The newest report about each copy.
     reports: BTreeMap<CopyKey, CopyReport>,
     /// Reports that the owner does not have yet.
@@ -480,12 +481,10 @@ impl Agent {
     /// The pause after a failure. It grows with each one.
     fn pause(&self, app: &AppKey) -> Duration {
         let mut work = self.inner.work.lock();
-        let next = work
-            .pauses
-            .get(app)
-            .map_or(PAUSE_MIN, |pause| (*pause * 2).min(PAUSE_MAX));
-        work.pauses.insert(app.clone(), next);
-        next
+        let backoff = work.pauses.entry(app.clone());
+        backoff
+            .or_insert(Backoff::new(PAUSE_MIN, PAUSE_MAX))
+            .next_pause()
     }
 }
 

@@ -15,6 +15,7 @@
 
 pub mod application;
 pub mod assignment;
+pub mod backoff;
 pub mod cause;
 pub mod codec;
 pub mod decision;

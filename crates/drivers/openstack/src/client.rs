@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use krake_driver::{BackendError, Code};
+use krake_model::backoff::Backoff;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -94,7 +95,8 @@ async fn send(
             .headers()
             .get("Retry-After")
             .and_then(|value| value.to_str().ok()?.parse().ok());
-        let pause = asked.map_or(Duration::from_millis(250 << retries), Duration::from_secs);
+        let backoff = Backoff::new(Duration::from_millis(250), RETRY_PAUSE_MAX);
+        let pause = asked.map_or(backoff.after(retries), Duration::from_secs);
         tokio::time::sleep(pause.min(RETRY_PAUSE_MAX)).await;
         retries += 1;
     }

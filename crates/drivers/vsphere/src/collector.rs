@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use krake_driver::Code;
+use krake_model::backoff::Backoff;
 
 use crate::soap::{Client, Fault, Result};
 use crate::xml::{Element, Reference, leaf, node};
@@ -107,10 +108,9 @@ impl Client {
         arguments: Vec<Element>,
     ) -> Result<()> {
         let task = self.create(method, this, arguments).await?;
-        let mut pause = Duration::from_millis(25);
+        let mut backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(5));
         loop {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(Duration::from_secs(5));
+            tokio::time::sleep(backoff.next_pause()).await;
             let info = match self.get(&task, &["info.state", "info.error"]).await {
                 // The task goes on while the vCenter cannot be reached.
                 Err(fault) if fault.error.code == Code::Unreachable => continue,

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use futures::io::BufReader;
 use futures::{AsyncRead, StreamExt};
+use krake_model::backoff::Backoff;
 use krake_model::ids::NodeId;
 use libp2p::{PeerId, Stream};
 use parking_lot::Mutex;
@@ -155,7 +156,7 @@ async fn keep_direct(
     dialler: Arc<Dialler>,
     (node, peer): (NodeId, PeerId),
 ) {
-    let mut wait = WAIT_MIN;
+    let mut backoff = Backoff::new(WAIT_MIN, WAIT_MAX);
     loop {
         poll_fn(|cx| queue.poll_wanted(cx)).await;
         let addresses = {
@@ -181,13 +182,12 @@ async fn keep_direct(
                     }
                 }
                 if since.elapsed() > LASTING {
-                    wait = WAIT_MIN;
+                    backoff.reset();
                 }
             }
             Err(reason) => debug!(%peer, reason, "no direct connection for frames"),
         }
-        tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(WAIT_MAX);
+        tokio::time::sleep(backoff.next_pause()).await;
     }
 }
 

@@ -285,4 +285,32 @@ mod tests {
         let rights = needed_rights();
         assert!(rights.iter().any(|(name, _)| name == "list nodes"));
     }
+
+    #[test]
+    fn the_role_of_the_node_covers_every_plain_kind() {
+        let roles = documents::<Value>(ROLES);
+        let role = roles
+            .iter()
+            .find(|role| role["metadata"]["name"] == NEEDED_ROLE);
+        let rules = krake_workload::list(role.unwrap(), "rules");
+        let names = |rule: &Value, field: &str, name: &str| {
+            let all = krake_workload::list(rule, field);
+            all.iter().any(|one| one == name || one == "*")
+        };
+        let kinds = krake_model::plain::KINDS.iter();
+        for kind in kinds.filter(|kind| kind.is_written) {
+            for verb in ["get", "list", "watch", "create", "patch", "delete"] {
+                let allows = |rule| {
+                    names(rule, "apiGroups", kind.group)
+                        && names(rule, "resources", kind.plural)
+                        && names(rule, "verbs", verb)
+                };
+                assert!(
+                    rules.iter().any(allows),
+                    "allow `{verb} {}` in examples/cluster-role.yaml",
+                    kind.plural
+                );
+            }
+        }
+    }
 }

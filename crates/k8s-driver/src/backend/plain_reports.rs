@@ -17,22 +17,45 @@ use crate::readiness::Health;
 const STATUS_BYTES_MAX: usize = 16 * 1024;
 /// The longest refusal, in bytes. A cluster may quote a whole object in it.
 const REFUSAL_BYTES_MAX: usize = 1024;
-/// Kinds whose controllers say which generation they have seen.
-const OBSERVED: [&str; 4] = [
-    "DaemonSet",
-    "Deployment",
-    "PodDisruptionBudget",
-    "StatefulSet",
-];
 
-/// The fields of a spec that the cluster may have set.
-fn assigned(kind: &str, spec: &Value) -> Value {
-    let keys: &[&str] = match kind {
-        "Service" => &["clusterIP", "clusterIPs"],
-        "PersistentVolumeClaim" => &["volumeName"],
-        "Deployment" | "StatefulSet" => &["replicas"],
-        _ => return Value::Null,
+/// What a site reports about the objects of one kind, beside their status.
+#[derive(Default)]
+struct Reported {
+    /// Whether the kind's controller says which generation it has seen.
+    has_observed_generation: bool,
+    /// The fields of the spec that the cluster may set.
+    assigned: &'static [&'static str],
+}
+
+/// What is reported for a kind of plain objects. A test requires an answer for each kind.
+fn reported(kind: &str) -> Option<Reported> {
+    let (has_observed_generation, assigned): (_, &[_]) = match kind {
+        "Deployment" | "StatefulSet" => (true, &["replicas"]),
+        "DaemonSet" | "PodDisruptionBudget" => (true, &[]),
+        "Service" => (false, &["clusterIP", "clusterIPs"]),
+        "PersistentVolumeClaim" => (false, &["volumeName"]),
+        "ConfigMap"
+        | "CronJob"
+        | "HorizontalPodAutoscaler"
+        | "Ingress"
+        | "Job"
+        | "NetworkPolicy"
+        | "Pod"
+        | "Secret"
+        | "ServiceAccount" => (false, &[]),
+        _ => return None,
     };
+    Some(Reported {
+        has_observed_generation,
+        assigned,
+    })
+}
+
+/// The values that a spec has for these fields.
+fn assigned(kind: &str, keys: &[&str], spec: &Value) -> Value {
+    if keys.is_empty() {
+        return Value::Null;
+    }
     let field = |key: &&str| Some(((*key).to_owned(), spec.get(key)?.clone()));
     let mut fields: Map<String, Value> = keys.iter().filter_map(field).collect();
     if kind == "Service" {
@@ -52,12 +75,14 @@ fn report_of(kind: &str, found: &Value) -> Option<ObjectReport> {
             !is_large || key == "conditions" || value.to_string().len() < REFUSAL_BYTES_MAX
         });
     }
+    let reported = reported(kind).unwrap_or_default();
     let seen = status["observedGeneration"].as_i64();
     Some(ObjectReport {
         uid: uid.to_owned(),
         generation,
-        is_behind: OBSERVED.contains(&kind) && seen < found["metadata"]["generation"].as_i64(),
-        spec: assigned(kind, &found["spec"]),
+        is_behind: reported.has_observed_generation
+            && seen < found["metadata"]["generation"].as_i64(),
+        spec: assigned(kind, reported.assigned, &found["spec"]),
         status,
         refusal: None,
     })
@@ -113,5 +138,20 @@ impl Inner {
         observed.completed.extend(failed);
         observed.continues |= plain.due.is_some_and(|due| due <= Instant::now())
             || plain.going.iter().any(|object| find(object).is_none());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_model::plain::KINDS;
+
+    use super::*;
+
+    #[test]
+    fn every_plain_kind_says_what_its_site_reports() {
+        for kind in KINDS.iter().filter(|kind| kind.is_written) {
+            let name = kind.kind;
+            assert!(reported(name).is_some(), "add {name} to `reported`");
+        }
     }
 }

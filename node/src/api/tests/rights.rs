@@ -65,7 +65,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
 ];
 
 /// Each kind, and who may list, get, create, and change or delete its objects in or named `own`.
-const KINDS: [(&str, [&str; 4]); 27] = [
+const KINDS: [(&str, [&str; 4]); 33] = [
     ("volumes", ["veaf", "veaf", "eaf", "eaf"]),
     ("applications", ["veaf", "veaf", "eaf", "eaf"]),
     ("placements", ["veaf", "veaf", "f", "f"]),
@@ -79,6 +79,12 @@ const KINDS: [(&str, [&str; 4]); 27] = [
     ("daemonsets", ["veaf", "veaf", "eaf", "eaf"]),
     ("deployments", ["veaf", "veaf", "eaf", "eaf"]),
     ("statefulsets", ["veaf", "veaf", "eaf", "eaf"]),
+    ("horizontalpodautoscalers", ["veaf", "veaf", "eaf", "eaf"]),
+    ("cronjobs", ["veaf", "veaf", "eaf", "eaf"]),
+    ("jobs", ["veaf", "veaf", "eaf", "eaf"]),
+    ("ingresses", ["veaf", "veaf", "eaf", "eaf"]),
+    ("networkpolicies", ["veaf", "veaf", "eaf", "eaf"]),
+    ("poddisruptionbudgets", ["veaf", "veaf", "eaf", "eaf"]),
     ("replicasets", ["veaf", "veaf", "f", "f"]),
     ("controllerrevisions", ["veaf", "veaf", "f", "f"]),
     ("resourcequotas", ["veaf", "veaf", "f", "f"]),
@@ -244,18 +250,31 @@ async fn every_route_has_a_row_and_lets_pass_whom_it_names() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_kind_has_a_row_and_lets_pass_whom_it_names() {
     let node = Node::with_users().await;
-    for base in ["/api/v1", "/apis/apps/v1", KRAKE, RBAC] {
+    let mut bases = vec![(String::new(), "/api/v1".to_owned())];
+    let described = krake_model::kinds::KINDS.iter().map(|kind| kind.group);
+    let described: BTreeSet<&str> = described.collect();
+    for group in node.get("/apis").await.json()["groups"].as_array().unwrap() {
+        let name = group["name"].as_str().unwrap();
+        let version = group["preferredVersion"]["groupVersion"].as_str().unwrap();
+        if described.contains(name) {
+            bases.push((name.to_owned(), format!("/apis/{version}")));
+        }
+    }
+    let mut untested: BTreeSet<&str> = KINDS.iter().map(|row| row.0).collect();
+    for (group, base) in &bases {
+        let base = base.as_str();
         for kind in node.get(base).await.json()["resources"].as_array().unwrap() {
             let plural = kind["name"].as_str().unwrap();
             if plural.contains('/') {
                 continue;
             }
-            if kinds::plain::is_referred("", plural) {
+            if kinds::plain::is_referred(group, plural) {
                 let path = format!("{base}/{plural}");
                 let answer = node.ask_as('n', "GET", &path, &Value::Null).await;
                 assert!(answer.text.contains("krakectl apply"), "{}", answer.text);
                 continue;
             }
+            untested.remove(plural);
             let row = KINDS.iter().find(|row| row.0 == plural);
             let [list, get, create, change] = row.unwrap_or_else(|| panic!("no row: {plural}")).1;
             for name in ["own", "other"] {
@@ -295,6 +314,7 @@ async fn every_kind_has_a_row_and_lets_pass_whom_it_names() {
             }
         }
     }
+    assert!(untested.is_empty(), "not served: {untested:?}");
     let shell = ["exec", "attach", "portforward"].map(|part| (part, "eaf"));
     for (part, allowed) in shell.into_iter().chain([("log", "veaf")]) {
         for (name, allowed) in [("own", allowed), ("other", "f")] {

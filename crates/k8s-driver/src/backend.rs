@@ -1,13 +1,18 @@
 //! [`KubernetesBackend`]: a cluster behind the driver interface.
+//!
+//! `copies`, `volumes`, `instances` and `traffic` each implement the trait of that name.
 
 mod abandoned;
 mod apply;
 mod claims;
 mod classes;
 mod connection;
+mod copies;
 mod demand;
 mod dry_run;
+mod fingerprint;
 mod hooks;
+mod instances;
 mod machines;
 mod marks;
 mod mirrors;
@@ -16,17 +21,19 @@ mod namesakes;
 mod namespaces;
 mod objects;
 mod observe;
+mod ownership;
 mod plain;
 mod plain_reports;
-mod pods;
 mod probes;
 mod projects;
 mod quotas;
 mod refusals;
 mod removal;
+mod rewriting;
 mod roles;
+mod traffic;
 mod volumes;
-mod wiring;
+mod waves;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -35,16 +42,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use krake_driver::{
-    Answer, Backend, BackendError, Capabilities, Claim, Code, Deletion, Ending, Instance,
-    Inventory, Observed, Phase, Survey, Trial, VolumeChange, Workload, admit_namespace,
-};
-use krake_model::traffic::{Mirrors, Wiring};
-use krake_model::volume::KeptVolume;
-use krake_model::{AppKey, AppUid, Epoch, FederationId};
-use krake_workload::hooks::Chart;
-use krake_workload::is_custom;
-use krake_workload::shipped::is_refused;
+use krake_driver::{Backend, BackendError, Capabilities, Code, Inventory};
+use krake_model::{AppUid, Epoch, FederationId};
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
 use parking_lot::{Mutex, RwLock};
@@ -56,17 +55,15 @@ use tracing::{debug, info, warn};
 use self::connection::Complaint;
 pub(crate) use self::connection::client_of;
 use self::demand::Promised;
-use self::objects::{Fingerprint, brought, reference};
+use self::fingerprint::Fingerprint;
 use self::refusals::Podless;
 use crate::cache::{Cache, Noticed};
 use crate::capacity::{Capacity, Changed, Used};
 use crate::cluster::{Cluster, call, call_unless};
-use crate::fit::{self, ClusterState, Growth, Snapshot, Volumes};
+use crate::fit::{self, Growth};
 use crate::kind_name::KindName;
 use crate::kubevirt::{self, Images};
-use crate::leases;
 use crate::ledger::{FEDERATION_LABEL, LEDGER_LABEL, Ledger, ObjectRef, SITE_LABEL};
-use crate::readiness::tells_in_events;
 use crate::rights::RightsPolicy;
 
 /// The field manager of everything that the driver applies.
@@ -204,7 +201,7 @@ struct Inner {
     probed: Mutex<probes::Probed>,
     /// The namespaces in which the driver has, or had, applications.
     used: Used,
-    owners: Mutex<pods::Owners>,
+    owners: Mutex<instances::Owners>,
     troubled: mpsc::Sender<Changed>,
     /// Whether the driver may patch persistent volumes, and when it has tried that.
     may_rebind: Mutex<Option<(bool, Instant)>>,
@@ -213,7 +210,7 @@ struct Inner {
     changes: broadcast::Sender<AppUid>,
     mirroring: tokio::sync::Mutex<mirrors::Mirroring>,
     diversions: Mutex<mirrors::Diversions>,
-    /// See [`Backend::wiring_changed`].
+    /// See [`krake_driver::Traffic::wiring_changed`].
     rewired: Arc<Notify>,
 }
 
@@ -289,56 +286,6 @@ impl KubernetesBackend {
             rights: Arc::new(rights),
             ..self
         }
-    }
-
-    /// Checks the site's policy and asks the cluster. With `may_lack_rights`, a new copy is also
-    /// admitted if the site refuses some of its Roles and bindings.
-    async fn check(&self, workload: &Workload, may_lack_rights: bool) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        let workload = &*self.rendered(workload)?;
-        if plain::is_plain(workload) {
-            inner.load().await?;
-            if self.admit_copy(inner, workload).await? {
-                // The apply reports a refusal for its object, and the others stay here.
-                return inner.probe(workload).await.or(Ok(()));
-            }
-        }
-        self.admit_objects(inner, workload).await?;
-        self.admit_roles(inner, workload, may_lack_rights).await?;
-        let probed = inner.probe(workload).await;
-        probed.map_err(|error| plain::blamed(plain::named_in(&error, workload), error))
-    }
-
-    /// Checks the site's policy for a workload as a whole. Returns whether it is here already.
-    async fn admit_copy(&self, inner: &Inner, workload: &Workload) -> Result<bool, BackendError> {
-        admit_namespace(&self.admitted, &workload.app.namespace)?;
-        // A copy that runs stays, and gets new versions.
-        let is_known = inner.known.lock().contains_key(&workload.uid);
-        if workload.exclusive.is_some() && !is_known {
-            leases::require_guard(&inner.cluster).await?;
-        }
-        Ok(is_known)
-    }
-
-    /// Checks the site's policy for the namespace and the kinds of a workload.
-    async fn admit_objects(&self, inner: &Inner, workload: &Workload) -> Result<(), BackendError> {
-        self.admit_copy(inner, workload).await?;
-        let chart = Chart::of(&workload.components);
-        for manifest in chart.all().filter(|manifest| !is_refused(manifest)) {
-            let object = reference(manifest)?;
-            let found = inner
-                .cluster
-                .resource(&object.api_version, &object.kind)
-                .await;
-            let namespaced = match (found, brought(workload, &object)) {
-                (Ok((_, namespaced)), _) => namespaced,
-                (Err(error), Some(namespaced)) if error.code == Code::Unsupported => namespaced,
-                (Err(error), _) => return Err(error),
-            };
-            let admitted = inner.admit_kind(&object, namespaced);
-            admitted.map_err(|error| plain::blamed(Some(manifest), error))?;
-        }
-        Ok(())
     }
 
     fn inner(&self) -> Arc<Inner> {
@@ -575,343 +522,5 @@ impl Backend for KubernetesBackend {
             Some(capacity) => capacity.watch_broke().await,
             None => std::future::pending().await,
         }
-    }
-
-    async fn is_accounted(&self, workload: &Workload) -> bool {
-        let inner = &self.inner();
-        let workload = self.rendered(workload);
-        let Ok(demand) = workload.and_then(|workload| inner.demand(&workload, &Volumes::new()))
-        else {
-            return true;
-        };
-        let has_all = |cluster: &ClusterState<'_>| fit::has_all(cluster, &demand);
-        inner.capacity().ask(None, has_all).await.unwrap_or(false)
-    }
-
-    async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
-        self.check(workload, false).await
-    }
-
-    async fn admit_failover(&self, workload: &Workload) -> Result<(), BackendError> {
-        self.check(workload, true).await
-    }
-
-    async fn check_capacity(
-        &self,
-        workload: &Workload,
-        promised: &[Arc<Workload>],
-    ) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        inner.load().await?;
-        let workload = &*self.rendered(workload)?;
-        let promised = &self.all_rendered(promised);
-        inner.check_names(workload, promised)?;
-        let volumes = inner.volumes_of(workload).await;
-        let demand = inner.demand(workload, &volumes)?;
-        inner.check_quotas(workload, promised)?;
-        let others = inner.demands(promised.iter().filter(|other| other.uid != workload.uid));
-        let answer = |cluster: &ClusterState<'_>| fit::fits(cluster, &demand, &others);
-        let answer = inner.capacity().ask(self.growth.as_deref(), answer).await?;
-        answer.map_err(|error| BackendError::new(Code::NoCapacity, error.to_string()))
-    }
-
-    async fn snapshot_capacity(
-        &self,
-        trials: &[Trial],
-        residents: &[Arc<Workload>],
-    ) -> Result<Option<Box<dyn Survey>>, BackendError> {
-        let inner = &self.inner();
-        inner.load().await?;
-        let growth = self.growth.as_deref();
-        let mut snapshot = inner.capacity().ask(growth, Snapshot::new).await?;
-        for Trial { workload, promised } in trials {
-            let workload = &*self.rendered(workload)?;
-            let promised = self.all_rendered(promised);
-            let others = promised.iter().filter(|other| other.uid != workload.uid);
-            let demand = inner.demand(workload, &Volumes::new())?;
-            snapshot.trials.push((demand, inner.demands(others)));
-        }
-        let read = |resident: &Arc<Workload>| {
-            let demand = inner.demand(resident, &Volumes::new()).ok()?;
-            Some((resident.uid, demand))
-        };
-        snapshot.residents = self
-            .all_rendered(residents)
-            .iter()
-            .filter_map(read)
-            .collect();
-        Ok(Some(Box::new(snapshot)))
-    }
-
-    async fn apply(&self, workload: &Workload) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        inner.load().await?;
-        let workload = &*self.rendered(workload)?;
-        // Whether a new copy may lack rights was decided when it was admitted.
-        let withheld = self.admit_roles(inner, workload, true).await?;
-        inner.withheld.lock().insert(workload.uid, withheld);
-        let result = if plain::is_plain(workload) {
-            self.admit_copy(inner, workload).await?;
-            inner.apply_plain(workload).await
-        } else {
-            self.admit_objects(inner, workload).await?;
-            inner.require_disks(workload).await?;
-            inner.apply(workload).await
-        };
-        if !Arc::ptr_eq(inner, &self.inner()) {
-            return Err(BackendError::new(
-                Code::Busy,
-                "the connection to the cluster was replaced during the call",
-            ));
-        }
-        let mut components = workload.components.iter().filter_map(ObjectRef::of);
-        let tells_late = |object: ObjectRef| {
-            is_custom(&object.api_version) || tells_in_events(&object.api_version, &object.kind)
-        };
-        if result.is_ok() && components.any(tells_late) {
-            let (changes, uid) = (inner.changes.clone(), workload.uid);
-            tokio::spawn(async move {
-                tokio::time::sleep(STATUS_TIME).await;
-                // An error only means that there is no receiver.
-                let _ = changes.send(uid);
-            });
-        }
-        result
-    }
-
-    async fn observe(&self) -> Result<Vec<Observed>, BackendError> {
-        let inner = &self.inner();
-        inner.load().await?;
-        let known = inner.known.lock();
-        Ok(known
-            .values()
-            .map(|known| inner.observe_known(known))
-            .collect())
-    }
-
-    async fn observe_one(&self, uid: AppUid) -> Result<Option<Observed>, BackendError> {
-        let inner = &self.inner();
-        inner.load().await?;
-        inner.look_for_refusals(uid).await;
-        let of_operators = inner.data_of_operators(uid).await?;
-        let (observed, finished) = {
-            let mut known = inner.known.lock();
-            let Some(entry) = known.get_mut(&uid) else {
-                return Ok(None);
-            };
-            inner.note_finished(entry);
-            let mut observed = inner.observe_known(entry);
-            observed.has_data |= !of_operators.is_empty();
-            observed.claims.extend(of_operators);
-            entry.was_ready |= observed.phase == Phase::Ready;
-            let busy = entry.applying || entry.deleting_since.is_some();
-            let finished = !busy && std::mem::take(&mut entry.has_run);
-            (observed, finished.then(|| entry.ledger.clone()))
-        };
-        if let Some(ledger) = finished
-            && let Err(error) = inner.note(&ledger, false).await
-        {
-            debug!(app = %ledger.app, %error, "finished objects could not be written to the ledger; the next version writes them");
-        }
-        Ok(Some(observed))
-    }
-
-    async fn adopt(&self, workload: &Workload) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        inner.load().await?;
-        if inner.known.lock().contains_key(&workload.uid) {
-            return Ok(());
-        }
-        // If its machines cannot be rendered, none of their objects was applied.
-        let rendered = self.rendered(workload);
-        let workload = rendered.as_deref().unwrap_or(workload);
-        let objects: Result<_, _> = workload.components.iter().map(reference).collect();
-        let ledger = Ledger {
-            uid: workload.uid,
-            app: workload.app.clone(),
-            epoch: workload.epoch,
-            namespace: inner.namespace_for(&workload.app),
-            objects: objects?,
-            finished: Vec::new(),
-            failed: Vec::new(),
-            exclusive: workload.exclusive.is_some(),
-            release: hooks::release(None, workload),
-            with_data: BTreeSet::new(),
-        };
-        let found = inner.read_namespace(&ledger.namespace).await?;
-        if found.is_none_or(|found| found.metadata.deletion_timestamp.is_some()) {
-            // Nothing of the application exists, or the namespace is being removed and accepts no
-            // more objects.
-            return Ok(());
-        }
-        if inner.is_anothers(ledger.uid, &ledger.namespace).await? {
-            return Ok(());
-        }
-        inner.write_ledger(&ledger, true).await?;
-        inner
-            .known
-            .lock()
-            .entry(ledger.uid)
-            .or_insert(Known::at_cluster(ledger));
-        Ok(())
-    }
-
-    async fn delete(&self, uid: AppUid, epoch: Epoch) -> Result<Deletion, BackendError> {
-        let inner = &self.inner();
-        inner.load().await?;
-        let (ledger, begun) = {
-            let mut known = inner.known.lock();
-            let Some(entry) = known.get_mut(&uid) else {
-                inner.withheld.lock().remove(&uid);
-                return Ok(Deletion::Gone);
-            };
-            if entry.ledger.epoch > epoch {
-                return Err(outdated(entry.ledger.epoch, epoch));
-            }
-            let begun = *entry.deleting_since.get_or_insert_with(Instant::now);
-            (entry.ledger.clone(), begun)
-        };
-        inner.rewired.notify_one();
-        inner.forget_data(&ledger).await?;
-        let removed = match inner.hand_over(&ledger).await {
-            Ok(true) => inner.remove_all(&ledger, begun).await,
-            waits => waits
-                .map(|_| vec!["its pods, while its neighbours turn to the new copy".to_owned()]),
-        };
-        let is_away = |error: &BackendError| error.code == Code::Unreachable;
-        if removed.as_ref().is_err_and(is_away)
-            && let Some(entry) = inner.known.lock().get_mut(&uid)
-        {
-            // While the cluster does not answer, its controllers cannot finish a deletion either.
-            entry.deleting_since = Some(Instant::now());
-        }
-        let left = removed?;
-        if !left.is_empty() {
-            return Ok(Deletion::InProgress(left));
-        }
-        if ledger.exclusive {
-            let lease = leases::lease_of(uid);
-            inner.remove_one(uid, &lease, &ledger.namespace).await?;
-        }
-        let own = ObjectRef {
-            api_version: "v1".to_owned(),
-            kind: "ConfigMap".to_owned(),
-            name: Ledger::name(uid),
-        };
-        if !inner.remove_one(uid, &own, &ledger.namespace).await? {
-            return Ok(Deletion::InProgress(vec![own.to_string()]));
-        }
-        inner.known.lock().remove(&uid);
-        inner.withheld.lock().remove(&uid);
-        inner.rewired.notify_one();
-        inner
-            .going
-            .lock()
-            .retain(|_, since| since.elapsed() < GOING_KEPT);
-        Ok(Deletion::Gone)
-    }
-
-    async fn claims(&self, uid: AppUid) -> Result<Vec<Claim>, BackendError> {
-        let inner = &self.inner();
-        match inner.ledger_of(uid).await? {
-            Some(ledger) => inner.own_claims(&ledger).await,
-            None => Ok(Vec::new()),
-        }
-    }
-
-    async fn left_claims(&self, workload: &Workload) -> Result<Vec<Claim>, BackendError> {
-        self.inner().left_claims(workload).await
-    }
-
-    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
-        self.inner().kept_volumes().await
-    }
-
-    async fn change_volume(&self, change: &VolumeChange) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        match change {
-            VolumeChange::Keep(location, keeping) => inner.keep(location, keeping).await,
-            VolumeChange::Reuse(volume, uid) => inner.reuse(volume, *uid).await,
-            VolumeChange::SetAside(volume) => inner.set_aside(volume).await,
-            VolumeChange::Delete(volume) => inner.delete_volume(volume).await,
-        }
-    }
-
-    async fn has_claims(&self, app: &AppKey, names: &[String]) -> Result<bool, BackendError> {
-        self.inner().has_claims(app, names).await
-    }
-
-    async fn fence(&self, uid: AppUid) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        match inner.ledger_of(uid).await? {
-            Some(ledger) => {
-                leases::stop(&inner.cluster, uid, &ledger.namespace, &ledger.objects).await
-            }
-            None => Ok(()),
-        }
-    }
-
-    async fn renew_lease(&self, uid: AppUid, time: Duration) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        let ledger = inner.ledger_of(uid).await?;
-        match ledger.filter(|ledger| ledger.exclusive) {
-            Some(ledger) => leases::renew(&inner.cluster, &ledger, &inner.config.site, time).await,
-            None => Ok(()),
-        }
-    }
-
-    async fn collect_garbage(&self) -> Result<(), BackendError> {
-        let inner = &self.inner();
-        inner.load().await?;
-        inner.probed.lock().forget_old();
-        inner.delete_abandoned_pods().await;
-        inner.remove_empty_namespaces().await
-    }
-
-    async fn list_instances(
-        &self,
-        namespace: Option<&str>,
-        name: Option<&str>,
-    ) -> Result<Vec<Instance>, BackendError> {
-        self.inner().pods(namespace, name).await
-    }
-
-    fn instances_version(&self) -> Option<u64> {
-        let changes = self.inner().capacity.get()?.pod_changes()?;
-        Some(self.begun.load(Ordering::Relaxed) << 48 | changes)
-    }
-
-    async fn proxy(
-        &self,
-        instance: &Instance,
-        part: &str,
-        request: http::Request<()>,
-    ) -> Result<Answer, BackendError> {
-        self.inner().reach(instance, part, request).await
-    }
-
-    async fn delete_instance(
-        &self,
-        instance: &Instance,
-        ending: Ending,
-    ) -> Result<Option<Value>, BackendError> {
-        self.inner().delete_pod(instance, ending).await
-    }
-
-    async fn wiring(&self) -> Result<Wiring, BackendError> {
-        self.inner().wiring().await
-    }
-
-    async fn wiring_changed(&self) {
-        let rewired = Arc::clone(&self.inner().rewired);
-        rewired.notified().await;
-    }
-
-    async fn mirror(&self, mirrors: Mirrors) -> Result<bool, BackendError> {
-        self.inner().mirror(mirrors).await
-    }
-
-    fn watch(&self) -> broadcast::Receiver<AppUid> {
-        self.inner().changes.subscribe()
     }
 }

@@ -12,8 +12,8 @@
 //!
 //! KubeVirt and OpenShift are found by discovery: see `kubevirt.rs` and `openshift.rs`.
 //!
-//! Begin with [`KubernetesBackend`]. `backend/objects.rs` applies and removes single objects, and
-//! `readiness.rs` decides when an object is ready.
+//! Begin with [`KubernetesBackend`]. `backend/copies.rs` applies and deletes applications,
+//! `backend/objects.rs` applies single objects, and `readiness.rs` decides when an object is ready.
 
 mod backend;
 mod cache;

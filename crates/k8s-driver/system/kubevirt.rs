@@ -4,7 +4,10 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
 use krake_conformance::{delete, drive, keep_claim, machine, ready, workload};
-use krake_driver::{Backend, Code, Observed, VolumeChange, Workload};
+use krake_driver::{
+    Backend, Code, Copies as _, Instances as _, Observed, Traffic as _, VolumeChange, Volumes as _,
+    Workload,
+};
 use krake_k8s_driver::UID_LABEL;
 use krake_model::volume::{KeptReason, KeptVolume};
 use krake_workload::list;

@@ -1,7 +1,7 @@
 //! Applied objects exist, and keep the applied state.
 
 use anyhow::{Result, ensure};
-use krake_driver::{Backend, Phase, Workload};
+use krake_driver::{Backend as _, Copies as _, Phase, Workload};
 use krake_k8s_driver::{Config, KubernetesBackend};
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! What an application cannot get at a site: rights that lift its limits, and the driver's marks.
 
 use anyhow::{Result, ensure};
-use krake_driver::{Backend, Code};
+use krake_driver::{Backend as _, Code, Copies as _};
 use krake_k8s_driver::{PodRights, RightsPolicy};
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use krake_driver::{Backend, Code};
+use krake_driver::{Backend as _, Code, Copies as _};
 use krake_k8s_driver::{Config, KubernetesBackend};
 use serde_json::json;
 

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use krake_driver::{Backend, Deletion, Phase, Workload};
+use krake_driver::{Copies as _, Deletion, Phase, Workload};
 use krake_model::AppKey;
 use serde_json::json;
 

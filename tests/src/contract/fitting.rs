@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use krake_driver::{Backend, Code, Workload};
+use krake_driver::{Backend as _, Code, Copies as _, Workload};
 use krake_k8s_driver::{Growth, KubernetesBackend};
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! What the driver reports about running applications.
 
 use anyhow::{Context as _, Result, ensure};
-use krake_driver::{Backend, Phase};
+use krake_driver::{Backend as _, Copies as _, Phase};
 use serde_json::{Value, json};
 
 use super::support::{Site, WITHIN, apply, delete, deployment, epoch, eventually, observed, ready};

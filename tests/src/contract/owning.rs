@@ -2,7 +2,7 @@
 //! site or Kubernetes does not admit.
 
 use anyhow::{Context as _, Result, ensure};
-use krake_driver::{Backend, Code, Deletion, Workload};
+use krake_driver::{Code, Copies as _, Deletion, Workload};
 use krake_k8s_driver::{Config, KubernetesBackend};
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! Plain objects stand alone: each is applied, refused and reported by itself.
 
 use anyhow::{Result, ensure};
-use krake_driver::{Backend, Code, Observed, Phase, Workload};
+use krake_driver::{Code, Copies as _, Observed, Phase, Workload};
 use krake_k8s_driver::{Config, KubernetesBackend};
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use krake_driver::{Backend, Code, Workload};
+use krake_driver::{Code, Copies as _, Workload};
 use krake_k8s_driver::ClusterGuard;
 use serde_json::{Value, json};
 

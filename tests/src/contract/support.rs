@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use krake_driver::{Backend, BackendError, Code, Deletion, Observed, Phase, Workload};
+use krake_driver::{BackendError, Code, Copies as _, Deletion, Observed, Phase, Workload};
 use krake_k8s_driver::{Config, KubernetesBackend, PodSecurity};
 use krake_model::{AppKey, AppUid, Epoch, FederationId};
 use kube::Client;

@@ -1,18 +1,17 @@
-//! Machines as their users and the site's gateway see them.
+//! Machines as their users see them.
 
-use std::net::SocketAddr;
-
+use async_trait::async_trait;
 use http_body_util::{BodyExt as _, Full};
-use krake_driver::{Answer, BackendError, Code};
-use krake_model::traffic::Wiring;
-use serde_json::json;
+use krake_driver::{Answer, Backend as _, BackendError, Code, Ending, Instance, Instances};
+use serde_json::{Value, json};
 
 use crate::backend::Machines;
+use crate::cache::Entry;
 use crate::judge::Marked;
-use crate::platform::{Instance, State};
+use crate::platform::{self, State};
 
 /// A machine in the form of a pod.
-pub(crate) fn as_pod(copy: Marked<'_>, instance: &Instance) -> krake_driver::Instance {
+fn as_pod(copy: Marked<'_>, instance: &platform::Instance) -> Instance {
     let since = &instance.created;
     let (phase, state) = match &instance.state {
         State::Running => ("Running", json!({"running": {"startedAt": since}})),
@@ -40,38 +39,17 @@ pub(crate) fn as_pod(copy: Marked<'_>, instance: &Instance) -> krake_driver::Ins
             "conditions": [{"type": "Ready", "status": if is_ready { "True" } else { "False" }}],
             "containerStatuses": [{"name": "machine", "image": "", "imageID": "", "ready": is_ready, "restartCount": 0, "state": state}]},
     });
-    krake_driver::Instance {
+    Instance {
         app: copy.mark.app.clone(),
         pod,
     }
 }
 
-/// Adds the running machines of a copy.
-pub(crate) fn wire(copy: Marked<'_>, wiring: &mut Wiring) {
-    for part in &copy.mark.parts {
-        let instances = copy
-            .unit
-            .instances
-            .iter()
-            .filter(|one| one.part == part.name && one.state == State::Running);
-        let addresses: Vec<_> = instances.filter_map(|one| one.address).collect();
-        for port in part.ports.iter().filter(|port| !port.is_udp) {
-            let endpoints = addresses
-                .iter()
-                .map(|address| SocketAddr::new(*address, port.port));
-            wiring.endpoints.insert(
-                (copy.mark.uid, part.name.clone(), port.port),
-                endpoints.collect(),
-            );
-        }
-    }
-}
-
 impl Machines {
     /// Answers a request for the log of a machine with its console, and one for events with none.
-    pub(crate) async fn answer(
+    async fn answer(
         &self,
-        pod: &krake_driver::Instance,
+        pod: &Instance,
         part: &str,
         query: &str,
     ) -> Result<Answer, BackendError> {
@@ -95,5 +73,57 @@ impl Machines {
         Ok(Answer::new(
             Full::from(text).map_err(Into::into).boxed_unsync(),
         ))
+    }
+}
+
+#[async_trait]
+impl Instances for Machines {
+    async fn list_instances(
+        &self,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Vec<Instance>, BackendError> {
+        self.cache
+            .look(|units| {
+                let copies = units.values().filter_map(Entry::copy);
+                let copies = copies.filter(|copy| {
+                    namespace.is_none_or(|namespace| copy.mark.app.namespace == namespace)
+                });
+                let all = copies.flat_map(|copy| {
+                    copy.unit
+                        .instances
+                        .iter()
+                        .map(move |instance| (copy, instance))
+                });
+                let named =
+                    all.filter(|(_, instance)| name.is_none_or(|name| instance.name == name));
+                named
+                    .map(|(copy, instance)| as_pod(copy, instance))
+                    .collect()
+            })
+            .await
+    }
+
+    async fn proxy(
+        &self,
+        instance: &Instance,
+        part: &str,
+        request: http::Request<()>,
+    ) -> Result<Answer, BackendError> {
+        match part {
+            "log" | "events" => {
+                self.answer(instance, part, request.uri().query().unwrap_or_default())
+                    .await
+            }
+            _ => Err(self.lacks(part)),
+        }
+    }
+
+    async fn delete_instance(
+        &self,
+        _: &Instance,
+        _: Ending,
+    ) -> Result<Option<Value>, BackendError> {
+        Err(self.lacks("pods that can be deleted"))
     }
 }

@@ -6,10 +6,12 @@
 
 mod backend;
 mod cache;
+mod copies;
 mod instances;
 mod judge;
 mod mark;
 mod platform;
+mod traffic;
 mod volumes;
 
 pub use backend::{Machines, Site};

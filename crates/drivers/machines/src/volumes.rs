@@ -1,15 +1,17 @@
 //! Kept machines. A unit with data is kept as a whole: it is powered off, and its mark says why.
 
-use krake_driver::{BackendError, Claim, Code, VolumeChange};
+use async_trait::async_trait;
+use krake_driver::{BackendError, Claim, Code, VolumeChange, Volumes};
 use krake_model::volume::{KeptReason, KeptVolume};
+use krake_model::{AppKey, AppUid};
 
-use crate::backend::Machines;
+use crate::backend::{Machines, copy_of};
 use crate::cache::Entry;
 use crate::judge::Marked;
 use crate::mark::Mark;
 use crate::platform::State;
 
-pub(crate) fn claim_of(copy: Marked<'_>) -> Option<Claim> {
+fn claim_of(copy: Marked<'_>) -> Option<Claim> {
     let part = copy.claim()?;
     Some(Claim {
         name: part.name.clone(),
@@ -19,7 +21,7 @@ pub(crate) fn claim_of(copy: Marked<'_>) -> Option<Claim> {
     })
 }
 
-pub(crate) fn volume_of(entry: &Entry) -> Option<KeptVolume> {
+fn volume_of(entry: &Entry) -> Option<KeptVolume> {
     let (unit, mark) = (&entry.unit, entry.mark.as_ref()?);
     let keeping = mark.kept.clone()?;
     let disks = mark
@@ -42,7 +44,7 @@ pub(crate) fn volume_of(entry: &Entry) -> Option<KeptVolume> {
 }
 
 impl Machines {
-    pub(crate) async fn change(&self, change: &VolumeChange) -> Result<(), BackendError> {
+    async fn change(&self, change: &VolumeChange) -> Result<(), BackendError> {
         let location = match change {
             VolumeChange::Keep(location, _) => location,
             VolumeChange::Reuse(volume, _)
@@ -141,5 +143,28 @@ impl Machines {
         }
         self.cache.refresh(name).await?;
         Ok(is_off)
+    }
+}
+
+#[async_trait]
+impl Volumes for Machines {
+    async fn claims(&self, uid: AppUid) -> Result<Vec<Claim>, BackendError> {
+        self.cache
+            .look(|units| Vec::from_iter(copy_of(units, uid).and_then(claim_of)))
+            .await
+    }
+
+    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        self.cache
+            .look(|units| units.values().filter_map(volume_of).collect())
+            .await
+    }
+
+    async fn change_volume(&self, change: &VolumeChange) -> Result<(), BackendError> {
+        self.change(change).await
+    }
+
+    async fn has_claims(&self, _: &AppKey, _: &[String]) -> Result<bool, BackendError> {
+        Ok(false)
     }
 }

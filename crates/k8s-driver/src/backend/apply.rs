@@ -11,7 +11,10 @@ use krake_workload::hooks::Chart;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::objects::{DEFINITION, Fingerprint, reference, taken, waves};
+use super::fingerprint::Fingerprint;
+use super::objects::{DEFINITION, reference};
+use super::ownership::taken;
+use super::waves::waves;
 use super::{AT_ONCE, Inner, Known, hooks, outdated};
 use crate::leases;
 use crate::ledger::{Ledger, ObjectRef};
@@ -352,7 +355,7 @@ pub(super) struct Begun {
     /// The ledger is that of a first version, and is written while its objects are applied.
     ///
     /// This is safe, because no earlier objects have to be remembered. If the apply is interrupted,
-    /// the node still has the assignment and passes it to [`krake_driver::Backend::adopt`].
+    /// the node still has the assignment and passes it to [`krake_driver::Copies::adopt`].
     pub(super) is_unnoted: bool,
 }
 

@@ -14,8 +14,8 @@ use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::{Value, json};
 
 use super::Inner;
+use super::instances::labelled;
 use super::objects::reference;
-use super::pods::labelled;
 use super::volumes::{KEPT_LABEL, REUSED_ANNOTATION};
 use crate::cluster::{call, call_unless};
 use crate::kubevirt::DATA_ANNOTATION;

@@ -264,7 +264,7 @@ fn add_fingerprint(hasher: &mut blake3::Hasher, path: &Path) -> Option<()> {
 
 #[cfg(test)]
 mod tests {
-    use krake_driver::Backend;
+    use krake_driver::Backend as _;
     use serde_json::json;
 
     use super::*;

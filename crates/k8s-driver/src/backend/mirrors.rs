@@ -314,7 +314,7 @@ impl Inner {
         found.map(|known| (known.ledger.uid, known.deleting_since.is_some()))
     }
 
-    /// See [`krake_driver::Backend::mirror`].
+    /// See [`krake_driver::Traffic::mirror`].
     pub(super) async fn mirror(&self, wished: Mirrors) -> Result<bool, BackendError> {
         self.load().await?;
         self.note_names(&wished);

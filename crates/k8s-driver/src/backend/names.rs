@@ -7,7 +7,7 @@ use krake_workload::shipped::is_refused;
 use serde_json::Value;
 
 use super::Inner;
-use super::objects::taken;
+use super::ownership::taken;
 use super::plain::is_plain;
 use crate::ledger::ObjectRef;
 
@@ -64,7 +64,7 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
-    use krake_driver::{Backend, Code};
+    use krake_driver::{Backend as _, Code};
     use krake_model::{AppKey, Epoch};
     use serde_json::json;
 

@@ -282,7 +282,7 @@ impl Inner {
 mod tests {
     use std::sync::Arc;
 
-    use krake_driver::Backend as _;
+    use krake_driver::Copies as _;
 
     use super::*;
     use crate::KubernetesBackend;

@@ -13,8 +13,8 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::claims::{STATEFUL_SET, may_have_claims};
+use super::fingerprint::{fingerprint, uid};
 use super::machines::MISSING;
-use super::objects::{fingerprint, uid};
 use super::{Inner, Known, STATUS_TIME, hooks};
 use crate::cache::Noticed;
 use crate::capacity::Changed;
@@ -491,7 +491,7 @@ impl Inner {
 mod tests {
     use std::time::Duration;
 
-    use krake_driver::Backend;
+    use krake_driver::Copies as _;
     use serde_json::json;
 
     use super::*;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::stream::{self, StreamExt};
 use krake_driver::{BackendError, Code, Workload};
+use krake_model::backoff::Backoff;
 use krake_model::plain::APP;
 use krake_workload::data::CLAIM;
 use krake_workload::hooks::Chart;
@@ -15,8 +16,11 @@ use krake_workload::{digest, title};
 use serde_json::{Value, json};
 
 use super::apply::Begun;
+use super::fingerprint::{Fingerprint, uid};
 use super::mirrors::is_service;
-use super::objects::{Fingerprint, reference, taken, uid, waves};
+use super::objects::reference;
+use super::ownership::taken;
+use super::waves::waves;
 use super::{AT_ONCE, Inner, Known};
 use crate::cluster::call;
 use crate::leases;
@@ -81,7 +85,7 @@ impl Setback {
             is_right: is_right(manifest),
             digest: digest(manifest),
             tries: tries + 1,
-            due: Instant::now() + most.min(PAUSE_MIN * 2_u32.pow(tries)),
+            due: Instant::now() + Backoff::new(PAUSE_MIN, most).after(tries),
         }
     }
 

@@ -9,7 +9,7 @@ use krake_model::AppUid;
 use kube::api::{DynamicObject, ListParams};
 use tracing::debug;
 
-use super::objects::uid;
+use super::fingerprint::uid;
 use super::{Inner, Known, STATUS_TIME};
 use crate::cluster::call;
 use crate::ledger::ObjectRef;

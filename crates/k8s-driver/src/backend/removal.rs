@@ -1,17 +1,38 @@
-//! Removes all objects of an application, in an order in which each one can be deleted.
+//! Removes the objects of an application, in an order in which each one can be deleted.
 
 use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, FutureExt};
-use futures::stream::{self, StreamExt};
-use krake_driver::BackendError;
+use futures::stream;
+use futures::stream::StreamExt;
+use krake_driver::{BackendError, Code};
+use krake_model::AppUid;
 use krake_workload::is_custom;
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use serde_json::{Value, json};
 
-use super::{AT_ONCE, Inner};
-use crate::ledger::{Ledger, ObjectRef};
+use super::ownership::is_default_account;
+use super::{AT_ONCE, Inner, MANAGER};
+use crate::cluster::{CALL_TIME, call, status_code};
+use crate::ledger::{Ledger, ObjectRef, UID_LABEL};
 
 /// How long the rest of an application waits for its custom objects to be deleted.
 const CUSTOM_TIME: Duration = Duration::from_secs(60);
+/// Kinds whose objects have pods.
+const OWNERS: [&str; 7] = [
+    "CronJob",
+    "DaemonSet",
+    "Deployment",
+    "Job",
+    "ReplicaSet",
+    "ReplicationController",
+    "StatefulSet",
+];
+/// Kubernetes' finalizer of an object that waits for its dependents to be deleted.
+const FOREGROUND: &str = "foregroundDeletion";
+/// How long an object may wait for its dependents. After that, the driver deletes it without
+/// waiting.
+const STUCK_AFTER: Duration = Duration::from_secs(300);
 
 impl Inner {
     /// Removes the objects of an application. Returns those that still exist.
@@ -58,6 +79,106 @@ impl Inner {
             .await;
         results.into_iter().filter_map(Result::transpose).collect()
     }
+
+    /// Removes one object if it belongs to the application. `true` when it no longer exists.
+    pub(super) async fn remove_one(
+        &self,
+        uid: AppUid,
+        object: &ObjectRef,
+        namespace: &str,
+    ) -> Result<bool, BackendError> {
+        let resource = self
+            .cluster
+            .resource(&object.api_version, &object.kind)
+            .await;
+        let (resource, namespaced) = match resource {
+            Ok(found) => found,
+            Err(error) if error.code == Code::Unsupported => {
+                match self.cluster.other_version(object) {
+                    Some(found) => found,
+                    // Without the kind, no such object can exist.
+                    None => return Ok(true),
+                }
+            }
+            Err(error) => return Err(error),
+        };
+        let api = self.api(&resource, namespaced.then_some(namespace));
+        let what = format!("removing {object}");
+        let found = match tokio::time::timeout(CALL_TIME, api.get_opt(&object.name)).await {
+            // The 404 means that the kind is gone, not the object. The next call looks the kind up
+            // again.
+            Ok(Err(error)) if status_code(&error) == Some(404) => {
+                self.cluster.forget(&object.api_version, &object.kind);
+                return Ok(false);
+            }
+            Ok(found) => call(&what, std::future::ready(found)).await?,
+            Err(_) => return Ok(false),
+        };
+        let Some(found) = found else {
+            return Ok(true);
+        };
+        let ours = found
+            .metadata
+            .labels
+            .as_ref()
+            .and_then(|labels| labels.get(UID_LABEL))
+            .is_some_and(|label| *label == uid.to_string());
+        if !ours || self.holds_kept_claim(object, &found).await? {
+            return Ok(true);
+        }
+        let goes = found.metadata.deletion_timestamp.is_some();
+        let grace = "/spec/template/spec/terminationGracePeriodSeconds";
+        let grace = found.data.pointer(grace).and_then(Value::as_u64);
+        let grace = Duration::from_secs(grace.unwrap_or(0));
+        let is_stuck = goes && {
+            let uid = found.metadata.uid.clone().unwrap_or_default();
+            let waited = self
+                .going
+                .lock()
+                .entry(uid)
+                .or_insert_with(Instant::now)
+                .elapsed();
+            waited > STUCK_AFTER + grace
+                && found.metadata.finalizers.as_deref() == Some(&[FOREGROUND.into()])
+        };
+        if goes && !is_stuck {
+            return Ok(false);
+        }
+        if is_default_account(object) {
+            // An apply without fields removes those of the earlier one.
+            let metadata = json!({"name": object.name, "namespace": namespace});
+            let bare = json!({"apiVersion": "v1", "kind": object.kind, "metadata": metadata});
+            let params = PatchParams::apply(MANAGER).force();
+            call(
+                &what,
+                api.patch(&object.name, &params, &Patch::Apply(&bare)),
+            )
+            .await?;
+            return Ok(true);
+        }
+        // Delete the pods and other dependents first: the application runs until they are gone. If
+        // a pod never goes, because its worker is dead, stop waiting for it.
+        let owns = OWNERS.contains(&object.kind.as_str()) || is_custom(&object.api_version);
+        let how = match owns && !is_stuck {
+            true => DeleteParams::foreground(),
+            false => DeleteParams::background(),
+        };
+        let params = DeleteParams {
+            preconditions: Some(Preconditions {
+                uid: found.metadata.uid.clone(),
+                resource_version: None,
+            }),
+            ..how
+        };
+        match tokio::time::timeout(CALL_TIME, api.delete(&object.name, &params)).await {
+            Ok(Ok(either::Either::Right(_))) => Ok(true),
+            Ok(Ok(either::Either::Left(_))) => Ok(false),
+            Ok(Err(error)) if status_code(&error) == Some(404) => Ok(true),
+            Ok(Err(error)) if status_code(&error) == Some(409) => Ok(false),
+            Ok(Err(error)) => call(&what, std::future::ready(Err(error))).await,
+            Err(_) => Ok(false),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -65,7 +186,7 @@ mod tests {
     use std::path::Path;
     use std::sync::Arc;
 
-    use krake_driver::{Backend, Deletion};
+    use krake_driver::{Copies as _, Deletion};
     use krake_model::Epoch;
     use serde_json::json;
 

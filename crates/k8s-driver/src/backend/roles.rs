@@ -13,7 +13,7 @@ use krake_workload::shipped::WITHOUT_RIGHTS;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
-use super::pods::labelled;
+use super::instances::labelled;
 use super::{Inner, KubernetesBackend, plain};
 use crate::cluster::call;
 use crate::ledger::{Ledger, ObjectRef};

@@ -6,9 +6,10 @@
 
 use std::time::{Duration, Instant};
 
-use krake_driver::{BackendError, Code};
-use krake_model::AppUid;
+use async_trait::async_trait;
+use krake_driver::{BackendError, Claim, Code, VolumeChange, Volumes, Workload};
 use krake_model::volume::{Keeping, KeptVolume};
+use krake_model::{AppKey, AppUid};
 use krake_workload::data::{CLAIM, mounted_by};
 use kube::ResourceExt as _;
 use kube::api::{
@@ -16,7 +17,7 @@ use kube::api::{
 };
 use serde_json::{Value, json};
 
-use super::Inner;
+use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::kubevirt::DATA_ANNOTATION;
 use crate::ledger::{FEDERATION_LABEL, ObjectRef, SITE_LABEL, UID_LABEL};
@@ -83,7 +84,7 @@ async fn delete(api: &Api<DynamicObject>, claim: &DynamicObject) -> Result<(), B
 }
 
 impl Inner {
-    pub(super) async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
         let api = match self.core(CLAIM, None).await {
             Err(error) if error.code == Code::Unsupported => return Ok(Vec::new()),
             api => api?,
@@ -164,7 +165,7 @@ impl Inner {
         Ok((api, claim.filter(is_it)))
     }
 
-    pub(super) async fn keep(&self, location: &str, keeping: &Keeping) -> Result<(), BackendError> {
+    async fn keep(&self, location: &str, keeping: &Keeping) -> Result<(), BackendError> {
         let (namespace, name) = location.split_once('/').unwrap_or_default();
         let owner = self
             .read_namespace(namespace)
@@ -187,7 +188,7 @@ impl Inner {
         .await
     }
 
-    pub(super) async fn reuse(&self, volume: &KeptVolume, uid: AppUid) -> Result<(), BackendError> {
+    async fn reuse(&self, volume: &KeptVolume, uid: AppUid) -> Result<(), BackendError> {
         let (api, Some(claim)) = self.claim_of(volume).await? else {
             return Ok(());
         };
@@ -214,7 +215,7 @@ impl Inner {
         merge(&api, name, &json!({"metadata": metadata})).await
     }
 
-    pub(super) async fn set_aside(&self, volume: &KeptVolume) -> Result<(), BackendError> {
+    async fn set_aside(&self, volume: &KeptVolume) -> Result<(), BackendError> {
         let (api, Some(claim)) = self.claim_of(volume).await? else {
             return Ok(());
         };
@@ -305,7 +306,7 @@ impl Inner {
         }
     }
 
-    pub(super) async fn delete_volume(&self, volume: &KeptVolume) -> Result<(), BackendError> {
+    async fn delete_volume(&self, volume: &KeptVolume) -> Result<(), BackendError> {
         let (api, Some(claim)) = self.claim_of(volume).await? else {
             return Ok(());
         };
@@ -315,5 +316,38 @@ impl Inner {
         self.check_unused(&claim).await?;
         delete(&api, &claim).await?;
         Self::has_gone(&api, &claim).await
+    }
+}
+
+#[async_trait]
+impl Volumes for KubernetesBackend {
+    async fn claims(&self, uid: AppUid) -> Result<Vec<Claim>, BackendError> {
+        let inner = &self.inner();
+        match inner.ledger_of(uid).await? {
+            Some(ledger) => inner.own_claims(&ledger).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    async fn left_claims(&self, workload: &Workload) -> Result<Vec<Claim>, BackendError> {
+        self.inner().left_claims(workload).await
+    }
+
+    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        self.inner().kept_volumes().await
+    }
+
+    async fn change_volume(&self, change: &VolumeChange) -> Result<(), BackendError> {
+        let inner = &self.inner();
+        match change {
+            VolumeChange::Keep(location, keeping) => inner.keep(location, keeping).await,
+            VolumeChange::Reuse(volume, uid) => inner.reuse(volume, *uid).await,
+            VolumeChange::SetAside(volume) => inner.set_aside(volume).await,
+            VolumeChange::Delete(volume) => inner.delete_volume(volume).await,
+        }
+    }
+
+    async fn has_claims(&self, app: &AppKey, names: &[String]) -> Result<bool, BackendError> {
+        self.inner().has_claims(app, names).await
     }
 }

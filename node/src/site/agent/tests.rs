@@ -1,14 +1,14 @@
 //! An agent after a restart, with a backend that only reports when something is applied and what it
 //! has.
 
+mod backend;
 mod capacity;
 mod probes;
 
 use std::path::Path;
 
-use async_trait::async_trait;
 use krake_consensus::{Backup, Command, Expect, Operation};
-use krake_driver::{BackendError, Claim, Code, Deletion, Observed, Phase, VolumeChange, Workload};
+use krake_driver::{Code, Observed, Phase};
 use krake_model::application::{Assignment, CopyRole};
 use krake_model::decision::Target;
 use serde_json::{Value, json};
@@ -66,133 +66,6 @@ fn probe(federation: &Federation) -> Probe {
 
 fn known(catalog: &Catalog) -> u64 {
     catalog.host.staleness(catalog.group_of(&app())).index
-}
-
-#[async_trait]
-impl Backend for Probe {
-    fn kind(&self) -> &'static str {
-        "probe"
-    }
-
-    async fn identity(&self) -> Result<Option<String>, BackendError> {
-        let silent = || BackendError::new(Code::Unreachable, "no answer");
-        let identity = self.identity.ok_or_else(silent)?;
-        Ok(Some(identity.to_owned()))
-    }
-
-    async fn inventory(&self) -> Result<Inventory, BackendError> {
-        Ok(Inventory::default())
-    }
-
-    async fn ping(&self) -> bool {
-        if self.health == Health::Hangs {
-            std::future::pending::<()>().await;
-        }
-        self.health == Health::Answers
-    }
-
-    async fn connection_lost(&self) {
-        if self.health != Health::Dead {
-            std::future::pending::<()>().await;
-        }
-    }
-
-    async fn is_accounted(&self, workload: &Workload) -> bool {
-        // It never learns of the pods of this application.
-        workload.app.name != "app-2"
-    }
-
-    async fn admit(&self, _: &Workload) -> Result<(), BackendError> {
-        Ok(())
-    }
-
-    async fn check_capacity(
-        &self,
-        _: &Workload,
-        promised: &[Arc<Workload>],
-    ) -> Result<(), BackendError> {
-        // Another question may come meanwhile.
-        tokio::time::sleep(Duration::from_millis(20)).await;
-        let is_full = self.room.is_some_and(|room| promised.len() >= room);
-        let full = || BackendError::new(Code::NoCapacity, "no machine has 1 CPU free");
-        if is_full { Err(full()) } else { Ok(()) }
-    }
-
-    fn capabilities(&self) -> krake_driver::Capabilities {
-        krake_driver::Capabilities {
-            leases: true,
-            exchanges: self.room.is_some(),
-            ..Default::default()
-        }
-    }
-
-    async fn list_instances(
-        &self,
-        _: Option<&str>,
-        _: Option<&str>,
-    ) -> Result<Vec<krake_driver::Instance>, BackendError> {
-        Ok(Vec::new())
-    }
-
-    async fn wiring(&self) -> Result<krake_model::traffic::Wiring, BackendError> {
-        Ok(Default::default())
-    }
-
-    async fn wiring_changed(&self) {
-        std::future::pending::<()>().await;
-    }
-
-    async fn apply(&self, workload: &Workload) -> Result<(), BackendError> {
-        self.applied.lock().push(workload.components.clone());
-        // The agent applies it repeatedly, since the backend never has any of it.
-        let _ = self.known.try_send(known(&self.catalog));
-        let refusal = self.refusal.map(|code| BackendError::new(code, "no"));
-        refusal.map_or(Ok(()), Err)
-    }
-
-    async fn claims(&self, _: AppUid) -> Result<Vec<Claim>, BackendError> {
-        Ok(Vec::new())
-    }
-
-    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
-        Ok(Vec::new())
-    }
-
-    async fn change_volume(&self, change: &VolumeChange) -> Result<(), BackendError> {
-        panic!("it has no volumes: {change:?}")
-    }
-
-    async fn has_claims(&self, _: &AppKey, _: &[String]) -> Result<bool, BackendError> {
-        Ok(false)
-    }
-
-    async fn observe(&self) -> Result<Vec<Observed>, BackendError> {
-        Ok(Vec::new())
-    }
-
-    async fn observe_one(&self, _: AppUid) -> Result<Option<Observed>, BackendError> {
-        Ok(self.observed.clone())
-    }
-
-    async fn adopt(&self, _: &Workload) -> Result<(), BackendError> {
-        Ok(())
-    }
-
-    async fn delete(&self, _: AppUid, _: Epoch) -> Result<Deletion, BackendError> {
-        Ok(Deletion::Gone)
-    }
-
-    async fn fence(&self, _: AppUid) -> Result<(), BackendError> {
-        Ok(())
-    }
-
-    async fn collect_garbage(&self) -> Result<(), BackendError> {
-        Ok(())
-    }
-
-    fn watch(&self) -> tokio::sync::broadcast::Receiver<AppUid> {
-        tokio::sync::broadcast::channel(1).1
-    }
 }
 
 fn app() -> AppKey {

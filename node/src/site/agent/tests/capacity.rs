@@ -1,5 +1,6 @@
 //! Which applications a site promises room, and what the operator's limit holds back.
 
+use krake_driver::Workload;
 use krake_model::Resources;
 
 use super::*;

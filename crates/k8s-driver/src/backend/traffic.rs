@@ -1,13 +1,15 @@
 //! What the backend's gateway may dial, and which pods may call it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use krake_driver::{BackendError, Code};
+use async_trait::async_trait;
+use krake_driver::{BackendError, Code, Traffic};
 use krake_model::AppUid;
-use krake_model::traffic::{Source, Wiring};
+use krake_model::traffic::{Mirrors, Source, Wiring};
 
-use super::Inner;
 use super::mirrors::{is_service, selector_of};
+use super::{Inner, KubernetesBackend};
 use crate::endpoints::Index;
 use crate::ledger::ObjectRef;
 
@@ -72,5 +74,21 @@ impl Inner {
             wiring
         });
         wiring.ok_or_else(unread)
+    }
+}
+
+#[async_trait]
+impl Traffic for KubernetesBackend {
+    async fn wiring(&self) -> Result<Wiring, BackendError> {
+        self.inner().wiring().await
+    }
+
+    async fn wiring_changed(&self) {
+        let rewired = Arc::clone(&self.inner().rewired);
+        rewired.notified().await;
+    }
+
+    async fn mirror(&self, mirrors: Mirrors) -> Result<bool, BackendError> {
+        self.inner().mirror(mirrors).await
     }
 }

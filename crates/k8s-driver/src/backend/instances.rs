@@ -4,15 +4,17 @@
 //! or else the pod itself, has the application's label.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
+use async_trait::async_trait;
 use http_body_util::BodyExt as _;
-use krake_driver::{Answer, BackendError, Code, Ending, Instance};
+use krake_driver::{Answer, BackendError, Code, Ending, Instance, Instances};
 use krake_model::{AppKey, AppUid};
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Preconditions};
 use serde_json::{Value, json};
 
-use super::Inner;
+use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless, status_code};
 use crate::kubevirt::{INSTANCE, console_of};
 use crate::ledger::UID_LABEL;
@@ -94,7 +96,7 @@ impl Inner {
         Ok(found)
     }
 
-    pub(super) async fn pods(
+    async fn pods(
         &self,
         namespace: Option<&str>,
         name: Option<&str>,
@@ -141,7 +143,7 @@ impl Inner {
         Ok(pods)
     }
 
-    pub(super) async fn delete_pod(
+    async fn delete_pod(
         &self,
         instance: &Instance,
         ending: Ending,
@@ -167,7 +169,7 @@ impl Inner {
         Ok(answer.map(|pod| pod.either(|pod| json!(pod), |_| instance.pod.clone())))
     }
 
-    pub(super) async fn reach(
+    async fn reach(
         &self,
         instance: &Instance,
         part: &str,
@@ -202,5 +204,38 @@ impl Inner {
         let request = http::Request::from_parts(head, kube::client::Body::empty());
         let answer = call("reaching a pod", self.cluster.client.send(request)).await?;
         Ok(answer.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+}
+
+#[async_trait]
+impl Instances for KubernetesBackend {
+    async fn list_instances(
+        &self,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Vec<Instance>, BackendError> {
+        self.inner().pods(namespace, name).await
+    }
+
+    fn instances_version(&self) -> Option<u64> {
+        let changes = self.inner().capacity.get()?.pod_changes()?;
+        Some(self.begun.load(Ordering::Relaxed) << 48 | changes)
+    }
+
+    async fn proxy(
+        &self,
+        instance: &Instance,
+        part: &str,
+        request: http::Request<()>,
+    ) -> Result<Answer, BackendError> {
+        self.inner().reach(instance, part, request).await
+    }
+
+    async fn delete_instance(
+        &self,
+        instance: &Instance,
+        ending: Ending,
+    ) -> Result<Option<Value>, BackendError> {
+        self.inner().delete_pod(instance, ending).await
     }
 }

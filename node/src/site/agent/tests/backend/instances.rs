@@ -1,0 +1,35 @@
+//! The fake backend has no pods.
+
+use async_trait::async_trait;
+use krake_driver::{Answer, Backend, BackendError, Ending, Instance, Instances};
+use serde_json::Value;
+
+use crate::site::agent::tests::Probe;
+
+#[async_trait]
+impl Instances for Probe {
+    async fn list_instances(
+        &self,
+        _: Option<&str>,
+        _: Option<&str>,
+    ) -> Result<Vec<Instance>, BackendError> {
+        Ok(Vec::new())
+    }
+
+    async fn proxy(
+        &self,
+        _: &Instance,
+        part: &str,
+        _: axum::http::Request<()>,
+    ) -> Result<Answer, BackendError> {
+        Err(self.lacks(part))
+    }
+
+    async fn delete_instance(
+        &self,
+        _: &Instance,
+        _: Ending,
+    ) -> Result<Option<Value>, BackendError> {
+        Err(self.lacks("pods that can be deleted"))
+    }
+}

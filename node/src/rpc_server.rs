@@ -4,6 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use krake_gossip::Handler;
+use krake_model::cause::Cause;
 use krake_model::{GroupId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
@@ -124,7 +125,11 @@ impl Services {
 /// Reads the report about a copy. A node may only report about copies at its own site.
 fn report_of(from: NodeId, bytes: &[u8]) -> Option<CopyReport> {
     let report = records::read::<CopyReport>("a copy's report", bytes);
-    report.ok().filter(|report| report.node == from)
+    let mut report = report.ok().filter(|report| report.node == from)?;
+    if report.cause.is_none() {
+        report.cause = report.message.as_deref().map(Cause::of_older_site);
+    }
+    Some(report)
 }
 
 /// Receives what the network delivers.
@@ -221,5 +226,26 @@ mod tests {
         assert_eq!(report_of(node(1), &bytes), Some(report));
         assert_eq!(report_of(node(2), &bytes), None);
         assert_eq!(report_of(node(1), b"{}"), None);
+    }
+
+    #[test]
+    fn only_the_report_of_an_older_site_gets_its_cause_from_the_text() {
+        let (node, uid) = (node(1), AppUid::new(uuid::Uuid::nil()));
+        let cause_of = |cause| {
+            let report = CopyReport {
+                message: Some("Deployment/web: container `web`: ErrImagePull".to_owned()),
+                cause,
+                ..CopyReport::new(
+                    uid,
+                    AppKey::new("default", "shop"),
+                    (node, "default"),
+                    Epoch::default(),
+                    ReportedState::Progressing,
+                )
+            };
+            report_of(node, &records::write(&report)).unwrap().cause
+        };
+        assert_eq!(cause_of(None), Some(Cause::Image));
+        assert_eq!(cause_of(Some(Cause::Other)), Some(Cause::Other));
     }
 }

@@ -17,10 +17,11 @@ use serde_json::Value;
 use tokio::sync::{Notify, mpsc, watch};
 use tracing::debug;
 
-use crate::cluster::{CALL_TIME, WATCH_PAUSE, WATCH_PAUSE_MAX, WATCH_SECONDS};
+use crate::cluster::{CALL_TIME, WATCH_BACKOFF, WATCH_SECONDS};
 use crate::endpoints::Addressed;
 use crate::fit::{ClusterState, Growth, Machine, Placed, Pods, Shared};
 use crate::ledger::ObjectRef;
+use crate::trouble::{self, Trouble};
 
 /// The namespaces of the site's applications.
 pub(crate) type Used = Arc<parking_lot::Mutex<BTreeSet<String>>>;
@@ -139,7 +140,7 @@ impl State {
                 .known
                 .get(&namespace, &name)
                 .and_then(Placed::trouble);
-            if crate::trouble::of_pod(&pod.data["status"]).as_deref() != before
+            if trouble::of_pod(&pod.data["status"]).as_ref() != before
                 && let Some(pod) = Placed::read(pod)
             {
                 // If the queue is full, the node's periodic check finds the change.
@@ -302,11 +303,11 @@ impl Capacity {
     }
 
     /// Why a container of this object's pods does not run, if there is such a container.
-    pub(crate) fn trouble(&self, object: &ObjectRef, namespace: &str) -> Option<String> {
+    pub(crate) fn trouble(&self, object: &ObjectRef, namespace: &str) -> Option<Trouble> {
         let state = self.state.borrow();
         let mut pods = state.pods.known.troubled();
         let pod = pods.find(|pod| pod.is_of(namespace, &object.kind, &object.name))?;
-        pod.trouble().map(str::to_owned)
+        pod.trouble().cloned()
     }
 
     /// Why a pod of this object fits on no node, if there is such a pod.
@@ -324,7 +325,7 @@ impl Capacity {
 async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
     let config = watcher::Config::default().timeout(WATCH_SECONDS);
     let mut events = watcher::watcher(api, config).boxed();
-    let mut pause = WATCH_PAUSE;
+    let mut backoff = WATCH_BACKOFF;
     loop {
         let event = events.try_next().await;
         let Some(capacity) = capacity.upgrade() else {
@@ -332,7 +333,7 @@ async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
         };
         match event {
             Ok(Some(event)) => {
-                pause = WATCH_PAUSE;
+                backoff.reset();
                 capacity.state.send_modify(|state| take(state, &Ok(event)));
             }
             Ok(None) => return,
@@ -342,8 +343,7 @@ async fn follow(api: Api<DynamicObject>, capacity: Weak<Capacity>, take: Take) {
                 capacity.state.send_modify(|state| take(state, &Err(error)));
                 capacity.broken.notify_one();
                 drop(capacity);
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(WATCH_PAUSE_MAX);
+                tokio::time::sleep(backoff.next_pause()).await;
             }
         }
     }

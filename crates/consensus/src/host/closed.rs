@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use krake_model::backoff::Backoff;
 use krake_model::ids::GroupId;
 use krake_model::revision::Revision;
 use tokio::sync::oneshot;
@@ -42,7 +43,7 @@ impl Host {
         let deadlines = groups.iter().map(|group| self.deadline(*group, timeout));
         let deadline = deadlines.min().unwrap_or_else(Instant::now);
         let mut open = groups.to_vec();
-        let mut pause = RETRY_PAUSE;
+        let mut backoff = Backoff::new(RETRY_PAUSE, RETRY_PAUSE_MAX);
         while let Some(first) = open.first().copied() {
             if self.is_read_only() {
                 return Err(ReadError::DiskFull);
@@ -56,12 +57,11 @@ impl Host {
             };
             open.retain(|group| !closed.contains(group));
             if let Some(first) = open.first() {
-                let again = Instant::now() + pause;
+                let again = Instant::now() + backoff.next_pause();
                 if again >= deadline {
                     return Err(ReadError::Timeout { group: *first });
                 }
                 tokio::time::sleep_until(again).await;
-                pause = (pause * 2).min(RETRY_PAUSE_MAX);
             }
         }
         Ok(())

@@ -366,7 +366,7 @@ impl DataDir {
     fn check_format(&self) -> Result<(), DataDirError> {
         let path = self.path.join("VERSION");
         let Some(bytes) = self.read("VERSION")? else {
-            return self.raise(level::FIRST);
+            return self.set_level(level::FIRST);
         };
         let found = String::from_utf8_lossy(&bytes);
         let found = found.trim();
@@ -386,12 +386,24 @@ impl DataDir {
     ///
     /// # Errors
     /// When the file cannot be written.
-    pub fn raise(&self, level: u32) -> Result<(), DataDirError> {
+    pub fn set_level(&self, level: u32) -> Result<(), DataDirError> {
         let level = level.to_string();
         match self.read("VERSION")? {
             Some(stored) if stored == level.as_bytes() => Ok(()),
             _ => self.write("VERSION", level.as_bytes()),
         }
+    }
+
+    /// Stores `level` unless the directory has a higher one, as it does while its replica catches
+    /// up. Returns the level of the directory.
+    ///
+    /// # Errors
+    /// When the file cannot be read or written.
+    pub fn raise_level(&self, level: u32) -> Result<u32, DataDirError> {
+        let stored = self.read("VERSION")?;
+        let stored = stored.and_then(|bytes| String::from_utf8(bytes).ok()?.trim().parse().ok());
+        let level = level.max(stored.unwrap_or(level::FIRST));
+        self.set_level(level).map(|()| level)
     }
 
     /// The path of the directory.
@@ -811,6 +823,15 @@ mod tests {
         };
         flip("membership", &|| data.membership().unwrap_err().to_string());
         flip("boot", &|| data.next_boot().unwrap_err().to_string());
+    }
+
+    #[test]
+    fn a_replica_that_is_behind_does_not_lower_the_level() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = DataDir::open(dir.path()).unwrap();
+        let stored = [1, 2, 4, 3].map(|level| data.raise_level(level).unwrap());
+        assert_eq!(stored, [1, 2, 4, 4]);
+        assert_eq!(std::fs::read(dir.path().join("VERSION")).unwrap(), b"4");
     }
 
     #[test]

@@ -3,7 +3,10 @@
 //!
 //! Formats say what the members read now, and an operator can still go back to an older program.
 //! The level rules that out: it is in the data directory of each node, and a node that joins has to
-//! know it. So features that an older node would misread wait for the level.
+//! know it. So a [`Feature`] that an older node would misread waits for its level.
+//!
+//! The newest level stays open until a version with it is released. More features may enter it, and
+//! builds in between need not read each other's data. A released level never changes.
 
 use krake_model::GroupId;
 
@@ -11,20 +14,92 @@ use crate::catalog::Catalog;
 
 /// The level of federations that 0.4.0 or an earlier version has founded.
 pub const FIRST: u32 = 1;
-/// The level of new federations. It allows gateways, pins, overlaps of applications, the history of
-/// revisions, and the setting for exchanges.
-pub const NEWEST: u32 = 2;
 /// The meta group's key of the level. It is absent at the first one.
 pub const KEY: &str = "level";
 /// The code with which a node is refused that does not know the level.
 pub const TOO_OLD: &str = "krake::too-old";
-/// Why a feature is refused at the first level.
-pub const NEEDED: &str =
-    "needs level 2 of the federation: upgrade every node, then run `krakectl upgrade finish`";
+
+macro_rules! features {
+    ($($(#[$doc:meta])* $feature:ident = $level:literal,)*) => {
+        /// Something that a federation allows only from a certain level.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Feature {
+            $($(#[$doc])* $feature,)*
+        }
+
+        impl Feature {
+            /// The lowest level that allows the feature.
+            pub const fn level(self) -> u32 {
+                match self {
+                    $(Self::$feature => $level,)*
+                }
+            }
+        }
+
+        /// The highest level that this program knows, and the level of new federations. Gates ask
+        /// a [`Feature`] instead, so that they stay open when this number rises.
+        pub const NEWEST: u32 = {
+            let mut newest = FIRST;
+            $(if $level > newest {
+                newest = $level;
+            })*
+            newest
+        };
+    };
+}
+
+features! {
+    /// Gateways between sites.
+    Gateways = 2,
+    /// The earlier revisions of applications.
+    History = 2,
+    /// Volumes that outlast their application.
+    KeptVolumes = 2,
+    /// Applications that consist of virtual machines.
+    Machines = 2,
+    /// Pins, overlaps of applications, and the setting for exchanges.
+    MoveSettings = 2,
+    /// Kubernetes objects without an Application around them.
+    PlainObjects = 2,
+    /// Roles and bindings for ServiceAccounts.
+    ServiceAccounts = 2,
+}
+
+impl Feature {
+    /// Whether a federation of this level allows the feature.
+    pub const fn is_allowed_at(self, level: u32) -> bool {
+        self.level() <= level
+    }
+
+    /// Whether the level in this node's replica allows the feature.
+    pub fn is_allowed(self, catalog: &Catalog) -> bool {
+        self.is_allowed_at(of(catalog))
+    }
+
+    /// Why the feature is refused at a lower level. The text follows the name of the refused thing.
+    pub fn needs(self) -> String {
+        format!(
+            "needs level {} of the federation: upgrade every node, then run `krakectl upgrade finish`",
+            self.level()
+        )
+    }
+}
 
 /// The level in this node's replica.
 pub fn of(catalog: &Catalog) -> u32 {
     catalog
         .read(GroupId::META, KEY)
         .map_or(FIRST, |(level, _)| level)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_feature_is_allowed_from_its_own_level_on() {
+        let allowed = [1, 2, 3, 4].map(|level| Feature::Gateways.is_allowed_at(level));
+        assert_eq!(allowed, [false, true, true, true]);
+        assert!(Feature::Gateways.needs().starts_with("needs level 2 of"));
+    }
 }

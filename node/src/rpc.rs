@@ -70,6 +70,9 @@ pub enum Request {
     /// Like [`Request::Bid`], for an application that must not share the site with these others of
     /// its namespace. Only from level 2.
     BidApart(Reserve, Terms, Vec<String>),
+    /// To a node: which is the highest level that its program knows? The answer is
+    /// [`Reply::NewestLevel`], or an error from a program that knows at most level 2.
+    NewestLevel,
 }
 
 /// A reply between members.
@@ -124,6 +127,8 @@ pub enum Reply {
     Backends(Vec<String>),
     /// Problems, each with what to do.
     Findings(Vec<(String, String)>),
+    /// The highest level that the program of the node knows.
+    NewestLevel(u32),
 }
 
 /// A request for capacity at a site.
@@ -163,8 +168,8 @@ pub enum Knock {
     Join(Box<JoinRequest>),
     /// Asks whether this node has left. A member that was away may not know.
     Standing,
-    /// Asks to join, with the highest level that the node knows. It is sent after [`Knock::Join`]
-    /// was refused because of the level, so no member of an earlier version gets it.
+    /// Asks to join, with a level that the node knows. It is sent after the level below was
+    /// refused, so no member of an earlier version gets it.
     JoinAt(Box<JoinRequest>, u32),
 }
 

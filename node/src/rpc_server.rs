@@ -79,6 +79,7 @@ impl Services {
             Request::FindClaims(app, names) => {
                 Reply::Backends(self.agent.backends_with(&app, &names).await)
             }
+            Request::NewestLevel => Reply::NewestLevel(level::NEWEST),
             Request::CheckBackends => Reply::Findings(self.agent.backend_findings().await),
             Request::CheckGateways => Reply::Findings(self.agent.gateway_findings()),
             Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),

@@ -416,8 +416,13 @@ impl AccessAdmission {
                 let role = check_binding(&namespace, object, old)
                     .map_err(invalid)?
                     .role_ref;
-                if is_for_accounts(object) && level::of(&self.federation.catalog) < level::NEWEST {
-                    let text = format!("a ServiceAccount {}", level::NEEDED);
+                if is_for_accounts(object)
+                    && !level::Feature::ServiceAccounts.is_allowed(&self.federation.catalog)
+                {
+                    let text = format!(
+                        "a ServiceAccount {}",
+                        level::Feature::ServiceAccounts.needs()
+                    );
                     return Err(invalid(Cause::new("subjects", text)));
                 }
                 let plural = if role.kind == "Role" {

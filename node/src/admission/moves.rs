@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::federation::Federation;
 use crate::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, manifests_of, spec_of};
-use crate::level;
+use crate::level::Feature;
 use crate::{formats, records, volumes};
 
 /// The fields that older nodes would misread, by the plural of their kind.
@@ -38,13 +38,13 @@ pub(crate) fn check_level(
 ) -> Result<(), Cause> {
     let mut fields = OF_LEVEL.iter();
     let field = fields.find(|(of, field)| *of == plural && object.pointer(field).is_some());
-    let field = field.map(|(_, field)| field[1..].replace('/', "."));
+    let field = field.map(|(_, field)| (field[1..].replace('/', "."), Feature::MoveSettings));
     let machine = manifests_of(object).iter().position(machines::is_machine);
-    match field.or(machine.map(|index| format!("spec.source.manifests[{index}]"))) {
-        Some(field) if level::of(&federation.catalog) < level::NEWEST => {
-            Err(Cause::new(field, level::NEEDED))
-        }
-        _ => Ok(()),
+    let machine = machine.map(|at| (format!("spec.source.manifests[{at}]"), Feature::Machines));
+    let mut used = field.into_iter().chain(machine);
+    match used.find(|(_, feature)| !feature.is_allowed(&federation.catalog)) {
+        Some((field, feature)) => Err(Cause::new(field, feature.needs())),
+        None => Ok(()),
     }
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn check(
             let message = format!(
                 "the krake-node of {} is too old to keep volumes, and would delete them. Keeping them {}",
                 copy.site,
-                level::NEEDED
+                Feature::KeptVolumes.needs()
             );
             return Err(Cause::new(
                 "metadata.annotations[krake.dev/keep-volumes]",

@@ -62,8 +62,11 @@ pub(super) async fn list(
             detail,
         ));
     };
-    if level::of(catalog) < level::NEWEST {
-        let detail = format!("the history of applications {}", level::NEEDED);
+    if !level::Feature::History.is_allowed(catalog) {
+        let detail = format!(
+            "the history of applications {}",
+            level::Feature::History.needs()
+        );
         return Err(ProblemJson::new(
             StatusCode::CONFLICT,
             "krake::level",

@@ -16,10 +16,10 @@ use crate::catalog::{PATIENCE, put};
 use crate::clock::now;
 use crate::config::Config;
 use crate::datadir::{DataDir, Membership};
-use crate::membership;
 use crate::records::{self, Assigned, Gap, NO_REPLICA, Tombstone};
 use crate::rpc::client::NoTransport;
 use crate::site::ledger::Ledger;
+use crate::{level, membership};
 
 /// Replica ids that a restore skips, because members that joined after the backup may have them. It
 /// also skips all ids below the number of seconds since 1970, so that two restores from one backup
@@ -76,6 +76,7 @@ pub async fn restore(config: &Config, paths: &[PathBuf]) -> anyhow::Result<Resto
         );
     }
     let genesis = genesis_of(&backup)?;
+    let level = level_of(&backup)?;
     let data = DataDir::open(&config.node.data_dir)?;
     check_target(&data, &genesis, backup.federation)?;
     data.forget_departure()?;
@@ -137,6 +138,7 @@ pub async fn restore(config: &Config, paths: &[PathBuf]) -> anyhow::Result<Resto
     };
     let mut all = vec![own];
     all.extend(others.iter().cloned());
+    data.raise_level(level)?;
     data.store_membership(&Membership {
         genesis: genesis.encode()?,
         replica,
@@ -173,6 +175,20 @@ fn obeyed(data: &DataDir) -> anyhow::Result<u32> {
     }
     let newest = Ledger::open(&path)?.newest();
     Ok(newest.map_or(0, |epoch| epoch.incarnation))
+}
+
+/// The level of the federation in a backup. A program that does not know it would misread records.
+fn level_of(backup: &Backup) -> anyhow::Result<u32> {
+    let level = match backup.get(GroupId::META, level::KEY) {
+        Some(_) => record(backup, level::KEY)?,
+        None => level::FIRST,
+    };
+    if level > level::NEWEST {
+        bail!(
+            "the backup is of a federation of level {level}, and this krake-node is too old for it; restore it with the version that its members ran"
+        );
+    }
+    Ok(level)
 }
 
 fn check_target(data: &DataDir, genesis: &Genesis, federation: FederationId) -> anyhow::Result<()> {

@@ -151,7 +151,7 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
         .map_err(|error| failure_of(&host, error))?;
     host.stop().await;
     let token_file = data.store_admin_token(&token)?;
-    data.raise(level::NEWEST)?;
+    data.set_level(level::NEWEST)?;
     // Last, because a data directory without this file belongs to no federation.
     data.store_membership(&Membership {
         genesis: encoded,
@@ -253,6 +253,15 @@ pub(crate) fn invitation_of(token: &str) -> anyhow::Result<(SignedInvitation, In
     Ok((signed, invitation))
 }
 
+/// The level to offer after `reply`, if there is another. A joining node offers the levels that it
+/// knows, lowest first. A member refuses offers below the federation's level, so the accepted offer
+/// is that level.
+fn next_offer(offered: u32, newest: u32, reply: Option<&JoinReply>) -> Option<u32> {
+    let is_too_low =
+        matches!(reply, Some(JoinReply::Refused { code, .. }) if code == level::TOO_OLD);
+    (is_too_low && offered < newest).then_some(offered + 1)
+}
+
 /// Joins the federation that an invitation is for; returns its name.
 ///
 /// # Errors
@@ -281,20 +290,25 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
     )
     .await?;
     let request = request_of(config, &identity, &invitation, signed)?;
-    let plain = rpc::encode(&Knock::Join(request.clone()))?;
-    let with_level = rpc::encode(&Knock::JoinAt(request, level::NEWEST))?;
     let mut failures = Vec::new();
     for (node, addresses) in &contacts_of(&invitation) {
-        let mut answer = network.join(*node, addresses, &plain, JOIN_TIME).await;
-        let reply = answer
-            .as_ref()
-            .ok()
-            .and_then(|bytes| rpc::decode(bytes).ok());
-        let has_level =
-            matches!(reply, Some(JoinReply::Refused { code, .. }) if code == level::TOO_OLD);
-        if has_level {
-            answer = network.join(*node, addresses, &with_level, JOIN_TIME).await;
-        }
+        let mut offered = level::FIRST;
+        let answer = loop {
+            let knock = match offered {
+                level::FIRST => Knock::Join(request.clone()),
+                _ => Knock::JoinAt(request.clone(), offered),
+            };
+            let knock = rpc::encode(&knock)?;
+            let answer = network.join(*node, addresses, &knock, JOIN_TIME).await;
+            let reply = answer
+                .as_ref()
+                .ok()
+                .and_then(|bytes| rpc::decode(bytes).ok());
+            match next_offer(offered, level::NEWEST, reply.as_ref()) {
+                Some(next) => offered = next,
+                None => break answer,
+            }
+        };
         match answer {
             Err(error) => failures.push(format!("{} ({error})", addresses.join(", "))),
             Ok(bytes) => match rpc::decode::<JoinReply>(&bytes)? {
@@ -326,11 +340,7 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
                         members.push(member(config, &identity, replica));
                     }
                     put_in_place(&data, &prepared)?;
-                    data.raise(if has_level {
-                        level::NEWEST
-                    } else {
-                        level::FIRST
-                    })?;
+                    data.set_level(offered)?;
                     data.store_membership(&Membership {
                         genesis,
                         replica,
@@ -488,5 +498,23 @@ mod tests {
         let kept = std::fs::read_dir(scratch.path()).unwrap().flatten();
         let mut kept = kept.filter_map(|entry| std::fs::read(entry.path().join("all")).ok());
         assert_eq!(kept.next().unwrap(), b"there is");
+    }
+
+    #[test]
+    fn a_newer_program_joins_at_the_level_of_the_federation() {
+        let too_old = JoinReply::Refused {
+            code: level::TOO_OLD.to_owned(),
+            message: String::new(),
+        };
+        let last_offer = |level: u32, newest: u32| {
+            let next = |offered: &u32| {
+                next_offer(*offered, newest, (*offered < level).then_some(&too_old))
+            };
+            std::iter::successors(Some(level::FIRST), next).last()
+        };
+        for level in 1..=5 {
+            assert_eq!(last_offer(level, 5), Some(level));
+        }
+        assert_eq!(last_offer(3, 2), Some(2));
     }
 }

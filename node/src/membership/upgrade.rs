@@ -13,7 +13,7 @@ use tracing::{info, warn};
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::datadir::DataDir;
 use crate::federation::Federation;
-use crate::level::{FIRST, KEY, NEWEST, of};
+use crate::level::{Feature, KEY, NEWEST, of};
 use crate::rpc::client::ask;
 use crate::rpc::{Reply, Request};
 use crate::{formats, records};
@@ -25,10 +25,11 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Runs until the program ends.
 pub async fn follow(catalog: Catalog, data: Arc<DataDir>, marked: watch::Sender<u32>) {
     let mut has_warned = false;
-    while *marked.borrow() < NEWEST {
-        if of(&catalog) >= NEWEST {
-            match data.raise(NEWEST) {
-                Ok(()) => drop(marked.send_replace(NEWEST)),
+    loop {
+        let level = of(&catalog);
+        if level > *marked.borrow() {
+            match data.raise_level(level) {
+                Ok(stored) => drop(marked.send_replace(stored)),
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
                     warn!(%error, "the level of the federation could not be stored")
                 }
@@ -37,7 +38,6 @@ pub async fn follow(catalog: Catalog, data: Arc<DataDir>, marked: watch::Sender<
         }
         tokio::time::sleep(INTERVAL).await;
     }
-    std::future::pending::<()>().await;
 }
 
 /// Why the level was not raised.
@@ -66,7 +66,7 @@ pub async fn finish(federation: &Federation) -> Result<u32, Unfinished> {
     let joined = catalog.host.get(meta, records::NEXT_REPLICA);
     let before = of(catalog);
     if before < NEWEST {
-        check_members(federation).await?;
+        check_members(federation, before).await?;
         let expect = joined.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified));
         let check = Operation::Check {
             key: records::NEXT_REPLICA.to_owned(),
@@ -83,7 +83,8 @@ pub async fn finish(federation: &Federation) -> Result<u32, Unfinished> {
     let deadline = Instant::now() + PATIENCE;
     loop {
         let nodes = catalog.read_all::<Value>(meta, "nodes/").into_iter();
-        let behind = nodes.filter(|(_, node, _)| node["spec"]["level"] != NEWEST);
+        let behind =
+            nodes.filter(|(_, node, _)| node["spec"]["level"].as_u64() < Some(NEWEST.into()));
         let behind: Vec<String> = behind
             .map(|(key, ..)| records::object_names(&key).1)
             .collect();
@@ -100,15 +101,33 @@ pub async fn finish(federation: &Federation) -> Result<u32, Unfinished> {
     }
 }
 
+/// The question that only a program that knows `level` answers. Version 0.5.0 knows level 2, but
+/// not [`Request::NewestLevel`], so it gets a question about kept volumes.
+fn question_about(level: u32) -> Request {
+    match level <= Feature::KeptVolumes.level() {
+        true => Request::FindClaims(krake_model::AppKey::new("", ""), Vec::new()),
+        false => Request::NewestLevel,
+    }
+}
+
+/// Whether the answer to [`question_about`] shows that the member's program knows `level`.
+fn shows_level(reply: &Reply, level: u32) -> bool {
+    match reply {
+        Reply::Backends(_) => level <= Feature::KeptVolumes.level(),
+        Reply::NewestLevel(newest) => level <= *newest,
+        _ => false,
+    }
+}
+
 /// Asks every member now. Its Node object may be from before a restart with an older program.
-async fn check_members(federation: &Federation) -> Result<(), Unfinished> {
+async fn check_members(federation: &Federation, before: u32) -> Result<(), Unfinished> {
     let mut old = federation.not_reading(formats::VOLUMES);
     let members = federation.catalog.members();
     let others = members
         .iter()
         .filter(|member| member.node != federation.own && !old.contains(&member.site.name));
     let asked = others.map(async |member: &Member| {
-        let question = Request::FindClaims(krake_model::AppKey::new("", ""), Vec::new());
+        let question = question_about(NEWEST);
         (
             member.site.name.clone(),
             ask(&federation.network, member.node, &question).await,
@@ -117,7 +136,7 @@ async fn check_members(federation: &Federation) -> Result<(), Unfinished> {
     let mut silent = Vec::new();
     for (site, reply) in futures::future::join_all(asked).await {
         match reply {
-            Ok(Reply::Backends(_)) => {}
+            Ok(reply) if shows_level(&reply, NEWEST) => {}
             Ok(_) => old.push(site),
             Err(_) => silent.push(site),
         }
@@ -141,8 +160,25 @@ async fn check_members(federation: &Federation) -> Result<(), Unfinished> {
     match problems.is_empty() {
         true => Ok(()),
         false => Err(Unfinished::Refused(format!(
-            "the level stays at {FIRST}, because {}",
+            "the level stays at {before}, because {}",
             problems.join("; and ")
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_level_needs_members_that_know_it() {
+        assert!(matches!(question_about(2), Request::FindClaims(..)));
+        assert!(matches!(question_about(3), Request::NewestLevel));
+        let known = |reply: Reply| [2, 3, 4].map(|level| shows_level(&reply, level));
+        assert_eq!(
+            known(Reply::Backends(Default::default())),
+            [true, false, false]
+        );
+        assert_eq!(known(Reply::NewestLevel(3)), [true, true, false]);
     }
 }

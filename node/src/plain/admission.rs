@@ -45,8 +45,8 @@ pub(crate) fn check_not_derived(
 
 /// Checks that a namespace can get another plain object.
 fn check_namespace(catalog: &Catalog, namespace: &str) -> Result<(), ApiError> {
-    let why = if level::of(catalog) < level::NEWEST {
-        format!("a plain object {}", level::NEEDED)
+    let why = if !level::Feature::PlainObjects.is_allowed(catalog) {
+        format!("a plain object {}", level::Feature::PlainObjects.needs())
     } else if !is_dns_label(namespace) {
         format!("{namespace:?} cannot be the name of a namespace")
     } else if stored::is_ending(catalog, namespace) {

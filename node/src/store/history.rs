@@ -58,7 +58,9 @@ impl CatalogStore {
         replaces: Revision,
     ) -> Result<Option<History>, ApiError> {
         // An older node would change the manifests without the history, which refers to them.
-        if object["metadata"]["generation"] == 1 || level::of(&self.catalog) < level::NEWEST {
+        if object["metadata"]["generation"] == 1
+            || !level::Feature::History.is_allowed(&self.catalog)
+        {
             return Ok(None);
         }
         let (host, group, key) = (

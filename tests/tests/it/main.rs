@@ -12,6 +12,7 @@ mod gateways;
 mod hanging_cluster;
 mod history;
 mod layers;
+mod levels;
 mod lost_data;
 mod members;
 mod metrics;

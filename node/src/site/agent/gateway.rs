@@ -118,8 +118,8 @@ impl Agent {
         backend: &SiteBackend,
         poll: Poll,
     ) -> Result<Option<Bytes>, String> {
-        if level::of(&self.inner.federation.catalog) < level::NEWEST {
-            return Err(format!("a gateway {}", level::NEEDED));
+        if !level::Feature::Gateways.is_allowed(&self.inner.federation.catalog) {
+            return Err(format!("a gateway {}", level::Feature::Gateways.needs()));
         }
         let (state, poll) = (&backend.gateway, Arc::new(poll));
         let before = state.running();

@@ -1,0 +1,105 @@
+//! A data directory and a Node carry the level of the federation, whatever the program knows.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use krake_tests::apps::ctl;
+use krake_tests::{Site, Testnet, succeeded, wait_for};
+use serde_json::Value;
+
+const SOON: Duration = Duration::from_secs(60);
+
+fn stored(version: &str) -> Testnet {
+    let file = format!("stored/{version}.tar.xz");
+    let net = Testnet::up_stored(&Path::new(env!("CARGO_MANIFEST_DIR")).join(file));
+    succeeded(&ctl(&net, "status --wait"));
+    net
+}
+
+fn stored_level(site: &Site) -> String {
+    std::fs::read_to_string(site.data_dir.join("VERSION")).unwrap()
+}
+
+/// The files of a data directory, with the byte that names the format of the versioned ones.
+fn layout(site: &Site) -> BTreeSet<(String, Option<u8>)> {
+    let entries = std::fs::read_dir(&site.data_dir).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let with_format = |name: String| {
+        let is_versioned = matches!(&*name, "membership" | "boot");
+        let format = is_versioned.then(|| std::fs::read(site.data_dir.join(&name)).unwrap()[0]);
+        (name, format)
+    };
+    names.map(with_format).collect()
+}
+
+/// Replaces the node of paris by one with an empty data directory, which joins and starts.
+fn join_new_node(net: &Testnet, level: u32) -> &Site {
+    let paris = net.site("paris");
+    net.run(&["chaos", "kill", "paris", "--node-only"]);
+    wait_for("paris is removed", SOON, || {
+        ctl(net, "delete site paris --force");
+        let sites = net.site("dresden").get(&["sites"])?;
+        (sites["items"].as_array()?.len() == 2).then_some(())
+    });
+    std::fs::remove_dir_all(&paris.data_dir).unwrap();
+    let token = succeeded(&ctl(net, "token create -o json"));
+    let token: Value = serde_json::Deserializer::from_str(&token)
+        .into_iter()
+        .next()
+        .unwrap()
+        .unwrap();
+    succeeded(&paris.node(&["join", token["token"].as_str().unwrap()], SOON));
+    assert_eq!(stored_level(paris), level.to_string());
+    paris
+}
+
+fn start(net: &Testnet, site: &Site, level: u32) {
+    net.run(&["chaos", "restart", &site.name]);
+    wait_for("the Node has the level", SOON, || {
+        (site.get(&["nodes", &site.name])?["spec"]["level"] == level).then_some(())
+    });
+    assert_eq!(stored_level(site), level.to_string());
+}
+
+/// Version 0.5.0 opens a directory whose `VERSION` is 1 or 2, and whose files have its formats.
+#[test]
+fn a_new_node_joins_at_level_2_and_keeps_a_directory_that_0_5_0_opens() {
+    let net = stored("0.5.0");
+    let paris = join_new_node(&net, 2);
+    start(&net, paris, 2);
+    let released = [
+        ("VERSION", None),
+        ("boot", Some(2)),
+        ("catalog", None),
+        ("membership", Some(2)),
+        ("node.key", None),
+        ("site.redb", None),
+    ];
+    let released = BTreeSet::from(released.map(|(name, format)| (name.to_owned(), format)));
+    let found = layout(paris);
+    assert!(found.is_superset(&released), "{found:?}");
+}
+
+#[test]
+fn a_new_node_joins_below_the_newest_level_of_its_program() {
+    let net = stored("0.4.0");
+    let paris = join_new_node(&net, 1);
+    start(&net, paris, 1);
+}
+
+#[test]
+fn a_restored_directory_has_the_level_of_the_backup_before_its_node_starts() {
+    for (version, level) in [("0.4.0", "1"), ("0.5.0", "2")] {
+        let net = stored(version);
+        let paris = net.site("paris");
+        let file = net.directory().join("backup");
+        let file = file.to_str().unwrap();
+        succeeded(&paris.node(&["backup", file], SOON));
+        net.run(&["chaos", "kill", "paris", "--node-only"]);
+        std::fs::remove_dir_all(&paris.data_dir).unwrap();
+        succeeded(&paris.node(&["restore", file], SOON));
+        assert_eq!(stored_level(paris), level);
+    }
+}

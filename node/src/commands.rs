@@ -15,7 +15,7 @@ pub mod site_metrics;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use reqwest::RequestBuilder;
+use reqwest::{ClientBuilder, RequestBuilder};
 use serde_json::Value;
 
 use crate::config::Config;
@@ -28,23 +28,28 @@ const READ_TIME: Duration = Duration::from_secs(3);
 
 /// Posts a request to the running node over its Unix socket.
 async fn ask_node(config: &Config, path: &str, body: &Value) -> anyhow::Result<Value> {
-    let http = client(config, ANSWER_TIME)?;
+    let http = socket_client(config).timeout(ANSWER_TIME).build()?;
     let request = http.post(format!("http://node{path}")).json(body);
     answer(config, request).await
 }
 
 /// Reads something that the running node knows, over its Unix socket.
 async fn read_node(config: &Config, path: &str) -> anyhow::Result<Value> {
-    let request = client(config, READ_TIME)?.get(format!("http://node{path}"));
+    let http = socket_client(config).timeout(READ_TIME).build()?;
+    let request = http.get(format!("http://node{path}"));
     answer(config, request).await
 }
 
-fn client(config: &Config, limit: Duration) -> anyhow::Result<reqwest::Client> {
-    let socket = config.socket_path();
-    let http = reqwest::Client::builder()
-        .tls_certs_only([])
-        .unix_socket(socket.as_path());
-    Ok(http.timeout(limit).build()?)
+/// A client for the node's Unix socket. The caller adds its time limit.
+fn socket_client(config: &Config) -> ClientBuilder {
+    let http = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+    http.unix_socket(config.socket_path())
+}
+
+/// The reason in the body of a refusal. Older nodes answer with a `Status` of Kubernetes.
+fn reason(body: &Value) -> &str {
+    let detail = body["detail"].as_str().or_else(|| body["message"].as_str());
+    detail.unwrap_or("no reason is given")
 }
 
 async fn answer(config: &Config, request: RequestBuilder) -> anyhow::Result<Value> {
@@ -55,10 +60,7 @@ async fn answer(config: &Config, request: RequestBuilder) -> anyhow::Result<Valu
     let status = answer.status();
     let body: Value = answer.json().await.unwrap_or_default();
     if !status.is_success() {
-        // Older nodes answer with a `Status` of Kubernetes.
-        let detail = body["detail"].as_str().or_else(|| body["message"].as_str());
-        let detail = detail.unwrap_or("no reason is given");
-        bail!("{detail} [{}]", status.as_u16());
+        bail!("{} [{}]", reason(&body), status.as_u16());
     }
     Ok(body)
 }

@@ -102,11 +102,7 @@ fn write_new(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 
 async fn download(config: &Config) -> anyhow::Result<Bytes> {
     let socket = config.socket_path();
-    let http = reqwest::Client::builder()
-        .tls_certs_only([])
-        .unix_socket(socket.as_path())
-        .read_timeout(STALL)
-        .build()?;
+    let http = super::socket_client(config).read_timeout(STALL).build()?;
     let response = http
         .get(format!("http://node{PATH}"))
         .send()
@@ -120,7 +116,7 @@ async fn download(config: &Config) -> anyhow::Result<Bytes> {
     let status = response.status();
     if !status.is_success() {
         let body: Value = response.json().await.unwrap_or_default();
-        let detail = body["detail"].as_str().unwrap_or("no reason is given");
+        let detail = super::reason(&body);
         bail!(
             "{detail} [{}]. To save what this node has, stop it and run this again",
             status.as_u16()

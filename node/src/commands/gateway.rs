@@ -56,12 +56,12 @@ impl Node {
                 "must be the name of one of the site's backends"
             ));
         }
-        let builder = reqwest::Client::builder().no_proxy().timeout(ANSWER_TIME);
+        let builder = reqwest::Client::builder().no_proxy();
         let (builder, base, place) = match (&own.node, &own.ca_file) {
             (None, _) => {
                 let socket = config.socket_path();
                 (
-                    builder.tls_certs_only([]).unix_socket(socket.as_path()),
+                    super::socket_client(config),
                     "http://node",
                     socket.display().to_string(),
                 )
@@ -79,7 +79,7 @@ impl Node {
             }
         };
         Ok(Self {
-            http: builder.build()?,
+            http: builder.timeout(ANSWER_TIME).build()?,
             url: format!("{}{PATH}/{backend}", base.trim_end_matches('/')),
             place,
             token: own
@@ -110,10 +110,7 @@ impl Node {
             (StatusCode::OK, body) => Ok(Some(body)),
             (status, body) => {
                 let body: Value = serde_json::from_slice(&body).unwrap_or_default();
-                let detail = body["detail"]
-                    .as_str()
-                    .or(body["message"].as_str())
-                    .unwrap_or_default();
+                let detail = super::reason(&body);
                 bail!("the node refuses: {detail} [{}]", status.as_u16())
             }
         }

@@ -61,11 +61,7 @@ pub async fn leave(
         return Ok(Left::Gone(left_at));
     }
     let socket = config.socket_path();
-    let http = reqwest::Client::builder()
-        .tls_certs_only([])
-        .unix_socket(socket.as_path())
-        .timeout(ANSWER_TIME)
-        .build()?;
+    let http = super::socket_client(config).timeout(ANSWER_TIME).build()?;
     let status = http.get("http://node/v1/status").send().await.with_context(|| {
         format!(
             "the node does not answer at {}. It has to run, because its applications and its votes move to other sites first. If it is lost permanently, remove the site at another one: krakectl delete site {} --force",

@@ -23,7 +23,7 @@ pub(super) fn has(kind: &Kind) -> bool {
 /// The fields of an Application on which its objects depend. The generation stands for the spec.
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(default)]
-struct Outline {
+struct DerivedFrom {
     metadata: Metadata,
     status: Status,
 }
@@ -41,7 +41,7 @@ struct Status {
     observed_generation: i64,
 }
 
-impl Outline {
+impl DerivedFrom {
     fn of(entry: &Entry) -> Self {
         serde_json::from_slice(&entry.value).unwrap_or_default()
     }
@@ -84,7 +84,7 @@ fn drop_nulls(value: &mut Value) {
 fn entries(entry: &Entry, is_chosen: impl Fn(&PlainKind, &str) -> bool) -> BTreeMap<String, Entry> {
     let application: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
     let namespace = application["metadata"]["namespace"].as_str();
-    let is_ready = Outline::of(entry).is_ready();
+    let is_ready = DerivedFrom::of(entry).is_ready();
     let chosen = derived::manifests(&application);
     let chosen =
         chosen.filter(|(kind, name, _)| derived::is_derived(kind) && is_chosen(kind, name));
@@ -157,7 +157,7 @@ pub fn origin(catalog: &Catalog, kind: &Kind, namespace: &str, name: &str) -> Op
 pub(super) fn changes(change: &Change) -> Vec<Change> {
     let versions = [&change.previous, &change.entry].map(Option::as_ref);
     let matters = |entry: &Entry| {
-        let outline = Outline::of(entry);
+        let outline = DerivedFrom::of(entry);
         (outline.metadata.generation, outline.is_ready())
     };
     if !change.key.starts_with(APPLICATIONS) || versions[0].map(matters) == versions[1].map(matters)

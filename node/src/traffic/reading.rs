@@ -20,7 +20,7 @@ use crate::records;
 
 /// What is read of every change of an application. Its spec is read only when it is new.
 #[derive(Deserialize)]
-struct Outline {
+struct AppChange {
     metadata: Metadata,
     #[serde(default)]
     status: Option<Status>,
@@ -80,7 +80,7 @@ impl Records for Stored<'_> {
 /// Reads an application. `known` is what the last call has returned.
 pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -> Option<App> {
     let (catalog, group) = (&federation.catalog, federation.catalog.group_of(key));
-    let (Outline { metadata, status }, entry) = catalog.read(group, &records::app_key(key))?;
+    let (AppChange { metadata, status }, entry) = catalog.read(group, &records::app_key(key))?;
     let stored = Stored {
         federation,
         key,

@@ -12,7 +12,7 @@ use krake_placement::definitions::{Definitions, Values};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::Scene;
+use super::moment::Scene;
 use crate::catalog::Catalog;
 use crate::kinds::{DEFAULTS_NAME, METRICS, PLACEMENT_DEFAULTS};
 use crate::records;

@@ -1,0 +1,95 @@
+//! What decisions need of the meta group. It is read again only when that group has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use krake_access::identity::NodeApi;
+use krake_model::{GroupId, NodeId};
+use krake_placement::definitions::Definitions;
+use serde_json::Value;
+
+use super::sites::{CommittedSite, committed_site};
+use super::{Federation, metrics};
+use crate::catalog::Catalog;
+use crate::{formats, restart};
+
+/// The sites of the federation, and the nodes that left it.
+#[derive(Debug, Default)]
+pub struct Committed {
+    pub(super) sites: Vec<CommittedSite>,
+    pub(super) departed: BTreeSet<NodeId>,
+    /// The replica id of each member.
+    pub(super) replicas: BTreeMap<NodeId, u64>,
+    /// The formats that all members read.
+    pub(super) formats: BTreeSet<String>,
+    /// The nodes that read [`formats::EXCLUSIVE`].
+    pub(super) knows_leases: BTreeSet<NodeId>,
+    /// The nodes that read [`formats::LOST_DATA`].
+    pub(super) knows_lost_data: BTreeSet<NodeId>,
+    /// The last start that each node has ended in order.
+    pub(super) stopped: BTreeMap<NodeId, u64>,
+    pub(super) definitions: Arc<Definitions>,
+    /// How clients reach the node of each site.
+    pub(super) apis: Vec<(String, NodeApi)>,
+}
+
+impl Committed {
+    pub(super) fn exchanges(&self) -> bool {
+        self.formats.contains(formats::EXCHANGE)
+            && self.definitions.defaults.exchanges != Some(false)
+    }
+}
+
+pub(super) fn node_objects(catalog: &Catalog) -> Vec<Value> {
+    let nodes = catalog.read_all::<Value>(GroupId::META, "nodes/");
+    nodes.into_iter().map(|(_, node, _)| node).collect()
+}
+
+impl Federation {
+    pub(super) fn committed(&self) -> Arc<Committed> {
+        let revision = self.catalog.host.revision(GroupId::META);
+        let mut known = self.sites.lock();
+        if known.0 != revision {
+            // The sites may be newer than `revision`. Then they are read once more than needed.
+            let sites = self
+                .catalog
+                .read_all::<Value>(GroupId::META, "sites/")
+                .into_iter()
+                .filter_map(|(_, object, _)| committed_site(&object))
+                .map(|site| site.with_gateways(&self.catalog))
+                .collect();
+            let members = self.catalog.members();
+            let nodes = node_objects(&self.catalog);
+            let api_of = |node: &Value| {
+                let api = serde_json::from_value(node["spec"]["api"].clone()).ok()?;
+                Some((node["spec"]["site"].as_str()?.to_owned(), api))
+            };
+            let committed = Committed {
+                apis: nodes.iter().filter_map(api_of).collect(),
+                formats: formats::common(members.iter().map(|member| member.node), &nodes),
+                knows_leases: formats::readers(formats::EXCLUSIVE, &nodes),
+                knows_lost_data: formats::readers(formats::LOST_DATA, &nodes),
+                stopped: nodes.iter().filter_map(restart::announced).collect(),
+                definitions: {
+                    let new = metrics::definitions(&self.catalog, &self.genesis);
+                    // The meta group changes for many reasons. What was computed with equal
+                    // definitions stays valid.
+                    let old = &known.1.definitions;
+                    if new == **old {
+                        Arc::clone(old)
+                    } else {
+                        Arc::new(new)
+                    }
+                },
+                sites,
+                departed: self.catalog.departures().into_keys().collect(),
+                replicas: members
+                    .into_iter()
+                    .map(|member| (member.node, member.replica))
+                    .collect(),
+            };
+            *known = (revision, Arc::new(committed));
+        }
+        Arc::clone(&known.1)
+    }
+}

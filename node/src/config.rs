@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use krake_gateway::config::outward;
+use krake_metric_sources::config::MetricSource;
 use krake_model::member::Location;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use krake_model::time::{duration, some_duration};
@@ -25,7 +26,6 @@ use thiserror::Error;
 use toml::{Table, Value};
 
 use self::sources::{key_of_variable, keys, read_file, set, value_at};
-use krake_metric_sources::config::MetricSource;
 
 /// The exit code for an invalid configuration. krakectl uses the same one for invalid manifests.
 pub const EXIT_INVALID: u8 = 9;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
+use krake_metric_sources::values::SourceState;
 use krake_model::decision::Target;
 use krake_model::report::Reading;
 use serde::Serialize;
@@ -21,7 +22,6 @@ use crate::formats;
 use crate::records::{self, Assigned};
 use crate::rpc::client::ask_within;
 use crate::rpc::{Reply, Request};
-use crate::site::values::SourceState;
 use krake_owner::world::World as _;
 
 /// How far a clock may be off. Reports take some seconds, and invitations allow two minutes.

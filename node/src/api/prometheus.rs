@@ -10,6 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::{StatusCode, header};
 use krake_consensus::{Details, Durations, disk_syncs};
 use krake_gossip::Seen;
+use krake_metric_sources::values::Values;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -26,7 +27,6 @@ use super::live_status::member_state;
 use super::request_metrics::RequestMetrics;
 use crate::clock;
 use crate::federation::{self, Federation};
-use crate::site::values::Values;
 
 /// The media type of the answer.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{Request, State};
 use http::StatusCode;
+use krake_metric_sources::units;
 use krake_placement::constraint::unknown_metric;
 use krake_placement::definitions::Definitions;
 use serde::Deserialize;
@@ -12,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::ApiState;
 use super::json::{Answer, ProblemJson, body_of};
-use crate::site::units;
 
 /// The path, which only the Unix socket serves.
 pub(crate) const PATH: &str = "/v1/metrics";

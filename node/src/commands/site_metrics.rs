@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use futures::future::join_all;
+use krake_metric_sources::ask::{Asker, Measured};
+use krake_metric_sources::units;
 use krake_model::MetricDefinition;
 use krake_model::metric::{MetricSpec, founding_definitions};
 use krake_placement::constraint::unknown_metric;
@@ -14,8 +16,6 @@ use super::{ask_node, read_node};
 use crate::api::site_metrics::PATH;
 use crate::clock::now;
 use crate::config::Config;
-use crate::site::units;
-use krake_metric_sources::ask::{Asker, Measured};
 
 /// Sets metrics of the running node's site, each given as `NAME=VALUE`.
 ///

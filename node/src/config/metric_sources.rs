@@ -2,14 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use krake_model::report::METRICS_MAX;
+use krake_metric_sources::values::GIVEN_MAX;
 
 use super::{Config, ConfigError};
-
-/// Metrics that the node measures itself unless the site gives them.
-pub const OWN: [&str; 2] = ["latency", "load"];
-/// The largest number of metrics that a site can give. Its report has no room for more.
-pub const GIVEN_MAX: usize = METRICS_MAX - OWN.len();
 
 impl Config {
     /// Checks the sources, and that each metric has one origin.

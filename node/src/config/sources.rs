@@ -3,10 +3,10 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
+use krake_metric_sources::config::{QUERY_KEYS, SOURCE_KEYS};
 use toml::{Table, Value};
 
 use super::ConfigError;
-use krake_metric_sources::config::{QUERY_KEYS, SOURCE_KEYS};
 
 /// The largest size of a configuration file in bytes. A wrong path may lead to anything.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;

@@ -4,6 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_metric_sources::ask::{Answers, Measured};
+use krake_metric_sources::config::MetricSource;
+use krake_metric_sources::units;
+use krake_metric_sources::values::OWN;
+use krake_metric_sources::values::{SourceState, Values};
 use krake_model::metric::default_definitions;
 use krake_model::report::{
     BackendReport, METRICS_MAX_OF_ALL, RTTS_MAX, Reading, RoomReport, SiteReport,
@@ -14,15 +19,10 @@ use tokio::sync::Notify;
 use tracing::warn;
 
 use crate::clock::now;
-use crate::config::metric_sources::OWN;
 use crate::datadir::Identity;
 use crate::federation::Federation;
 use crate::formats;
 use crate::site::agent::Agent;
-use crate::site::units;
-use crate::site::values::{SourceState, Values};
-use krake_metric_sources::ask::{Answers, Measured};
-use krake_metric_sources::config::MetricSource;
 
 /// The longest error message of a backend in a report.
 const MESSAGE_CHARS_MAX: usize = 500;

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_metric_sources::ask::Asker;
+use krake_metric_sources::config::MetricSource;
+use krake_metric_sources::values::SourceState;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::report::Reporter;
-use super::values::SourceState;
 use crate::config::Config;
-use krake_metric_sources::ask::Asker;
-use krake_metric_sources::config::MetricSource;
 
 /// The smallest part of its interval after which a source is asked again. A part that changes
 /// spreads the requests of sites and sources that were started together.

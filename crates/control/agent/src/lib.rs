@@ -5,12 +5,17 @@
 //! 3. [`volumes`] decides which volumes are kept, used again, set aside and deleted.
 //! 4. [`reports`] says what the owner is told.
 //!
+//! [`reservations`] keeps the capacity that the site has promised, and [`market`] says what it costs
+//! if copies leave for others.
+//!
 //! The simulation in `krake-owner` runs this crate together with that one, under faults.
 
 pub mod machine;
+pub mod market;
 pub mod orders;
 mod replicas;
 pub mod reports;
+pub mod reservations;
 #[cfg(test)]
 mod testing;
 pub mod volumes;

@@ -1,7 +1,8 @@
 //! Reads the values of metrics from the systems that a site already has: Prometheus, InfluxDB,
 //! ksqlDB, documents on a web server, and files.
 //!
-//! [`config`] describes a source, and [`ask`] asks one. The other files read the answers of each
+//! [`config`] describes a source, and [`ask`] asks one. [`values`] keeps a site's values from all
+//! origins, and [`units`] checks that they are plausible. The other files read the answers of each
 //! type, without any IO.
 
 mod answer;
@@ -16,6 +17,8 @@ mod ksqldb;
 mod prometheus;
 #[cfg(test)]
 mod tests;
+pub mod units;
+pub mod values;
 
 /// The wall time.
 fn now() -> krake_model::Timestamp {

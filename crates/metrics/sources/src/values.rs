@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
-use krake_model::report::{PUSHED, Reading, TOO_OLD};
+use krake_model::report::{METRICS_MAX, PUSHED, Reading, TOO_OLD};
 
-use crate::config::metric_sources::GIVEN_MAX;
-use krake_metric_sources::ask::{Answers, Measured};
-use krake_metric_sources::config::MetricSource;
+use crate::ask::{Answers, Measured};
+use crate::config::MetricSource;
+
+/// Metrics that the node measures itself unless the site gives them.
+pub const OWN: [&str; 2] = ["latency", "load"];
+/// The largest number of metrics that a site can give. Its report has no room for more.
+pub const GIVEN_MAX: usize = METRICS_MAX - OWN.len();
 
 /// The longest problem of a source in a report, in bytes. All metrics may have one, and the size of
 /// a report is limited.
@@ -266,7 +270,7 @@ fn limited(mut problem: String) -> String {
 mod tests {
     use super::*;
 
-    const NOON: Timestamp = crate::testing::NOON;
+    const NOON: Timestamp = Timestamp::from_millis(1_764_000_000_123);
 
     fn after(seconds: i64) -> Timestamp {
         NOON.plus_millis(seconds * 1000)

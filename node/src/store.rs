@@ -4,7 +4,6 @@ mod ahead;
 pub(crate) mod derived;
 mod follow;
 pub(crate) mod history;
-mod merge;
 mod room;
 #[cfg(test)]
 mod tests;
@@ -17,6 +16,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use itertools::Itertools as _;
 use krake_consensus::{Compacted, Entry, Expect, Listed, Operation, Part, ProposeError, ReadError};
+use krake_kube_api::merge::Merge;
 use krake_kube_api::store::{modified, set_revision};
 use krake_kube_api::{
     ApiError, EventLog, Freshness, Kind, LazyObject, Listing, Room, Scope, Staleness, Store,
@@ -30,7 +30,6 @@ use tokio::time::Instant;
 
 use self::ahead::Ahead;
 use self::follow::follow;
-use self::merge::Merge;
 pub(crate) use self::room::Writer;
 use crate::audit;
 use crate::catalog::{self, Catalog, PATIENCE};

@@ -15,6 +15,7 @@ pub mod error;
 mod json;
 pub mod kinds;
 pub mod managed;
+pub mod merge;
 mod metadata;
 mod openapi_v2;
 mod protobuf;

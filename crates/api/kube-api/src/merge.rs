@@ -7,8 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use krake_kube_api::{Event, Room};
 use tokio::time::Instant;
+
+use crate::{Event, Room};
 
 /// Events that wait for their turn.
 #[derive(Debug)]
@@ -108,11 +109,11 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use krake_kube_api::EventKind;
     use proptest::prelude::*;
     use serde_json::json;
 
     use super::*;
+    use crate::EventKind;
 
     fn event(revision: u64) -> Event {
         Event {

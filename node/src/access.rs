@@ -4,10 +4,8 @@
 //! them, so a request is checked without a message to another node.
 
 pub mod admission;
-mod certificates;
-pub mod code_flow;
 mod directory;
-mod oidc;
+mod providers;
 pub mod sessions;
 
 use std::sync::Arc;
@@ -18,6 +16,8 @@ use krake_access::identity::{ADMIN, Principal};
 use krake_access::rbac::Wanted;
 use krake_access::token;
 use krake_kube_api::{ApiError, Rights};
+use krake_login::sessions::{End, Sessions, is_session};
+use krake_login::{Vouched, certificates, oidc};
 use krake_model::{GroupId, Timestamp};
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
@@ -26,9 +26,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::directory::Directory;
-use self::directory::Vouched;
-use self::oidc::Providers;
-use self::sessions::{End, Sessions};
+use self::providers::Providers;
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::records;
@@ -174,7 +172,7 @@ impl Access {
         bearer: &str,
         chain: &[CertificateDer<'static>],
     ) -> Result<Caller, ApiError> {
-        match sessions::is_session(bearer) {
+        match is_session(bearer) {
             true => self.of_session(bearer).await,
             false => self.of_credential(bearer, chain).await,
         }
@@ -237,7 +235,7 @@ impl Access {
         let (bearer, chain) = (bearer.to_owned(), chain.to_vec());
         let checked = self.work.spawn(async move {
             match bearer.as_str() {
-                "" => certificates::verify(&known, &chain),
+                "" => certificates::verify(&known.issuers, &chain),
                 token => providers.verify(&known, token).await,
             }
         });

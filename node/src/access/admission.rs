@@ -9,6 +9,7 @@ use krake_access::rbac::{self, Binding, Role, Rule, Wanted};
 use krake_access::{quota, roles, token};
 use krake_consensus::Part;
 use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
+use krake_login::{certificates, oidc};
 use krake_model::decision::Target;
 use krake_model::kinds::{Storage, descriptor, stored_as};
 use krake_model::plain::{app_of, kind_of_plural};
@@ -20,7 +21,7 @@ use krake_workload::{secrets, shipped};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Caller, Directory, certificates, oidc};
+use super::{Caller, Directory};
 use crate::admission::{KrakeAdmission, moves, traffic};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use krake_access::identity::{IssuerSpec, Principal, UserSpec};
 use krake_access::rbac::{Binding, Policy, Role, Wanted};
+use krake_login::Vouched;
 use krake_model::{GroupId, Timestamp};
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -30,15 +31,6 @@ pub(super) const PREFIXES: [&str; 8] = [
 const REMEMBERED_MAX: usize = 10_000;
 /// How long such a check is remembered at most, in milliseconds.
 const REMEMBERED_MILLIS: i64 = 60_000;
-
-/// A principal that an issuer vouches for.
-#[derive(Debug, Clone)]
-pub(super) struct Vouched {
-    pub(super) principal: Principal,
-    pub(super) issuer: String,
-    /// The end of the token or the certificate.
-    pub(super) until: Timestamp,
-}
 
 /// The users, issuers and rights of the federation.
 #[derive(Debug)]

@@ -14,6 +14,8 @@ use krake_access::rbac::Wanted;
 use krake_kube_api::ApiError;
 use krake_kube_api::serve::Peer;
 use krake_kube_api::service::body::read_counted;
+use krake_login::code_flow::{self, Login};
+use krake_login::sessions::{Credential, TICKET_TIME, is_session};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -23,8 +25,6 @@ use super::guard::{Admitted, bearer, note_failure, require_same_origin};
 use super::json::ProblemJson;
 use super::{ApiState, Shared};
 use crate::access::Proof;
-use crate::access::code_flow::{self, Login};
-use crate::access::sessions::{Credential, TICKET_TIME, is_session};
 
 /// The largest size of a request. Strangers can send one, and an ID token must fit.
 const BODY_BYTES_MAX: usize = 32 * 1024;

@@ -10,14 +10,14 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use krake_access::identity::Oidc;
+use krake_model::Timestamp;
 use reqwest::Url;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tracing::info;
 
-use super::oidc::{discover, is_safe, json_of};
-use crate::clock::now;
+use crate::oidc::{discover, is_safe, json_of};
 
 /// An ID token is renewed when it has fewer seconds left than this.
 const RENEWED_BEFORE: i64 = 10;
@@ -133,9 +133,9 @@ impl Login {
 
     /// The newest ID token. One that is about to end is renewed. If that fails, the login ends with
     /// the token.
-    pub(super) async fn id_token(&self) -> String {
+    pub async fn id_token(&self, now: Timestamp) -> String {
         let mut tokens = Arc::clone(&self.tokens).lock_owned().await;
-        let is_ending = tokens.end < now().as_millis() / 1000 + RENEWED_BEFORE;
+        let is_ending = tokens.end < now.as_millis() / 1000 + RENEWED_BEFORE;
         let Some(refresh) = tokens.refresh.take_if(|_| is_ending) else {
             return tokens.id.clone();
         };

@@ -1,20 +1,22 @@
 //! Checks the certificates of clients against the CAs of the federation's issuers.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use krake_access::identity::IssuerSpec;
 use krake_model::Timestamp;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 
-use super::directory::{Directory, Vouched};
+use crate::Vouched;
 
 /// Reads certificates in PEM.
 ///
 /// # Errors
 /// Why they cannot be used.
-pub(super) fn roots(pem: &str) -> Result<RootCertStore, String> {
+pub fn roots(pem: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate = certificate.map_err(|error| format!("is not PEM: {error}"))?;
@@ -30,13 +32,16 @@ pub(super) fn roots(pem: &str) -> Result<RootCertStore, String> {
 }
 
 /// Finds the issuer that has signed a client's certificate.
-pub(super) fn verify(
-    directory: &Directory,
+///
+/// # Errors
+/// Why the certificate is refused.
+pub fn verify(
+    issuers: &BTreeMap<String, IssuerSpec>,
     chain: &[CertificateDer<'static>],
 ) -> Result<Vouched, String> {
     let (own, above) = chain.split_first().ok_or("there is no certificate")?;
     let mut why = "no issuer of the federation has signed it".to_owned();
-    for (issuer, spec) in &directory.issuers {
+    for (issuer, spec) in issuers {
         let Some(Ok(roots)) = spec.client_certificate_authority.as_deref().map(roots) else {
             continue;
         };

@@ -363,8 +363,8 @@ impl Admission for KrakeAdmission {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
     use crate::run;
+    use krake_config::Config;
 
     #[test]
     fn an_operator_decides_whether_a_site_is_used_and_nothing_else_of_it() {

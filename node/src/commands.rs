@@ -15,10 +15,9 @@ pub mod site_metrics;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use krake_config::Config;
 use reqwest::{ClientBuilder, RequestBuilder};
 use serde_json::Value;
-
-use crate::config::Config;
 
 /// How long the node may take to answer. It waits for a majority.
 const ANSWER_TIME: Duration = Duration::from_secs(30);

@@ -10,7 +10,6 @@ pub mod built_in;
 pub mod catalog;
 pub mod clock;
 pub mod commands;
-pub mod config;
 pub mod datadir;
 pub mod federation;
 pub mod formats;
@@ -43,3 +42,5 @@ mod traffic;
 mod turns;
 pub mod volumes;
 mod work_queue;
+
+pub use krake_config as config;

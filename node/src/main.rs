@@ -8,6 +8,8 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::builder::FalseyValueParser;
 use clap::{ArgAction, Args, CommandFactory as _, Parser, Subcommand};
+use krake_config::sources::{SYSTEM_FILE, file_of, keys};
+use krake_config::{Config, ConfigError, LogFormat};
 use krake_metric_sources::config::SOURCE_KEYS;
 use krake_node::commands::backup::STREAM;
 use krake_node::commands::guard::guard;
@@ -15,8 +17,6 @@ use krake_node::commands::leave::{Ask, Left, leave};
 use krake_node::commands::restore::{Restored, restore};
 use krake_node::commands::setup::{SetupArguments, setup};
 use krake_node::commands::{admin_token, backup, gateway, rejoin, site_metrics};
-use krake_node::config::sources::{SYSTEM_FILE, file_of, keys};
-use krake_node::config::{Config, ConfigError, LogFormat};
 use krake_node::datadir::DataDir;
 use krake_node::membership::joining::{self, token_of};
 use tracing_subscriber::field::MakeExt as _;
@@ -625,7 +625,7 @@ fn main() -> ExitCode {
 /// The exit code, as in krakectl: 9 for an invalid configuration, 1 for everything else.
 fn exit_code(error: &anyhow::Error) -> ExitCode {
     if error.is::<ConfigError>() {
-        ExitCode::from(krake_node::config::EXIT_INVALID)
+        ExitCode::from(krake_config::EXIT_INVALID)
     } else {
         ExitCode::FAILURE
     }

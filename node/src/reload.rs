@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_config::Config;
 use krake_placement::constraint::unknown_metric;
 use nix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::Signal;
 use tracing::{info, warn};
 
-use crate::config::Config;
 use crate::federation::Federation;
 use crate::site::sources::Sources;
 use crate::systemd;

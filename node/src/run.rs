@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use krake_config::{BackendConfig, Config};
 use krake_consensus::DiskError;
 use krake_gossip::{Network, NetworkConfig};
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
@@ -28,7 +29,6 @@ use crate::audit::Trail;
 use crate::built_in;
 use crate::catalog::Catalog;
 use crate::clock;
-use crate::config::{BackendConfig, Config};
 use crate::datadir::{DataDir, Membership};
 use crate::federation::Federation;
 use crate::health_log;

@@ -6,12 +6,12 @@ mod residents;
 mod retention;
 mod stored;
 
+use krake_config::Config;
 use krake_placement::spec::Defaults;
 use krake_savings::Hour;
 
 use self::accountant::Accountant;
 pub use self::stored::{days, runs, watts_of};
-use crate::config::Config;
 use crate::federation::Federation;
 use crate::site::agent::Agent;
 use crate::tasks::Tasks;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_config::Config;
 use krake_consensus::Host;
 use krake_gossip::{Network, NetworkConfig};
 use krake_model::member::Location;
@@ -12,7 +13,6 @@ use krake_model::{Genesis, Member, NodeId, SiteRecord, Timestamp};
 
 use crate::catalog::{Catalog, PATIENCE};
 use crate::clock::now;
-use crate::config::Config;
 use crate::datadir::DataDir;
 use crate::federation::Federation;
 use crate::membership::{catalog_path, info_of, joining, owner_of};

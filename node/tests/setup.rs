@@ -89,7 +89,7 @@ fn the_answers_replace_a_configuration_that_has_only_comments() {
     assert!(text.contains("krake-node run --config"), "{text}");
     assert_eq!(machine.files(), ["krake-data", "node.toml"]);
     let file = machine.path("node.toml");
-    let config = krake_node::config::Config::load(Some(&file), [], &[]).unwrap();
+    let config = krake_config::Config::load(Some(&file), [], &[]).unwrap();
     assert_eq!(config.site.operator, "1984");
     assert_eq!(config.site.location.country, "NO");
     assert_eq!(config.advertised(), ["127.0.0.1:7444"]);

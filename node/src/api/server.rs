@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use krake_access::identity::NodeApi;
+use krake_config::Config;
 use krake_kube_api::serve::{Certificate, serve_socket, serve_with};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::Handle;
@@ -18,7 +19,6 @@ use tracing::info;
 use super::limits::Limits;
 use super::tls::Certificates;
 use super::{ApiParts, Shared, Way, router};
-use crate::config::Config;
 
 /// The running listeners.
 #[derive(Debug)]

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use krake_access::identity::SERVER_NAME;
+use krake_config::Config;
 use krake_kube_api::serve::{Acceptors, Certificate};
 use parking_lot::RwLock;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, KeyUsagePurpose};
@@ -25,8 +26,6 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use tracing::{info, warn};
-
-use crate::config::Config;
 
 /// The file in the data directory with the node's CA and its key.
 const AUTHORITY: &str = "api-ca.pem";

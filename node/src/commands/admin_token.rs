@@ -1,11 +1,11 @@
 //! `krake-node admin-token`: replaces the admin token.
 
 use anyhow::Context;
+use krake_config::Config;
 use serde_json::json;
 
 use super::ask_node;
 use crate::api::admin_token::PATH;
-use crate::config::Config;
 
 /// Asks the running node for a new admin token, and returns it. The old one is then invalid at
 /// every node.

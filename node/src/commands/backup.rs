@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use krake_config::Config;
 use krake_consensus::Backup;
 use krake_model::{Genesis, GroupId, Timestamp};
 use serde_json::Value;
@@ -13,7 +14,6 @@ use serde_json::Value;
 use crate::api::backup::PATH;
 use crate::catalog::Catalog;
 use crate::clock::now;
-use crate::config::Config;
 use crate::datadir::{DataDir, DataDirError};
 use crate::membership;
 use crate::records;

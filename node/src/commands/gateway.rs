@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
 use http::{Method, StatusCode};
+use krake_config::{Config, ConfigError};
 use krake_gateway::Gateway;
 use krake_model::ids::is_dns_label;
 use krake_traffic::routes::{PATH, Poll};
@@ -13,7 +14,6 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
-use crate::config::{Config, ConfigError};
 use crate::open_files;
 
 /// How long the node may take to answer. It holds a poll for two seconds.

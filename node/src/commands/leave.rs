@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use itertools::Itertools as _;
+use krake_config::Config;
 use krake_model::{AppKey, Timestamp};
 use krake_workload::data::{Fate, fate_at};
 use serde_json::{Value, json};
 
-use crate::config::Config;
 use crate::datadir::{DataDir, DataDirError};
 use crate::kinds::{FORCED, GROUP, VERSION};
 

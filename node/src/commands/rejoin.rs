@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use anyhow::bail;
+use krake_config::Config;
 use krake_model::member::SignedInvitation;
 use krake_model::{Member, NodeId, SiteRecord, Timestamp};
 
-use crate::config::Config;
 use crate::datadir::DataDir;
 use crate::membership;
 use crate::records::NO_REPLICA;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use krake_config::Config;
 use krake_consensus::{Backup, Command, Expect, Host, Operation, Owner};
 use krake_model::decision::Target;
 use krake_model::{FederationId, Genesis, GroupId, Member, NodeId, Revision, Timestamp};
@@ -14,7 +15,6 @@ use serde_json::{Value, json};
 use super::backup::{Summary, genesis_of, read_whole, record, summary};
 use crate::catalog::{PATIENCE, put};
 use crate::clock::now;
-use crate::config::Config;
 use crate::datadir::{DataDir, Membership};
 use crate::records::{self, Assigned, Gap, NO_REPLICA, Tombstone};
 use crate::rpc::client::NoTransport;

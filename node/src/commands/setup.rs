@@ -17,6 +17,8 @@ mod site;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use krake_config::Config;
+use krake_config::sources::SYSTEM_FILE;
 
 pub use self::arguments::SetupArguments;
 use self::cluster::Cluster;
@@ -24,8 +26,6 @@ use self::dialogue::Dialogue;
 use self::files::Files;
 use self::machine::Machine;
 use self::site::{Draft, Entry};
-use crate::config::Config;
-use crate::config::sources::SYSTEM_FILE;
 use crate::datadir::DataDir;
 use crate::membership::joining;
 

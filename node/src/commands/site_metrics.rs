@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use futures::future::join_all;
+use krake_config::Config;
 use krake_metric_sources::ask::{Asker, Measured};
 use krake_metric_sources::units;
 use krake_model::MetricDefinition;
@@ -15,7 +16,6 @@ use serde_json::json;
 use super::{ask_node, read_node};
 use crate::api::site_metrics::PATH;
 use crate::clock::now;
-use crate::config::Config;
 
 /// Sets metrics of the running node's site, each given as `NAME=VALUE`.
 ///

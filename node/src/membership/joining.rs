@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use async_trait::async_trait;
+use krake_config::Config;
 use krake_consensus::{Command, Expect, Host, Owner};
 use krake_gossip::{Handler, Network, NetworkConfig};
 use krake_model::member::{SignedInvitation, join_proof_bytes};
@@ -22,7 +23,6 @@ use super::{
 use crate::admin_token::new_token;
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
-use crate::config::Config;
 use crate::datadir::{DataDir, Identity, Membership};
 use crate::rpc::client::{NoTransport, ask_within};
 use crate::rpc::{self, JoinReply, JoinRequest, Knock, Reply, Request};

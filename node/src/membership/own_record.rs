@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use krake_access::identity::NodeApi;
+use krake_config::{BackendConfig, Config};
 use krake_consensus::{Command, Expect};
 use krake_model::{GroupId, Member};
 use serde_json::{Value, json};
@@ -13,7 +14,6 @@ use tracing::{info, warn};
 
 use super::objects;
 use crate::catalog::{PATIENCE, put};
-use crate::config::{BackendConfig, Config};
 use crate::federation::Federation;
 use crate::formats::READS;
 use crate::kinds::DECIDED;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_config::Config;
 use krake_metric_sources::ask::Asker;
 use krake_metric_sources::config::MetricSource;
 use krake_metric_sources::values::SourceState;
@@ -13,7 +14,6 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::report::Reporter;
-use crate::config::Config;
 
 /// The smallest part of its interval after which a source is asked again. A part that changes
 /// spreads the requests of sites and sources that were started together.

@@ -7,12 +7,12 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use krake_config::Config;
+use krake_config::sources::read_file;
 use nix::fcntl::{Flock, FlockArg};
 
 use super::machine::{Machine, is_member};
 use super::service;
-use crate::config::Config;
-use crate::config::sources::read_file;
 
 pub(super) struct Files<'a> {
     pub(super) configuration: PathBuf,

@@ -6,11 +6,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use krake_config::Config;
+use krake_config::sources::SYSTEM_FILE;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{Gid, Uid, User, getgroups, setegid, seteuid, setgroups};
-
-use crate::config::Config;
-use crate::config::sources::SYSTEM_FILE;
 
 const USER: &str = "krake";
 const SYSTEM_DATA: &str = "/var/lib/krake";

@@ -4,6 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use krake_config::Config;
+use krake_config::sources::{set, value_at};
 use krake_gateway::config::outward;
 use krake_model::ids::{LABEL_FORM, is_dns_label};
 use toml::{Table, Value};
@@ -12,8 +14,6 @@ use super::arguments::SetupArguments;
 use super::dialogue::{Dialogue, Question};
 use super::guesses;
 use super::machine::{Machine, SYSTEM_SOCKET, check_api, check_peer_ports};
-use crate::config::Config;
-use crate::config::sources::{set, value_at};
 use crate::membership::joining::{invitation_of, token_of};
 
 const PEER_PORT: u16 = 7444;

@@ -8,7 +8,7 @@ use krake_model::report::BACKENDS_MAX;
 
 use krake_model::ids::{LABEL_FORM, is_dns_label};
 
-use super::{Config, ConfigError};
+use crate::{Config, ConfigError};
 
 /// The largest size of a text about the site or the federation, in bytes.
 const TEXT_BYTES_MAX: usize = 253;
@@ -92,7 +92,7 @@ impl Config {
         Ok(())
     }
 
-    pub(super) fn check_accounting(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check_accounting(&self) -> Result<(), ConfigError> {
         for (key, watts) in [
             ("watts.core", self.watts.core),
             ("watts.gib", self.watts.gib),
@@ -165,7 +165,7 @@ impl Config {
         })
     }
 
-    pub(super) fn check(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
         let invalid = |key, problem: String| Err(ConfigError::Invalid { key, problem });
         if self.site.name.is_empty() {
             return invalid(

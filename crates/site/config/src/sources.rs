@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use krake_metric_sources::config::{QUERY_KEYS, SOURCE_KEYS};
 use toml::{Table, Value};
 
-use super::ConfigError;
+use crate::ConfigError;
 
 /// The largest size of a configuration file in bytes. A wrong path may lead to anything.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -174,7 +174,7 @@ pub fn file_of(named: Option<PathBuf>, system: &Path) -> Option<PathBuf> {
     named.or_else(|| is_there().then(|| system.to_owned()))
 }
 
-pub(crate) fn read_file(path: &Path) -> Result<Table, ConfigError> {
+pub fn read_file(path: &Path) -> Result<Table, ConfigError> {
     let read = |source| ConfigError::Read {
         path: path.to_owned(),
         source,
@@ -284,7 +284,7 @@ fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a s
 }
 
 /// The value of a key such as `site.name`.
-pub(crate) fn value_at<'a>(tree: &'a Table, key: &str) -> Option<&'a Value> {
+pub fn value_at<'a>(tree: &'a Table, key: &str) -> Option<&'a Value> {
     let (first, rest) = key
         .split_once('.')
         .map_or((key, None), |(first, rest)| (first, Some(rest)));
@@ -319,19 +319,14 @@ fn unknown(key: &str, origin: &str) -> ConfigError {
 /// `KRAKE_SITE__NAME` → `site.name`. Variables of krakectl (`KRAKE_SERVER`, …) have no `__` and
 /// are not ours, apart from whole sections given as TOML (`KRAKE_BACKENDS`, `KRAKE_METRICS`,
 /// `KRAKE_METRIC_SOURCES`).
-pub(super) fn key_of_variable(name: &str) -> Option<String> {
+pub(crate) fn key_of_variable(name: &str) -> Option<String> {
     let rest = name.strip_prefix(ENV_PREFIX)?;
     let key = rest.to_ascii_lowercase().replace("__", ".");
     let is_section = matches!(key.as_str(), "backends" | "metrics" | "metric_sources");
     (rest.contains("__") || is_section).then_some(key)
 }
 
-pub(crate) fn set(
-    tree: &mut Table,
-    key: &str,
-    text: &str,
-    origin: &str,
-) -> Result<(), ConfigError> {
+pub fn set(tree: &mut Table, key: &str, text: &str, origin: &str) -> Result<(), ConfigError> {
     if !is_leaf(key) {
         return Err(unknown(key, origin));
     }

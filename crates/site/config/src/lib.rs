@@ -5,9 +5,9 @@
 //! variable (`KRAKE_SITE__NAME=oslo`) and as a flag (`--site.name oslo`). Values from the
 //! environment and from flags are read as TOML, or as text if that fails. Unknown keys are errors.
 
-pub mod check;
+mod check;
 pub mod drivers;
-pub mod metric_sources;
+mod metric_sources;
 pub mod sources;
 
 use std::collections::BTreeMap;
@@ -444,7 +444,7 @@ impl Config {
     }
 
     /// Reads and checks a tree of known keys.
-    pub(crate) fn of(tree: Table) -> Result<Self, ConfigError> {
+    pub fn of(tree: Table) -> Result<Self, ConfigError> {
         let config: Self = Value::Table(tree.clone())
             .try_into()
             .map_err(|e| ConfigError::Value(Box::new(e)))?;
@@ -772,7 +772,7 @@ mod tests {
 
     #[test]
     fn the_examples_of_the_manual_are_valid() {
-        const MANUAL: &str = include_str!("../../docs/operate/metric-sources.md");
+        const MANUAL: &str = include_str!("../../../../docs/operate/metric-sources.md");
         let blocks = MANUAL.split("```toml\n").skip(1);
         let blocks = blocks.filter_map(|block| block.split("```").next());
         let blocks: Vec<&str> = blocks.filter(|block| block.contains("[[")).collect();

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_metric_sources::values::GIVEN_MAX;
 
-use super::{Config, ConfigError};
+use crate::{Config, ConfigError};
 
 impl Config {
     /// Checks the sources, and that each metric has one origin.
-    pub(super) fn check_metric_sources(&self) -> Result<(), ConfigError> {
+    pub(crate) fn check_metric_sources(&self) -> Result<(), ConfigError> {
         let invalid = |problem: String| {
             Err(ConfigError::Invalid {
                 key: "metric_sources",

@@ -50,7 +50,7 @@ impl<'de> Deserialize<'de> for Driver {
 }
 
 impl Driver {
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         match self {
             Self::Kubernetes(settings) => settings.check(),
             Self::OpenStack(settings) => settings.check(),

@@ -15,10 +15,11 @@ use krake_node::commands::backup::STREAM;
 use krake_node::commands::guard::guard;
 use krake_node::commands::leave::{Ask, Left, leave};
 use krake_node::commands::restore::{Restored, restore};
-use krake_node::commands::setup::{SetupArguments, setup};
+use krake_node::commands::setup::ThisNode;
 use krake_node::commands::{admin_token, backup, gateway, rejoin, site_metrics};
 use krake_node::datadir::DataDir;
 use krake_node::membership::joining::{self, token_of};
+use krake_setup::{SetupArguments, setup};
 use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::format::debug_fn;
 
@@ -543,7 +544,9 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     match arguments.command {
-        Command::Setup(given) => runtime.block_on(setup(arguments.config, &given, say_line))?,
+        Command::Setup(given) => {
+            runtime.block_on(setup(&ThisNode, arguments.config, &given, say_line))?
+        }
         Command::Init { once, flags } => {
             runtime.block_on(init(&load(arguments.config, &flags)?, once))?;
         }

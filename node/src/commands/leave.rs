@@ -161,7 +161,7 @@ async fn body_of(answer: reqwest::Response) -> anyhow::Result<Value> {
         return Ok(answer.json().await?);
     }
     let body: Value = answer.json().await.unwrap_or_default();
-    let message = body["message"].as_str().unwrap_or("no reason is given");
+    let message = super::reason(&body);
     bail!("{message} [{}]", status.as_u16())
 }
 

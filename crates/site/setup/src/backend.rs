@@ -4,15 +4,15 @@ use anyhow::{Context as _, bail, ensure};
 use krake_model::FederationId;
 use toml::{Table, Value};
 
-use super::arguments::SetupArguments;
-use super::cluster::Cluster;
-use super::dialogue::{Dialogue, Question};
-use super::files::Files;
-use super::machine::Machine;
-use super::site::{Draft, Entry};
+use crate::arguments::SetupArguments;
+use crate::cluster::Cluster;
+use crate::dialogue::{Dialogue, Question};
+use crate::files::Files;
+use crate::machine::Machine;
+use crate::site::{Draft, Entry};
 
 /// Adds the backend to the draft. Returns the cluster, if it is one.
-pub(super) async fn ask(
+pub(crate) async fn ask(
     dialogue: &mut Dialogue,
     given: &SetupArguments,
     machine: &Machine,

@@ -7,86 +7,86 @@ use std::path::PathBuf;
 pub struct SetupArguments {
     /// Join a federation with this token from `krakectl token create`, or @FILE
     #[arg(long, value_name = "TOKEN", conflicts_with = "found")]
-    pub(super) join: Option<String>,
+    pub(crate) join: Option<String>,
     /// Found a new federation with this name
     #[arg(long, value_name = "NAME")]
-    pub(super) found: Option<String>,
+    pub(crate) found: Option<String>,
     /// Name of the site: permanent, and unique in the federation
     #[arg(long)]
-    pub(super) name: Option<String>,
+    pub(crate) name: Option<String>,
     /// Organisation that operates the site
     #[arg(long)]
-    pub(super) operator: Option<String>,
+    pub(crate) operator: Option<String>,
     /// City of the site
     #[arg(long)]
-    pub(super) place: Option<String>,
+    pub(crate) place: Option<String>,
     /// Country of the site, such as NO
     #[arg(long)]
-    pub(super) country: Option<String>,
+    pub(crate) country: Option<String>,
     /// Zone of the electricity grid, such as NO1
     #[arg(long, value_name = "ZONE")]
-    pub(super) grid_zone: Option<String>,
+    pub(crate) grid_zone: Option<String>,
     /// Where other sites reach this node, over TCP and UDP
     #[arg(long, value_name = "IP[:PORT]")]
-    pub(super) address: Option<String>,
+    pub(crate) address: Option<String>,
     /// What runs the applications: kubernetes, openstack, vsphere, or none
     #[arg(long, value_name = "KIND")]
-    pub(super) backend: Option<String>,
+    pub(crate) backend: Option<String>,
     /// Accept the proposal for each question that has no flag, and skip the confirmation
     #[arg(long, short)]
-    pub(super) yes: bool,
+    pub(crate) yes: bool,
     /// Data directory, with --config [default: krake-data beside the configuration]
     #[arg(long, value_name = "DIRECTORY")]
-    pub(super) data_dir: Option<PathBuf>,
+    pub(crate) data_dir: Option<PathBuf>,
     /// Write another key to the configuration, such as metrics.carbon=28; repeatable
     #[arg(long, value_name = "KEY=VALUE")]
-    pub(super) set: Vec<String>,
+    pub(crate) set: Vec<String>,
 
     /// Kubeconfig of an administrator, or of an account that has the node's rights
     #[arg(long, value_name = "FILE", help_heading = "Kubernetes")]
-    pub(super) kubeconfig: Option<String>,
+    pub(crate) kubeconfig: Option<String>,
     /// Context in the kubeconfig, if it has several
     #[arg(long, help_heading = "Kubernetes")]
-    pub(super) context: Option<String>,
+    pub(crate) context: Option<String>,
     /// Image of the guard, which the cluster must have or be able to pull, or `none`
     #[arg(long, value_name = "IMAGE", help_heading = "Kubernetes")]
-    pub(super) guard_image: Option<String>,
+    pub(crate) guard_image: Option<String>,
     /// Rights that applications may give to their pods: strict (reading, events and Leases) for a
     /// site that strangers use, baseline, or any [proposal: strict with --join, else baseline]
     #[arg(long, value_name = "LIST", help_heading = "Kubernetes")]
-    pub(super) pod_rights: Option<String>,
+    pub(crate) pod_rights: Option<String>,
 
     /// The clouds.yaml with the node's credentials
     #[arg(long, value_name = "FILE", help_heading = "OpenStack")]
-    pub(super) clouds_file: Option<String>,
+    pub(crate) clouds_file: Option<String>,
     /// Entry of that file; empty if it has only one
     #[arg(long, help_heading = "OpenStack")]
-    pub(super) cloud: Option<String>,
+    pub(crate) cloud: Option<String>,
     /// Network of the machines
     #[arg(long, help_heading = "OpenStack")]
-    pub(super) network: Option<String>,
+    pub(crate) network: Option<String>,
 
     /// URL of the vCenter
     #[arg(long, help_heading = "vSphere")]
-    pub(super) url: Option<String>,
+    pub(crate) url: Option<String>,
     /// Account of the node
     #[arg(long, help_heading = "vSphere")]
-    pub(super) username: Option<String>,
+    pub(crate) username: Option<String>,
     /// File with its password
     #[arg(long, value_name = "FILE", help_heading = "vSphere")]
-    pub(super) password_file: Option<String>,
+    pub(crate) password_file: Option<String>,
     /// File with the CA of the vCenter; empty for those of the system
     #[arg(long, value_name = "FILE", help_heading = "vSphere")]
-    pub(super) ca_file: Option<String>,
+    pub(crate) ca_file: Option<String>,
     /// Inventory path of the folder for machines
     #[arg(long, value_name = "PATH", help_heading = "vSphere")]
-    pub(super) folder: Option<String>,
+    pub(crate) folder: Option<String>,
     /// Inventory path of the resource pool
     #[arg(long, value_name = "PATH", help_heading = "vSphere")]
-    pub(super) resource_pool: Option<String>,
+    pub(crate) resource_pool: Option<String>,
     /// Inventory path of the datastore
     #[arg(long, value_name = "PATH", help_heading = "vSphere")]
-    pub(super) datastore: Option<String>,
+    pub(crate) datastore: Option<String>,
 
     /// Images or templates by the names that manifests use, separated by commas
     #[arg(
@@ -94,5 +94,5 @@ pub struct SetupArguments {
         value_name = "NAME=IMAGE",
         help_heading = "OpenStack and vSphere"
     )]
-    pub(super) images: Option<String>,
+    pub(crate) images: Option<String>,
 }

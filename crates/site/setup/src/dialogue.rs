@@ -6,7 +6,7 @@ use std::io::{IsTerminal as _, Write as _};
 use anyhow::{anyhow, bail};
 
 /// A question, with what is known before it is asked.
-pub(super) struct Question<'a> {
+pub(crate) struct Question<'a> {
     text: &'a str,
     flag: &'static str,
     given: Option<&'a str>,
@@ -15,7 +15,7 @@ pub(super) struct Question<'a> {
 
 impl<'a> Question<'a> {
     /// `given` is the value of the flag.
-    pub(super) const fn new(text: &'a str, flag: &'static str, given: Option<&'a str>) -> Self {
+    pub(crate) const fn new(text: &'a str, flag: &'static str, given: Option<&'a str>) -> Self {
         Self {
             text,
             flag,
@@ -25,7 +25,7 @@ impl<'a> Question<'a> {
     }
 
     /// An empty proposal means that the answer may be empty.
-    pub(super) fn proposing(self, proposal: Option<impl Into<String>>) -> Self {
+    pub(crate) fn proposing(self, proposal: Option<impl Into<String>>) -> Self {
         Self {
             proposal: proposal.map(Into::into),
             ..self
@@ -33,7 +33,7 @@ impl<'a> Question<'a> {
     }
 }
 
-pub(super) struct Dialogue {
+pub(crate) struct Dialogue {
     has_terminal: bool,
     accepts_proposals: bool,
     /// The last typed answer to each flag's question. It is proposed if the question comes again.
@@ -58,7 +58,7 @@ fn read(prompt: &str) -> anyhow::Result<String> {
 }
 
 impl Dialogue {
-    pub(super) fn new(accepts_proposals: bool) -> Self {
+    pub(crate) fn new(accepts_proposals: bool) -> Self {
         Self {
             has_terminal: std::io::stdin().is_terminal() && std::io::stderr().is_terminal(),
             accepts_proposals,
@@ -67,12 +67,12 @@ impl Dialogue {
         }
     }
 
-    pub(super) const fn is_interactive(&self) -> bool {
+    pub(crate) const fn is_interactive(&self) -> bool {
         self.has_terminal && !self.accepts_proposals
     }
 
     /// Returns what `check` makes of the answer. A typed answer that it refuses is asked for again.
-    pub(super) fn ask<T>(
+    pub(crate) fn ask<T>(
         &mut self,
         question: &Question<'_>,
         mut check: impl FnMut(&str) -> anyhow::Result<T>,
@@ -114,7 +114,7 @@ impl Dialogue {
 
     /// Runs several questions with a common check. It repeats them while that fails, if the
     /// operator can give other answers.
-    pub(super) async fn repeat<T>(
+    pub(crate) async fn repeat<T>(
         &mut self,
         mut questions: impl AsyncFnMut(&mut Self) -> anyhow::Result<anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
@@ -128,7 +128,7 @@ impl Dialogue {
     }
 
     /// Asks whether to go on, unless all answers came from flags.
-    pub(super) fn confirm(&self, summary: &str) -> anyhow::Result<()> {
+    pub(crate) fn confirm(&self, summary: &str) -> anyhow::Result<()> {
         if self.count == 0 {
             return Ok(());
         }

@@ -14,7 +14,7 @@ const KUBECONFIGS: [&str; 3] = [
 ];
 
 /// The machine's name, and its domain.
-pub(super) fn host() -> (Option<String>, Option<String>) {
+pub(crate) fn host() -> (Option<String>, Option<String>) {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     split_host(&name.trim().to_lowercase())
 }
@@ -28,7 +28,7 @@ fn split_host(name: &str) -> (Option<String>, Option<String>) {
 }
 
 /// The city and the country of the machine's time zone.
-pub(super) fn place() -> Option<(String, String)> {
+pub(crate) fn place() -> Option<(String, String)> {
     let zones = std::fs::read_to_string("/usr/share/zoneinfo/zone.tab").ok()?;
     place_of(jiff::tz::TimeZone::system().iana_name()?, &zones)
 }
@@ -41,7 +41,7 @@ fn place_of(zone: &str, zones: &str) -> Option<(String, String)> {
 }
 
 /// The kubeconfig that the operator probably uses, also under sudo.
-pub(super) fn kubeconfig() -> Option<String> {
+pub(crate) fn kubeconfig() -> Option<String> {
     let named = std::env::var_os("KUBECONFIG").unwrap_or_default();
     let caller = std::env::var("SUDO_USER").ok();
     let caller = caller.and_then(|name| User::from_name(&name).ok().flatten());

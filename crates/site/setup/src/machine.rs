@@ -14,19 +14,19 @@ use nix::unistd::{Gid, Uid, User, getgroups, setegid, seteuid, setgroups};
 const USER: &str = "krake";
 const SYSTEM_DATA: &str = "/var/lib/krake";
 /// Where krakectl looks for the node of its machine.
-pub(super) const SYSTEM_SOCKET: &str = "/run/krake/api.sock";
+pub(crate) const SYSTEM_SOCKET: &str = "/run/krake/api.sock";
 /// The room that a node needs to start.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// A machine has one node of the system, which runs as the user `krake`. A node with another
 /// configuration file belongs to the user who sets it up.
-pub(super) struct Machine {
+pub(crate) struct Machine {
     system_user: Option<User>,
-    pub(super) default_data_directory: PathBuf,
+    pub(crate) default_data_directory: PathBuf,
 }
 
 /// While it exists, the process has the rights of the node's user.
-pub(super) struct AsNode(Option<(Gid, Vec<Gid>)>);
+pub(crate) struct AsNode(Option<(Gid, Vec<Gid>)>);
 
 impl Drop for AsNode {
     fn drop(&mut self) {
@@ -40,7 +40,7 @@ impl Drop for AsNode {
 }
 
 impl Machine {
-    pub(super) fn of(configuration: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn of(configuration: &Path) -> anyhow::Result<Self> {
         if configuration != Path::new(SYSTEM_FILE) {
             return Ok(Self {
                 system_user: None,
@@ -62,11 +62,11 @@ impl Machine {
         })
     }
 
-    pub(super) const fn is_system(&self) -> bool {
+    pub(crate) const fn is_system(&self) -> bool {
         self.system_user.is_some()
     }
 
-    pub(super) fn act_as_node(&self) -> anyhow::Result<AsNode> {
+    pub(crate) fn act_as_node(&self) -> anyhow::Result<AsNode> {
         let Some(user) = &self.system_user else {
             return Ok(AsNode(None));
         };
@@ -78,14 +78,14 @@ impl Machine {
         Ok(before)
     }
 
-    pub(super) fn give_to_node(&self, path: &Path) -> std::io::Result<()> {
+    pub(crate) fn give_to_node(&self, path: &Path) -> std::io::Result<()> {
         self.system_user.as_ref().map_or(Ok(()), |user| {
             std::os::unix::fs::lchown(path, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
         })
     }
 
     /// The absolute path of a file that the node will be able to read.
-    pub(super) fn readable(&self, path: &str) -> anyhow::Result<String> {
+    pub(crate) fn readable(&self, path: &str) -> anyhow::Result<String> {
         let path = std::path::absolute(path)?;
         let shown = path.display().to_string();
         let is_hidden = ["/home", "/root", "/tmp"].map(|hidden| path.starts_with(hidden));
@@ -102,7 +102,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn check_data_directory(&self, path: &Path) -> anyhow::Result<()> {
+    pub(crate) fn check_data_directory(&self, path: &Path) -> anyhow::Result<()> {
         let shown = path.display();
         ensure!(
             !self.is_system() || path == self.default_data_directory,
@@ -123,7 +123,7 @@ impl Machine {
     }
 
     /// Files that are already there keep their owner.
-    pub(super) fn create_data_directory(&self, path: &Path) -> anyhow::Result<()> {
+    pub(crate) fn create_data_directory(&self, path: &Path) -> anyhow::Result<()> {
         let create = || {
             let mut builder = std::fs::DirBuilder::new();
             builder.recursive(true).mode(0o700).create(path)?;
@@ -141,12 +141,12 @@ fn has_membership(data_directory: &Path) -> bool {
 }
 
 /// Whether the node of a configuration has founded or joined a federation.
-pub(super) fn is_member(config: &Config) -> bool {
+pub(crate) fn is_member(config: &Config) -> bool {
     has_membership(&config.node.data_dir)
 }
 
 /// Checks that the node could listen for other nodes.
-pub(super) fn check_peer_ports(config: &Config) -> anyhow::Result<()> {
+pub(crate) fn check_peer_ports(config: &Config) -> anyhow::Result<()> {
     for address in &config.peers.listen {
         let at: SocketAddr = address.parse()?;
         let bound = TcpListener::bind(at).and_then(|_| UdpSocket::bind(at));
@@ -160,7 +160,7 @@ pub(super) fn check_peer_ports(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Checks that the node could serve its API.
-pub(super) fn check_api(config: &Config) -> anyhow::Result<()> {
+pub(crate) fn check_api(config: &Config) -> anyhow::Result<()> {
     for address in &config.api.listen {
         TcpListener::bind(address).map_err(|error| {
             anyhow!(

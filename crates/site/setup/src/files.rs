@@ -11,12 +11,12 @@ use krake_config::Config;
 use krake_config::sources::read_file;
 use nix::fcntl::{Flock, FlockArg};
 
-use super::machine::{Machine, is_member};
-use super::service;
+use crate::machine::{Machine, is_member};
+use crate::service;
 
-pub(super) struct Files<'a> {
-    pub(super) configuration: PathBuf,
-    pub(super) kubeconfig: PathBuf,
+pub(crate) struct Files<'a> {
+    pub(crate) configuration: PathBuf,
+    pub(crate) kubeconfig: PathBuf,
     machine: &'a Machine,
 }
 
@@ -25,7 +25,7 @@ fn prepared(path: &Path) -> PathBuf {
 }
 
 impl<'a> Files<'a> {
-    pub(super) fn of(configuration: &Path, machine: &'a Machine) -> Self {
+    pub(crate) fn of(configuration: &Path, machine: &'a Machine) -> Self {
         // Several nodes of one user may have their files in one directory.
         let kubeconfig = if machine.is_system() {
             configuration.with_file_name("kubeconfig")
@@ -44,13 +44,13 @@ impl<'a> Files<'a> {
     }
 
     /// The configuration that an interrupted setup has prepared, unless there is another one now.
-    pub(super) fn unfinished(&self) -> Option<Config> {
+    pub(crate) fn unfinished(&self) -> Option<Config> {
         self.require_no_configuration().ok()?;
         Config::load(Some(&prepared(&self.configuration)), [], &[]).ok()
     }
 
     /// A file with only comments, as the package installs it, counts as absent.
-    pub(super) fn require_no_configuration(&self) -> anyhow::Result<()> {
+    pub(crate) fn require_no_configuration(&self) -> anyhow::Result<()> {
         let path = &self.configuration;
         let shown = path.display();
         if matches!(path.try_exists(), Ok(false)) {
@@ -74,7 +74,7 @@ impl<'a> Files<'a> {
     }
 
     /// Refuses to replace a kubeconfig by another one: it may be the operator's only copy.
-    pub(super) fn require_no_kubeconfig(&self) -> anyhow::Result<()> {
+    pub(crate) fn require_no_kubeconfig(&self) -> anyhow::Result<()> {
         ensure!(
             !self.kubeconfig.exists(),
             "{} exists, and setup would replace it by the node's kubeconfig: move it away",
@@ -84,7 +84,7 @@ impl<'a> Files<'a> {
     }
 
     /// Creates the directory, and keeps other setups out of it.
-    pub(super) fn lock(&self) -> anyhow::Result<Flock<File>> {
+    pub(crate) fn lock(&self) -> anyhow::Result<Flock<File>> {
         let directory = self.directory();
         let shown = directory.display();
         let create = || {
@@ -100,11 +100,11 @@ impl<'a> Files<'a> {
             .map_err(|_| anyhow!("another krake-node setup is writing to {shown}: wait for it"))
     }
 
-    pub(super) fn prepare_configuration(&self, text: &str) -> anyhow::Result<()> {
+    pub(crate) fn prepare_configuration(&self, text: &str) -> anyhow::Result<()> {
         self.prepare(&self.configuration, text, 0o640)
     }
 
-    pub(super) fn prepare_kubeconfig(&self, text: &str) -> anyhow::Result<()> {
+    pub(crate) fn prepare_kubeconfig(&self, text: &str) -> anyhow::Result<()> {
         self.prepare(&self.kubeconfig, text, 0o600)
     }
 
@@ -126,14 +126,14 @@ impl<'a> Files<'a> {
     }
 
     /// Removes the prepared files. A file that stays is reported when it is prepared again.
-    pub(super) fn discard(&self) {
+    pub(crate) fn discard(&self) {
         for path in [&self.configuration, &self.kubeconfig] {
             let _ = std::fs::remove_file(prepared(path));
         }
     }
 
     /// The configuration comes last, because it marks the setup as finished.
-    pub(super) fn commit(&self) -> std::io::Result<()> {
+    pub(crate) fn commit(&self) -> std::io::Result<()> {
         match std::fs::rename(prepared(&self.kubeconfig), &self.kubeconfig) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => {}

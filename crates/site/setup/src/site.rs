@@ -10,17 +10,17 @@ use krake_gateway::config::outward;
 use krake_model::ids::{LABEL_FORM, is_dns_label};
 use toml::{Table, Value};
 
-use super::arguments::SetupArguments;
-use super::dialogue::{Dialogue, Question};
-use super::guesses;
-use super::machine::{Machine, SYSTEM_SOCKET, check_api, check_peer_ports};
-use crate::membership::joining::{invitation_of, token_of};
+use crate::Node;
+use crate::arguments::SetupArguments;
+use crate::dialogue::{Dialogue, Question};
+use crate::guesses;
+use crate::machine::{Machine, SYSTEM_SOCKET, check_api, check_peer_ports};
 
 const PEER_PORT: u16 = 7444;
 const HEADER: &str = "# Written by krake-node setup. `krake-node config keys` lists all keys.\n\n";
 
 /// How the site becomes a member.
-pub(super) enum Entry {
+pub(crate) enum Entry {
     /// It founds a federation with this name.
     Found(String),
     Join {
@@ -32,10 +32,10 @@ pub(super) enum Entry {
 
 /// The configuration so far.
 #[derive(Clone)]
-pub(super) struct Draft(Table);
+pub(crate) struct Draft(Table);
 
 impl Draft {
-    pub(super) fn new(machine: &Machine, given: &SetupArguments) -> anyhow::Result<Self> {
+    pub(crate) fn new(machine: &Machine, given: &SetupArguments) -> anyhow::Result<Self> {
         let mut draft = Self(Table::new());
         let data = given.data_dir.as_ref();
         let data = data.unwrap_or(&machine.default_data_directory);
@@ -58,7 +58,7 @@ impl Draft {
         Ok(draft)
     }
 
-    pub(super) fn put(&mut self, key: &str, value: impl Into<Value>) -> anyhow::Result<()> {
+    pub(crate) fn put(&mut self, key: &str, value: impl Into<Value>) -> anyhow::Result<()> {
         Ok(set(&mut self.0, key, &value.into().to_string(), "setup")?)
     }
 
@@ -73,28 +73,25 @@ impl Draft {
         Ok(())
     }
 
-    pub(super) fn data_directory(&self) -> PathBuf {
+    pub(crate) fn data_directory(&self) -> PathBuf {
         let path = value_at(&self.0, "node.data_dir").and_then(Value::as_str);
         path.unwrap_or_default().into()
     }
 
-    pub(super) fn config(&self) -> anyhow::Result<Config> {
+    pub(crate) fn config(&self) -> anyhow::Result<Config> {
         Ok(Config::of(self.0.clone())?)
     }
 
-    pub(super) fn text(&self) -> anyhow::Result<String> {
+    pub(crate) fn text(&self) -> anyhow::Result<String> {
         Ok(format!("{HEADER}{}", toml::to_string(&self.0)?))
     }
 }
 
-fn join_with(answer: &str) -> anyhow::Result<Entry> {
-    let token = token_of(answer)?.trim().to_owned();
-    let (_, invitation) = invitation_of(&token)?;
-    let site = invitation.site;
-    Ok(Entry::Join { token, site })
-}
-
-pub(super) fn ask_entry(dialogue: &mut Dialogue, given: &SetupArguments) -> anyhow::Result<Entry> {
+pub(crate) fn ask_entry(
+    node: &impl Node,
+    dialogue: &mut Dialogue,
+    given: &SetupArguments,
+) -> anyhow::Result<Entry> {
     if given.found.is_none() {
         if given.join.is_none() && !dialogue.is_interactive() {
             bail!("give --join TOKEN to join a federation, or --found NAME to found one");
@@ -103,10 +100,10 @@ pub(super) fn ask_entry(dialogue: &mut Dialogue, given: &SetupArguments) -> anyh
         let question = Question::new(text, "--join", given.join.as_deref());
         let joins = dialogue.ask(&question, |answer| match answer {
             "new" if given.join.is_none() => Ok(None),
-            token => join_with(token).map(Some),
+            token => node.invitation(token).map(Some),
         })?;
-        if let Some(entry) = joins {
-            return Ok(entry);
+        if let Some((token, site)) = joins {
+            return Ok(Entry::Join { token, site });
         }
     }
     let question = Question::new("Name of the federation", "--found", given.found.as_deref());
@@ -116,7 +113,7 @@ pub(super) fn ask_entry(dialogue: &mut Dialogue, given: &SetupArguments) -> anyh
     })
 }
 
-pub(super) fn ask_site(
+pub(crate) fn ask_site(
     dialogue: &mut Dialogue,
     given: &SetupArguments,
     entry: &Entry,
@@ -182,7 +179,7 @@ fn addresses(answer: &str) -> anyhow::Result<(SocketAddr, SocketAddr)> {
     Ok((told, SocketAddr::new(own, told.port())))
 }
 
-pub(super) fn ask_address(
+pub(crate) fn ask_address(
     dialogue: &mut Dialogue,
     given: &SetupArguments,
     draft: &mut Draft,

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 
-use super::machine::Machine;
+use crate::machine::Machine;
 
 const UNIT: &str = "krake-node.service";
 
@@ -23,7 +23,7 @@ fn systemctl(arguments: &[&str]) -> anyhow::Result<()> {
 }
 
 /// Whether systemd will run the node. It is an error if only the unit is missing.
-pub(super) fn is_usable(machine: &Machine) -> anyhow::Result<bool> {
+pub(crate) fn is_usable(machine: &Machine) -> anyhow::Result<bool> {
     if !machine.is_system() || !has_systemd() {
         return Ok(false);
     }
@@ -36,12 +36,12 @@ pub(super) fn is_usable(machine: &Machine) -> anyhow::Result<bool> {
 }
 
 /// Returns when the node's API answers.
-pub(super) fn start() -> anyhow::Result<()> {
+pub(crate) fn start() -> anyhow::Result<()> {
     systemctl(&["enable", "--now", UNIT])
 }
 
 /// How the operator starts the node.
-pub(super) fn advice(machine: &Machine, configuration: &Path) -> String {
+pub(crate) fn advice(machine: &Machine, configuration: &Path) -> String {
     if !machine.is_system() {
         format!(
             "start the node: krake-node run --config {}",

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use anyhow::{bail, ensure};
 use krake_k8s_driver::Installer;
 
-use super::arguments::SetupArguments;
-use super::dialogue::{Dialogue, Question};
-use super::files::Files;
-use super::guesses;
+use crate::arguments::SetupArguments;
+use crate::dialogue::{Dialogue, Question};
+use crate::files::Files;
+use crate::guesses;
 
 const IMAGE: &str = concat!("localhost/krake-node:", env!("CARGO_PKG_VERSION"));
 /// How many missing rights an error names.
 const RIGHTS_SHOWN: usize = 5;
 
 /// A cluster that has answered.
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     installer: Installer,
     access: Access,
 }
@@ -74,7 +74,7 @@ fn ask_kubeconfig(
 }
 
 impl Cluster {
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         dialogue: &mut Dialogue,
         given: &SetupArguments,
         files: &Files<'_>,
@@ -106,7 +106,7 @@ impl Cluster {
     }
 
     /// What [`Self::prepare`] will change in the cluster.
-    pub(super) fn changes(&self) -> Option<String> {
+    pub(crate) fn changes(&self) -> Option<String> {
         let Access::Administrator { guard_image } = &self.access else {
             return None;
         };
@@ -118,7 +118,7 @@ impl Cluster {
     }
 
     /// Returns the node's kubeconfig.
-    pub(super) async fn prepare(&self, say: fn(&str)) -> anyhow::Result<String> {
+    pub(crate) async fn prepare(&self, say: fn(&str)) -> anyhow::Result<String> {
         let Access::Administrator { guard_image } = &self.access else {
             say("the node uses the given credentials; only an administrator can install the guard");
             return Ok(self.installer.kubeconfig());

@@ -1,0 +1,195 @@
+//! `krake-node setup`: from a few answers to a site that is a member of a federation.
+//!
+//! It first asks and checks, and changes nothing meanwhile. Then it prepares the cluster, writes
+//! its files under other names, and founds or joins. The files get their names only after that, so
+//! a configuration exists only for a member.
+
+mod arguments;
+mod backend;
+mod cluster;
+mod dialogue;
+mod files;
+mod guesses;
+mod machine;
+mod service;
+mod site;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use krake_config::Config;
+use krake_config::sources::SYSTEM_FILE;
+
+pub use self::arguments::SetupArguments;
+use self::cluster::Cluster;
+use self::dialogue::Dialogue;
+use self::files::Files;
+use self::machine::Machine;
+use self::site::{Draft, Entry};
+
+/// The steps of a setup that only a node can do.
+pub trait Node {
+    /// Reads an invitation, given as a token or as `@FILE`. Returns the token, and the only site
+    /// that it admits.
+    ///
+    /// # Errors
+    /// When the invitation cannot be read or has expired.
+    fn invitation(&self, given: &str) -> anyhow::Result<(String, Option<String>)>;
+
+    /// Checks that a node can use the data directory.
+    ///
+    /// # Errors
+    /// When it cannot be opened, or belongs to a federation.
+    fn require_fresh(&self, data_directory: &Path) -> anyhow::Result<()>;
+
+    /// Founds a federation, and returns the file with its admin token.
+    fn found(&self, config: &Config) -> impl Future<Output = anyhow::Result<PathBuf>>;
+
+    /// Joins a federation, and returns its name.
+    fn join(&self, config: &Config, token: &str) -> impl Future<Output = anyhow::Result<String>>;
+}
+
+/// Sets a site up, and writes its configuration to `file`. `say` prints the results.
+///
+/// # Errors
+/// When an answer is missing or cannot be used, or a step fails. The command can then be repeated.
+pub async fn setup(
+    node: &impl Node,
+    file: Option<PathBuf>,
+    given: &SetupArguments,
+    say: fn(&str),
+) -> anyhow::Result<()> {
+    let file = std::path::absolute(file.as_deref().unwrap_or(Path::new(SYSTEM_FILE)))?;
+    let machine = Machine::of(&file)?;
+    let files = Files::of(&file, &machine);
+    if let Some(config) = files.unfinished().filter(machine::is_member) {
+        let name = &config.site.name;
+        say(&format!(
+            "an interrupted setup has made this machine the site {name}; finishing that one"
+        ));
+        return finish(&files, &machine, &config, say);
+    }
+    files.require_no_configuration()?;
+    let has_service = service::is_usable(&machine)?;
+    let mut draft = Draft::new(&machine, given)?;
+    machine.check_data_directory(&draft.data_directory())?;
+
+    let mut dialogue = Dialogue::new(given.yes);
+    let entry = site::ask_entry(node, &mut dialogue, given)?;
+    site::ask_site(&mut dialogue, given, &entry, &mut draft)?;
+    site::ask_address(&mut dialogue, given, &mut draft)?;
+    let cluster = backend::ask(&mut dialogue, given, &machine, &files, &entry, &mut draft).await?;
+    let config = draft.config()?;
+    dialogue.confirm(&summary(&config, &entry, cluster.as_ref(), has_service))?;
+
+    let _lock = files.lock()?;
+    // Another setup may have ended while this one asked.
+    files.require_no_configuration()?;
+    let entered = enter(
+        node,
+        &files,
+        &machine,
+        &draft,
+        &entry,
+        cluster.as_ref(),
+        say,
+    )
+    .await;
+    if let Err(error) = entered {
+        if !machine::is_member(&config) {
+            files.discard();
+        }
+        return Err(error.context(
+            "the site is not set up; run krake-node setup again when the cause is removed",
+        ));
+    }
+    if cluster.is_some() && given.pod_rights.is_none() && matches!(entry, Entry::Found(_)) {
+        say("before strangers use this site, set pod_rights = \"strict\" under [[backends]]");
+    }
+    finish(&files, &machine, &config, say)
+}
+
+/// What will happen, for the operator's confirmation.
+fn summary(config: &Config, entry: &Entry, cluster: Option<&Cluster>, starts: bool) -> String {
+    let name = &config.site.name;
+    let mut steps = Vec::from_iter(cluster.and_then(Cluster::changes));
+    steps.push(match entry {
+        Entry::Found(federation) => format!("found the federation {federation} as site {name}"),
+        Entry::Join { .. } => format!("join the federation as site {name}"),
+    });
+    steps.extend(starts.then(|| "enable and start krake-node.service".to_owned()));
+    format!("\nSetup will now:\n  - {}", steps.join("\n  - "))
+}
+
+/// Does all steps up to the membership. Each of them can be repeated.
+async fn enter(
+    node: &impl Node,
+    files: &Files<'_>,
+    machine: &Machine,
+    draft: &Draft,
+    entry: &Entry,
+    cluster: Option<&Cluster>,
+    say: fn(&str),
+) -> anyhow::Result<()> {
+    let config = draft.config()?;
+    files.discard();
+    files.prepare_configuration(&draft.text()?)?;
+    machine.create_data_directory(&config.node.data_dir)?;
+    {
+        let _as_node = machine.act_as_node()?;
+        node.require_fresh(&config.node.data_dir)?;
+    }
+    if let Some(cluster) = cluster {
+        files.prepare_kubeconfig(&cluster.prepare(say).await?)?;
+    }
+    let _as_node = machine.act_as_node()?;
+    match entry {
+        Entry::Found(name) => {
+            let token_file = node.found(&config).await?;
+            say(&format!("federation {name} created"));
+            say(&format!("admin token: {}", token_file.display()));
+        }
+        Entry::Join { token, .. } => {
+            say("joining …");
+            let name = node.join(&config, token).await?;
+            let site = &config.site.name;
+            say(&format!("joined federation {name} as site {site}"));
+        }
+    }
+    Ok(())
+}
+
+fn finish(
+    files: &Files<'_>,
+    machine: &Machine,
+    config: &Config,
+    say: fn(&str),
+) -> anyhow::Result<()> {
+    files.commit().context(
+        "the site is a member, but its files are not in place; run krake-node setup again",
+    )?;
+    say(&format!("configuration: {}", files.configuration.display()));
+    if !service::is_usable(machine)? {
+        say(&format!(
+            "next: {}",
+            service::advice(machine, &files.configuration)
+        ));
+    } else if let Err(error) = service::start() {
+        bail!(
+            "site {} is set up, but its node does not start: {error}. `journalctl -u krake-node` says why; then run `systemctl enable --now krake-node`",
+            config.site.name
+        );
+    } else {
+        say("krake-node.service runs");
+    }
+    say(&if machine.is_system() {
+        "then: sudo krakectl status --wait".to_owned()
+    } else {
+        let socket = config.socket_path();
+        format!(
+            "then: krakectl --server unix://{} status --wait",
+            socket.display()
+        )
+    });
+    Ok(())
+}

@@ -9,6 +9,7 @@ use krake_model::{AppKey, Timestamp};
 use krake_workload::data::{Fate, fate_at};
 use serde_json::{Value, json};
 
+use super::ANSWER_TIME;
 use crate::datadir::{DataDir, DataDirError};
 use crate::kinds::{FORCED, GROUP, VERSION};
 
@@ -18,8 +19,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const STALL: Duration = Duration::from_secs(60);
 /// How long the site waits for the same before the applications that keep it are explained.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
-/// How long an answer may take.
-const ANSWER_TIME: Duration = Duration::from_secs(30);
 /// Applications in one page of a list. Each may have 512 KiB.
 const PAGE: usize = 200;
 /// Applications that the question to the operator names.

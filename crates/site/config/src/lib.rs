@@ -444,6 +444,9 @@ impl Config {
     }
 
     /// Reads and checks a tree of known keys.
+    ///
+    /// # Errors
+    /// When a value does not fit its key, or cannot be used.
     pub fn of(tree: Table) -> Result<Self, ConfigError> {
         let config: Self = Value::Table(tree.clone())
             .try_into()

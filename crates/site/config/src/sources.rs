@@ -174,6 +174,10 @@ pub fn file_of(named: Option<PathBuf>, system: &Path) -> Option<PathBuf> {
     named.or_else(|| is_there().then(|| system.to_owned()))
 }
 
+/// Reads a configuration file into a tree of known keys.
+///
+/// # Errors
+/// When it cannot be read, is not TOML, or has an unknown key.
 pub fn read_file(path: &Path) -> Result<Table, ConfigError> {
     let read = |source| ConfigError::Read {
         path: path.to_owned(),
@@ -326,6 +330,10 @@ pub(crate) fn key_of_variable(name: &str) -> Option<String> {
     (rest.contains("__") || is_section).then_some(key)
 }
 
+/// Sets a key to `text`, which is read as TOML, or as a string if that fails.
+///
+/// # Errors
+/// When the key is unknown. The error names `origin`.
 pub fn set(tree: &mut Table, key: &str, text: &str, origin: &str) -> Result<(), ConfigError> {
     if !is_leaf(key) {
         return Err(unknown(key, origin));

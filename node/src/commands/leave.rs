@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use itertools::Itertools as _;
+use krake_config::Config;
 use krake_model::{AppKey, Timestamp};
 use krake_workload::data::{Fate, fate_at};
 use serde_json::{Value, json};
 
-use crate::config::Config;
+use super::ANSWER_TIME;
 use crate::datadir::{DataDir, DataDirError};
 use crate::kinds::{FORCED, GROUP, VERSION};
 
@@ -18,8 +19,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const STALL: Duration = Duration::from_secs(60);
 /// How long the site waits for the same before the applications that keep it are explained.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
-/// How long an answer may take.
-const ANSWER_TIME: Duration = Duration::from_secs(30);
 /// Applications in one page of a list. Each may have 512 KiB.
 const PAGE: usize = 200;
 /// Applications that the question to the operator names.
@@ -61,11 +60,7 @@ pub async fn leave(
         return Ok(Left::Gone(left_at));
     }
     let socket = config.socket_path();
-    let http = reqwest::Client::builder()
-        .tls_certs_only([])
-        .unix_socket(socket.as_path())
-        .timeout(ANSWER_TIME)
-        .build()?;
+    let http = super::socket_client(config).timeout(ANSWER_TIME).build()?;
     let status = http.get("http://node/v1/status").send().await.with_context(|| {
         format!(
             "the node does not answer at {}. It has to run, because its applications and its votes move to other sites first. If it is lost permanently, remove the site at another one: krakectl delete site {} --force",
@@ -165,7 +160,7 @@ async fn body_of(answer: reqwest::Response) -> anyhow::Result<Value> {
         return Ok(answer.json().await?);
     }
     let body: Value = answer.json().await.unwrap_or_default();
-    let message = body["message"].as_str().unwrap_or("no reason is given");
+    let message = super::reason(&body);
     bail!("{message} [{}]", status.as_u16())
 }
 

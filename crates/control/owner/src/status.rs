@@ -135,7 +135,8 @@ fn claims(inputs: Inputs<'_>) -> BTreeSet<String> {
         .clone()
 }
 
-/// The report of the current copy. One without a namespace is from a site that could not look at it.
+/// The report of the current copy. One without a namespace is from a site that could not
+/// look at it.
 fn seen(inputs: Inputs<'_>) -> Option<&krake_model::assignment::CopyReport> {
     let Inputs { app, memory, .. } = inputs;
     let report = memory.copies.current(app, &inputs.parts.current?.target);

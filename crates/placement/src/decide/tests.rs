@@ -9,7 +9,7 @@ use krake_model::metric::{
     Direction, MetricDefinition, PlacementDefaultsSpec, WhenMissing, built_in, default_definitions,
     default_weights,
 };
-use krake_model::report::{REACH, RoomReport};
+use krake_model::report::{Price, REACH, RoomReport};
 use krake_model::resources::Resources;
 use krake_spec::ResolvedPolicy;
 use krake_spec::constraint::Constraint;

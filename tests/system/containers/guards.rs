@@ -8,7 +8,7 @@ use krake_tests::apps::{add_manifest, ctl};
 use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
 
-use crate::pods::{app, in_pod};
+use crate::pods::app;
 
 const SOON: Duration = Duration::from_secs(240);
 const RBAC: &str = "rbac.authorization.k8s.io";
@@ -54,10 +54,8 @@ fn a_pod_gets_no_right_to_change_its_pod_security() {
     succeeded(&site.apply(&overridden));
     says(site, "rights", "* namespaces");
 
-    let file = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
-    let place = in_pod(site, "rights-0", &["cat", file]);
     let as_pod = |line: &str| {
-        let line = format!("--as system:serviceaccount:{place}:default {line}");
+        let line = format!("{line} --as system:serviceaccount:krake-default:default");
         site.cluster(&line.split(' ').collect::<Vec<_>>())
     };
     succeeded(&as_pod("get namespace krake-default"));

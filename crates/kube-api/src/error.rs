@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 /// A text that is safe on a terminal. Errors and warnings repeat parts of requests and of other
-/// users' objects, and clients print them unchanged. Line breaks stay: some errors draw a mark below
-/// the wrong word.
+/// users' objects, and clients print them unchanged. Line breaks stay: some errors draw a mark
+/// below the wrong word.
 pub fn escaped(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for one in text.chars() {

@@ -119,6 +119,7 @@ mod tests {
         let mut play = with_data(json!({}));
         let mut site = play.world.remove(1);
         play.show();
+        assert_eq!(condition(&play.app.status, "VolumesKept"), None);
         site.target.node = node(9);
         play.world.sites.push(site);
         play.refusing.insert(node(9));

@@ -385,7 +385,9 @@ fn volumes(
             .is_some_and(|assign| assign.pending.as_ref().is_some_and(uses_kept))
             || is_same(copy)
     };
-    let Some(left) = copies.find(|copy| !is_kept(copy)) else {
+    // An application that waits for its data has no new volumes yet.
+    let waits = placed.is_none() && data_at.is_some();
+    let Some(left) = copies.find(|copy| !waits && !is_kept(copy)) else {
         let mut said = before.conditions.iter();
         return said.find(|said| said.kind == VOLUMES).cloned();
     };

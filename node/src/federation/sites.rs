@@ -41,7 +41,7 @@ pub struct CommittedSite {
 }
 
 impl CommittedSite {
-    fn labels_of(&self, backend: &str) -> BTreeMap<String, String> {
+    pub(super) fn labels_of(&self, backend: &str) -> BTreeMap<String, String> {
         let mut labels = self.labels.clone();
         labels.extend(
             self.backend_labels

@@ -113,9 +113,10 @@ impl Types {
             let source = std::fs::read_to_string(path).unwrap_or_default();
             let is_read =
                 path.extension().is_some_and(|end| end == "rs") && source.contains("Deserialize");
-            is_read
-                .then(|| syn::parse_file(&source).unwrap().items)
-                .unwrap_or_default()
+            match is_read {
+                true => syn::parse_file(&source).unwrap().items,
+                false => Vec::new(),
+            }
         }
         Self(read(&Path::new(ROOT).join("crates").join(name).join("src")))
     }

@@ -7,9 +7,10 @@ use std::time::Duration;
 use krake_agent::orders::{Application, Records};
 use krake_agent::volumes::{Disposal, Published};
 use krake_model::assignment::Tombstone;
+use krake_model::decision::Target;
 use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
-use krake_model::{AppKey, AppUid, ApplicationSpec, NodeId};
+use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_owner::slots::Slots;
 use krake_owner::{Revision, StoredApp};
 use krake_placement::definitions::Definitions;
@@ -17,6 +18,7 @@ use krake_placement::spec::{Defaults, validate};
 use krake_workload::history::{History, Origin};
 use serde_json::{Value, json};
 
+use crate::exchanges::CPU_MILLIS;
 use crate::slots::PODS;
 use crate::{Mistake, Simulation};
 
@@ -92,6 +94,26 @@ impl App {
         wishes.into_iter().zip(1..).map(app).collect()
     }
 
+    /// Applications that nearly fill the sites. Only some of them care much about carbon.
+    pub(crate) fn crowd() -> Vec<Self> {
+        let app = |(carbon, number): (f64, u128)| {
+            let mut app = Self::new(&format!("app{number}"), false, json!({}), number, None);
+            let placement = json!({"weights": {"carbon": carbon, "price": 1.0}});
+            app.edit(|spec| {
+                let pod = &mut spec.source.manifests[0]["spec"]["template"]["spec"];
+                pod["containers"][0]["resources"] =
+                    json!({"requests": {"cpu": format!("{CPU_MILLIS}m")}});
+                spec.placement = serde_json::from_value(placement).unwrap();
+            });
+            app
+        };
+        [0.05, 0.1, 0.1, 10.0, 10.0]
+            .into_iter()
+            .zip(1..)
+            .map(app)
+            .collect()
+    }
+
     fn new(
         name: &str,
         has_claim: bool,
@@ -161,9 +183,16 @@ impl App {
         self.derive_slots();
     }
 
+    /// Whether it may return to the copy that an earlier node of a site has left.
+    fn awaits(&self, site: &Target) -> bool {
+        let assignments = self.assignments().into_iter();
+        let mut last = assignments.filter_map(|(assign, _)| assign.last_place());
+        last.any(|last| last.site == site.site && last.node != site.node)
+    }
+
     /// What the agent of a node reads.
-    pub(crate) fn records(&self, own: NodeId) -> Records {
-        let stored = &self.stored;
+    pub(crate) fn records(&self, site: &Target) -> Records {
+        let (stored, own) = (&self.stored, site.node);
         let disposal = if stored.keeps_volumes {
             Disposal::Keep(KeptReason::Deleted)
         } else {
@@ -189,7 +218,7 @@ impl App {
             application,
             assign: assign.cloned(),
             tombstones,
-            is_awaited: false,
+            is_awaited: self.awaits(site),
         }
     }
 }

@@ -1,19 +1,38 @@
 //! The invariants.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use krake_model::application::{AppPhase, CopyRole, FailoverMode, MigrationStrategy, PinVolumes};
 use krake_model::assignment::Assigned;
 use krake_model::decision::Trigger;
-use krake_model::{AppUid, DecisionRecord, Epoch};
+use krake_model::{AppUid, DecisionRecord, Epoch, Steady};
 
 use crate::catalog::{App, DETECT_AFTER};
 use crate::faults::Weather;
-use crate::site::Site;
 use crate::{Simulation, wall};
 
 /// A volume, by site and id.
 type VolumeId = (usize, String);
+
+/// A situation that runs have to go through, or their checks would prove nothing about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Seen {
+    /// A copy stays beyond `detectAfter` at a node that has announced its restart.
+    WaitForRestart,
+    /// A copy stays that long while the leader hears no other node.
+    Isolation,
+    /// A copy stays that long while members are missing after a restore.
+    MissingMembers,
+    /// An application has no copy, and its data is at a site that has left.
+    WaitForData,
+    /// It returns to that site, which has joined again.
+    ReturnToData,
+    /// An application gets the room that another one has left for it.
+    Exchange,
+    /// An application gives back the room that it has asked for in an exchange.
+    ExchangeCalledOff,
+}
 
 /// What the checks remember.
 #[derive(Default)]
@@ -26,6 +45,13 @@ pub(crate) struct Checks {
     /// claim, and all volumes with which it has.
     newest: BTreeMap<String, VolumeId>,
     proven: BTreeSet<VolumeId>,
+    pub(crate) seen: BTreeSet<Seen>,
+}
+
+impl Checks {
+    pub(crate) fn saw(&mut self, seen: Seen, has_happened: bool) {
+        self.seen.extend(has_happened.then_some(seen));
+    }
 }
 
 pub(crate) fn require(holds: bool, why: impl FnOnce() -> String) -> Result<(), String> {
@@ -36,12 +62,15 @@ impl Simulation {
     pub(crate) fn check(&mut self) -> Result<(), String> {
         for app in 0..self.catalog.len() {
             self.check_copies(app)?;
+            if self.weather == Weather::Turnover {
+                self.note_members(app);
+            }
             if self.app(app).wishes.is_some() {
                 self.check_slots(self.app(app))?;
                 continue;
             }
             self.check_data(app)?;
-            if self.weather == Weather::Changes && self.checks.stage > 0 {
+            if self.weather.loses_no_request() && self.checks.stage > 0 {
                 self.check_requests(self.app(app))?;
             }
         }
@@ -105,11 +134,9 @@ impl Simulation {
         let Some(active) = stored.active().filter(|_| stored.needs.has_data) else {
             return Ok(());
         };
-        let site = self
-            .sites
-            .iter()
-            .position(|site| site.target == active.target)
-            .unwrap();
+        let Some(site) = self.site_of(&active.target) else {
+            return Ok(());
+        };
         let cluster = &self.sites[site].cluster;
         let copy = cluster
             .copies
@@ -178,10 +205,12 @@ impl Simulation {
 
     pub(crate) fn check_assignment(
         &self,
+        app: &App,
         before: Option<&Assigned>,
         next: &Assigned,
         decision: Option<&DecisionRecord>,
     ) -> Result<(), String> {
+        self.check_members(app, before, next)?;
         let now = self.now;
         let active = |assign: &Assigned| {
             assign
@@ -194,15 +223,17 @@ impl Simulation {
         else {
             return Ok(());
         };
-        let is_lost = |site: &Site| {
-            let mut silences = [&site.silent, &site.cluster.silent].into_iter();
-            site.target == left
-                && silences
-                    .any(|silent| silent.contains(&now) && now - silent.start >= DETECT_AFTER)
+        let is_lost = |site: usize| {
+            let has_lasted = |silent: &Range<Steady>, limit| {
+                silent.contains(&now) && now - silent.start >= limit
+            };
+            self.members.has_left(&left.node)
+                || has_lasted(&self.sites[site].silent, self.patience(app, site))
+                || has_lasted(&self.sites[site].cluster.silent, DETECT_AFTER)
         };
         let is_failover = decision.is_some_and(|decision| decision.trigger == Trigger::SiteLost);
-        let is_unfounded =
-            self.weather == Weather::Blips || (is_failover && !self.sites.iter().any(is_lost));
+        let is_unfounded = self.weather == Weather::Blips
+            || (is_failover && !self.site_of(&left).is_none_or(is_lost));
         require(!is_unfounded, || {
             format!(
                 "I11: {} leaves {left}, which is not lost, at {now:?}",
@@ -242,11 +273,18 @@ impl Simulation {
                 continue;
             }
             self.check_rest(last)?;
+            let mut named = last
+                .assignments()
+                .into_iter()
+                .flat_map(|(one, _)| one.targets());
+            require(named.all(|at| !self.members.has_left(&at.node)), || {
+                format!("I5: {app} still names a site that has left: {status:?}")
+            })?;
             require(copies.len() <= last.assignments().len(), || {
                 format!("I12: {app} is still moving: {status:?}")
             })?;
             // After a loss, it may wait for its user, or have only a bad version left.
-            let may_be_down = self.weather == Weather::Storm;
+            let may_be_down = matches!(self.weather, Weather::Storm | Weather::Turnover);
             let serves = copies.iter().any(|copy| copy.serves(self.now));
             require(serves || may_be_down, || {
                 format!("I14: {app} has lost its working version: {status:?}")

@@ -8,8 +8,10 @@ use serde_json::json;
 
 use crate::catalog::manifests;
 use crate::cluster::Fate;
-use crate::site::Process;
 use crate::{SITES, Simulation, trace};
+
+/// The least time between two outages.
+const PAUSE: Duration = Duration::from_secs(3);
 
 /// The faults of one run. Each kind allows stricter checks than a mix of all would.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +22,10 @@ pub(crate) enum Weather {
     Changes,
     /// All of these, long outages, and deletions.
     Storm,
+    /// A storm in which members also restart, leave, are isolated, or are missing.
+    Turnover,
+    /// New leaders and other metrics at sites that are nearly full. No request may be lost.
+    Crowded,
 }
 
 impl Weather {
@@ -31,6 +37,11 @@ impl Weather {
             Self::Changes,
             Self::Storm,
         ][(seed % 5) as usize]
+    }
+
+    /// Whether a working copy has to serve at all times.
+    pub(crate) const fn loses_no_request(self) -> bool {
+        matches!(self, Self::Changes | Self::Crowded)
     }
 }
 
@@ -47,6 +58,8 @@ impl Simulation {
             Weather::Blips => 0..4,
             Weather::Changes => 3..11,
             Weather::Storm => 0..13,
+            Weather::Turnover => 2..21,
+            Weather::Crowded => 3..6,
         };
         let (kind, now) = (self.random.random_range(kinds), self.now);
         trace(now, || {
@@ -56,6 +69,7 @@ impl Simulation {
             )
         });
         match kind {
+            0..3 | 13.. if self.has_outage() => {}
             0..3 => self.outage(site, kind),
             3 if !self.sites[site].silent.contains(&now) => self.elect(site),
             4 | 5 => self.sites[site].carbon = self.random.random_range(0.0..800.0),
@@ -85,23 +99,31 @@ impl Simulation {
                     (app.stored.deleting, app.stored.keeps_volumes) = (true, site == 0)
                 });
             }
+            13 | 14 => self.restart(site),
+            15 => self.isolate(),
+            16 => self.restore(site),
+            17.. => self.depart(site),
             _ => {}
         }
         self.owner.reconsider();
     }
 
+    /// Whether another outage has to wait. A majority stays, and two outages do not add up to a
+    /// long one.
+    fn has_outage(&self) -> bool {
+        let ends = self
+            .sites
+            .iter()
+            .flat_map(|site| [site.silent.end, site.cluster.silent.end]);
+        self.sites.iter().any(|site| site.away.is_some())
+            || ends
+                .chain([self.members.isolation.end])
+                .any(|end| self.now < end + PAUSE)
+    }
+
     /// A cluster does not answer, a node is cut off, or it crashes.
     fn outage(&mut self, site: usize, kind: u32) {
         let now = self.now;
-        // A majority stays, and two outages do not add up to a long one.
-        let pause = Duration::from_secs(3);
-        if self
-            .sites
-            .iter()
-            .any(|one| now < one.silent.end + pause || now < one.cluster.silent.end + pause)
-        {
-            return;
-        }
         let longest = if self.weather == Weather::Blips {
             10
         } else {
@@ -116,8 +138,8 @@ impl Simulation {
             _ => {
                 // It does not know which of its last entries are committed, and may not hear of
                 // that at once.
-                site.silent = now..time.end + pause;
-                (site.down, site.process) = (time, Process::default());
+                site.stop(time);
+                site.silent.end = site.silent.end + PAUSE;
                 site.replica
                     .values_mut()
                     .for_each(|version| *version = version.saturating_sub(8));
@@ -135,7 +157,8 @@ impl Simulation {
         let image = format!("{quality}-{}", stored.generation);
         let claim = stored.outline.claims.declared.first().cloned();
         // The claim changes between two names.
-        let renames = self.weather == Weather::Storm && self.random.random_bool(0.2);
+        let renames = matches!(self.weather, Weather::Storm | Weather::Turnover)
+            && self.random.random_bool(0.2);
         let claim = claim.map(|name| match name.strip_suffix("-2") {
             _ if !renames => name,
             Some(first) => first.to_owned(),

@@ -14,11 +14,14 @@
 mod catalog;
 mod checks;
 mod cluster;
+mod exchanges;
 mod faults;
+mod members;
 mod owner;
 mod site;
 mod slots;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -27,8 +30,9 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
 use crate::catalog::App;
-use crate::checks::Checks;
+use crate::checks::{Checks, Seen};
 use crate::faults::Weather;
+use crate::members::Members;
 use crate::owner::Owner;
 use crate::site::Site;
 
@@ -56,6 +60,14 @@ enum Mistake {
     NoOverlap,
     /// The owner does not read the history.
     NoFallback,
+    /// The owner does not learn that a node has announced its restart.
+    NoAnnouncement,
+    /// A leader that hears no other node takes them for lost.
+    NoIsolation,
+    /// The owner does not learn that members are missing after a restore.
+    NoMissingMembers,
+    /// The owner does not learn that a site has left.
+    NoDeparture,
 }
 
 /// The whole federation.
@@ -68,6 +80,7 @@ struct Simulation {
     catalog: Vec<Vec<App>>,
     owner: Owner,
     sites: Vec<Site>,
+    members: Members,
     checks: Checks,
 }
 
@@ -82,14 +95,20 @@ fn trace(now: Steady, text: impl FnOnce() -> String) {
 }
 
 /// Runs one seed. The error begins with the invariant that does not hold.
-fn run(seed: u64, apps: Vec<App>, mistake: Option<Mistake>) -> Result<(), String> {
+fn run(
+    seed: u64,
+    weather: Weather,
+    apps: Vec<App>,
+    mistake: Option<Mistake>,
+) -> Result<BTreeSet<Seen>, String> {
     let mut simulation = Simulation {
         random: StdRng::seed_from_u64(seed),
-        weather: Weather::of(seed),
+        weather,
         mistake,
         now: Steady::default(),
         owner: Owner::new(0, 1, apps.len()),
         sites: (0..SITES).map(Site::new).collect(),
+        members: Members::default(),
         checks: Checks::default(),
         catalog: apps.into_iter().map(|app| vec![app]).collect(),
     };
@@ -100,13 +119,17 @@ fn run(seed: u64, apps: Vec<App>, mistake: Option<Mistake>) -> Result<(), String
             if stage == 1 {
                 simulation.disturb();
             }
+            simulation.change_members();
             simulation.run_sites()?;
             simulation.run_owner()?;
+            if simulation.is_crowded() {
+                simulation.run_exchanges()?;
+            }
             simulation.check()?;
         }
         simulation.end_stage(stage)?;
     }
-    Ok(())
+    Ok(simulation.checks.seen)
 }
 
 fn seeds(usual: u64) -> Range<u64> {
@@ -117,20 +140,48 @@ fn seeds(usual: u64) -> Range<u64> {
     })
 }
 
-fn run_seeds(usual: u64, apps: impl Fn() -> Vec<App>) {
-    let failure = |seed| Some(format!("seed {seed}: {}", run(seed, apps(), None).err()?));
-    let failed: Vec<String> = seeds(usual).filter_map(failure).collect();
+/// Runs the seeds. Together they have to go through all situations that are `expected`.
+fn run_seeds(usual: u64, weather: fn(u64) -> Weather, apps: fn() -> Vec<App>, expected: &[Seen]) {
+    let (mut seen, mut failed) = (BTreeSet::new(), Vec::new());
+    for seed in seeds(usual) {
+        match run(seed, weather(seed), apps(), None) {
+            Ok(more) => seen.extend(more),
+            Err(why) => failed.push(format!("seed {seed}: {why}")),
+        }
+    }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
+    let missing: Vec<_> = expected.iter().filter(|one| !seen.contains(one)).collect();
+    let is_enough = missing.is_empty() || seeds(usual).count() < usual as usize;
+    assert!(is_enough, "no seed has {missing:?}");
 }
 
 #[test]
 fn the_invariants_hold_under_faults() {
-    run_seeds(45, || App::all(None));
+    run_seeds(45, Weather::of, || App::all(None), &[]);
 }
 
 #[test]
 fn the_invariants_hold_with_several_sites() {
-    run_seeds(30, App::several);
+    run_seeds(30, Weather::of, App::several, &[]);
+}
+
+#[test]
+fn the_invariants_hold_while_members_come_and_go() {
+    let expected = [
+        Seen::WaitForRestart,
+        Seen::Isolation,
+        Seen::MissingMembers,
+        Seen::WaitForData,
+        Seen::ReturnToData,
+    ];
+    run_seeds(10, |_| Weather::Turnover, || App::all(None), &expected);
+    run_seeds(6, |_| Weather::Turnover, App::several, &expected);
+}
+
+#[test]
+fn the_invariants_hold_during_exchanges() {
+    let expected = [Seen::Exchange, Seen::ExchangeCalledOff];
+    run_seeds(6, |_| Weather::Crowded, App::crowd, &expected);
 }
 
 #[test]
@@ -144,10 +195,15 @@ fn planted_mistakes_are_found() {
         (Mistake::ReusesVolumes, Weather::Storm, "I13"),
         (Mistake::NoOverlap, Weather::Changes, "I14"),
         (Mistake::NoFallback, Weather::Changes, "I14"),
+        (Mistake::NoAnnouncement, Weather::Turnover, "I11"),
+        (Mistake::NoIsolation, Weather::Turnover, "I11"),
+        (Mistake::NoMissingMembers, Weather::Turnover, "I11"),
+        (Mistake::NoDeparture, Weather::Turnover, "I5"),
     ] {
-        let mut seeds = (0..150).filter(|seed| Weather::of(*seed) == weather);
+        let suits = |seed: &u64| weather == Weather::Turnover || Weather::of(*seed) == weather;
+        let mut seeds = (0..150).filter(suits);
         let finds = |seed| {
-            run(seed, App::all(Some(mistake)), Some(mistake))
+            run(seed, weather, App::all(Some(mistake)), Some(mistake))
                 .is_err_and(|why| why.starts_with(invariant))
         };
         assert!(seeds.any(finds), "{mistake:?} does not break {invariant}");

@@ -1,19 +1,21 @@
 //! The leader of the shard: its view of the federation, and the loop around the owner's decisions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use krake_model::assignment::CopyReport;
 use krake_model::decision::Target;
-use krake_model::{Epoch, NodeId, Resources, Steady, Timestamp};
+use krake_model::{DecisionRecord, Epoch, NodeId, Steady, Timestamp};
 use krake_owner::status::{says_the_same, status};
 use krake_owner::world::{Liveness, World};
 use krake_owner::{Memory, Step, plan};
 use krake_placement::decide::SiteState;
 use krake_placement::definitions::Definitions;
 use krake_placement::near::Geography;
+use krake_placement::trade::{Answer, Terms};
 
-use crate::{Mistake, Simulation, trace, wall};
+use crate::{Mistake, SITES, Simulation, trace, wall};
 
 /// How long a node is silent before it is suspect.
 const SUSPECT_AFTER: Duration = Duration::from_secs(2);
@@ -27,6 +29,8 @@ pub(crate) struct Owner {
     apps: Vec<(Memory, Steady)>,
     /// Whether each node and each cluster was silent at the last look.
     silent: Vec<(bool, bool)>,
+    /// The newcomer that waits for the offer of each application.
+    pub(crate) offers: BTreeMap<usize, usize>,
     definitions: Arc<Definitions>,
 }
 
@@ -37,8 +41,13 @@ impl Owner {
             term,
             apps: vec![Default::default(); apps],
             silent: Vec::new(),
+            offers: BTreeMap::new(),
             definitions: Arc::default(),
         }
+    }
+
+    pub(crate) fn memory(&mut self, app: usize) -> &mut Memory {
+        &mut self.apps[app].0
     }
 
     pub(crate) fn look_at(&mut self, app: usize) {
@@ -62,6 +71,11 @@ pub(crate) struct View {
     sites: Vec<SiteState>,
     /// For how long each node has been silent.
     silences: Vec<Duration>,
+    restarting: Option<NodeId>,
+    departed: Vec<NodeId>,
+    is_isolated: bool,
+    awaits_members: bool,
+    exchanges: bool,
     is_hasty: bool,
     definitions: Arc<Definitions>,
     geography: Geography,
@@ -74,8 +88,9 @@ impl World for View {
     }
     fn liveness(&self, node: &NodeId, detect_after: Duration) -> Liveness {
         let site = self.sites.iter().position(|site| site.target.node == *node);
-        match self.silences[site.unwrap()] {
+        match site.map_or(Duration::MAX, |site| self.silences[site]) {
             silence if silence < SUSPECT_AFTER => Liveness::Alive,
+            _ if self.is_isolated => Liveness::Suspect,
             silence if silence < detect_after && !self.is_hasty => Liveness::Suspect,
             _ => Liveness::Lost,
         }
@@ -86,17 +101,26 @@ impl World for View {
     fn silence(&self, _: &Target) -> Duration {
         Duration::ZERO
     }
-    fn has_left(&self, _: &NodeId) -> bool {
-        false
+    fn is_restarting(&self, node: &NodeId) -> bool {
+        self.restarting == Some(*node)
+    }
+    fn has_left(&self, node: &NodeId) -> bool {
+        self.departed.contains(node)
+    }
+    fn knows_lost_data(&self, _: &NodeId) -> bool {
+        true
+    }
+    fn exchanges(&self) -> bool {
+        self.exchanges
     }
     fn knows_leases(&self, _: &NodeId) -> bool {
         true
     }
     fn isolated(&self) -> bool {
-        false
+        self.is_isolated
     }
     fn awaits_members(&self) -> bool {
-        false
+        self.awaits_members
     }
     fn definitions(&self) -> &Arc<Definitions> {
         &self.definitions
@@ -116,10 +140,27 @@ impl World for View {
 }
 
 impl Simulation {
+    /// For how long the leader has not heard the node of a site.
+    fn silence(&self, site: usize) -> Duration {
+        let isolation = Some(&self.members.isolation).filter(|_| site != self.owner.site);
+        let mut times = isolation.into_iter().chain([&self.sites[site].silent]);
+        let time = times.find(|time| time.contains(&self.now));
+        time.map_or(Duration::ZERO, |time| self.now - time.start)
+    }
+
+    /// Whether the leader hears no majority of the members.
+    pub(crate) fn is_isolated(&self) -> bool {
+        let heard = (0..SITES).filter(|site| self.silence(*site) < SUSPECT_AFTER);
+        2 * heard.count() <= SITES
+    }
+
     pub(crate) fn view(&self, app: usize) -> View {
         let now = self.now;
         let active = self.app(app).stored.active().map(|copy| &copy.target);
-        let sites = self.sites.iter().map(|site| {
+        let members =
+            (0..SITES).filter(|site| !self.members.has_left(&self.sites[*site].target.node));
+        let sites = members.clone().map(|number| {
+            let (site, (free, prices)) = (&self.sites[number], self.room_at(number));
             let is_repelled =
                 self.mistake == Some(Mistake::SelfRepulsion) && active == Some(&site.target);
             let country = if site.target.site == "site2" {
@@ -129,16 +170,17 @@ impl Simulation {
             };
             SiteState {
                 labels: [("country".to_owned(), country.to_owned())].into(),
-                metrics: [(
-                    "carbon".to_owned(),
-                    if is_repelled { 2000.0 } else { site.carbon },
-                )]
+                metrics: [
+                    (
+                        "carbon".to_owned(),
+                        if is_repelled { 2000.0 } else { site.carbon },
+                    ),
+                    ("price".to_owned(), 0.1),
+                ]
                 .into(),
-                free: Resources {
-                    cpu_millis: 1000,
-                    memory_bytes: 1 << 30,
-                    pods: 10,
-                },
+                free,
+                prices: Arc::new(prices),
+                leaving: site.away.is_some(),
                 kinds: Arc::new(
                     ["apps/v1/Deployment", "v1/PersistentVolumeClaim"]
                         .map(str::to_owned)
@@ -155,20 +197,19 @@ impl Simulation {
                 ..SiteState::unreported(site.target.clone())
             }
         });
-        let silence = |silent: &std::ops::Range<Steady>| {
-            if silent.contains(&now) {
-                now - silent.start
-            } else {
-                Duration::ZERO
-            }
-        };
+        let knows = |mistake| self.mistake != Some(mistake);
+        let restarting = self.sites.iter().find(|site| site.announced.contains(&now));
+        let departed = self.members.departed.iter().map(|target| target.node);
         View {
             sites: sites.collect(),
-            silences: self
-                .sites
-                .iter()
-                .map(|site| silence(&site.silent))
-                .collect(),
+            silences: members.map(|site| self.silence(site)).collect(),
+            restarting: restarting
+                .map(|site| site.target.node)
+                .filter(|_| knows(Mistake::NoAnnouncement)),
+            departed: departed.filter(|_| knows(Mistake::NoDeparture)).collect(),
+            is_isolated: self.is_isolated() && knows(Mistake::NoIsolation),
+            awaits_members: self.members.missing.contains(&now) && knows(Mistake::NoMissingMembers),
+            exchanges: self.is_crowded(),
             is_hasty: self.mistake == Some(Mistake::HastyLoss),
             definitions: Arc::clone(&self.owner.definitions),
             geography: Geography::default(),
@@ -179,6 +220,7 @@ impl Simulation {
     /// Another node, or the same one after a restart, leads from now on.
     pub(crate) fn elect(&mut self, site: usize) {
         trace(self.now, || format!("site{site} leads"));
+        self.members.isolation.end = self.members.isolation.end.min(self.now);
         self.owner = Owner::new(site, self.owner.term + 1, self.catalog.len());
     }
 
@@ -192,10 +234,10 @@ impl Simulation {
             self.elect(heard.unwrap());
             return Ok(());
         }
-        let silent = self.sites.iter().map(|site| {
+        let silent = (0..SITES).map(|site| {
             (
-                site.silent.contains(&now) && now - site.silent.start >= SUSPECT_AFTER,
-                site.cluster.silent.contains(&now),
+                self.silence(site) >= SUSPECT_AFTER,
+                self.sites[site].cluster.silent.contains(&now),
             )
         });
         let silent: Vec<(bool, bool)> = silent.collect();
@@ -212,13 +254,25 @@ impl Simulation {
         Ok(())
     }
 
-    /// Whether a site can answer a request for room.
-    pub(crate) fn answers(&self, target: &Target) -> bool {
-        self.sites.iter().any(|site| {
-            site.target == *target
-                && !site.silent.contains(&self.now)
-                && !site.cluster.silent.contains(&self.now)
-        })
+    /// Asks a site for the room of a decision, and notes its answer.
+    pub(crate) fn reserve(
+        &mut self,
+        app: usize,
+        memory: &mut Memory,
+        target: Target,
+        decision: DecisionRecord,
+    ) {
+        let (now, generation) = (self.now, self.app(app).stored.generation);
+        let site = self.site_of(&target).filter(|site| {
+            let is_silent =
+                self.sites[*site].silent.contains(&now) || !self.silence(*site).is_zero();
+            !is_silent && !self.sites[*site].cluster.silent.contains(&now)
+        });
+        match site.map(|site| self.ask_site(app, site, Terms::default())) {
+            Some(Answer::Reserved) => memory.reserved(target, decision),
+            Some(_) => memory.refuse(target, generation, "no room".to_owned(), now),
+            None => memory.not_asked(target, generation, "no answer".to_owned(), now),
+        }
     }
 
     fn work_on(&mut self, app: usize, memory: &mut Memory) -> Result<Steady, String> {
@@ -240,12 +294,7 @@ impl Simulation {
                     return Ok(until);
                 }
                 Step::FindClaims => memory.found_claims(stored.generation, Vec::new(), now),
-                Step::Reserve(target, decision) if self.answers(&target) => {
-                    memory.reserved(target, *decision)
-                }
-                Step::Reserve(target, _) => {
-                    memory.not_asked(target, stored.generation, "no answer".to_owned(), now)
-                }
+                Step::Reserve(target, decision) => self.reserve(app, memory, target, *decision),
                 Step::Hold(_) => {}
                 Step::Assign(next, decision) => {
                     trace(now, || {
@@ -262,7 +311,12 @@ impl Simulation {
                             decision.as_ref().map(|one| &one.reason)
                         )
                     });
-                    self.check_assignment(stored.assigned(), &next, decision.as_deref())?;
+                    self.check_assignment(
+                        self.app(app),
+                        stored.assigned(),
+                        &next,
+                        decision.as_deref(),
+                    )?;
                     let epoch = Epoch {
                         incarnation: 0,
                         term: self.owner.term,

@@ -18,6 +18,7 @@ use krake_workload::data::Claims;
 use rand::RngExt as _;
 
 use crate::cluster::Cluster;
+use crate::exchanges::Market;
 use crate::{Mistake, Simulation, trace, wall};
 
 /// How long sites keep volumes.
@@ -41,6 +42,11 @@ pub(crate) struct Site {
     /// When its node is down, and when it is down or cut off.
     pub(crate) down: Range<Steady>,
     pub(crate) silent: Range<Steady>,
+    /// When its node is down after it has announced that.
+    pub(crate) announced: Range<Steady>,
+    /// When it is no member. It is drained until then.
+    pub(crate) away: Option<Range<Steady>>,
+    pub(crate) market: Market,
     /// The version of each application in its replica.
     pub(crate) replica: BTreeMap<usize, usize>,
     pub(crate) process: Process,
@@ -60,6 +66,9 @@ impl Site {
             draining: false,
             down: Range::default(),
             silent: Range::default(),
+            announced: Range::default(),
+            away: None,
+            market: Market::default(),
             replica: BTreeMap::new(),
             process: Process::default(),
             cluster: Cluster {
@@ -68,6 +77,11 @@ impl Site {
             },
             ledger: BTreeMap::new(),
         }
+    }
+
+    /// Stops its node for a time.
+    pub(crate) fn stop(&mut self, time: Range<Steady>) {
+        (self.silent, self.down, self.process) = (time.clone(), time, Process::default());
     }
 
     /// Stores an assignment unless the site has obeyed a newer one.
@@ -270,7 +284,7 @@ impl Simulation {
                 .map(|obeyed| (obeyed.uid, Some(obeyed.epoch)))
                 .into_iter()
                 .collect();
-            let records = versions[version].records(site.target.node);
+            let records = versions[version].records(&site.target);
             let is_newest = version + 1 == versions.len() && !site.silent.contains(&self.now);
             if !is_newest && !records.unassigned(&held).is_empty() {
                 return None;

@@ -126,13 +126,7 @@ impl Simulation {
         let has_asked = !asks.is_empty();
         for (slot, ask) in asks {
             if let Ask::Reserve(target, _, decision) = ask {
-                let memory = memory.answered(slot).unwrap();
-                match self.answers(&target) {
-                    true => memory.reserved(target, *decision),
-                    false => {
-                        memory.not_asked(target, stored.generation, "no answer".to_owned(), now)
-                    }
-                }
+                self.reserve(app, memory.answered(slot).unwrap(), target, *decision);
             }
         }
         let epoch = Epoch {
@@ -142,7 +136,7 @@ impl Simulation {
         };
         match next {
             Next::Wait(until, status, changed) => {
-                if !changed.is_empty() || !says_the_same(&stored.status, &status) {
+                if !changed.is_empty() || !says_the_same(&self.app(app).stored.status, &status) {
                     self.commit(app, |app| {
                         app.stored.status = *status;
                         let slots = &mut app.slots.as_mut().unwrap().slots;
@@ -205,7 +199,12 @@ impl Simulation {
                 .slots
                 .as_ref()
                 .and_then(|slots| slots.slots.get(number)?.assign.as_ref());
-            self.check_assignment(before.map(|(before, _)| before), next, decision.as_deref())?;
+            self.check_assignment(
+                app,
+                before.map(|(before, _)| before),
+                next,
+                decision.as_deref(),
+            )?;
             require(self.checks.stage < 3, || {
                 format!("I12: {name} changes at rest, at {now:?}")
             })?;

@@ -1,10 +1,10 @@
 //! The owner: decides where the applications of the shards that this node leads run, and keeps
 //! their statuses up to date.
 //!
-//! `controller.rs` follows what changes, `loaded.rs` reads an application, [`krake_owner`] decides
-//! the next step, and `effects.rs` carries it out. `exchange.rs` carries out what applications do
-//! for each other, and `questions.rs` asks sites for room. For an application at several sites,
-//! `slots.rs` reads the records and `slot_effects.rs` writes them.
+//! `controller.rs` follows what changes, and `effects.rs` has the one loop for an application with
+//! any number of sites: `loaded.rs` reads it, [`krake_owner::coordinate`] decides, `questions.rs`
+//! asks sites, and `writes.rs` stores the result. `exchange.rs` carries out what applications do for
+//! each other.
 
 mod apps;
 pub mod controller;
@@ -14,7 +14,7 @@ mod kept;
 mod loaded;
 mod news;
 mod questions;
-mod slot_effects;
 pub(crate) mod slots;
+mod writes;
 
 pub(crate) use self::loaded::stored;

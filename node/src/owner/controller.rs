@@ -17,10 +17,10 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::apps::OwnedApps;
-use super::effects::Effects;
 use super::exchange::Trades;
 use super::kept::Kept;
 use super::news::{News, Silence};
+use super::writes::write_tombstone;
 use crate::clock::steady_now;
 use crate::federation::Federation;
 use crate::records::{self, CopyReport, ReportedState, Tombstone, app_of_key};
@@ -330,7 +330,7 @@ impl Owner {
             return;
         };
         tomb.targets.retain(|target| target.node != report.node);
-        if let Err(error) = super::effects::write_tombstone(catalog, &tomb, &entry).await {
+        if let Err(error) = write_tombstone(catalog, &tomb, &entry).await {
             info!(app = %report.app, %error, "a tombstone stays for now");
         }
     }
@@ -357,7 +357,7 @@ impl Owner {
                     }
                     all_done = false;
                     tomb.targets.retain(waits);
-                    let written = super::effects::write_tombstone(catalog, &tomb, &entry).await;
+                    let written = write_tombstone(catalog, &tomb, &entry).await;
                     if let Err(error) = written {
                         failed = true;
                         info!(app = %tomb.app, %error, "a tombstone stays for now");
@@ -383,7 +383,7 @@ impl Owner {
         let work = |(app, memory)| {
             let owner = self.clone();
             async move {
-                let looked = Effects::new(&owner).work_on(&app, &memory).await;
+                let looked = owner.work_on(&app, &memory).await;
                 let group = owner.inner.federation.catalog.group_of(&app);
                 owner.change(|owned| owned.done(&app, group, looked, steady_now(), Instant::now()));
             }
@@ -409,37 +409,37 @@ fn touched(batch: &Batch, is_news: impl Fn(&AppKey) -> bool) -> Vec<AppKey> {
 /// The fields of an application that its owner reads. The generation stands for the spec. Other
 /// metadata, such as labels and most annotations, may change all the time without a reason to look.
 #[derive(PartialEq, Deserialize)]
-struct Outline {
-    metadata: OutlineMetadata,
+struct WatchedFields {
+    metadata: WatchedMetadata,
     #[serde(default)]
     status: Value,
 }
 
-/// The metadata in an [`Outline`].
+/// The metadata among the [`WatchedFields`].
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct OutlineMetadata {
+struct WatchedMetadata {
     uid: Value,
     generation: Value,
     deletion_timestamp: Value,
     finalizers: Value,
-    annotations: OutlineAnnotations,
+    annotations: WatchedAnnotations,
 }
 
-/// The annotations in an [`Outline`].
+/// The annotations among the [`WatchedFields`].
 #[derive(Default, PartialEq, Deserialize)]
 #[serde(default)]
-struct OutlineAnnotations {
+struct WatchedAnnotations {
     #[serde(rename = "krake.dev/confirmed-loss")]
     confirmed_loss: Value,
 }
 
 /// Whether a change affects a field that the owner reads.
 fn concerns_owner(change: &Change) -> bool {
-    let outline = |entry: &Entry| records::read::<Outline>(&change.key, &entry.value).ok();
+    let fields = |entry: &Entry| records::read::<WatchedFields>(&change.key, &entry.value).ok();
     let is_same = || {
-        let before = outline(change.previous.as_ref()?)?;
-        Some(before == outline(change.entry.as_ref()?)?)
+        let before = fields(change.previous.as_ref()?)?;
+        Some(before == fields(change.entry.as_ref()?)?)
     };
     change.key.starts_with(records::ASSIGN) || is_same() != Some(true)
 }
@@ -447,7 +447,7 @@ fn concerns_owner(change: &Change) -> bool {
 #[cfg(test)]
 mod tests {
     use krake_consensus::{Command, Expect};
-    use krake_owner::{Memory, Step, plan};
+    use krake_owner::{Memory, Next, coordinate};
     use serde_json::json;
 
     use super::*;
@@ -594,8 +594,13 @@ mod tests {
             assert_eq!(manifests.len(), 1, "{wrong} says nothing of the rest");
             object["metadata"]["deletionTimestamp"] = "2026-12-17T00:00:00Z".into();
             let deleted = stored(&federation, &object).await;
-            let step = plan(&deleted.app, &mut Memory::default(), &federation.moment());
-            assert!(matches!(step, Step::Finish(None)), "{step:?}");
+            let (_, next) = coordinate(
+                &deleted.app,
+                None,
+                &mut Memory::default(),
+                &federation.moment(),
+            );
+            assert!(matches!(next, Next::Finish(None)), "{next:?}");
         }
     }
 }

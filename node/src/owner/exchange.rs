@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::future::{FutureExt as _, OptionFuture};
 use krake_model::decision::Target;
 use krake_model::{AppKey, AppUid, NodeId, Timestamp};
-use krake_owner::Memory;
 use krake_owner::exchange::{Displace, Told, displace, needs_now};
+use krake_owner::{Memory, Room};
 use krake_placement::trade::{Action, Answer, Newcomer, Terms, Trade};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -190,7 +190,14 @@ impl Owner {
             let memory = memory.lock();
             needs_now(&loaded.app, &memory)
         };
-        let mut question = Question::single(self, &loaded, None, site, needs);
+        let room = Room::of(
+            &loaded.app,
+            None,
+            &self.inner.federation.moment(),
+            site.clone(),
+            needs,
+        );
+        let mut question = Question::new(self, &loaded, &room);
         match question.ask(Some(terms)).await {
             Ok(Reply::Reserved) => Some(Answer::Reserved),
             Ok(Reply::IfTheseLeave(leavers)) => Some(Answer::IfTheseLeave(leavers)),

@@ -4,17 +4,16 @@ use std::sync::Arc;
 
 use krake_consensus::Entry;
 use krake_model::{AppKey, ApplicationSpec, GroupId, Revision};
-use krake_owner::StoredApp;
 use krake_owner::slots::Slots;
+use krake_owner::{RevisionSummary, StoredApp};
 use krake_placement::constraint::Constraint;
 use krake_placement::definitions::Definitions;
 use krake_placement::spec::{Defaults, resolve};
-use krake_workload::history::{is_same, name_of_ready};
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::warn;
 
-use super::slots::{self, earlier};
+use super::slots;
 use crate::catalog::{self, Catalog};
 use crate::federation::Federation;
 use crate::kinds::{FINALIZER, has_finalizer, keeps_volumes, spec_of, unsupported};
@@ -164,15 +163,15 @@ fn read(
         // One object that never becomes ready would make a failover undo the changes of all others.
         return Some(stored);
     }
-    let ready = stored.status.last_ready.as_ref().map(name_of_ready);
-    let ready = ready.filter(|ready| !is_same(ready, &stored.revision()));
-    let ready = ready.and_then(|ready| earlier(&federation.catalog, app, &ready, spec));
+    let ready = slots::last_ready(&federation.catalog, &stored, spec);
     stored.earlier = ready.map(|(number, bundle, is_exact)| {
-        let has_overrides = !(bundle.overrides.is_empty() && spec.overrides.is_empty());
-        Box::new(match is_exact && has_overrides {
-            true => krake_owner::Revision::of_bundle(number, &bundle, &federation.definitions()),
-            false => krake_owner::Revision::of(number, &bundle.manifests),
-        })
+        let is_bundled = is_exact && !(bundle.overrides.is_empty() && spec.overrides.is_empty());
+        Arc::new(RevisionSummary::earlier(
+            number,
+            &bundle,
+            is_bundled,
+            &federation.definitions(),
+        ))
     });
     Some(stored)
 }

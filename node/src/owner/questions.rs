@@ -1,15 +1,13 @@
-//! Asks sites for room, and notes their answers.
+//! Asks sites for room and for claims, and notes their answers.
 
+use futures::future::BoxFuture;
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
-use krake_model::several::Variant;
-use krake_model::{AppKey, DecisionRecord, Resources};
+use krake_model::{AppKey, DecisionRecord};
 use krake_owner::exchange::is_voluntary;
-use krake_owner::variant::variant_of;
-use krake_owner::{Memory, Revision};
+use krake_owner::{Ask, Memory, Room};
 use krake_placement::trade::Terms;
 use krake_workload::variant::render;
-use serde_json::Value;
 use tracing::{debug, info};
 
 use super::controller::Owner;
@@ -32,56 +30,44 @@ pub(super) struct Question {
 /// A site's answer, or why there is none.
 type Answer = Result<Reply, String>;
 
+/// Notes an answer in the owner's memory.
+type Note = Box<dyn FnOnce(&mut Memory) + Send>;
+
+impl Owner {
+    /// Asks the sites that a question is for.
+    pub(super) fn ask(&self, loaded: &Loaded, ask: Ask) -> BoxFuture<'static, Note> {
+        match ask {
+            Ask::FindClaims => {
+                let (owner, app) = (self.clone(), loaded.app.app.clone());
+                let (claims, generation) =
+                    (loaded.app.outline.claims.clone(), loaded.app.generation);
+                Box::pin(async move {
+                    let found = owner.inner.agent.find_claims(&app, &claims).await;
+                    Box::new(move |memory: &mut Memory| {
+                        memory.found_claims(generation, found, steady_now())
+                    }) as Note
+                })
+            }
+            Ask::Reserve(room, record) => {
+                Box::pin(Question::new(self, loaded, &room).reserve(*record))
+            }
+            Ask::Hold(room, assign) => Box::pin(Question::new(self, loaded, &room).hold(*assign)),
+        }
+    }
+}
+
 impl Question {
-    /// The question for an application at one site. `earlier` is the revision that is to run there
-    /// instead of the newest one.
-    pub(super) fn single(
-        owner: &Owner,
-        loaded: &Loaded,
-        earlier: Option<&Revision>,
-        target: &Target,
-        needs: Resources,
-    ) -> Self {
-        let (federation, app, spec) = (&owner.inner.federation, &loaded.app, loaded.spec());
-        let bundle = earlier.and_then(|_| slots::last_ready(&federation.catalog, app, &spec));
+    pub(super) fn new(owner: &Owner, loaded: &Loaded, room: &Room) -> Self {
+        let (catalog, app, spec) = (owner.catalog(), &loaded.app, loaded.spec());
+        let (target, digest) = (&room.target, room.bundle.as_ref());
+        let bundle = digest.and_then(|digest| slots::bundle(catalog, app, &spec, digest));
         let (mut manifests, overrides) = bundle
             .map_or((spec.source.manifests, spec.overrides), |bundle| {
                 (bundle.manifests, bundle.overrides)
             });
-        let has_keys = app.policy.several.is_some() || earlier.is_some();
-        if let Some(variant) = has_keys
-            .then(|| variant_of(app, earlier, &federation.moment(), target))
-            .flatten()
-        {
-            manifests = render(&manifests, &overrides, &variant, &target.site);
+        if let Some(variant) = &room.variant {
+            manifests = render(&manifests, &overrides, variant, &target.site);
         }
-        Self::new(owner, loaded, &manifests, target, needs)
-    }
-
-    /// The question for one slot of an application at several sites.
-    pub(super) fn of_slot(
-        owner: &Owner,
-        loaded: &Loaded,
-        variant: &Variant,
-        target: &Target,
-        needs: Resources,
-    ) -> Self {
-        let (catalog, digest) = (&owner.inner.federation.catalog, variant.bundle.as_deref());
-        let bundle =
-            digest.and_then(|digest| slots::bundle(catalog, &loaded.app, &loaded.spec(), digest));
-        let bundle = bundle.unwrap_or_default();
-        let manifests = render(&bundle.manifests, &bundle.overrides, variant, &target.site);
-        Self::new(owner, loaded, &manifests, target, needs)
-    }
-
-    fn new(
-        owner: &Owner,
-        loaded: &Loaded,
-        manifests: &[Value],
-        target: &Target,
-        needs: Resources,
-    ) -> Self {
-        let (catalog, app) = (&owner.inner.federation.catalog, &loaded.app);
         let status = catalog.host.status();
         let term = status
             .borrow()
@@ -96,10 +82,10 @@ impl Question {
                 uid: app.uid,
                 app: (app.app.namespace.clone(), app.app.name.clone()),
                 backend: target.backend.clone(),
-                needs,
+                needs: room.needs,
                 term,
                 generation: app.generation,
-                manifests: serde_json::to_vec(manifests).unwrap_or_default(),
+                manifests: serde_json::to_vec(&manifests).unwrap_or_default(),
             },
             apart: several
                 .map(|several| several.strictly_apart().to_vec())
@@ -133,14 +119,14 @@ impl Question {
         crate::rpc::client::ask(&inner.federation.network, self.target.node, &request).await
     }
 
-    /// Asks for the room of a decision. Returns what notes the answer.
-    pub(super) async fn reserve(mut self, record: DecisionRecord) -> impl FnOnce(&mut Memory) {
+    /// Asks for the room of a decision.
+    async fn reserve(mut self, record: DecisionRecord) -> Note {
         let terms = is_voluntary(&record).then_some(Terms {
             is_voluntary: true,
             ..Terms::default()
         });
         let answer = self.ask(terms).await;
-        move |memory: &mut Memory| {
+        Box::new(move |memory| {
             let (app, generation, target) = (self.app, self.request.generation, self.target);
             let site = target.to_string();
             match answer {
@@ -161,14 +147,13 @@ impl Question {
                 }
                 Ok(_) => debug!(%app, site, "the site is asked later"),
             }
-        }
+        })
     }
 
-    /// Asks the site again to keep the capacity that the move in `assign` needs. Returns what notes
-    /// the answer.
-    pub(super) async fn hold(mut self, assign: Assigned) -> impl FnOnce(&mut Memory) {
+    /// Asks the site again to keep the capacity that the move in `assign` needs.
+    async fn hold(mut self, assign: Assigned) -> Note {
         let answer = self.ask(None).await;
-        move |memory: &mut Memory| {
+        Box::new(move |memory| {
             let (app, site) = (self.app, self.target.to_string());
             match answer {
                 Ok(Reply::Refused { reason } | Reply::Forbidden { reason }) => {
@@ -185,6 +170,6 @@ impl Question {
                 // The promise lasts longer than a short interruption.
                 Err(error) => debug!(%app, site, error, "asked again later"),
             }
-        }
+        })
     }
 }

@@ -1,17 +1,17 @@
-//! Reads the slots of an application at several sites, and where its neighbours run.
+//! Reads the slots of an application, the revisions that they name, and where its neighbours run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use krake_consensus::Entry;
-use krake_model::several::{Bundle, Coordination, SlotRecord};
+use krake_model::several::{Bundle, Coordination};
 use krake_model::{AppKey, ApplicationSpec};
-use krake_owner::StoredApp;
-use krake_owner::slots::{Shape, Slots, StoredSlot};
+use krake_owner::slots::{Slots, StoredSlot};
 use krake_owner::wishes::nodes_of;
+use krake_owner::{RevisionSummary, StoredApp};
 use krake_placement::several::bundle_of;
 use krake_placement::wishes::Neighbours;
-use krake_workload::history::{History, digest_of, digests_in};
+use krake_workload::history::{History, digest_of, digests_in, is_same, name_of_ready};
 use krake_workload::variant::bundle_digest;
 
 use crate::catalog::Catalog;
@@ -25,8 +25,7 @@ pub(crate) struct Read {
     pub(super) entry: Option<Entry>,
 }
 
-/// Whether the coordinator decides about an application: it asks for several sites, or still has
-/// them.
+/// Whether an application has records of slots: it asks for several sites, or still has them.
 pub(crate) fn is_coordinated(catalog: &Catalog, app: &StoredApp) -> bool {
     let key = || records::coordination_key(&app.app);
     app.policy
@@ -56,16 +55,17 @@ pub(crate) fn neighbours(catalog: &Catalog, app: &StoredApp) -> Neighbours {
     several.neighbours().map(nodes).collect()
 }
 
-/// The revision with a name, unless that is the newest one: its number, and its bundle. The flag
-/// says whether the bundle has the revision's own overrides, and not those of `spec`.
-pub(super) fn earlier(
+/// The revision that was ready last, unless that is the newest one: its number, and its bundle. The
+/// flag says whether the bundle has the revision's own overrides, and not those of `spec`.
+pub(super) fn last_ready(
     catalog: &Catalog,
-    app: &AppKey,
-    name: &str,
+    app: &StoredApp,
     spec: &ApplicationSpec,
 ) -> Option<(u64, Bundle, bool)> {
-    let (history, _) =
-        catalog.read::<History>(catalog.group_of(app), &records::history_key(app))?;
+    let name = app.status.last_ready.as_ref().map(name_of_ready);
+    let name = &name.filter(|name| !is_same(name, &app.revision()))?;
+    let key = records::history_key(&app.app);
+    let (history, _) = catalog.read::<History>(catalog.group_of(&app.app), &key)?;
     let (digest, overrides) = digests_in(name);
     let exact = overrides.and_then(|_| history.earlier(name));
     let is_other = || digest != digest_of(&spec.source.manifests);
@@ -78,26 +78,8 @@ pub(super) fn earlier(
     Some((revision.number, bundle_of(&earlier), exact.is_some()))
 }
 
-/// The revision that was ready last at the application's one site, if that is not the newest one.
-pub(super) fn last_ready(
-    catalog: &Catalog,
-    app: &StoredApp,
-    spec: &ApplicationSpec,
-) -> Option<Bundle> {
-    let name = app.earlier.as_ref()?.name();
-    earlier(catalog, &app.app, &name, spec).map(|(_, bundle, _)| bundle)
-}
-
-/// The same as the first good revision of several sites. It must not have data that the user has
-/// said nothing about.
-fn first_good(catalog: &Catalog, app: &StoredApp, spec: &ApplicationSpec) -> Option<Bundle> {
-    let ready = app.earlier.as_ref();
-    ready.filter(|ready| app.needs.has_data || !ready.needs.has_data)?;
-    last_ready(catalog, app, spec)
-}
-
 /// The bundle with a digest, also if it is not stored yet.
-pub(crate) fn bundle(
+pub(super) fn bundle(
     catalog: &Catalog,
     app: &StoredApp,
     spec: &ApplicationSpec,
@@ -108,7 +90,7 @@ pub(crate) fn bundle(
     let newest = Some(bundle_of(spec)).filter(is_it);
     newest
         .or_else(|| Some(catalog.read(catalog.group_of(&app.app), &key)?.0))
-        .or_else(|| last_ready(catalog, app, spec).filter(is_it))
+        .or_else(|| Some(last_ready(catalog, app, spec)?.1).filter(is_it))
 }
 
 /// Reads the slots. `before` is what was read for the same spec, and `spec` gives that spec.
@@ -126,26 +108,14 @@ pub(crate) fn read(
     // Read first, so that a commit in between makes the next write fail.
     let record = catalog.find::<Coordination>(group, &records::coordination_key(&app.app))?;
     let (record, entry): (_, Option<Entry>) = record.unzip();
-    let shape = |bundle: &Bundle| {
-        (
-            bundle_digest(bundle),
-            Arc::new(Shape::of(bundle, &definitions)),
-        )
-    };
+    let summary = |bundle: &Bundle| Arc::new(RevisionSummary::of(bundle, &definitions));
     let modified = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.modified);
     let (newest, mut known) = match before {
         Some(before) if entry.is_some() && modified(&before.entry) == modified(&entry) => {
             return Ok(before);
         }
         Some(before) => (before.slots.newest, before.slots.others),
-        None => {
-            let spec = spec();
-            let first = record.is_none().then(|| first_good(catalog, app, &spec));
-            (
-                shape(&bundle_of(&spec)),
-                first.flatten().iter().map(shape).collect(),
-            )
-        }
+        None => (summary(&bundle_of(&spec())), BTreeMap::new()),
     };
     let mut all: BTreeMap<_, StoredSlot> = BTreeMap::new();
     for (number, assign, entry) in catalog.assignments(&app.app)? {
@@ -154,39 +124,21 @@ pub(crate) fn read(
     for (number, stored, _) in catalog.find_slots(group, &records::slots_prefix(&app.app))? {
         all.entry(number).or_default().record = stored;
     }
-    if let Some(first) = all.get_mut(&0).filter(|_| record.is_none()) {
-        first.record = SlotRecord {
-            status: app.status.clone(),
-            decision: app.decision.clone(),
-        };
-    }
-    let others = if record.is_none() {
-        std::mem::take(&mut known)
-    } else {
-        BTreeMap::new()
-    };
-    let mut slots = Slots {
-        record,
-        slots: all,
-        newest,
-        others,
-    };
-    for digest in slots
-        .bundles()
-        .into_iter()
-        .filter(|digest| *digest != slots.newest.0)
-    {
-        let shape = match known.remove(&digest) {
-            Some(shape) => shape,
+    let mut slots = Slots::new(app, record, all, newest);
+    let mut named = slots.bundles();
+    named.remove(&slots.newest.bundle);
+    for digest in named {
+        let revision = match known.remove(&digest) {
+            Some(revision) => revision,
             None => {
                 let key = records::bundles_prefix(&app.app) + &digest;
                 let (bundle, _) = catalog
                     .find(group, &key)?
                     .ok_or(format!("`{key}` is missing"))?;
-                shape(&bundle).1
+                summary(&bundle)
             }
         };
-        slots.others.insert(digest, shape);
+        slots.others.insert(digest, revision);
     }
     Ok(Read { slots, entry })
 }

@@ -1,80 +1,22 @@
 //! What is stored about one application.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode};
 use krake_model::assignment::{Assigned, AssignedCopy, CarryOver};
-use krake_model::several::Bundle;
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
-use krake_placement::definitions::Definitions;
-use krake_placement::home::Home;
-use krake_placement::several::sites_of;
 use krake_placement::spec::{ResolvedPolicy, failover_mode};
 use krake_placement::wishes::Neighbours;
 use krake_traffic::Reach;
 use krake_workload::data::allows_empty_volumes;
 use krake_workload::history::{name_of, overrides_digest};
-use krake_workload::needs::{Needs, needs_of};
+use krake_workload::needs::Needs;
 use krake_workload::outline::Outline;
-use krake_workload::variant::bundle_digest;
-use serde_json::Value;
 
-use crate::Memory;
-use crate::slots::Order;
-
-/// An earlier revision of an application's manifests.
-#[derive(Clone, Debug)]
-pub struct Revision {
-    /// Its number in the history.
-    pub number: u64,
-    /// What it needs.
-    pub needs: Needs,
-    /// What else its manifests say.
-    pub outline: Outline,
-    /// Its overrides, if it or the newest revision has some.
-    pub(crate) overrides: Option<Overrides>,
-}
-
-/// The overrides of an earlier revision. Sites get such a revision as a bundle.
-#[derive(Clone, Debug)]
-pub(crate) struct Overrides {
-    digest: String,
-    /// The digest of the bundle.
-    pub(crate) bundle: String,
-    /// The sites that each of them means.
-    pub(crate) sites: Vec<Vec<Home>>,
-}
-
-impl Revision {
-    /// Reads the manifests of a revision.
-    pub fn of(number: u64, manifests: &[Value]) -> Self {
-        Self {
-            number,
-            needs: needs_of(manifests).unwrap_or_default(),
-            outline: Outline::of(manifests),
-            overrides: None,
-        }
-    }
-
-    /// Reads a revision that has to run with its own overrides.
-    pub fn of_bundle(number: u64, bundle: &Bundle, definitions: &Definitions) -> Self {
-        Self {
-            overrides: Some(Overrides {
-                digest: overrides_digest(&bundle.overrides),
-                bundle: bundle_digest(bundle),
-                sites: sites_of(&bundle.overrides, definitions),
-            }),
-            ..Self::of(number, &bundle.manifests)
-        }
-    }
-
-    /// Its name in the history.
-    pub fn name(&self) -> String {
-        let overrides = self.overrides.as_ref().map(|overrides| &*overrides.digest);
-        name_of(&self.outline.digest, overrides)
-    }
-}
+use crate::slots::SlotOrder;
+use crate::{Memory, RevisionSummary};
 
 /// Everything that is stored about one application, without its manifests.
 #[derive(Clone, Debug)]
@@ -110,7 +52,7 @@ pub struct StoredApp {
     /// The status that is shown for it.
     pub status: ApplicationStatus,
     /// The revision that the status names as ready last, if that is an earlier one.
-    pub earlier: Option<Box<Revision>>,
+    pub earlier: Option<Arc<RevisionSummary>>,
     /// The kept volumes of applications that have, or had, its name.
     pub kept: Vec<VolumeSpec>,
     /// How it is reached. `None` if the node has not worked that out yet.
@@ -118,7 +60,7 @@ pub struct StoredApp {
     /// Where the applications run that it wishes to be with, or apart from.
     pub neighbours: Neighbours,
     /// What the coordinator wants, if this is one slot of an application at several sites.
-    pub(crate) order: Option<Box<Order>>,
+    pub(crate) order: Option<Box<SlotOrder>>,
 }
 
 impl StoredApp {

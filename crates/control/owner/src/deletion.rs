@@ -3,6 +3,7 @@
 
 use krake_model::application::CopyRole;
 use krake_model::assignment::{AssignedCopy, Tombstone};
+use krake_model::phase::Phase;
 
 use crate::classify::{State, classify};
 use crate::roles::set_role;
@@ -14,7 +15,7 @@ pub(crate) fn plan_deletion(app: &StoredApp, memory: &Memory, world: &dyn World)
         return Step::Finish(None);
     };
     let now = world.now();
-    if assign.pending.is_some() || assign.copies.iter().any(|c| c.role != CopyRole::Deleting) {
+    if !matches!(Phase::of(assign), Phase::Unplaced | Phase::Returning { .. }) {
         let mut next = assign.clone();
         next.pending = None;
         for copy in &mut next.copies {

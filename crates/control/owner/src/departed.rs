@@ -10,8 +10,8 @@ use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_placement::decide::{Problem, SiteState};
 
-use crate::affinity::{has_word, newest_data};
 use crate::roles::assign_role;
+use crate::volumes::{has_word, newest_data};
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp};
 

@@ -1,24 +1,23 @@
 //! The decisions of an application's owner, without IO, clocks or randomness.
 //!
-//! [`plan`] returns the next step for one application, and [`status::status`] what its user sees.
+//! [`coordinate`] returns what to do next for one application, and the status that its user sees.
 //! Both follow from what is stored ([`StoredApp`]), what the owner remembers ([`Memory`]), and what
 //! it sees of the federation ([`world::World`]).
 //!
-//! Each step first classifies, then decides:
+//! An application has a slot for each of its sites, and `plan.rs` finds the next step of a slot:
 //!
 //! 1. `classify.rs` gives each copy one named state.
 //! 2. [`krake_model::phase::Phase`] names the phase of the move from the assignment.
 //! 3. `migration.rs` continues a move, and `running.rs` decides whether one should begin.
-//! 4. `placement.rs` chooses its site, within the limits that `affinity.rs` sets.
+//! 4. `placement.rs` chooses its site, within the limits that `volumes.rs` sets.
 //!
-//! An application at several sites has a slot for each. [`slots::coordinate`] gives each slot an
-//! order, and runs [`plan`] for it.
+//! If there are several slots, `slots.rs` first gives each of them an order.
 //!
 //! `tests/simulation` runs this crate together with that of the agent, under faults.
 
-mod affinity;
 mod app;
 mod classify;
+mod coordinator;
 mod deletion;
 mod departed;
 pub mod exchange;
@@ -30,6 +29,7 @@ mod placement;
 mod plan;
 pub mod restart;
 mod restored;
+mod revision_summary;
 mod revisions;
 mod roles;
 mod running;
@@ -39,13 +39,15 @@ pub mod status;
 mod testing;
 mod unplaceable;
 pub mod variant;
+mod volumes;
 pub mod what_if;
 pub mod wishes;
 pub mod world;
 
-pub use self::affinity::{explain, restrict};
-pub use self::app::{Revision, StoredApp};
+pub use self::app::StoredApp;
+pub use self::coordinator::{Ask, Next, Room, coordinate};
 pub use self::memory::Memory;
 pub use self::placement::counts_as_lost;
-pub use self::plan::{Step, plan};
-pub use self::revisions::{assigned_earlier, next_revision};
+use self::plan::{Step, plan};
+pub use self::revision_summary::RevisionSummary;
+pub use self::volumes::{explain, restrict};

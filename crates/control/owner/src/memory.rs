@@ -7,6 +7,7 @@ use krake_lease::Waits;
 use krake_model::application::{CopyRole, CopyState, LastReady};
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport, ReportedState};
 use krake_model::decision::{Outcome, Target};
+use krake_model::phase::Phase;
 use krake_model::several::SlotNumber;
 use krake_model::{DecisionRecord, Epoch, NodeId, Steady, Timestamp};
 use krake_placement::trade::Trade;
@@ -15,7 +16,7 @@ use krake_workload::history::digests_in;
 use crate::classify::is_up;
 use crate::exchange::{Told, is_voluntary};
 use crate::leases::End;
-use crate::slots::Crew;
+use crate::slots::SlotMemory;
 use crate::status::has_completed;
 use crate::{Step, StoredApp, revisions};
 
@@ -59,7 +60,7 @@ pub struct Memory {
     /// What its site has to learn.
     pub untold: Option<Box<Told>>,
     /// What it remembers of each slot, if the application runs at several sites.
-    pub(crate) slots: BTreeMap<SlotNumber, Crew>,
+    pub(crate) slots: BTreeMap<SlotNumber, SlotMemory>,
 }
 
 /// What the owner knows of the copies of an application.
@@ -268,20 +269,20 @@ impl Memory {
 
     /// Ends a question that a slot has asked. Returns the memory in which to note the answer.
     pub fn answered(&mut self, slot: SlotNumber) -> Option<&mut Self> {
-        let crew = self.slots.get_mut(&slot)?;
-        crew.asking = None;
-        Some(&mut crew.memory)
+        let slot = self.slots.get_mut(&slot)?;
+        slot.asking = None;
+        Some(&mut slot.planner)
     }
 
     /// The memory of a slot.
     pub fn of_slot(&mut self, slot: SlotNumber) -> Option<&mut Self> {
-        self.slots.get_mut(&slot).map(|crew| &mut crew.memory)
+        self.slots.get_mut(&slot).map(|slot| &mut slot.planner)
     }
 
     /// Tells all slots of an event. Returns whether it has affected one.
     fn tell_slots(&mut self, tell: impl Fn(&mut Self) -> bool) -> bool {
         let slots = self.slots.values_mut();
-        slots.fold(false, |any, crew| tell(&mut crew.memory) | any)
+        slots.fold(false, |any, slot| tell(&mut slot.planner) | any)
     }
 
     /// Takes a site's report about its copy.
@@ -341,8 +342,8 @@ impl Memory {
     pub fn not_written(&mut self, step_was_unplaceable: bool) {
         self.search.unplaceable.take_if(|_| step_was_unplaceable);
         self.decide_now();
-        for crew in self.slots.values_mut() {
-            crew.memory.not_written(true);
+        for slot in self.slots.values_mut() {
+            slot.planner.not_written(true);
         }
     }
 
@@ -391,7 +392,7 @@ impl Memory {
         reason: String,
         now: Steady,
     ) {
-        if assign.pending.as_ref() == Some(&target) {
+        if matches!(Phase::of(assign), Phase::Stopping { next, .. } if next == target) {
             self.refuse(target, generation, reason, now);
         } else {
             self.search.next_hold = now.plus_millis(HOLD_AGAIN_MS);
@@ -491,8 +492,8 @@ impl Memory {
         self.backoff.refusals.retain(|target, _| is_other(target));
         self.backoff.refused.retain(|target, _| is_other(target));
         self.backoff.failures.retain(|target, _| is_other(target));
-        for crew in self.slots.values_mut() {
-            crew.memory.forget(sites);
+        for slot in self.slots.values_mut() {
+            slot.planner.forget(sites);
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::classify::{State, classify, has_died, takes_back};
 use crate::roles::{assign_role, set_role};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, affinity, departed, leases, losses, revisions};
+use crate::{Memory, StoredApp, departed, leases, losses, revisions, volumes};
 
 /// The shortest pause before a move is checked again.
 const CHECK_MS_MIN: i64 = 100;
@@ -33,7 +33,7 @@ pub(crate) fn moved(
     let state = old.as_ref().map(|old| classify(app, memory, world, old));
     let is_lost = state == Some(State::NodeLost);
     next.from_silent = state == Some(State::BackendLost);
-    affinity::note_move(app, memory, world, &chosen, &mut next);
+    volumes::note_move(app, memory, world, &chosen, &mut next);
     let is_refused = |at: &Target| memory.backoff.refusals.contains_key(at);
     if let Some(old) = old
         .as_ref()

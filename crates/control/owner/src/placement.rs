@@ -20,7 +20,7 @@ use crate::migration::moved;
 use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
-use crate::{Memory, Step, StoredApp, affinity, leases, revisions, wishes};
+use crate::{Memory, Step, StoredApp, leases, revisions, volumes, wishes};
 
 /// Whether a site counts as lost for an application. The site where it runs (`is_current`) counts
 /// as lost only if the application does not wait for its site.
@@ -37,7 +37,7 @@ pub(crate) fn plan_placement(
     trigger: Trigger,
 ) -> Step {
     let now = world.steady();
-    if affinity::needs_claims(app, memory, now) {
+    if volumes::needs_claims(app, memory, now) {
         return Step::FindClaims;
     }
     let problem = problem_for(app, memory, world, trigger);
@@ -85,7 +85,7 @@ fn rests(app: &StoredApp, problem: &Problem) -> bool {
 fn choose(app: &StoredApp, memory: &mut Memory, world: &dyn World, problem: &Problem) -> Step {
     let now = world.steady();
     let mut decision = decide(problem);
-    affinity::explain(app, &mut decision.record);
+    volumes::explain(app, &mut decision.record);
     leases::explain(app.policy.failover_mode, &mut decision.record);
     let Some(chosen) = decision.record.chosen.clone() else {
         return wait_for_site(app, memory, decision, now);
@@ -270,7 +270,7 @@ pub(crate) fn problem_for(
         better_since,
     };
     wishes::obey(app, &mut problem);
-    affinity::restrict(app, memory, &mut problem);
+    volumes::restrict(app, memory, &mut problem);
     problem
 }
 

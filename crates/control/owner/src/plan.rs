@@ -1,4 +1,4 @@
-//! The owner's next step for one application.
+//! The owner's next step for one slot.
 //!
 //! [`plan`] looks at states, not at events. It is called again after each change of its inputs and
 //! after each effect, until it returns [`Step::Wait`]. It never repeats a step on the same inputs.
@@ -26,7 +26,7 @@ pub(crate) const LOST_CHECK_MS: i64 = 10_000;
 
 /// What to do next.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub(crate) enum Step {
     /// Do nothing until something changes, or until this time.
     Wait(Steady),
     /// Ask the sites for the claims that the manifests only name, then plan again.
@@ -45,8 +45,8 @@ pub enum Step {
     Finish(Option<Tombstone>),
 }
 
-/// Decides the next step for an application.
-pub fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
+/// Decides the next step for an application at one site, or as one of its slots sees it.
+pub(crate) fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
     let app = &*app.with_found_data(memory);
     // The application may have had several sites.
     memory.slots.clear();

@@ -9,10 +9,10 @@ use krake_model::cause::Cause;
 use krake_model::decision::Target;
 use krake_workload::history::{is_same, name_of_ready};
 
-use crate::affinity::is_sent_away;
 use crate::classify::is_emptied;
+use crate::volumes::is_sent_away;
 use crate::world::World;
-use crate::{Memory, Revision, StoredApp};
+use crate::{Memory, RevisionSummary, StoredApp};
 
 /// The most sites at which a revision is tried that becomes ready nowhere.
 const FAILURES_MAX: usize = 8;
@@ -28,7 +28,10 @@ pub(crate) fn fallback(app: &StoredApp) -> Option<&Fallback> {
 }
 
 /// The earlier revision that an assignment names, as far as it is known.
-pub fn assigned_earlier<'a>(app: &'a StoredApp, assign: &Assigned) -> Option<&'a Revision> {
+pub(crate) fn assigned_earlier<'a>(
+    app: &'a StoredApp,
+    assign: &Assigned,
+) -> Option<&'a RevisionSummary> {
     let fallback = assign.carry_over.fallback.as_ref()?;
     let earlier = app.earlier.as_deref();
     earlier.filter(|earlier| earlier.name() == fallback.revision)
@@ -57,7 +60,7 @@ pub(crate) fn was_ready_at(app: &StoredApp, memory: &Memory, target: &Target) ->
 }
 
 /// The last revision that was ready, if the newest one has never been.
-pub(crate) fn last_good<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Revision> {
+pub(crate) fn last_good<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a RevisionSummary> {
     let last = memory.copies.last_ready(app)?;
     // An earlier revision may lack machines that have data by now.
     let earlier = app.earlier.as_deref().filter(|_| !app.keeps_machines());
@@ -66,11 +69,11 @@ pub(crate) fn last_good<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a R
 
 /// The earlier revision that a new copy would start now. `None` stands for the newest one, which
 /// starts if it has been ready, if no site has tried it, or if the move is for its sake.
-pub fn next_revision<'a>(
+pub(crate) fn next_revision<'a>(
     app: &'a StoredApp,
     memory: &Memory,
     world: &dyn World,
-) -> Option<&'a Revision> {
+) -> Option<&'a RevisionSummary> {
     let earlier = last_good(app, memory)?;
     let is_refused = app.active().is_some_and(|copy| {
         memory.backoff.refusals.contains_key(&copy.target) && !is_emptied(world, &copy.target)
@@ -80,11 +83,11 @@ pub fn next_revision<'a>(
 }
 
 /// The record that assigns an earlier revision.
-pub(crate) fn falling_back(app: &StoredApp, earlier: Option<&Revision>) -> Option<Fallback> {
+pub(crate) fn falling_back(app: &StoredApp, earlier: Option<&RevisionSummary>) -> Option<Fallback> {
     earlier.map(|earlier| Fallback {
         revision: earlier.name(),
         // Without a bundle, sites compare this with the digest of the manifests.
-        instead_of: match earlier.overrides {
+        instead_of: match earlier.overrides_digest {
             Some(_) => app.revision(),
             None => app.outline.digest.clone(),
         },
@@ -199,7 +202,8 @@ mod tests {
     #[test]
     fn machines_with_data_never_fall_back_to_an_earlier_revision() {
         for (mut play, falls_back) in [(Play::new(&[20.0]), true), (running_machine(), false)] {
-            let earlier = Revision::of(1, &[]);
+            let earlier =
+                RevisionSummary::earlier(1, &Default::default(), false, &Default::default());
             play.app.status.last_ready = Some(LastReady {
                 revision: earlier.outline.digest.clone(),
                 overrides: None,

@@ -6,13 +6,13 @@ use krake_model::assignment::{AssignedCopy, CopyReport, ReportedState};
 use krake_model::decision::{Target, Trigger};
 use krake_workload::jobs::JOB;
 
-use crate::affinity::is_sent_away;
 use crate::classify::{State, classify, is_up};
 use crate::exchange::take_up;
 use crate::migration::{Handover, handover};
 use crate::placement::plan_placement;
 use crate::plan::LOST_CHECK_MS;
 use crate::revisions::{self, NO_IMAGE, NO_ROOM};
+use crate::volumes::is_sent_away;
 use crate::world::{Liveness, World};
 use crate::{Memory, Step, StoredApp};
 

@@ -1,6 +1,6 @@
-//! The coordinator of an application at several sites.
+//! The rounds of the coordinator for an application at several sites.
 //!
-//! Each site is a slot with an assignment of its own, which [`plan`] moves and fails over like an
+//! Each site is a slot with an assignment of its own, which `plan.rs` moves and fails over like an
 //! application at one site. The coordinator decides what concerns all slots, in this order:
 //!
 //! 1. `staffing.rs`: which slots exist.
@@ -14,8 +14,8 @@ mod division;
 mod preview;
 mod retirement;
 mod rollout;
-mod seat;
 mod staffing;
+mod state;
 mod stored;
 mod summary;
 #[cfg(test)]
@@ -24,23 +24,23 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use krake_model::application::{ApplicationStatus, CopyRole, MigrationStrategy};
-use krake_model::assignment::{Assigned, Tombstone};
-use krake_model::decision::{Target, Verdict};
-use krake_model::several::{Coordination, SlotNumber, Strict, Variant};
-use krake_model::{DecisionRecord, Resources, Steady};
+use krake_model::application::{CopyRole, MigrationStrategy};
+use krake_model::assignment::Assigned;
+use krake_model::decision::Verdict;
+use krake_model::several::{Coordination, SlotNumber, Strict};
+use krake_model::{DecisionRecord, Steady};
 use krake_placement::several::{Several, Sites};
 use krake_placement::wishes::OtherSlots;
 
 pub use self::preview::{Preview, preview};
-use self::seat::{Asking, Seat};
-pub(crate) use self::seat::{Crew, Order};
-pub use self::stored::{Change, Commit, Shape, Slots, StoredSlot};
+use self::state::{Asking, SlotState};
+pub(crate) use self::state::{SlotMemory, SlotOrder};
+pub use self::stored::{Change, Commit, Slots, StoredSlot};
 use crate::classify::State;
 use crate::plan::runs_unseen;
 use crate::status::{EventDraft, assign_event};
 use crate::world::World;
-use crate::{Memory, Step, StoredApp, plan};
+use crate::{Ask, Memory, Next, Step, StoredApp, plan};
 
 /// The most slots that change in one commit, which has to fit into a command of the catalog.
 const CHANGES_MAX: usize = 25;
@@ -48,34 +48,6 @@ const CHANGES_MAX: usize = 25;
 const CANDIDATES_MAX: usize = 8;
 /// How often an application tries again that waits until all its sites can start.
 const STRICT_CHECK_MS: i64 = 5_000;
-
-/// A question of one slot. The slot waits for [`Memory::answered`], except after `Hold`.
-#[derive(Clone, Debug)]
-pub enum Ask {
-    /// Which sites have the claims that the manifests only name?
-    FindClaims,
-    /// Does the site reserve room for this variant?
-    Reserve(Target, Variant, Box<DecisionRecord>),
-    /// Does the site keep the room that a move needs?
-    Hold(Target, Variant, Resources),
-}
-
-/// What follows from a round.
-#[derive(Clone, Debug)]
-pub enum Next {
-    /// Store the status if it is news, and wait until something changes, or until this time.
-    Wait(
-        Steady,
-        Box<ApplicationStatus>,
-        BTreeMap<SlotNumber, ApplicationStatus>,
-    ),
-    /// Store these changes, then coordinate again.
-    Commit(Box<Commit>),
-    /// One site is left. Replace all records of slots by this assignment, with its decision.
-    Reunite(Box<Assigned>, Option<Box<DecisionRecord>>),
-    /// No copy is left at any site that is alive: remove the application.
-    Finish(Option<Tombstone>),
-}
 
 /// One round of the coordinator.
 struct Round<'a> {
@@ -87,7 +59,7 @@ struct Round<'a> {
     several: Option<Arc<Several>>,
     /// The record as it will be stored.
     record: Coordination,
-    seats: Vec<Seat>,
+    slots: Vec<SlotState>,
     /// How many slots should exist.
     wanted: usize,
     /// Why no slot starts yet.
@@ -98,9 +70,8 @@ struct Round<'a> {
     due: Steady,
 }
 
-/// Decides the next steps of all slots. The questions are asked beside whatever comes next, so that
-/// a site that hangs delays no other slot.
-pub fn coordinate(
+/// Decides the next steps of all slots.
+pub(crate) fn round(
     app: &StoredApp,
     stored: &Slots,
     memory: &mut Memory,
@@ -108,8 +79,8 @@ pub fn coordinate(
 ) -> (Vec<(SlotNumber, Ask)>, Next) {
     let mut round = Round::new(app, stored, memory, world);
     let next = round.run(memory);
-    let seats = round.seats.into_iter();
-    memory.slots = seats.map(|seat| (seat.number, seat.crew)).collect();
+    let slots = round.slots.into_iter();
+    memory.slots = slots.map(|slot| (slot.number, slot.memory)).collect();
     (round.asks, next)
 }
 
@@ -120,7 +91,7 @@ impl<'a> Round<'a> {
         memory: &mut Memory,
         world: &'a dyn World,
     ) -> Self {
-        let template = seat::template(app);
+        let template = state::template(app);
         let mut round = Self {
             app,
             stored,
@@ -131,7 +102,7 @@ impl<'a> Round<'a> {
                 .clone()
                 .unwrap_or_else(|| stored.first_record(app)),
             template,
-            seats: Vec::new(),
+            slots: Vec::new(),
             wanted: 1,
             waits: None,
             changes: BTreeMap::new(),
@@ -140,29 +111,32 @@ impl<'a> Round<'a> {
             due: Steady::NEVER,
         };
         memory.copies.reports.retain(|report| report.uid == app.uid);
-        let crews = std::mem::take(&mut memory.slots);
-        let numbers: BTreeSet<SlotNumber> =
-            stored.slots.keys().chain(crews.keys()).copied().collect();
-        let mut crews = crews;
+        let mut memories = std::mem::take(&mut memory.slots);
+        let numbers: BTreeSet<SlotNumber> = stored
+            .slots
+            .keys()
+            .chain(memories.keys())
+            .copied()
+            .collect();
         for number in numbers {
-            let crew = crews.remove(&number).unwrap_or_default();
+            let own = memories.remove(&number).unwrap_or_default();
             round
-                .seats
-                .push(Seat::new(&round, number, crew, &memory.copies.reports));
+                .slots
+                .push(SlotState::new(&round, number, own, &memory.copies.reports));
         }
-        let copies = round.seats.iter().flat_map(|seat| seat.view.copies());
+        let copies = round.slots.iter().flat_map(|slot| slot.view.copies());
         memory.copies.nodes = copies.map(|copy| copy.target.node).collect();
         round
     }
 
     fn run(&mut self, memory: &Memory) -> Next {
         let (world, now) = (self.world, self.world.steady());
-        let is_unseen = |seat: &Seat| !self.app.deleting && runs_unseen(&seat.view, world);
+        let is_unseen = |slot: &SlotState| !self.app.deleting && runs_unseen(&slot.view, world);
         if self.recall(memory) {
             return self.conclude();
         }
         // This node may itself be cut off.
-        if world.isolated() && (world.awaits_members() || self.seats.iter().any(is_unseen)) {
+        if world.isolated() && (world.awaits_members() || self.slots.iter().any(is_unseen)) {
             self.due = now.plus_millis(1000);
             self.wanted = self.members().count().max(1);
             return self.conclude();
@@ -183,17 +157,17 @@ impl<'a> Round<'a> {
     }
 
     /// The slots that are to stay.
-    fn members(&self) -> impl Iterator<Item = &Seat> + Clone {
+    fn members(&self) -> impl Iterator<Item = &SlotState> + Clone {
         let retiring = &self.record.retiring;
-        self.seats
+        self.slots
             .iter()
-            .filter(|seat| !retiring.contains(&seat.number))
+            .filter(|slot| !retiring.contains(&slot.number))
     }
 
     /// The positions of the slots that are to stay.
     fn positions(&self) -> Vec<usize> {
-        let stays = |at: &usize| !self.record.retiring.contains(&self.seats[*at].number);
-        (0..self.seats.len()).filter(stays).collect()
+        let stays = |at: &usize| !self.record.retiring.contains(&self.slots[*at].number);
+        (0..self.slots.len()).filter(stays).collect()
     }
 
     fn is_everywhere(&self) -> bool {
@@ -207,74 +181,78 @@ impl<'a> Round<'a> {
         let keys = [Strict::Sites, Strict::Spread, Strict::Replicas];
         let is_strict =
             |several: &Arc<Several>| keys.iter().any(|key| several.strict.contains(key));
-        let is_new = |seat: &Seat| {
-            seat.view
+        let is_new = |slot: &SlotState| {
+            slot.view
                 .assigned()
                 .is_none_or(|one| one.targets().next().is_none())
         };
-        self.several.as_ref().is_some_and(is_strict) && self.seats.iter().all(is_new)
+        self.several.as_ref().is_some_and(is_strict) && self.slots.iter().all(is_new)
     }
 
     /// The slots beside the one with this number.
     fn other_slots(&self, number: Option<SlotNumber>) -> OtherSlots {
-        let is_other = |seat: &&Seat| Some(seat.number) != number;
+        let is_other = |slot: &&SlotState| Some(slot.number) != number;
         let others = self.members().filter(is_other);
         let is_full = others
             .clone()
-            .any(|seat| seat.is_stuck() && seat.destination().is_none());
-        let searching = others.clone().filter(|seat| seat.searches() && !is_full);
-        let named = self.seats.iter().filter(is_other).flat_map(Seat::targets);
+            .any(|slot| slot.is_stuck() && slot.destination().is_none());
+        let searching = others.clone().filter(|slot| slot.searches() && !is_full);
+        let named = self
+            .slots
+            .iter()
+            .filter(is_other)
+            .flat_map(SlotState::targets);
         OtherSlots {
-            placed: others.filter_map(Seat::destination).cloned().collect(),
+            placed: others.filter_map(SlotState::destination).cloned().collect(),
             searching: searching.count(),
             occupied: named.map(|target| target.node).collect(),
         }
     }
 
     /// Why a slot does not leave a site that suits it.
-    fn stays(&self, seat: &Seat) -> Option<&'static str> {
+    fn stays(&self, slot: &SlotState) -> Option<&'static str> {
         if self.is_everywhere() {
             Some("with `sites: all`, each copy stays at its site")
         } else if self.is_rolling() {
             Some("no copy moves during a rollout")
         } else {
             let is_due = self
-                .seats
+                .slots
                 .iter()
                 .any(|other| other.is_retiring(&self.record))
-                || self.another_moves(seat);
+                || self.another_moves(slot);
             is_due.then_some("another copy is moving, and one moves at a time")
         }
     }
 
-    fn another_moves(&self, seat: &Seat) -> bool {
+    fn another_moves(&self, slot: &SlotState) -> bool {
         self.members()
-            .any(|other| other.number != seat.number && other.is_moving())
+            .any(|other| other.number != slot.number && other.is_moving())
     }
 
     /// Gives a slot its order, and lets it decide again if that is news.
     fn instruct(&mut self, at: usize) {
-        let seat = &self.seats[at];
-        let is_new = seat.variant.bundle.as_ref() != Some(&self.record.good);
+        let slot = &self.slots[at];
+        let is_new = slot.variant.bundle.as_ref() != Some(&self.record.good);
         // A copy that stops before it moves would leave no copy running if all did so together.
         let is_queued = self.app.policy.migration_strategy == MigrationStrategy::Recreate
-            && seat.state == Some(State::Up)
-            && self.another_moves(seat);
-        let order = Order {
-            good: Arc::clone(self.stored.shape(Some(&self.record.good))),
-            is_changed: seat.crew.decided != Some(self.app.generation),
+            && slot.state == Some(State::Up)
+            && self.another_moves(slot);
+        let order = SlotOrder {
+            good: Arc::clone(self.stored.revision(Some(&self.record.good))),
+            is_changed: slot.memory.decided != Some(self.app.generation),
             stays_anyway: is_queued || self.is_everywhere(),
-            other_slots: self.other_slots(Some(seat.number)),
-            variant: seat.variant.clone(),
-            shape: Arc::clone(self.stored.shape(seat.variant.bundle.as_ref())),
-            growth: seat.growth,
-            stays: self.stays(seat),
+            other_slots: self.other_slots(Some(slot.number)),
+            variant: slot.variant.clone(),
+            revision: Arc::clone(self.stored.revision(slot.variant.bundle.as_ref())),
+            growth: slot.growth,
+            stays: self.stays(slot),
             is_pinned: self.is_everywhere(),
             is_trial: is_new,
             waits: self.waits.clone(),
         };
-        let sought = self.sought(seat);
-        self.seats[at].obey(order, sought);
+        let sought = self.sought(slot);
+        self.slots[at].obey(order, sought);
     }
 
     fn plan_slots(&mut self) {
@@ -285,22 +263,22 @@ impl<'a> Round<'a> {
         let mut is_full = false;
         for at in self.positions() {
             self.instruct(at);
-            let all_reserved = self.members().all(|seat| seat.reserved().is_some());
-            let seat = &self.seats[at];
-            let is_unplaced = seat.view.assigned().is_none() && seat.destination().is_none();
+            let all_reserved = self.members().all(|slot| slot.reserved().is_some());
+            let slot = &self.slots[at];
+            let is_unplaced = slot.view.assigned().is_none() && slot.destination().is_none();
             let is_held = is_together
-                && seat.reserved().is_some()
+                && slot.reserved().is_some()
                 && !all_reserved
                 && self.changes.is_empty();
             // After one slot has found no site, the next ones would find none either.
-            if seat.crew.asking.is_some() || is_held || (is_full && is_unplaced) {
+            if slot.memory.asking.is_some() || is_held || (is_full && is_unplaced) {
                 continue;
             }
             if self.changes.len() >= CHANGES_MAX {
                 return;
             }
             self.plan_slot(at);
-            is_full |= is_unplaced && self.seats[at].crew.memory.search.unplaceable.is_some();
+            is_full |= is_unplaced && self.slots[at].memory.planner.search.unplaceable.is_some();
         }
     }
 
@@ -319,51 +297,48 @@ impl<'a> Round<'a> {
             self.due = self
                 .due
                 .min(self.world.steady().plus_millis(STRICT_CHECK_MS));
-            for seat in &mut self.seats {
-                seat.crew.memory.search.reserved = None;
+            for slot in &mut self.slots {
+                slot.memory.planner.search.reserved = None;
             }
         }
     }
 
     fn plan_slot(&mut self, at: usize) {
-        let (world, seat) = (self.world, &mut self.seats[at]);
-        let number = seat.number;
-        let step = plan(&seat.view, &mut seat.crew.memory, world);
-        let is_free = seat
+        let (world, slot) = (self.world, &mut self.slots[at]);
+        let number = slot.number;
+        let step = plan(&slot.view, &mut slot.memory.planner, world);
+        let is_free = slot
             .view
             .order
             .as_ref()
             .is_some_and(|order| order.stays.is_none() || order.is_pinned);
         if is_free && !matches!(step, Step::Reserve(..) | Step::FindClaims) {
-            seat.crew.decided = Some(seat.view.generation);
+            slot.memory.decided = Some(slot.view.generation);
         }
-        let variant = |target: &Target| seat.sought_at(world, target);
         match step {
             Step::Wait(until) => self.due = self.due.min(until),
             Step::FindClaims => {
-                seat.crew.asking = Some(Asking::Claims);
+                slot.memory.asking = Some(Asking::Claims);
                 self.asks.push((number, Ask::FindClaims));
             }
             Step::Reserve(target, record) => {
-                self.asks.push((
-                    number,
-                    Ask::Reserve(target.clone(), variant(&target), record),
-                ));
-                seat.crew.asking = Some(Asking::Room(target));
+                let room = slot.room_at(world, target.clone(), record.needs);
+                self.asks.push((number, Ask::Reserve(room, record)));
+                slot.memory.asking = Some(Asking::Room(target));
             }
             Step::Hold(target) => {
-                let needs = seat.view.needs.resources;
-                self.asks
-                    .push((number, Ask::Hold(target.clone(), variant(&target), needs)));
+                let room = slot.room_at(world, target, slot.view.needs.resources);
+                let assign = Box::new(slot.view.next_assignment());
+                self.asks.push((number, Ask::Hold(room, assign)));
                 self.plan_slot(at);
             }
             Step::Assign(next, decision) => {
-                let before = seat.view.assigned();
+                let before = slot.view.assigned();
                 self.events.extend(assign_event(
                     before,
                     &next,
                     decision.as_deref(),
-                    &seat.crew.memory,
+                    &slot.memory.planner,
                 ));
                 self.assign(at, *next, decision.map(|one| shortened(*one, number)));
             }
@@ -377,18 +352,18 @@ impl<'a> Round<'a> {
 
     /// Notes the next assignment of a slot. The later slots of this round see it.
     fn assign(&mut self, at: usize, next: Assigned, decision: Option<Box<DecisionRecord>>) {
-        let seat = &mut self.seats[at];
-        seat.next = Some(next.clone());
-        seat.crew.assigned_at = Some(self.world.steady());
+        let slot = &mut self.slots[at];
+        slot.next = Some(next.clone());
+        slot.memory.assigned_at = Some(self.world.steady());
         self.changes
-            .insert(seat.number, Change::Assign(Box::new(next), decision));
+            .insert(slot.number, Change::Assign(Box::new(next), decision));
     }
 
     fn delete(&mut self) -> Next {
         let (mut away, mut is_over) = (Vec::new(), true);
-        for at in 0..self.seats.len() {
-            let seat = &mut self.seats[at];
-            match plan(&seat.view, &mut seat.crew.memory, self.world) {
+        for at in 0..self.slots.len() {
+            let slot = &mut self.slots[at];
+            match plan(&slot.view, &mut slot.memory.planner, self.world) {
                 Step::Finish(tombstone) => away.extend(tombstone),
                 Step::Assign(next, _) if self.changes.len() < CHANGES_MAX => {
                     self.assign(at, *next, None)
@@ -412,7 +387,7 @@ impl<'a> Round<'a> {
             return Next::Wait(self.due, Box::new(status), slots);
         }
         Next::Commit(Box::new(Commit {
-            record: self.record.clone(),
+            record: Some(self.record.clone()),
             changes: std::mem::take(&mut self.changes),
             events: std::mem::take(&mut self.events),
         }))

@@ -9,7 +9,7 @@ use krake_model::several::Variant;
 use crate::classify::classify;
 use crate::revisions::assigned_earlier;
 use crate::world::World;
-use crate::{Memory, Revision, StoredApp};
+use crate::{Memory, RevisionSummary, StoredApp};
 
 /// The variant of a copy at `target`. `None` if it runs the manifests as they are.
 pub fn variant_at(app: &StoredApp, world: &dyn World, target: &Target) -> Option<Variant> {
@@ -17,21 +17,21 @@ pub fn variant_at(app: &StoredApp, world: &dyn World, target: &Target) -> Option
 }
 
 /// The same for a copy that may run an earlier revision.
-pub fn variant_of(
+pub(crate) fn variant_of(
     app: &StoredApp,
-    earlier: Option<&Revision>,
+    earlier: Option<&RevisionSummary>,
     world: &dyn World,
     target: &Target,
 ) -> Option<Variant> {
-    let own = earlier.and_then(|earlier| earlier.overrides.as_ref());
+    let own = earlier.filter(|earlier| earlier.overrides_digest.is_some());
     let (base, entries) = match (&app.order, own, &app.policy.several) {
-        (Some(order), ..) => (order.variant.clone(), &order.shape.overrides),
+        (Some(order), ..) => (order.variant.clone(), &order.revision.overrides),
         (None, Some(own), _) => {
             let variant = Variant {
                 bundle: Some(own.bundle.clone()),
                 ..Variant::default()
             };
-            (variant, &own.sites)
+            (variant, &own.overrides)
         }
         (None, None, Some(several)) if several.names_site => {
             (Variant::default(), &several.overrides)

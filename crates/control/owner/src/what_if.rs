@@ -20,7 +20,7 @@ use crate::placement::problem_for;
 use crate::slots::{Slots, preview};
 use crate::status::has_completed;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, affinity};
+use crate::{Memory, StoredApp, volumes};
 
 /// What becomes of an application.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,7 +125,7 @@ impl<'a> Supposed<'a> {
             return Fate::Stays;
         }
         let mut decision = decide(&problem).record;
-        affinity::explain(app, &mut decision);
+        volumes::explain(app, &mut decision);
         self.fate(
             current,
             is_hit,

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use krake_model::NodeId;
-use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
 use krake_model::decision::{Target, Trigger};
+use krake_model::phase::Phase;
 use krake_model::several::Strict;
 use krake_placement::appraisal::may_stay;
 use krake_placement::decide::{Problem, SiteState};
@@ -20,13 +20,19 @@ use crate::{Memory, StoredApp};
 /// The nodes at which other applications find this one. A copy that is arriving counts for those
 /// that avoid it. Those that follow it wait until its move has ended.
 pub fn nodes_of(assignments: &[Assigned], is_followed: bool) -> BTreeSet<NodeId> {
-    let nodes = |assign: &Assigned| {
-        let of = |role| assign.copy(role).map(|copy| copy.target.node);
-        let pending = assign.pending.as_ref().map(|target| target.node);
-        match is_followed {
-            true => of(CopyRole::Outgoing).or(of(CopyRole::Active)).or(pending),
-            false => of(CopyRole::Active).or(pending),
+    let nodes = |assign: &Assigned| match Phase::of(assign) {
+        Phase::Surging { old, .. }
+        | Phase::Stranded { old }
+        | Phase::Stopping { old: Some(old), .. }
+            if is_followed =>
+        {
+            Some(old.target.node)
         }
+        Phase::Running(new) | Phase::Surging { new, .. } | Phase::Recreating { new, .. } => {
+            Some(new.target.node)
+        }
+        Phase::Stopping { next, .. } => Some(next.node),
+        Phase::Unplaced | Phase::Stranded { .. } | Phase::Returning { .. } => None,
     };
     assignments.iter().filter_map(nodes).collect()
 }

@@ -12,7 +12,7 @@ use super::{Round, Slots};
 use crate::placement::problem_for;
 use crate::what_if::remembered;
 use crate::world::World;
-use crate::{Memory, StoredApp, affinity, wishes};
+use crate::{Memory, StoredApp, volumes, wishes};
 
 /// Where the slots of an application would run.
 #[derive(Clone, Debug)]
@@ -40,23 +40,23 @@ pub fn preview(
         .record
         .failed
         .as_ref()
-        .is_none_or(|failed| failed.bundle != stored.newest.0)
+        .is_none_or(|failed| failed.bundle != stored.newest.bundle)
     {
-        round.record.good.clone_from(&stored.newest.0);
+        round.record.good.clone_from(&stored.newest.bundle);
     }
     round.staff();
     round.divide();
-    for seat in &mut round.seats {
-        let silent = std::mem::take(&mut seat.crew.memory.copies.silent_since);
-        seat.crew.memory = remembered(&seat.view);
-        seat.crew.memory.copies.silent_since = silent;
+    for slot in &mut round.slots {
+        let silent = std::mem::take(&mut slot.memory.planner.copies.silent_since);
+        slot.memory.planner = remembered(&slot.view);
+        slot.memory.planner.copies.silent_since = silent;
         for (target, why) in refusals {
-            seat.crew
-                .memory
+            slot.memory
+                .planner
                 .refuse(target.clone(), app.generation, why.clone(), world.steady());
         }
-        seat.variant.bundle = Some(round.record.good.clone());
-        seat.view.policy.hold_for = Duration::ZERO;
+        slot.variant.bundle = Some(round.record.good.clone());
+        slot.view.policy.hold_for = Duration::ZERO;
     }
     round.give_shares();
     if round.starts_together() {
@@ -68,29 +68,29 @@ pub fn preview(
         .filter_map(|one| one.chosen.clone())
         .collect();
     let retiring = round
-        .seats
+        .slots
         .iter()
-        .filter(|seat| seat.is_retiring(&round.record));
+        .filter(|slot| slot.is_retiring(&round.record));
     let (next, memory) = round.next_copy();
     let arrival = |decision: &DecisionRecord| {
         let target = decision
             .chosen
             .clone()
             .filter(|_| decision.chosen != decision.previous)?;
-        let seat = round
-            .seats
+        let slot = round
+            .slots
             .iter()
-            .find(|seat| Some(seat.number) == decision.slot)?;
+            .find(|slot| Some(slot.number) == decision.slot)?;
         Some((
             target.clone(),
-            seat.sought_at(world, &target),
+            slot.sought_at(world, &target),
             decision.needs,
         ))
     };
     Preview {
         arrivals: decisions.iter().filter_map(arrival).collect(),
         retired: retiring
-            .filter_map(|seat| Some(seat.view.active()?.target.clone()))
+            .filter_map(|slot| Some(slot.view.active()?.target.clone()))
             .collect(),
         unmet: wishes::unmet(&next, &memory, world, (&placed, round.wanted)),
         decisions,
@@ -101,19 +101,19 @@ impl Round<'_> {
     /// Decides about one slot after the other, without asking a site or changing anything.
     pub(super) fn suppose(&mut self) -> Vec<DecisionRecord> {
         let mut decisions = Vec::new();
-        let orders: Vec<u64> = self.seats.iter().map(|seat| seat.crew.order).collect();
+        let orders: Vec<u64> = self.slots.iter().map(|slot| slot.memory.order).collect();
         for at in self.positions() {
             let mut decision = self.decision_of(at);
             if decision.chosen.is_none() && self.record.division.is_some() {
                 // It would try again with the smallest share.
-                let shown = self.seats[at].view.decision.replace(decision);
+                let shown = self.slots[at].view.decision.replace(decision);
                 decision = self.decision_of(at);
-                self.seats[at].view.decision = shown;
+                self.slots[at].view.decision = shown;
             }
             let is_last = decision.chosen.is_none() && decision.previous.is_none();
-            let seat = &mut self.seats[at];
-            let is_waiting = seat.is_lost() && decision.chosen == decision.previous;
-            seat.supposed = seat
+            let slot = &mut self.slots[at];
+            let is_waiting = slot.is_lost() && decision.chosen == decision.previous;
+            slot.supposed = slot
                 .asked()
                 .cloned()
                 .or(decision.chosen.clone())
@@ -123,20 +123,20 @@ impl Round<'_> {
                 break;
             }
         }
-        for (seat, order) in self.seats.iter_mut().zip(orders) {
-            (seat.supposed, seat.crew.order) = (None, order);
+        for (slot, order) in self.slots.iter_mut().zip(orders) {
+            (slot.supposed, slot.memory.order) = (None, order);
         }
         decisions
     }
 
     fn decision_of(&mut self, at: usize) -> DecisionRecord {
         self.instruct(at);
-        let seat = &self.seats[at];
-        let view = seat.view.with_found_data(&seat.crew.memory);
-        let problem = problem_for(&view, &seat.crew.memory, self.world, Trigger::Plan);
+        let slot = &self.slots[at];
+        let view = slot.view.with_found_data(&slot.memory.planner);
+        let problem = problem_for(&view, &slot.memory.planner, self.world, Trigger::Plan);
         let mut decision = decide(&problem).record;
-        affinity::explain(&view, &mut decision);
-        decision.slot = Some(seat.number);
+        volumes::explain(&view, &mut decision);
+        decision.slot = Some(slot.number);
         decision
     }
 }

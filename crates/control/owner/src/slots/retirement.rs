@@ -4,7 +4,7 @@ use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
 use krake_model::phase::Phase;
 
-use super::seat::Seat;
+use super::state::SlotState;
 use super::{CHANGES_MAX, Change, Next, Round, runs};
 use crate::classify::{State, classify};
 use crate::plan::next_verdict;
@@ -13,29 +13,29 @@ use crate::roles::set_role;
 impl Round<'_> {
     /// Takes the next step with each slot that is to go.
     pub(super) fn retire(&mut self) {
-        for at in 0..self.seats.len() {
-            let seat = &self.seats[at];
-            let is_retiring = self.record.retiring.contains(&seat.number);
-            let Some(assign) = seat.view.assigned().filter(|_| is_retiring).cloned() else {
+        for at in 0..self.slots.len() {
+            let slot = &self.slots[at];
+            let is_retiring = self.record.retiring.contains(&slot.number);
+            let Some(assign) = slot.view.assigned().filter(|_| is_retiring).cloned() else {
                 continue;
             };
             if self.changes.len() >= CHANGES_MAX {
                 return;
             }
-            self.due = self.due.min(next_verdict(&seat.view, self.world));
+            self.due = self.due.min(next_verdict(&slot.view, self.world));
             let mut next = self.withdraw(at, assign.clone());
             // While it waits, it takes no part in a rollout, and leaves the Jobs to another slot.
-            let variant = &mut self.seats[at].variant;
+            let variant = &mut self.slots[at].variant;
             variant.bundle = Some(self.record.good.clone());
             variant.without_jobs = self
                 .stored
-                .shape(variant.bundle.as_ref())
+                .revision(variant.bundle.as_ref())
                 .without_jobs
                 .is_some();
             self.instruct(at);
-            crate::variant::set(&self.seats[at].view, self.world, &mut next);
+            crate::variant::set(&self.slots[at].view, self.world, &mut next);
             if next.copies.is_empty() {
-                self.changes.insert(self.seats[at].number, Change::Remove);
+                self.changes.insert(self.slots[at].number, Change::Remove);
             } else if next != assign {
                 self.assign(at, next, None);
             }
@@ -46,30 +46,31 @@ impl Round<'_> {
     /// it is deleted.
     fn withdraw(&mut self, at: usize, mut next: Assigned) -> Assigned {
         let (world, policy, now) = (self.world, &self.app.policy, self.world.steady());
-        let counts = |seat: &&Seat| seat.place().is_some() || (seat.searches() && !seat.is_stuck());
-        let any_is_up = self.members().any(|seat| seat.state == Some(State::Up));
+        let counts =
+            |slot: &&SlotState| slot.place().is_some() || (slot.searches() && !slot.is_stuck());
+        let any_is_up = self.members().any(|slot| slot.state == Some(State::Up));
         let all_are_up = any_is_up
             && self
                 .members()
                 .filter(counts)
-                .all(|seat| self.has_its_pods(seat));
-        let seat = &mut self.seats[at];
-        let state = |target| classify(&seat.view, &seat.crew.memory, world, target);
-        let mut copies = seat.view.copies();
+                .all(|slot| self.has_its_pods(slot));
+        let slot = &mut self.slots[at];
+        let state = |target| classify(&slot.view, &slot.memory.planner, world, target);
+        let mut copies = slot.view.copies();
         let serves =
             copies.any(|copy| copy.role != CopyRole::Deleting && !state(&copy.target).is_lost());
         next.copies.retain(|copy| {
-            let state = classify(&seat.view, &seat.crew.memory, world, &copy.target);
+            let state = classify(&slot.view, &slot.memory.planner, world, &copy.target);
             !(world.has_left(&copy.target.node)
                 || copy.role == CopyRole::Deleting && state == State::Gone)
         });
         let role = next
             .copy(CopyRole::Active)
             .map_or(CopyRole::Outgoing, |copy| copy.role);
-        seat.crew
+        slot.memory
             .leaving_since
             .take_if(|(known, _)| *known != role || !any_is_up);
-        let (_, since) = *seat.crew.leaving_since.get_or_insert((role, now));
+        let (_, since) = *slot.memory.leaving_since.get_or_insert((role, now));
         let end = since
             + if role == CopyRole::Active {
                 policy.ready_timeout
@@ -112,11 +113,11 @@ impl Round<'_> {
             .several
             .as_ref()
             .is_some_and(|several| several.is_many());
-        let [last] = self.members().collect::<Vec<&Seat>>()[..] else {
+        let [last] = self.members().collect::<Vec<&SlotState>>()[..] else {
             return None;
         };
-        let others = self.seats.iter().filter(|seat| seat.number != last.number);
-        let others = others.filter_map(|seat| seat.view.assigned());
+        let others = self.slots.iter().filter(|slot| slot.number != last.number);
+        let others = others.filter_map(|slot| slot.view.assigned());
         // The status of an application at one site would take the others for its earlier copies.
         let mut shown = self.app.status.copies.iter();
         let is_shown = shown.all(|copy| {

@@ -10,7 +10,7 @@ use krake_model::{Resources, Steady};
 use krake_placement::decide::decide;
 
 use super::Round;
-use super::seat::Seat;
+use super::state::SlotState;
 use crate::classify::{State, has_died, is_up};
 use crate::placement::problem_for;
 use crate::status::{EventDraft, ROLLED_BACK};
@@ -37,42 +37,42 @@ enum Verdict {
 impl Round<'_> {
     /// Whether the newest bundle is on its way.
     pub(super) fn is_rolling(&self) -> bool {
-        self.record.good != self.stored.newest.0 && self.record.failed.is_none()
+        self.record.good != self.stored.newest.bundle && self.record.failed.is_none()
     }
 
-    pub(super) fn has_newest(&self, seat: &Seat) -> bool {
-        seat.assigned_variant()
+    pub(super) fn has_newest(&self, slot: &SlotState) -> bool {
+        slot.assigned_variant()
             .and_then(|variant| variant.bundle.as_ref())
-            == Some(&self.stored.newest.0)
+            == Some(&self.stored.newest.bundle)
     }
 
     /// Whether the pods of a slot serve, or still have time to. A copy that is broken already says
     /// nothing about a new revision.
     fn is_healthy(&self, at: usize) -> bool {
-        let (seat, now) = (&self.seats[at], self.world.steady());
+        let (slot, now) = (&self.slots[at], self.world.steady());
         let serves = |report: &CopyReport| {
             is_up(report) || (report.ready > 0 && report.state != ReportedState::Failed)
         };
-        seat.report().is_none_or(serves)
-            || seat
-                .crew
+        slot.report().is_none_or(serves)
+            || slot
+                .memory
                 .assigned_at
                 .is_some_and(|since| now - since <= self.app.policy.ready_timeout)
     }
 
     /// Gives each slot its bundle.
     pub(super) fn roll_out(&mut self) {
-        let newest = &self.stored.newest.0;
+        let newest = &self.stored.newest.bundle;
         let resumed_at = self
             .several
             .as_ref()
             .and_then(|several| several.resumed_at.clone());
-        let runs_good = |seat: &Seat| {
-            seat.state == Some(State::Up) && seat.variant.bundle.as_ref() == Some(&self.record.good)
+        let runs_good = |slot: &SlotState| {
+            slot.state == Some(State::Up) && slot.variant.bundle.as_ref() == Some(&self.record.good)
         };
         let (is_ready, runs) = (
-            self.seats.iter().any(runs_good),
-            self.seats.iter().any(Seat::has_copy),
+            self.slots.iter().any(runs_good),
+            self.slots.iter().any(SlotState::has_copy),
         );
         let record = &mut self.record;
         record
@@ -98,18 +98,18 @@ impl Round<'_> {
         tried.retain(|_| self.is_rolling());
         let is_rolling = self.is_rolling();
         for at in self.positions() {
-            let seat = &mut self.seats[at];
+            let slot = &mut self.slots[at];
             let is_tried = tried.contains(&at);
             // A superseded bundle that works stays until the newest one comes. A site that went
             // back meanwhile would run a version that is older than its user has seen there.
-            let works = !matches!(seat.state, None | Some(State::Failed | State::NotReady))
-                && !seat.is_lost();
-            let stays = is_rolling && works && seat.variant.bundle.as_ref() != Some(newest);
+            let works = !matches!(slot.state, None | Some(State::Failed | State::NotReady))
+                && !slot.is_lost();
+            let stays = is_rolling && works && slot.variant.bundle.as_ref() != Some(newest);
             if !stays || is_tried {
-                seat.variant.bundle =
+                slot.variant.bundle =
                     Some(if is_tried { newest } else { &self.record.good }.clone());
             }
-            seat.crew.trial.take_if(|_| !is_tried);
+            slot.memory.trial.take_if(|_| !is_tried);
         }
     }
 
@@ -117,13 +117,13 @@ impl Round<'_> {
     fn superseded_everywhere(&self) -> Option<String> {
         let mut placed = self
             .members()
-            .filter(|seat| seat.place().is_some())
+            .filter(|slot| slot.place().is_some())
             .peekable();
         let bundle = placed.peek()?.variant.bundle.clone()?;
-        let runs_it = |seat: &Seat| {
-            seat.state == Some(State::Up) && seat.variant.bundle.as_ref() == Some(&bundle)
+        let runs_it = |slot: &SlotState| {
+            slot.state == Some(State::Up) && slot.variant.bundle.as_ref() == Some(&bundle)
         };
-        (self.is_rolling() && bundle != self.stored.newest.0 && placed.all(runs_it))
+        (self.is_rolling() && bundle != self.stored.newest.bundle && placed.all(runs_it))
             .then_some(bundle)
     }
 
@@ -132,9 +132,9 @@ impl Round<'_> {
         let mut tried = self.positions();
         // A failover starts the good bundle.
         tried.retain(|at| {
-            let seat = &self.seats[*at];
-            self.has_newest(seat)
-                && (seat.place().is_some() || (seat.is_lost() && !seat.fails_over()))
+            let slot = &self.slots[*at];
+            self.has_newest(slot)
+                && (slot.place().is_some() || (slot.is_lost() && !slot.fails_over()))
         });
         let (mut passed, mut is_open) = (0, false);
         for at in tried.clone() {
@@ -152,14 +152,14 @@ impl Round<'_> {
             return tried;
         }
         let mut rest = self.in_order();
-        rest.retain(|at| !tried.contains(at) && self.seats[*at].place().is_some());
+        rest.retain(|at| !tried.contains(at) && self.slots[*at].place().is_some());
         if passed > 0 || rest.iter().any(|at| self.is_healthy(*at)) {
             rest.retain(|at| self.is_healthy(*at));
         }
         let is_paused = self.several.as_ref().is_some_and(|several| several.paused);
-        match rest.first().map(|at| self.wave(&self.seats[*at])) {
+        match rest.first().map(|at| self.wave(&self.slots[*at])) {
             None if passed > 0 && (!is_paused || tried.len() == self.members().count()) => {
-                self.record.good.clone_from(&self.stored.newest.0);
+                self.record.good.clone_from(&self.stored.newest.bundle);
                 self.tell(
                     "Normal",
                     "RolledOut",
@@ -167,7 +167,7 @@ impl Round<'_> {
                 );
             }
             Some(wave) if !is_paused => {
-                rest.retain(|at| self.wave(&self.seats[*at]) == wave);
+                rest.retain(|at| self.wave(&self.slots[*at]) == wave);
                 rest.truncate(if passed > 0 && wave.is_some() {
                     usize::MAX
                 } else {
@@ -175,7 +175,7 @@ impl Round<'_> {
                 });
                 rest.retain(|at| self.takes_newest(*at));
                 if let (0, Some(site)) =
-                    (passed, rest.first().and_then(|at| self.seats[*at].place()))
+                    (passed, rest.first().and_then(|at| self.slots[*at].place()))
                 {
                     self.tell(
                         "Normal",
@@ -200,7 +200,7 @@ impl Round<'_> {
 
     fn fail(&mut self, at: usize, mut why: String, resumed_at: Option<String>) {
         why.truncate(why.floor_char_boundary(WHY_MAX));
-        let site = self.seats[at]
+        let site = self.slots[at]
             .place()
             .map(Target::to_string)
             .unwrap_or_default();
@@ -209,7 +209,7 @@ impl Round<'_> {
             ROLLED_BACK,
             format!("the newest revision has failed at {site}: {why}"),
         );
-        let bundle = self.stored.newest.0.clone();
+        let bundle = self.stored.newest.bundle.clone();
         self.record.failed = Some(FailedRollout {
             bundle,
             site,
@@ -219,12 +219,12 @@ impl Round<'_> {
     }
 
     /// The position of a slot's wave among those that the user has named.
-    fn wave(&self, seat: &Seat) -> Option<usize> {
+    fn wave(&self, slot: &SlotState) -> Option<usize> {
         let site = self
             .world
             .sites()
             .iter()
-            .find(|site| Some(&site.target) == seat.place())?;
+            .find(|site| Some(&site.target) == slot.place())?;
         self.several
             .as_ref()?
             .waves
@@ -237,17 +237,17 @@ impl Round<'_> {
     pub(super) fn in_order(&self) -> Vec<usize> {
         let mut all = self.positions();
         all.sort_by_cached_key(|at| {
-            let seat = &self.seats[*at];
-            let bundle = seat
+            let slot = &self.slots[*at];
+            let bundle = slot
                 .assigned_variant()
                 .and_then(|variant| variant.bundle.as_ref());
             let has_good = bundle.is_none_or(|bundle| *bundle == self.record.good);
-            let wave = self.wave(seat).unwrap_or(usize::MAX);
+            let wave = self.wave(slot).unwrap_or(usize::MAX);
             (
                 wave,
                 has_good,
-                seat.number != self.record.jobs_at,
-                seat.number,
+                slot.number != self.record.jobs_at,
+                slot.number,
             )
         });
         all
@@ -262,44 +262,43 @@ impl Round<'_> {
     /// Whether a slot can get the newest bundle now. If its site has no room for that and another
     /// one has, the slot moves first, with the good bundle.
     fn takes_newest(&mut self, at: usize) -> bool {
-        let seat = &self.seats[at];
+        let slot = &self.slots[at];
         let newest = Variant {
             shares: self
-                .shares(Some(&self.stored.newest.0))
-                .remove(&seat.number)
+                .shares(Some(&self.stored.newest.bundle))
+                .remove(&slot.number)
                 .unwrap_or_default(),
-            without_jobs: seat.number != self.record.jobs_at,
+            without_jobs: slot.number != self.record.jobs_at,
             ..Variant::default()
         };
         let growth = self
             .stored
             .newest
-            .1
             .needs(&newest)
             .resources
-            .saturating_sub(&seat.view.needs.resources);
+            .saturating_sub(&slot.view.needs.resources);
         let site = self
             .world
             .sites()
             .iter()
-            .find(|site| Some(&site.target) == seat.place());
+            .find(|site| Some(&site.target) == slot.place());
         let is_there =
-            seat.place().is_some_and(|at| self.is_heard(at)) && seat.state != Some(State::Unknown);
-        let is_free = is_there && !seat.is_moving();
+            slot.place().is_some_and(|at| self.is_heard(at)) && slot.state != Some(State::Unknown);
+        let is_free = is_there && !slot.is_moving();
         if site.is_none_or(|site| growth.fits(&site.free)) {
             return is_free;
         }
-        self.seats[at].growth = growth;
+        self.slots[at].growth = growth;
         if !is_free {
             return false;
         }
         self.instruct(at);
-        let seat = &mut self.seats[at];
-        let view = seat.view.with_found_data(&seat.crew.memory);
-        let problem = problem_for(&view, &seat.crew.memory, self.world, Trigger::Timer);
+        let slot = &mut self.slots[at];
+        let view = slot.view.with_found_data(&slot.memory.planner);
+        let problem = problem_for(&view, &slot.memory.planner, self.world, Trigger::Timer);
         let moves = decide(&problem).record.outcome == Outcome::Moved;
         if !moves {
-            seat.growth = Resources::ZERO;
+            slot.growth = Resources::ZERO;
         }
         !moves
     }
@@ -311,17 +310,17 @@ impl Round<'_> {
             .several
             .as_ref()
             .map_or(self.app.policy.overlap, |several| several.ready_for);
-        let target = self.seats[at].place()?.clone();
+        let target = self.slots[at].place()?.clone();
         let is_heard = self.is_heard(&target);
-        let seat = &mut self.seats[at];
-        let report = seat.report();
+        let slot = &mut self.slots[at];
+        let report = slot.report();
         let (message, has_died) = (
             report.and_then(|one| one.message.clone()),
             report.is_some_and(has_died),
         );
-        let of = (self.stored.newest.0.clone(), target);
-        seat.crew.trial.take_if(|trial| trial.of != of);
-        let trial = seat.crew.trial.get_or_insert(Trial {
+        let of = (self.stored.newest.bundle.clone(), target);
+        slot.memory.trial.take_if(|trial| trial.of != of);
+        let trial = slot.memory.trial.get_or_insert(Trial {
             of,
             since: now,
             up_since: None,
@@ -332,7 +331,7 @@ impl Round<'_> {
                 .map_or_else(|| what.to_owned(), |why| format!("{what}: {why}"));
             Some(Verdict::Failed(why))
         };
-        let due = match (seat.state.filter(|_| is_heard), trial.up_since) {
+        let due = match (slot.state.filter(|_| is_heard), trial.up_since) {
             (Some(State::Up), _) => {
                 let end = *trial.up_since.get_or_insert(now) + ready_for;
                 if now >= end {

@@ -12,7 +12,7 @@ use krake_placement::decide::{Problem, SiteState};
 use krake_placement::several::Sites;
 use krake_placement::wishes::lack_of_spread;
 
-use super::seat::{Crew, Seat};
+use super::state::{SlotMemory, SlotState};
 use super::{Change, Round, runs};
 use crate::Memory;
 use crate::departed::{awaited, held_at};
@@ -28,22 +28,22 @@ impl Round<'_> {
     fn add_seat(&mut self) -> Option<usize> {
         let is_free = |number: &SlotNumber| {
             !self.changes.contains_key(number)
-                && self.seats.iter().all(|seat| seat.number != *number)
+                && self.slots.iter().all(|slot| slot.number != *number)
         };
         let number = (0..SLOTS_MAX as SlotNumber).find(is_free)?;
-        self.seats
-            .push(Seat::new(self, number, Crew::default(), &[]));
-        Some(self.seats.len() - 1)
+        self.slots
+            .push(SlotState::new(self, number, SlotMemory::default(), &[]));
+        Some(self.slots.len() - 1)
     }
 
     /// Gives a slot to a copy that a restored catalog does not know. If there are too many then,
     /// the worst one goes. Returns whether there is such a copy.
     pub(super) fn recall(&mut self, memory: &Memory) -> bool {
-        let epoch = self.seats.iter().filter_map(|seat| seat.view.epoch()).max();
+        let epoch = self.slots.iter().filter_map(|slot| slot.view.epoch()).max();
         let is_named = |node| {
-            self.seats
+            self.slots
                 .iter()
-                .flat_map(Seat::targets)
+                .flat_map(SlotState::targets)
                 .any(|at| at.node == node)
         };
         let found = forgotten(self.app, epoch, is_named, memory, self.world);
@@ -51,10 +51,10 @@ impl Round<'_> {
         else {
             return false;
         };
-        let mut next = self.seats[at].view.next_assignment();
+        let mut next = self.slots[at].view.next_assignment();
         assign_role(&mut next, &target, CopyRole::Active, self.world.now());
         self.instruct(at);
-        crate::variant::set(&self.seats[at].view, self.world, &mut next);
+        crate::variant::set(&self.slots[at].view, self.world, &mut next);
         self.assign(at, next, None);
         true
     }
@@ -71,16 +71,16 @@ impl Round<'_> {
         };
         // A copy that is to go stays after all if no other one has taken its place.
         while !self.is_everywhere()
-            && self.members().filter(|seat| seat.has_copy()).count() < self.wanted
+            && self.members().filter(|slot| slot.has_copy()).count() < self.wanted
         {
-            let Some(seat) = self
-                .seats
+            let Some(slot) = self
+                .slots
                 .iter()
-                .find(|seat| seat.is_retiring(&self.record))
+                .find(|slot| slot.is_retiring(&self.record))
             else {
                 break;
             };
-            self.record.retiring.remove(&seat.number);
+            self.record.retiring.remove(&slot.number);
         }
         while self.members().count() < self.wanted && self.add_seat().is_some() {}
         let mut problem = None;
@@ -92,7 +92,7 @@ impl Round<'_> {
             self.give_up(worst, "the application needs fewer sites");
         }
         let retiring = &mut self.record.retiring;
-        retiring.retain(|number| self.seats.iter().any(|seat| seat.number == *number));
+        retiring.retain(|number| self.slots.iter().any(|slot| slot.number == *number));
         self.place_jobs();
     }
 
@@ -101,24 +101,24 @@ impl Round<'_> {
     fn place_jobs(&mut self) {
         let app = self.app.with_found_data(&Memory::default());
         let fails_over = app.policy.failover_mode == FailoverMode::Prompt;
-        let is_down = |seat: &Seat| {
-            let is_hopeless = seat.is_stuck() || self.is_everywhere();
-            seat.destination().is_none()
-                && if seat.is_lost() {
+        let is_down = |slot: &SlotState| {
+            let is_hopeless = slot.is_stuck() || self.is_everywhere();
+            slot.destination().is_none()
+                && if slot.is_lost() {
                     fails_over && is_hopeless
                 } else {
-                    seat.is_stuck()
+                    slot.is_stuck()
                 }
         };
         let holder = self
             .members()
-            .find(|seat| seat.number == self.record.jobs_at);
-        let placed = self.members().find(|seat| seat.place().is_some());
+            .find(|slot| slot.number == self.record.jobs_at);
+        let placed = self.members().find(|slot| slot.place().is_some());
         let next = match holder {
             None => placed.or(self.members().next()),
             Some(holder) => placed.filter(|_| is_down(holder)),
         };
-        self.record.jobs_at = next.map_or(self.record.jobs_at, |seat| seat.number);
+        self.record.jobs_at = next.map_or(self.record.jobs_at, |slot| slot.number);
     }
 
     /// The decision about a copy, regardless of the others.
@@ -126,7 +126,7 @@ impl Round<'_> {
         let mut app = self.template.clone();
         app.needs = self
             .stored
-            .shape(Some(&self.record.good))
+            .revision(Some(&self.record.good))
             .needs(&Default::default());
         app.kept.clear();
         one_more(&app, &Memory::default(), self.world)
@@ -143,36 +143,36 @@ impl Round<'_> {
         // A slot that waits for its data stands for that site, also when it has joined again.
         for data in self
             .members()
-            .filter_map(|seat| awaited(&seat.view, self.world))
+            .filter_map(|slot| awaited(&slot.view, self.world))
         {
             let mut sites = problem.sites.iter().map(|site| &site.target);
             nodes.insert(sites.find(|at| at.site == data.site).unwrap_or(data).node);
         }
-        for seat in self
-            .seats
+        for slot in self
+            .slots
             .iter()
-            .filter(|seat| seat.assignment().is_some_and(runs))
+            .filter(|slot| slot.assignment().is_some_and(runs))
         {
-            let outgoing = || seat.view.assigned()?.copy(CopyRole::Outgoing);
-            let copy = seat.view.active().or_else(outgoing);
+            let outgoing = || slot.view.assigned()?.copy(CopyRole::Outgoing);
+            let copy = slot.view.active().or_else(outgoing);
             let Some(target) = copy.map(|copy| &copy.target) else {
                 continue;
             };
             let site = problem.sites.iter().find(|site| site.target == *target);
-            if (self.world.has_left(&target.node) && !is_held(seat))
-                || site.is_some_and(|site| has_to_leave(seat, site))
+            if (self.world.has_left(&target.node) && !is_held(slot))
+                || site.is_some_and(|site| has_to_leave(slot, site))
             {
-                refused.push(seat.number);
+                refused.push(slot.number);
             } else {
                 nodes.insert(target.node);
-                self.record.retiring.remove(&seat.number);
+                self.record.retiring.remove(&slot.number);
             }
         }
         // As at one site, the last copy stays while no site is allowed.
         let is_up = |number: &SlotNumber| {
-            self.seats
+            self.slots
                 .iter()
-                .any(|seat| seat.number == *number && seat.serves())
+                .any(|slot| slot.number == *number && slot.serves())
         };
         let last = refused
             .iter()
@@ -192,52 +192,52 @@ impl Round<'_> {
     fn worst(&self, problem: &Problem) -> Option<SlotNumber> {
         let appraised = appraise(problem);
         let pin = self.app.policy.pin.as_deref();
-        let has_jobs = self.stored.newest.1.without_jobs.is_some();
-        let rank = |seat: &&Seat| {
+        let has_jobs = self.stored.newest.without_jobs.is_some();
+        let rank = |slot: &&SlotState| {
             let site = appraised
                 .iter()
-                .find(|one| Some(&one.site.target) == seat.destination());
-            let others: Vec<Target> = self.other_slots(Some(seat.number)).placed;
+                .find(|one| Some(&one.site.target) == slot.destination());
+            let others: Vec<Target> = self.other_slots(Some(slot.number)).placed;
             let lack = |several| lack_of_spread(several, &problem.sites, &others);
             let homes = &self.app.policy.home;
             let home = site.and_then(|one| homes.iter().position(|home| home.means(one.site)));
             let is_pinned = pin
                 .zip(site)
                 .is_some_and(|(pin, one)| pin.site == one.site.target.site);
-            let is_needed = (seat.has_copy(), site.is_some(), is_pinned, seat.serves());
-            let is_allowed = site.is_some_and(|one| !has_to_leave(seat, one.site));
+            let is_needed = (slot.has_copy(), site.is_some(), is_pinned, slot.serves());
+            let is_allowed = site.is_some_and(|one| !has_to_leave(slot, one.site));
             (
                 (
                     is_needed,
                     is_allowed,
-                    has_jobs && seat.number == self.record.jobs_at,
+                    has_jobs && slot.number == self.record.jobs_at,
                 ),
                 std::cmp::Reverse(home.unwrap_or(usize::MAX)),
                 self.several.as_deref().map(lack),
                 std::cmp::Reverse(site.map(|one| one.site.wishes.len())),
                 // Scores are not negative, so their bits have the same order.
                 site.map(|one| one.value.to_bits()),
-                std::cmp::Reverse(seat.number),
+                std::cmp::Reverse(slot.number),
             )
         };
-        self.members().min_by_key(rank).map(|seat| seat.number)
+        self.members().min_by_key(rank).map(|slot| slot.number)
     }
 
     fn give_up(&mut self, number: SlotNumber, why: &str) {
-        let Some(at) = self.seats.iter().position(|seat| seat.number == number) else {
+        let Some(at) = self.slots.iter().position(|slot| slot.number == number) else {
             return;
         };
-        if self.seats[at].view.assigned().is_none() {
-            self.seats.remove(at);
+        if self.slots[at].view.assigned().is_none() {
+            self.slots.remove(at);
             if self.stored.slots.contains_key(&number) {
                 self.changes.insert(number, Change::Remove);
             }
         } else if self.record.retiring.insert(number) {
-            let seat = &mut self.seats[at];
-            seat.crew.memory.search.end();
-            seat.crew.leaving_since = None;
+            let slot = &mut self.slots[at];
+            slot.memory.planner.search.end();
+            slot.memory.leaving_since = None;
             self.events
-                .extend(seat.view.active().map(|copy| EventDraft {
+                .extend(slot.view.active().map(|copy| EventDraft {
                     kind: "Normal",
                     reason: "Retiring",
                     message: format!(
@@ -250,14 +250,14 @@ impl Round<'_> {
 }
 
 /// Whether a slot has data that only its user may leave behind.
-fn is_held(seat: &Seat) -> bool {
-    let memory = &seat.crew.memory;
-    held_at(&seat.view.with_found_data(memory), memory).is_some()
+fn is_held(slot: &SlotState) -> bool {
+    let memory = &slot.memory.planner;
+    held_at(&slot.view.with_found_data(memory), memory).is_some()
 }
 
 /// Whether a copy has to leave its site. One that may not move stays until its site leaves, and
 /// even then if it has data there.
-fn has_to_leave(seat: &Seat, site: &SiteState) -> bool {
+fn has_to_leave(slot: &SlotState, site: &SiteState) -> bool {
     let metrics = site.own_metrics();
     let is_broken = |constraint: &Constraint| {
         let is_unknown =
@@ -266,7 +266,7 @@ fn has_to_leave(seat: &Seat, site: &SiteState) -> bool {
     };
     let is_unwanted = site.draining
         || site.wishes.iter().any(|wish| wish.is_strict)
-        || seat.view.policy.require.iter().any(is_broken);
-    (site.leaving && !is_held(seat))
-        || (is_unwanted && seat.view.with_found_data(&seat.crew.memory).may_move())
+        || slot.view.policy.require.iter().any(is_broken);
+    (site.leaving && !is_held(slot))
+        || (is_unwanted && slot.view.with_found_data(&slot.memory.planner).may_move())
 }

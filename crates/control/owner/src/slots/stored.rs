@@ -4,95 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use krake_model::assignment::Assigned;
-use krake_model::several::{Bundle, Coordination, SlotNumber, SlotRecord, Variant};
-use krake_model::{DecisionRecord, Epoch, Resources, Timestamp};
-use krake_placement::definitions::Definitions;
-use krake_placement::home::Home;
-use krake_placement::several::sites_of;
-use krake_placement::shares::Divisible;
-use krake_workload::needs::{Needs, needs_of};
-use krake_workload::outline::Outline;
-use krake_workload::pods::pods_of;
-use krake_workload::requests::Requests;
-use krake_workload::title;
-use krake_workload::variant::{is_divisible, is_job};
-use serde_json::Value;
+use krake_model::several::{Coordination, SlotNumber, SlotRecord};
+use krake_model::{DecisionRecord, Epoch, Timestamp};
 
 use crate::status::EventDraft;
-use crate::{Memory, StoredApp};
-
-/// What the coordinator has to know of a bundle. It is much smaller than the manifests.
-#[derive(Clone, Debug, Default)]
-pub struct Shape {
-    pub(crate) outline: Outline,
-    needs: Needs,
-    /// What a site needs that does not run the Jobs, if they run once.
-    pub(crate) without_jobs: Option<Needs>,
-    pub(crate) divisible: Vec<Divisible>,
-    /// The sites that each override means.
-    pub(crate) overrides: Vec<Vec<Home>>,
-}
-
-impl Shape {
-    /// Reads a bundle.
-    pub fn of(bundle: &Bundle, definitions: &Definitions) -> Self {
-        let manifests = &bundle.manifests;
-        let without_jobs = || {
-            let others: Vec<Value> = manifests
-                .iter()
-                .filter(|one| !is_job(one))
-                .cloned()
-                .collect();
-            needs_of(&others).unwrap_or_default()
-        };
-        let divisible = manifests
-            .iter()
-            .filter(|one| is_divisible(one))
-            .filter_map(|manifest| {
-                let pods = pods_of(manifest).ok()??;
-                Some(Divisible {
-                    title: title(manifest),
-                    pods: u32::try_from(pods.count).ok()?,
-                    pod: Requests::of(&pods.template["spec"], &Value::Null).resources(),
-                })
-            });
-        Self {
-            outline: Outline::of(manifests),
-            needs: needs_of(manifests).unwrap_or_default(),
-            without_jobs: bundle.jobs_once.then(without_jobs),
-            divisible: divisible.collect(),
-            overrides: sites_of(&bundle.overrides, definitions),
-        }
-    }
-
-    /// What a variant of the bundle needs.
-    pub(crate) fn needs(&self, variant: &Variant) -> Needs {
-        let without_jobs = self.without_jobs.as_ref().filter(|_| variant.without_jobs);
-        let mut needs = without_jobs.unwrap_or(&self.needs).clone();
-        for object in &self.divisible {
-            if let Some(share) = variant.shares.get(&object.title) {
-                let rest = needs
-                    .resources
-                    .saturating_sub(&object.pod.times(object.pods.into()));
-                needs.resources = rest.saturating_add(&object.pod.times((*share).into()));
-            }
-        }
-        needs
-    }
-
-    /// What the objects need that are not divided.
-    pub(crate) fn fixed(&self) -> Resources {
-        let shares = self
-            .divisible
-            .iter()
-            .map(|object| (object.title.clone(), 0));
-        let variant = Variant {
-            shares: shares.collect(),
-            ..Variant::default()
-        };
-        self.needs(&variant).resources
-    }
-}
+use crate::{Memory, RevisionSummary, StoredApp};
 
 /// What is stored about one slot.
 #[derive(Clone, Debug, Default)]
@@ -110,30 +26,58 @@ pub struct Slots {
     pub record: Option<Coordination>,
     /// The slots.
     pub slots: BTreeMap<SlotNumber, StoredSlot>,
-    /// The digest of the bundle in the spec, and its shape.
-    pub newest: (String, Arc<Shape>),
-    /// The other bundles that the records name. Before the first round, this has the revision that
-    /// was ready last, if that is not the newest one.
-    pub others: BTreeMap<String, Arc<Shape>>,
+    /// The revision in the spec.
+    pub newest: Arc<RevisionSummary>,
+    /// The other revisions that the records name, by bundle. Before the first round, this has the
+    /// revision that was ready last, if that is not the newest one.
+    pub others: BTreeMap<String, Arc<RevisionSummary>>,
 }
 
 impl Slots {
-    /// The shape of a bundle. A copy from before the first round names none, and has the newest.
-    pub(crate) fn shape(&self, bundle: Option<&String>) -> &Arc<Shape> {
+    /// The slots of an application, without the other revisions that the records name. Before the
+    /// first round, the first slot continues what the application did at one site.
+    pub fn new(
+        app: &StoredApp,
+        record: Option<Coordination>,
+        mut slots: BTreeMap<SlotNumber, StoredSlot>,
+        newest: Arc<RevisionSummary>,
+    ) -> Self {
+        if let Some(first) = slots.get_mut(&0).filter(|_| record.is_none()) {
+            (first.record.status, first.record.decision) =
+                (app.status.clone(), app.decision.clone());
+        }
+        // The first good revision must not have data that the user has said nothing about.
+        let ready = app
+            .earlier
+            .iter()
+            .filter(|ready| record.is_none() && (app.needs.has_data || !ready.needs.has_data));
+        let others = ready
+            .map(|ready| (ready.bundle.clone(), Arc::clone(ready)))
+            .collect();
+        Self {
+            record,
+            slots,
+            newest,
+            others,
+        }
+    }
+
+    /// The revision of a bundle. A copy from before the first round names none, and has the newest.
+    pub(crate) fn revision(&self, bundle: Option<&String>) -> &Arc<RevisionSummary> {
         let other = bundle.and_then(|bundle| self.others.get(bundle));
-        other.unwrap_or(&self.newest.1)
+        other.unwrap_or(&self.newest)
     }
 
     /// The record with which an application begins to have several sites. A revision that has been
     /// ready at its one site is the good one.
     pub(crate) fn first_record(&self, app: &StoredApp) -> Coordination {
-        let good = self.others.keys().next().unwrap_or(&self.newest.0);
+        let good = self.others.keys().next().unwrap_or(&self.newest.bundle);
         let ready = app.status.last_ready.as_ref();
         Coordination {
             uid: app.uid,
             good: good.clone(),
             is_proven: ready
-                .is_some_and(|last| last.revision == self.shape(Some(good)).outline.digest),
+                .is_some_and(|last| last.revision == self.revision(Some(good)).outline.digest),
             failed: None,
             retiring: BTreeSet::new(),
             jobs_at: 0,
@@ -152,7 +96,7 @@ impl Slots {
 
     /// Takes a commit, whose assignments have this epoch.
     pub fn apply(&mut self, commit: &Commit, epoch: Epoch) {
-        self.record = Some(commit.record.clone());
+        self.record.clone_from(&commit.record);
         for (number, change) in &commit.changes {
             let slot = self.slots.entry(*number).or_default();
             if let Some(decision) = change.decision() {
@@ -192,8 +136,8 @@ impl Change {
 /// The result of a round, which is stored as a whole or not at all.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    /// The coordinator's record.
-    pub record: Coordination,
+    /// The coordinator's record. An application at one site has none, and only slot 0.
+    pub record: Option<Coordination>,
     /// The slots that change.
     pub changes: BTreeMap<SlotNumber, Change>,
     /// The events that tell of it.
@@ -204,7 +148,11 @@ impl Commit {
     /// Notes in the owner's memory that the commit is stored.
     pub fn note(&self, memory: &mut Memory, now: Timestamp) {
         for (number, change) in &self.changes {
-            match (change, memory.of_slot(*number)) {
+            let slot = match self.record {
+                Some(_) => memory.of_slot(*number),
+                None => Some(&mut *memory),
+            };
+            match (change, slot) {
                 (Change::Assign(_, decision), Some(slot)) => {
                     slot.assigned(decision.as_deref(), now)
                 }

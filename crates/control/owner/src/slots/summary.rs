@@ -9,7 +9,7 @@ use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
 
 use super::Round;
-use super::seat::Seat;
+use super::state::SlotState;
 use crate::status::{
     ENDED, ROLLED_BACK, VOLUMES, condition, has_completed, says_the_same, status, traffic,
     wishes_met,
@@ -44,13 +44,13 @@ fn against<'a>(slots: &[&'a ApplicationStatus], kind: &str) -> Option<(&'a str, 
 impl Round<'_> {
     /// The application as one more slot would see it, with what speaks against sites for that slot.
     pub(super) fn next_copy(&self) -> (StoredApp, Memory) {
-        let searching = self.members().find(|seat| seat.place().is_none());
-        let seat = searching.or(self.members().next());
+        let searching = self.members().find(|slot| slot.place().is_none());
+        let slot = searching.or(self.members().next());
         let mut memory = Memory::default();
-        if let Some(seat) = seat {
-            memory.backoff.clone_from(&seat.crew.memory.backoff);
+        if let Some(slot) = slot {
+            memory.backoff.clone_from(&slot.memory.planner.backoff);
         }
-        let mut view = seat.map_or(&self.template, |seat| &seat.view).clone();
+        let mut view = slot.map_or(&self.template, |slot| &slot.view).clone();
         (view.order, view.kept) = (Some(Box::default()), Vec::new());
         (view, memory)
     }
@@ -59,28 +59,32 @@ impl Round<'_> {
     pub(super) fn summary(&self) -> (ApplicationStatus, BTreeMap<SlotNumber, ApplicationStatus>) {
         let (app, now) = (self.app, self.world.now());
         let stored = self
-            .seats
+            .slots
             .iter()
-            .filter(|seat| self.stored.slots.contains_key(&seat.number));
+            .filter(|slot| self.stored.slots.contains_key(&slot.number));
         let mut all: BTreeMap<SlotNumber, ApplicationStatus> = stored
-            .map(|seat| {
+            .map(|slot| {
                 (
-                    seat.number,
-                    status(&seat.view, &seat.crew.memory, self.world),
+                    slot.number,
+                    status(&slot.view, &slot.memory.planner, self.world),
                 )
             })
             .collect();
-        let of = |seat: &Seat| all.get(&seat.number);
-        let placed = self.members().filter(|seat| {
-            seat.assignment()
+        let of = |slot: &SlotState| all.get(&slot.number);
+        let placed = self.members().filter(|slot| {
+            slot.assignment()
                 .is_some_and(|one| one.targets().next().is_some())
-                || departed::awaited(&seat.view, self.world).is_some()
+                || departed::awaited(&slot.view, self.world).is_some()
         });
         let placed: Vec<&ApplicationStatus> = placed.filter_map(of).collect();
         let rollout = self.rollout();
         let (phase, mut conditions) = self.conditions(&placed, &all, rollout.as_ref());
         conditions.extend(traffic(app, now));
-        let targets: Vec<Target> = self.members().filter_map(Seat::place).cloned().collect();
+        let targets: Vec<Target> = self
+            .members()
+            .filter_map(SlotState::place)
+            .cloned()
+            .collect();
         let (next, memory) = self.next_copy();
         conditions.extend(wishes_met(
             app,
@@ -135,8 +139,8 @@ impl Round<'_> {
 
     /// The good revision, which the history has to keep.
     fn last_ready(&self, all: &BTreeMap<SlotNumber, ApplicationStatus>) -> Option<LastReady> {
-        let good = &self.stored.shape(Some(&self.record.good)).outline.digest;
-        let members = self.members().filter_map(|seat| all.get(&seat.number));
+        let good = &self.stored.revision(Some(&self.record.good)).outline.digest;
+        let members = self.members().filter_map(|slot| all.get(&slot.number));
         let mut ready = members.filter_map(|status| status.last_ready.as_ref());
         ready
             .find(|last| last.revision == *good)
@@ -145,14 +149,14 @@ impl Round<'_> {
     }
 
     fn rollout(&self) -> Option<RolloutStatus> {
-        if self.app.deleting || self.record.good == self.stored.newest.0 {
+        if self.app.deleting || self.record.good == self.stored.newest.bundle {
             return None;
         }
-        let seats = self.in_order().into_iter().map(|at| &self.seats[at]);
-        let (updated, waiting): (Vec<&Seat>, Vec<&Seat>) =
-            seats.partition(|seat| self.has_newest(seat));
-        let [updated, waiting] = [updated, waiting].map(|seats| {
-            let sites = seats.into_iter().filter_map(|seat| seat.view.active());
+        let slots = self.in_order().into_iter().map(|at| &self.slots[at]);
+        let (updated, waiting): (Vec<&SlotState>, Vec<&SlotState>) =
+            slots.partition(|slot| self.has_newest(slot));
+        let [updated, waiting] = [updated, waiting].map(|slots| {
+            let sites = slots.into_iter().filter_map(|slot| slot.view.active());
             sites
                 .map(|copy| copy.target.to_string())
                 .collect::<Vec<_>>()
@@ -162,14 +166,14 @@ impl Round<'_> {
             "{} of {count} sites have the newest revision",
             updated.len()
         );
-        let is_back = |seat: &Seat| {
-            let report = seat.report().filter(|_| !self.has_newest(seat));
-            report.map_or(!self.has_newest(seat) && seat.serves(), |one| {
+        let is_back = |slot: &SlotState| {
+            let report = slot.report().filter(|_| !self.has_newest(slot));
+            report.map_or(!self.has_newest(slot) && slot.serves(), |one| {
                 one.state == ReportedState::Ready
             })
         };
-        let returning = self.members().filter(|seat| !is_back(seat));
-        let returning = returning.filter_map(|seat| Some(seat.view.active()?.target.to_string()));
+        let returning = self.members().filter(|slot| !is_back(slot));
+        let returning = returning.filter_map(|slot| Some(slot.view.active()?.target.to_string()));
         let back = match returning.collect::<Vec<_>>().join(", ") {
             sites if sites.is_empty() => "the sites run the last good revision".to_owned(),
             sites => format!("the sites return to the last good revision (not ready yet: {sites})"),
@@ -203,23 +207,24 @@ impl Round<'_> {
         all: &BTreeMap<SlotNumber, ApplicationStatus>,
         rollout: Option<&RolloutStatus>,
     ) -> (AppPhase, Vec<Condition>) {
-        let sites = |is_meant: &dyn Fn(&Seat) -> bool| {
-            let seats = self.seats.iter().filter(|seat| is_meant(seat));
-            seats
-                .filter_map(|seat| Some(seat.view.active()?.target.to_string()))
+        let sites = |is_meant: &dyn Fn(&SlotState) -> bool| {
+            let slots = self.slots.iter().filter(|slot| is_meant(slot));
+            slots
+                .filter_map(|slot| Some(slot.view.active()?.target.to_string()))
                 .collect::<Vec<_>>()
                 .join(", ")
         };
         // The pods of a copy also serve while it gets another revision or share.
-        let has_pods =
-            |seat: &Seat| !seat.is_lost() && seat.report().is_some_and(|report| report.ready > 0);
-        let serving = sites(&|seat| has_pods(seat) || all.get(&seat.number).is_some_and(serves));
+        let has_pods = |slot: &SlotState| {
+            !slot.is_lost() && slot.report().is_some_and(|report| report.ready > 0)
+        };
+        let serving = sites(&|slot| has_pods(slot) || all.get(&slot.number).is_some_and(serves));
         // A slot that has found no site is a broken wish, also while it asks again.
         let is_searching =
-            self.members().any(|seat| !seat.has_copy()) && !self.members().any(Seat::is_stuck);
+            self.members().any(|slot| !slot.has_copy()) && !self.members().any(SlotState::is_stuck);
         let unplaced: Vec<&ApplicationStatus> = self
             .members()
-            .filter_map(|seat| all.get(&seat.number))
+            .filter_map(|slot| all.get(&slot.number))
             .collect();
         let slots = if placed.is_empty() { &unplaced } else { placed };
         let phase = self.phase(slots, !serving.is_empty(), is_searching, rollout);

@@ -4,11 +4,11 @@ use krake_model::several::RolloutState;
 use krake_model::{ApplicationSpec, Epoch};
 use krake_placement::near::Position;
 use krake_placement::several::bundle_of;
-use krake_workload::variant::bundle_digest;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::testing::{FakeWorld, HOLD, Play, node};
+use crate::{RevisionSummary, coordinate};
 
 /// The carbon and the country of each site.
 const SITES: [(f64, &str); 4] = [(20.0, "DE"), (100.0, "DE"), (200.0, "DE"), (400.0, "FR")];
@@ -19,8 +19,8 @@ struct Tour {
     slots: Slots,
     memory: Memory,
     world: FakeWorld,
-    /// The image of each bundle, and its shape.
-    bundles: BTreeMap<String, (String, Arc<Shape>)>,
+    /// The image of each bundle, and its revision.
+    bundles: BTreeMap<String, (String, Arc<RevisionSummary>)>,
     index: u64,
     /// The nodes whose copies are not ready yet.
     slow: Vec<u8>,
@@ -70,10 +70,10 @@ impl Tour {
         app.generation += 1;
         let bundle =
             bundle_of(&serde_json::from_value::<ApplicationSpec>(spec(image, extra)).unwrap());
-        let shape = Arc::new(Shape::of(&bundle, self.world.definitions()));
-        self.slots.newest = (bundle_digest(&bundle), Arc::clone(&shape));
+        let revision = Arc::new(RevisionSummary::of(&bundle, self.world.definitions()));
+        self.slots.newest = Arc::clone(&revision);
         self.bundles
-            .insert(bundle_digest(&bundle), (image.to_owned(), shape));
+            .insert(revision.bundle.clone(), (image.to_owned(), revision));
     }
 
     fn image(&self, assign: &Assigned) -> &str {
@@ -111,14 +111,15 @@ impl Tour {
             self.slots.others = named
                 .map(|one| (one.clone(), Arc::clone(&self.bundles[&one].1)))
                 .collect();
-            let (asks, next) = coordinate(&self.app, &self.slots, &mut self.memory, &self.world);
+            let (asks, next) =
+                coordinate(&self.app, Some(&self.slots), &mut self.memory, &self.world);
             let has_asked = !asks.is_empty();
             for (slot, ask) in asks {
-                if let Ask::Reserve(target, _, decision) = ask {
+                if let Ask::Reserve(room, decision) = ask {
                     self.memory
                         .answered(slot)
                         .unwrap()
-                        .reserved(target, *decision);
+                        .reserved(room.target, *decision);
                 }
             }
             match next {
@@ -149,6 +150,7 @@ impl Tour {
                     return self;
                 }
                 Next::Finish(_) => panic!("it is not deleted"),
+                Next::Ask(_) | Next::Explain(..) => panic!("it has several slots"),
             }
         }
         panic!("the coordinator does not come to rest");

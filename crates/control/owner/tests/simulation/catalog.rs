@@ -12,8 +12,9 @@ use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_owner::slots::Slots;
-use krake_owner::{Revision, StoredApp};
+use krake_owner::{RevisionSummary, StoredApp};
 use krake_placement::definitions::Definitions;
+use krake_placement::several::bundle_of;
 use krake_placement::spec::{Defaults, validate};
 use krake_workload::history::{History, Origin};
 use serde_json::{Value, json};
@@ -176,7 +177,13 @@ impl App {
             let manifests = self
                 .history
                 .manifests(revision, &self.spec.source.manifests)?;
-            Some(Box::new(Revision::of(revision.number, &manifests)))
+            let mut spec = self.spec.clone();
+            spec.source.manifests = manifests;
+            let (bundle, definitions) = (bundle_of(&spec), Definitions::default());
+            let earlier = RevisionSummary::earlier(revision.number, &bundle, false, &definitions);
+            self.bundles
+                .insert(earlier.bundle.clone(), Arc::new(bundle));
+            Some(Arc::new(earlier))
         });
         let usable = self.volumes.iter().filter(|one| !one.is_deleted);
         stored.kept = usable.map(|one| one.spec.clone()).collect();

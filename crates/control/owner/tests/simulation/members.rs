@@ -9,6 +9,7 @@ use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
 use krake_model::{NodeId, Steady};
 use krake_owner::restart::RESTART_TIME;
+use krake_workload::data::allows_empty_volumes;
 use rand::RngExt as _;
 
 use crate::catalog::{App, DETECT_AFTER};
@@ -78,6 +79,7 @@ impl Simulation {
                 trace(now, || format!("{target} joins again"));
                 let byte = 100 + self.members.departed.len() as u8;
                 site.target.node = NodeId::from_bytes([byte; 32]);
+                site.joining_until = now + Duration::from_secs(5);
                 (site.away, site.process) = (None, Process::default());
                 self.owner.reconsider();
             } else if now >= away.start && !self.members.has_left(&target.node) {
@@ -168,7 +170,9 @@ impl Simulation {
         let data_at = before.and_then(|before| before.carry_over.data_at.as_ref());
         let abandons = old.is_none()
             && data_at.is_some_and(|at| self.members.has_left(&at.node) && !at.is_same_place(new));
-        let may_abandon = app.stored.policy.pin.is_some() || app.spec.migration.is_some();
+        let (policy, failover) = (&app.stored.policy, app.spec.failover.as_ref());
+        let may_abandon = policy.pin.is_some()
+            || allows_empty_volumes(policy.migration_enabled, failover.and_then(|one| one.mode));
         require(!abandons || may_abandon, || {
             format!("I13: {name} starts at {new} without its data, at {now:?}")
         })

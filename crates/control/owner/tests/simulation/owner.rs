@@ -7,14 +7,15 @@ use std::time::Duration;
 use krake_model::assignment::CopyReport;
 use krake_model::decision::Target;
 use krake_model::{DecisionRecord, Epoch, NodeId, Steady, Timestamp};
-use krake_owner::status::{says_the_same, status};
+use krake_owner::status::says_the_same;
 use krake_owner::world::{Liveness, World};
-use krake_owner::{Memory, Step, plan};
+use krake_owner::{Ask, Memory, Next, coordinate};
 use krake_placement::decide::SiteState;
 use krake_placement::definitions::Definitions;
 use krake_placement::near::Geography;
 use krake_placement::trade::{Answer, Terms};
 
+use crate::catalog::App;
 use crate::{Mistake, SITES, Simulation, trace, wall};
 
 /// How long a node is silent before it is suspect.
@@ -191,7 +192,7 @@ impl Simulation {
                     .silent
                     .contains(&now)
                     .then(|| "no answer".to_owned()),
-                cordoned: site.draining,
+                cordoned: site.draining || now < site.joining_until,
                 draining: site.draining,
                 report_age: Some(Duration::ZERO),
                 ..SiteState::unreported(site.target.clone())
@@ -255,7 +256,7 @@ impl Simulation {
     }
 
     /// Asks a site for the room of a decision, and notes its answer.
-    pub(crate) fn reserve(
+    fn reserve(
         &mut self,
         app: usize,
         memory: &mut Memory,
@@ -275,65 +276,62 @@ impl Simulation {
         }
     }
 
+    fn ask(&mut self, app: usize, memory: &mut Memory, ask: Ask) {
+        match ask {
+            Ask::FindClaims => {
+                memory.found_claims(self.app(app).stored.generation, Vec::new(), self.now)
+            }
+            Ask::Reserve(room, decision) => self.reserve(app, memory, room.target, *decision),
+            Ask::Hold(..) => {}
+        }
+    }
+
+    /// Runs rounds until there is nothing to do. Returns when the next one is due.
     fn work_on(&mut self, app: usize, memory: &mut Memory) -> Result<Steady, String> {
-        let now = self.now;
         for _ in 0..STEPS_MAX {
-            if self.app(app).slots.is_some() {
-                match self.coordinate(app, memory)? {
-                    Some(due) => return Ok(due),
-                    None => continue,
+            let App { stored, slots, .. } = self.app(app);
+            let (asks, next) = coordinate(stored, slots.as_ref(), memory, &self.view(app));
+            let has_asked = !asks.is_empty();
+            for (slot, ask) in asks {
+                if !matches!(ask, Ask::Hold(..)) {
+                    self.ask(app, memory.answered(slot).unwrap(), ask);
                 }
             }
-            let (view, stored) = (self.view(app), &self.app(app).stored);
-            match plan(stored, memory, &view) {
-                Step::Wait(until) => {
-                    let next = status(stored, memory, &view);
-                    if !says_the_same(&stored.status, &next) {
-                        self.commit(app, |app| app.stored.status = next);
+            let epoch = Epoch {
+                incarnation: 0,
+                term: self.owner.term,
+                index: self.catalog[app].len() as u64,
+            };
+            match next {
+                Next::Wait(until, status, changed) => {
+                    if !changed.is_empty() || !says_the_same(&self.app(app).stored.status, &status)
+                    {
+                        self.commit(app, |app| {
+                            app.stored.status = *status;
+                            for (number, status) in changed {
+                                let slots = &mut app.slots.as_mut().unwrap().slots;
+                                slots.get_mut(&number).unwrap().record.status = status;
+                            }
+                        });
                     }
-                    return Ok(until);
+                    if !has_asked {
+                        return Ok(until);
+                    }
                 }
-                Step::FindClaims => memory.found_claims(stored.generation, Vec::new(), now),
-                Step::Reserve(target, decision) => self.reserve(app, memory, target, *decision),
-                Step::Hold(_) => {}
-                Step::Assign(next, decision) => {
-                    trace(now, || {
-                        let copies = next
-                            .copies
-                            .iter()
-                            .map(|copy| format!("{}:{:?}", copy.target, copy.role));
-                        format!(
-                            "{} is assigned to {:?} then {:?}, {:?}: {:?}",
-                            next.app,
-                            copies.collect::<Vec<_>>(),
-                            next.pending.as_ref().map(ToString::to_string),
-                            next.carry_over,
-                            decision.as_ref().map(|one| &one.reason)
-                        )
-                    });
-                    self.check_assignment(
-                        self.app(app),
-                        stored.assigned(),
-                        &next,
-                        decision.as_deref(),
-                    )?;
-                    let epoch = Epoch {
-                        incarnation: 0,
-                        term: self.owner.term,
-                        index: self.catalog[app].len() as u64,
-                    };
-                    memory.assigned(decision.as_deref(), wall(now));
-                    self.commit(app, |app| {
-                        app.stored.assign = Some((*next, epoch));
-                        app.stored.decision = decision
-                            .map(|decision| *decision)
-                            .or(app.stored.decision.take());
-                    });
+                Next::Ask(ask) => self.ask(app, memory, *ask),
+                Next::Explain(status, decision) => self.commit(app, |app| {
+                    (app.stored.status, app.stored.decision) = (*status, Some(*decision));
+                }),
+                Next::Commit(commit) => {
+                    self.check_commit(self.app(app), &commit)?;
+                    commit.note(memory, wall(self.now));
+                    self.commit(app, |app| app.apply(&commit, epoch));
                 }
-                Step::Unplaceable(decision) | Step::Stays(decision) => {
-                    self.commit(app, |app| app.stored.decision = Some(*decision))
-                }
-                Step::Finish(tombstone) => {
+                Next::Reunite(next, decision) => self.commit(app, |app| {
+                    (app.slots, app.stored.assign) = (None, Some((*next, epoch)));
+                    app.stored.decision = decision.map(|decision| *decision);
+                }),
+                Next::Finish(tombstone) => {
                     self.commit(app, |app| {
                         (app.stored.assign, app.end) = (None, Some(Vec::from_iter(tombstone)))
                     });

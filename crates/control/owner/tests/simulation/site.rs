@@ -46,6 +46,8 @@ pub(crate) struct Site {
     pub(crate) announced: Range<Steady>,
     /// When it is no member. It is drained until then.
     pub(crate) away: Option<Range<Steady>>,
+    /// Until when it takes no new copies, because it removes those of its earlier node.
+    pub(crate) joining_until: Steady,
     pub(crate) market: Market,
     /// The version of each application in its replica.
     pub(crate) replica: BTreeMap<usize, usize>,
@@ -68,6 +70,7 @@ impl Site {
             silent: Range::default(),
             announced: Range::default(),
             away: None,
+            joining_until: Steady::default(),
             market: Market::default(),
             replica: BTreeMap::new(),
             process: Process::default(),

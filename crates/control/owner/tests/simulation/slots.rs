@@ -1,26 +1,23 @@
-//! Applications at several sites: their records, the loop around the coordinator, and their
-//! invariants.
+//! Applications at several sites: their records and their invariants.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use krake_model::Epoch;
 use krake_model::application::{AppPhase, CopyRole};
 use krake_model::assignment::Assigned;
-use krake_model::several::{RolloutState, SlotRecord};
-use krake_model::{Epoch, Steady};
-use krake_owner::Memory;
+use krake_model::several::RolloutState;
+use krake_owner::RevisionSummary;
 use krake_owner::exchange::is_voluntary;
-use krake_owner::slots::{Ask, Change, Commit, Next, Shape, Slots, StoredSlot, coordinate};
-use krake_owner::status::says_the_same;
+use krake_owner::slots::{Change, Commit, Slots, StoredSlot};
 use krake_placement::definitions::Definitions;
 use krake_placement::several::bundle_of;
-use krake_workload::variant::bundle_digest;
 use serde_json::{Value, json};
 
 use crate::catalog::App;
 use crate::checks::require;
 use crate::faults::Weather;
-use crate::{Simulation, trace, wall};
+use crate::{Simulation, trace};
 
 /// The pods in the manifests.
 pub(crate) const PODS: u32 = 5;
@@ -51,53 +48,42 @@ impl App {
             self.slots = None;
             return;
         }
-        let mut note = |spec| {
-            let bundle = bundle_of(&spec);
-            let digest = bundle_digest(&bundle);
-            self.bundles.insert(digest.clone(), Arc::new(bundle));
-            digest
+        let mut note = |bundle| {
+            let revision = Arc::new(RevisionSummary::of(&bundle, &Definitions::default()));
+            self.bundles
+                .insert(revision.bundle.clone(), Arc::new(bundle));
+            revision
         };
-        let newest = note(self.spec.clone());
-        let earlier = self.stored.earlier.as_ref().map(|earlier| {
-            let (revision, mut spec) = (
-                self.history.find(&earlier.outline.digest),
-                self.spec.clone(),
-            );
-            spec.source.manifests = self
-                .history
-                .manifests(revision.unwrap(), &spec.source.manifests)
-                .unwrap();
-            note(spec)
-        });
-        let shape = |digest: String| {
-            let shape = Shape::of(&self.bundles[&digest], &Definitions::default());
-            (digest, Arc::new(shape))
+        let newest = note(bundle_of(&self.spec));
+        let (record, slots) = match self.slots.take().filter(|_| has_record) {
+            Some(slots) => (slots.record, slots.slots),
+            None => {
+                let first = self.stored.assign.clone().map(|assign| StoredSlot {
+                    assign: Some(assign),
+                    ..StoredSlot::default()
+                });
+                (None, (0..).zip(first).collect())
+            }
         };
-        let first = self.stored.assign.clone().map(|assign| StoredSlot {
-            assign: Some(assign),
-            record: SlotRecord {
-                status: self.stored.status.clone(),
-                decision: self.stored.decision.clone(),
-            },
-        });
-        self.slots = Some(match self.slots.take().filter(|_| has_record) {
-            Some(slots) => Slots {
-                others: slots
-                    .bundles()
-                    .into_iter()
-                    .filter(|one| *one != newest)
-                    .map(shape)
-                    .collect(),
-                newest: shape(newest),
-                ..slots
-            },
-            None => Slots {
-                record: None,
-                slots: (0..).zip(first).collect(),
-                newest: shape(newest),
-                others: earlier.into_iter().map(shape).collect(),
-            },
-        });
+        let mut slots = Slots::new(&self.stored, record, slots, newest);
+        for digest in slots.bundles() {
+            if digest != slots.newest.bundle {
+                let revision = RevisionSummary::of(&self.bundles[&digest], &Definitions::default());
+                slots.others.insert(digest, Arc::new(revision));
+            }
+        }
+        self.slots = Some(slots);
+    }
+
+    /// Stores the result of a round.
+    pub(crate) fn apply(&mut self, commit: &Commit, epoch: Epoch) {
+        if let Some(slots) = &mut self.slots {
+            slots.apply(commit, epoch);
+            self.stored.assign = None;
+        } else if let Change::Assign(next, decision) = &commit.changes[&0] {
+            self.stored.assign = Some(((**next).clone(), epoch));
+            self.stored.decision = decision.as_deref().cloned().or(self.stored.decision.take());
+        }
     }
 
     pub(crate) fn assignments(&self) -> Vec<&(Assigned, Epoch)> {
@@ -115,61 +101,7 @@ impl App {
 }
 
 impl Simulation {
-    /// Runs one round. Returns when the next one is due, unless that is now.
-    pub(crate) fn coordinate(
-        &mut self,
-        app: usize,
-        memory: &mut Memory,
-    ) -> Result<Option<Steady>, String> {
-        let (now, App { stored, slots, .. }) = (self.now, self.app(app));
-        let (asks, next) = coordinate(stored, slots.as_ref().unwrap(), memory, &self.view(app));
-        let has_asked = !asks.is_empty();
-        for (slot, ask) in asks {
-            if let Ask::Reserve(target, _, decision) = ask {
-                self.reserve(app, memory.answered(slot).unwrap(), target, *decision);
-            }
-        }
-        let epoch = Epoch {
-            incarnation: 0,
-            term: self.owner.term,
-            index: self.catalog[app].len() as u64,
-        };
-        match next {
-            Next::Wait(until, status, changed) => {
-                if !changed.is_empty() || !says_the_same(&self.app(app).stored.status, &status) {
-                    self.commit(app, |app| {
-                        app.stored.status = *status;
-                        let slots = &mut app.slots.as_mut().unwrap().slots;
-                        for (number, status) in changed {
-                            slots.get_mut(&number).unwrap().record.status = status;
-                        }
-                    });
-                }
-                return Ok((!has_asked).then_some(until));
-            }
-            Next::Commit(commit) => {
-                self.check_commit(self.app(app), &commit)?;
-                commit.note(memory, wall(now));
-                self.commit(app, |app| {
-                    app.slots.as_mut().unwrap().apply(&commit, epoch);
-                    app.stored.assign = None;
-                });
-            }
-            Next::Reunite(next, decision) => self.commit(app, |app| {
-                (app.slots, app.stored.assign) = (None, Some((*next, epoch)));
-                app.stored.decision = decision.map(|decision| *decision);
-            }),
-            Next::Finish(tombstone) => {
-                self.commit(app, |app| {
-                    (app.stored.assign, app.end) = (None, Some(Vec::from_iter(tombstone)))
-                });
-                return Ok(Some(Steady::NEVER));
-            }
-        }
-        Ok(None)
-    }
-
-    fn check_commit(&self, app: &App, commit: &Commit) -> Result<(), String> {
+    pub(crate) fn check_commit(&self, app: &App, commit: &Commit) -> Result<(), String> {
         let (name, now) = (&app.stored.app, self.now);
         trace(now, || {
             format!("{name} has {:?}, {:?}", commit.record, commit.events)
@@ -190,21 +122,28 @@ impl Simulation {
                     .map(|copy| format!("{}:{:?}", copy.target, copy.role));
                 let reason = decision.as_ref().map(|one| &one.reason);
                 format!(
-                    "{name}/{number} is assigned to {:?}, {:?}: {reason:?}",
+                    "{name}/{number} is assigned to {:?} then {:?}, {:?}, {:?}: {reason:?}",
                     Vec::from_iter(copies),
+                    next.pending.as_ref().map(ToString::to_string),
+                    next.carry_over,
                     next.variant
                 )
             });
             let before = app
                 .slots
                 .as_ref()
-                .and_then(|slots| slots.slots.get(number)?.assign.as_ref());
+                .map_or(app.stored.assign.as_ref(), |slots| {
+                    slots.slots.get(number)?.assign.as_ref()
+                });
             self.check_assignment(
                 app,
                 before.map(|(before, _)| before),
                 next,
                 decision.as_deref(),
             )?;
+            if commit.record.is_none() {
+                continue;
+            }
             require(self.checks.stage < 3, || {
                 format!("I12: {name} changes at rest, at {now:?}")
             })?;

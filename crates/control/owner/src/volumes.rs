@@ -1,5 +1,5 @@
-//! What binds an application to some sites, or keeps it from them, whatever the scores: its user's
-//! pin, its data, and a revision that has not proven itself.
+//! Where the volumes of an application let it run, whatever the scores. Its user's pin, which can
+//! give them up, and a revision that has not proven itself limit the sites in the same way.
 //!
 //! Each rule adds a reason against sites to the problem, so `krakectl why` shows it.
 

@@ -13,23 +13,23 @@ use krake_placement::several::Sites;
 use krake_placement::wishes::OtherSlots;
 
 use super::rollout::Trial;
-use super::{Round, Shape, runs};
+use super::{Round, runs};
 use crate::classify::{State, classify, note_silence};
 use crate::variant::variant_at;
 use crate::world::World;
-use crate::{Memory, StoredApp};
+use crate::{Memory, RevisionSummary, Room, StoredApp};
 
 /// What the coordinator wants of one slot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Order {
+pub(crate) struct SlotOrder {
     /// The other slots.
     pub(crate) other_slots: OtherSlots,
     /// What it runs, without the overrides of its site.
     pub(crate) variant: Variant,
-    /// The bundle of that variant.
-    pub(crate) shape: Arc<Shape>,
-    /// The bundle that it would return to.
-    pub(crate) good: Arc<Shape>,
+    /// The revision of that variant.
+    pub(crate) revision: Arc<RevisionSummary>,
+    /// The revision that it would return to.
+    pub(crate) good: Arc<RevisionSummary>,
     /// Whether the spec has changed since its last decision, so that it need not wait for a move.
     pub(crate) is_changed: bool,
     /// How much more room its next revision needs.
@@ -55,8 +55,9 @@ pub(crate) enum Asking {
 
 /// What the owner remembers of one slot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Crew {
-    pub(crate) memory: Memory,
+pub(crate) struct SlotMemory {
+    /// What `plan.rs` remembers of it.
+    pub(crate) planner: Memory,
     pub(crate) asking: Option<Asking>,
     /// A hash of its last order.
     pub(super) order: u64,
@@ -69,10 +70,11 @@ pub(crate) struct Crew {
     pub(super) leaving_since: Option<(CopyRole, Steady)>,
 }
 
-pub(super) struct Seat {
+/// One slot during a round.
+pub(super) struct SlotState {
     pub(super) number: SlotNumber,
     pub(super) view: StoredApp,
-    pub(super) crew: Crew,
+    pub(super) memory: SlotMemory,
     /// The state of its active copy.
     pub(super) state: Option<State>,
     /// What it should run.
@@ -107,11 +109,11 @@ pub(super) fn template(app: &StoredApp) -> StoredApp {
     template
 }
 
-impl Seat {
+impl SlotState {
     pub(super) fn new(
         round: &Round<'_>,
         number: SlotNumber,
-        mut crew: Crew,
+        mut memory: SlotMemory,
         reports: &[CopyReport],
     ) -> Self {
         let mut view = round.template.clone();
@@ -124,27 +126,27 @@ impl Seat {
         if let Some((assign, _)) = &mut view.assign {
             assign.generation = view.generation;
         }
-        crew.decided = crew.decided.or(view.status.observed_generation);
+        memory.decided = memory.decided.or(view.status.observed_generation);
         let is_own =
             |report: &CopyReport| view.copies().any(|copy| copy.target.node == report.node);
-        crew.memory.copies.reports.retain(is_own);
+        memory.planner.copies.reports.retain(is_own);
         for report in reports.iter().filter(|report| is_own(report)) {
-            crew.memory.report(report.clone());
+            memory.planner.report(report.clone());
         }
-        note_silence(&view, &mut crew.memory, round.world);
+        note_silence(&view, &mut memory.planner, round.world);
         let active = view.active().map(|copy| &copy.target);
-        let state = active.map(|target| classify(&view, &crew.memory, round.world, target));
+        let state = active.map(|target| classify(&view, &memory.planner, round.world, target));
         let assigned = view.assigned().and_then(|assign| assign.variant.as_deref());
         let mut variant = assigned.cloned().unwrap_or_default();
         variant
             .bundle
             .get_or_insert_with(|| round.record.good.clone());
-        let shape = round.stored.shape(variant.bundle.as_ref());
-        (view.needs, view.outline) = (shape.needs(&variant), shape.outline.clone());
+        let revision = round.stored.revision(variant.bundle.as_ref());
+        (view.needs, view.outline) = (revision.needs(&variant), revision.outline.clone());
         Self {
             number,
             view,
-            crew,
+            memory,
             state,
             sought: variant.clone(),
             variant,
@@ -155,7 +157,7 @@ impl Seat {
     }
 
     /// Takes an order. `sought` is the variant for which the slot needs room.
-    pub(super) fn obey(&mut self, order: Order, sought: Variant) {
+    pub(super) fn obey(&mut self, order: SlotOrder, sought: Variant) {
         let mut hasher = DefaultHasher::new();
         (
             &sought,
@@ -174,15 +176,29 @@ impl Seat {
                 .collect();
             (placed, other_slots.searching, &other_slots.occupied).hash(&mut hasher);
         }
-        if std::mem::replace(&mut self.crew.order, hasher.finish()) != self.crew.order {
-            self.crew.memory.reconsider(true);
+        if std::mem::replace(&mut self.memory.order, hasher.finish()) != self.memory.order {
+            self.memory.planner.reconsider(true);
         }
         let view = &mut self.view;
-        (view.needs, view.outline) = (order.shape.needs(&sought), order.shape.outline.clone());
+        (view.needs, view.outline) = (
+            order.revision.needs(&sought),
+            order.revision.outline.clone(),
+        );
         view.kept
             .retain(|kept| !order.other_slots.occupied.contains(&kept.target.node));
         view.order = Some(Box::new(order));
         self.sought = sought;
+    }
+
+    /// The room that it needs at a site.
+    pub(super) fn room_at(&self, world: &dyn World, target: Target, needs: Resources) -> Room {
+        let variant = self.sought_at(world, &target);
+        Room {
+            target,
+            needs,
+            bundle: variant.bundle.clone(),
+            variant: Some(variant),
+        }
     }
 
     /// The variant for which a site is asked for room.
@@ -209,7 +225,7 @@ impl Seat {
 
     /// Whether it leaves its site when that is lost.
     pub(super) fn fails_over(&self) -> bool {
-        let view = self.view.with_found_data(&self.crew.memory);
+        let view = self.view.with_found_data(&self.memory.planner);
         view.policy.failover_mode == FailoverMode::Prompt
     }
 
@@ -221,8 +237,8 @@ impl Seat {
 
     /// The site that has promised it room.
     pub(super) fn reserved(&self) -> Option<&Target> {
-        self.crew
-            .memory
+        self.memory
+            .planner
             .search
             .reserved
             .as_ref()
@@ -231,7 +247,7 @@ impl Seat {
 
     /// The site that it is asking, or that has promised it room.
     pub(super) fn asked(&self) -> Option<&Target> {
-        match &self.crew.asking {
+        match &self.memory.asking {
             Some(Asking::Room(target)) => Some(target),
             _ => self.reserved(),
         }
@@ -240,16 +256,10 @@ impl Seat {
     /// The site that it is assigned to, unless that is lost.
     pub(super) fn place(&self) -> Option<&Target> {
         let assign = self.assignment()?;
-        let lost = self
-            .view
-            .active()
-            .filter(|_| self.is_lost())
-            .map(|copy| &copy.target);
+        let lost = self.view.active().filter(|_| self.is_lost());
         let active = assign.copy(CopyRole::Active).map(|copy| &copy.target);
-        assign
-            .pending
-            .as_ref()
-            .or(active.filter(|active| Some(*active) != lost))
+        let active = active.filter(|active| lost.is_none_or(|lost| lost.target != **active));
+        assign.pending.as_ref().or(active)
     }
 
     /// Where it runs, or is going to.
@@ -280,8 +290,8 @@ impl Seat {
 
     /// Whether it has a copy, or is between two.
     pub(super) fn has_copy(&self) -> bool {
-        self.assignment()
-            .is_some_and(|assign| runs(assign) || assign.pending.is_some())
+        let is_empty = |phase| matches!(phase, Phase::Unplaced | Phase::Returning { .. });
+        !self.assignment().map(Phase::of).is_none_or(is_empty)
     }
 
     /// Whether its status shows a ready copy. A new owner knows that before the sites report.
@@ -300,8 +310,8 @@ impl Seat {
 
     /// The newest report about its active copy.
     pub(super) fn report(&self) -> Option<&CopyReport> {
-        self.crew
-            .memory
+        self.memory
+            .planner
             .copies
             .newest(&self.view, &self.view.active()?.target)
     }

@@ -3,8 +3,8 @@
 //!
 //! `controller.rs` follows what changes, and `effects.rs` has the one loop for an application with
 //! any number of sites: `loaded.rs` reads it, [`krake_owner::coordinate`] decides, `questions.rs`
-//! asks sites, and `writes.rs` stores the result. `exchange.rs` carries out what applications do for
-//! each other.
+//! asks sites, and `writes.rs` stores the result. `exchange.rs` carries out what applications do
+//! for each other.
 
 mod apps;
 pub mod controller;

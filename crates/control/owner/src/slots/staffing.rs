@@ -25,7 +25,7 @@ use crate::wishes::one_more;
 const SLOTS_MAX: usize = SITES_MAX as usize + 10;
 
 impl Round<'_> {
-    fn add_seat(&mut self) -> Option<usize> {
+    fn add_slot(&mut self) -> Option<usize> {
         let is_free = |number: &SlotNumber| {
             !self.changes.contains_key(number)
                 && self.slots.iter().all(|slot| slot.number != *number)
@@ -47,7 +47,7 @@ impl Round<'_> {
                 .any(|at| at.node == node)
         };
         let found = forgotten(self.app, epoch, is_named, memory, self.world);
-        let Some((target, at)) = found.and_then(|(_, target)| Some((target, self.add_seat()?)))
+        let Some((target, at)) = found.and_then(|(_, target)| Some((target, self.add_slot()?)))
         else {
             return false;
         };
@@ -82,7 +82,7 @@ impl Round<'_> {
             };
             self.record.retiring.remove(&slot.number);
         }
-        while self.members().count() < self.wanted && self.add_seat().is_some() {}
+        while self.members().count() < self.wanted && self.add_slot().is_some() {}
         let mut problem = None;
         while self.members().count() > self.wanted {
             let problem = problem.get_or_insert_with(|| self.any_copy());

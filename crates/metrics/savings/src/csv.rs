@@ -1,6 +1,33 @@
 //! A report as CSV (RFC 4180), with one row for each group.
 
-use crate::report::{By, Report};
+use crate::report::{By, Group, Report};
+use crate::tally::{Amounts, Figures};
+
+/// A part of a heading, and how the value is read.
+type Named<From, To> = (&'static str, fn(&From) -> To);
+
+/// Each of these has a column for each of the [`QUANTITIES`].
+const AMOUNTS: &[Named<Figures, Amounts>] = &[
+    ("estimated", |it| it.actual),
+    ("average_site", |it| it.baselines.average),
+    ("first_site", |it| it.baselines.first),
+    ("best_site", |it| it.baselines.best),
+];
+
+const QUANTITIES: &[Named<Amounts, Option<f64>>] = &[
+    ("energy_kwh", |it| it.energy_kwh),
+    ("carbon_grams", |it| it.carbon_grams),
+    ("cost", |it| it.cost),
+];
+
+/// The last columns.
+const COUNTS: &[Named<Figures, f64>] = &[
+    ("hours", |it| it.hours),
+    ("hours_without_data", |it| it.hours_without_data),
+    ("hours_without_carbon", |it| it.hours_without_carbon),
+    ("hours_without_price", |it| it.hours_without_price),
+    ("moves", |it| it.moves as f64),
+];
 
 /// Quotes a text where needed. Spreadsheets run a cell that begins like a formula, so such a text
 /// gets an apostrophe before it.
@@ -33,43 +60,76 @@ impl Report {
             By::Namespace => "namespace",
             By::Site => "site",
         };
-        let mut csv = format!("{by},since,until");
-        for of in ["estimated", "average_site", "first_site", "best_site"] {
-            csv += &format!(",{of}_energy_kwh,{of}_carbon_grams,{of}_cost");
+        // The line of the headings, then one for each group.
+        let mut lines = vec![Vec::new(); 1 + self.groups.len()];
+        let mut column = |heading: &str, value: &dyn Fn(&Group) -> String| {
+            let cells = [heading.to_owned()]
+                .into_iter()
+                .chain(self.groups.iter().map(value));
+            for (line, cell) in lines.iter_mut().zip(cells) {
+                line.push(cell);
+            }
+        };
+        column(by, &|group| text(&group.name));
+        column("since", &|_| self.since.to_string());
+        column("until", &|_| self.until.to_string());
+        for (of, amounts) in AMOUNTS {
+            for (name, quantity) in QUANTITIES {
+                let value = |group: &Group| number(quantity(&amounts(&group.figures)));
+                column(&format!("{of}_{name}"), &value);
+            }
         }
-        csv += ",hours,hours_without_data,hours_without_carbon,hours_without_price,moves\r\n";
-        for group in &self.groups {
-            let (figures, baselines) = (&group.figures, &group.figures.baselines);
-            let amounts = [
-                figures.actual,
-                baselines.average,
-                baselines.first,
-                baselines.best,
-            ];
-            let amounts = amounts.map(|one| [one.energy_kwh, one.carbon_grams, one.cost]);
-            let counts = [
-                figures.hours,
-                figures.hours_without_data,
-                figures.hours_without_carbon,
-                figures.hours_without_price,
-                figures.moves as f64,
-            ];
-            let numbers = amounts.into_iter().flatten().chain(counts.map(Some));
-            let numbers = numbers.map(number).collect::<Vec<_>>().join(",");
-            csv += &format!(
-                "{},{},{},{numbers}\r\n",
-                text(&group.name),
-                self.since,
-                self.until
-            );
+        for (heading, count) in COUNTS {
+            column(heading, &|group| number(Some(count(&group.figures))));
         }
-        csv
+        lines.iter().map(|line| line.join(",") + "\r\n").collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn each_value_stands_under_its_heading() {
+        let amounts = |n: u32| json!({"energyKwh": n, "carbonGrams": n + 1, "cost": n + 2});
+        let group = json!({"name": "default/shop", "actual": amounts(1),
+            "baselines": {"average": amounts(4), "first": amounts(7), "best": amounts(10)},
+            "hours": 13, "hoursWithoutData": 14, "hoursWithoutCarbon": 15, "hoursWithoutPrice": 16,
+            "moves": 17});
+        let report = json!({"since": "2026-03-01T00:00:00Z", "until": "2026-03-02T00:00:00Z",
+            "hourSeconds": 3600, "by": "app", "total": group, "groups": [group], "series": [],
+            "moves": [], "failures": [], "stays": [], "waitsFor": []});
+        let report: Report = serde_json::from_value(report).unwrap();
+        let (since, until) = (report.since.to_string(), report.until.to_string());
+        let columns = [
+            ("app", "default/shop"),
+            ("since", &since),
+            ("until", &until),
+            ("estimated_energy_kwh", "1"),
+            ("estimated_carbon_grams", "2"),
+            ("estimated_cost", "3"),
+            ("average_site_energy_kwh", "4"),
+            ("average_site_carbon_grams", "5"),
+            ("average_site_cost", "6"),
+            ("first_site_energy_kwh", "7"),
+            ("first_site_carbon_grams", "8"),
+            ("first_site_cost", "9"),
+            ("best_site_energy_kwh", "10"),
+            ("best_site_carbon_grams", "11"),
+            ("best_site_cost", "12"),
+            ("hours", "13"),
+            ("hours_without_data", "14"),
+            ("hours_without_carbon", "15"),
+            ("hours_without_price", "16"),
+            ("moves", "17"),
+        ];
+        let (headings, values): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
+        let (headings, values) = (headings.join(","), values.join(","));
+        assert_eq!(report.to_csv(), format!("{headings}\r\n{values}\r\n"));
+    }
 
     #[test]
     fn a_text_never_becomes_a_formula_or_a_second_cell() {

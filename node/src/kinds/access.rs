@@ -7,7 +7,9 @@ use krake_kube_api::{Column, Kind};
 use krake_model::schema::structural_schema;
 use serde_json::{Value, json};
 
-use super::{age, free, kind, object};
+use super::columns::age;
+use super::kind;
+use super::schemas::{free, object};
 
 /// The plural of the kind User.
 pub const USERS: &str = "users";

@@ -1,0 +1,427 @@
+//! The columns of the tables that the API renders. Each has its heading, its description and its
+//! value in one place.
+
+use krake_kube_api::Column;
+use serde_json::{Value, json};
+
+use super::schemas::CORDONED;
+
+pub(super) fn age() -> Column {
+    Column::new(
+        "Age",
+        ".metadata.creationTimestamp",
+        "Time since the object was created.",
+    )
+    .date()
+}
+
+/// The different values of a field in the active copies, such as `dresden,oslo,paris,+2`.
+fn of_several(application: &Value, field: &str) -> Value {
+    const NAMED_MAX: usize = 3;
+    let copies = application["status"]["copies"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let active = copies.filter(|copy| copy["role"] == "active");
+    let mut values: Vec<&str> = active.filter_map(|copy| copy[field].as_str()).collect();
+    values.sort_unstable();
+    values.dedup();
+    match values.len() {
+        0 => Value::Null,
+        1..=NAMED_MAX => values.join(",").into(),
+        count => format!("{},+{}", values[..NAMED_MAX].join(","), count - NAMED_MAX).into(),
+    }
+}
+
+/// A field of the copy that runs. While an application moves, that is the old one until the new one
+/// is ready. Kubernetes has no path with two conditions, so these columns are computed.
+fn running(application: &Value, field: &str) -> Value {
+    match application["status"]["sites"].as_str() {
+        Some(sites) if field == "ready" => return format!("{sites} sites").into(),
+        Some(_) => return of_several(application, field),
+        None => {}
+    }
+    let copies = application.pointer("/status/copies");
+    let copies = copies.and_then(Value::as_array).into_iter().flatten();
+    let is = |copy: &Value, role: &str| copy["role"] == role;
+    let rank = |copy: &&Value| match copy["state"].as_str() {
+        Some("Ready") if is(copy, "active") => 0,
+        Some("Ready" | "Degraded") if is(copy, "outgoing") => 1,
+        _ => 2,
+    };
+    let candidates = copies.filter(|copy| is(copy, "active") || rank(copy) < 2);
+    let copy = candidates.min_by_key(rank);
+    copy.map_or(Value::Null, |copy| copy[field].clone())
+}
+
+/// The phase of an application, and whether it has started without its data.
+fn phase(application: &Value) -> Value {
+    let status = &application["status"];
+    let lost = krake_model::loss::STARTED_WITHOUT_DATA;
+    let mut conditions = krake_workload::list(status, "conditions").iter();
+    match status["phase"].as_str() {
+        Some(phase) if conditions.any(|one| one["type"] == lost) => {
+            format!("{phase},{lost}").into()
+        }
+        _ => status["phase"].clone(),
+    }
+}
+
+pub(super) fn application() -> Vec<Column> {
+    vec![
+        Column::computed("Phase", "The state of the application.", phase),
+        Column::computed("Ready", "Ready pods and wanted pods.", |application| {
+            running(application, "ready")
+        }),
+        Column::computed(
+            "Site",
+            "The site that runs the application.",
+            |application| running(application, "site"),
+        ),
+        age(),
+        Column::new(
+            "Address",
+            ".status.addresses[0]",
+            "The first public name of the application.",
+        ),
+        Column::computed(
+            "State",
+            "The state of the copy, as its site reports it.",
+            |application| running(application, "state"),
+        )
+        .wide(),
+        Column::computed(
+            "Namespace",
+            "The namespace in the site's cluster.",
+            |application| running(application, "namespace"),
+        )
+        .wide(),
+        Column::new(
+            "Message",
+            ".status.conditions[?(@.type==\"Ready\")].message",
+            "Why the application is ready, or why not.",
+        )
+        .wide(),
+    ]
+}
+
+fn failing_sources(site: &Value) -> Value {
+    let readings = site.pointer("/status/readings").and_then(Value::as_object);
+    let readings = readings.into_iter().flatten();
+    let failing = readings.filter_map(|(metric, reading)| {
+        let problem = reading["problem"]
+            .as_str()
+            .filter(|text| !text.is_empty())?;
+        Some(format!("{metric}: {problem}"))
+    });
+    let failing: Vec<String> = failing.collect();
+    if failing.is_empty() {
+        Value::Null
+    } else {
+        failing.join("; ").into()
+    }
+}
+
+/// The backends in a site's status, each with its free CPU cores if it answers.
+fn free_cores(site: &Value) -> Option<impl Iterator<Item = (&String, Option<f64>)>> {
+    let backends = site.pointer("/status/backends")?.as_object()?;
+    Some(backends.iter().map(|(name, backend)| {
+        let free = backend["freeCpu"]
+            .as_str()
+            .and_then(|free| free.parse().ok());
+        (name, free.filter(|_| backend["healthy"] != false))
+    }))
+}
+
+fn free_cpu(site: &Value) -> Value {
+    free_cores(site).map_or(Value::Null, |backends| {
+        // `sum` begins with -0.0, which would be shown if no backend answers.
+        let sum = backends.fold(0.0, |sum, (_, free)| sum + free.unwrap_or_default());
+        format!("{sum:.1}").into()
+    })
+}
+
+fn backends(site: &Value) -> Value {
+    free_cores(site).map_or(Value::Null, |backends| {
+        let shown = backends.map(|(name, free)| match free {
+            Some(free) => format!("{name}:{free:.1}"),
+            None => format!("{name}:silent"),
+        });
+        shown.collect::<Vec<_>>().join(",").into()
+    })
+}
+
+pub(super) fn site() -> Vec<Column> {
+    vec![
+        Column::new(
+            "State",
+            ".status.state",
+            "The state of the site: Alive, Draining, Leaving, ReadOnly, Restarting, Suspect, Lost, or Unknown until it is heard.",
+        ),
+        Column::new("Cordoned", ".spec.cordoned", CORDONED),
+        Column::new(
+            "Country",
+            ".spec.location.country",
+            "The country of the site.",
+        ),
+        Column::new(
+            "Carbon",
+            ".status.metrics.carbon",
+            "Carbon intensity of the site's power, in g/kWh.",
+        ),
+        Column::new(
+            "Price",
+            ".status.metrics.price",
+            "Price of the site's power, in EUR/kWh.",
+        ),
+        Column::new("PUE", ".status.metrics.pue", "Power usage effectiveness."),
+        Column::new("ERF", ".status.metrics.erf", "Energy reuse factor."),
+        Column::computed(
+            "CPU-Free",
+            "Free CPU cores of all backends that answer.",
+            free_cpu,
+        ),
+        Column::new(
+            "Report",
+            ".status.reportAge",
+            "Age of the site's newest report.",
+        ),
+        age(),
+        Column::new(
+            "Operator",
+            ".spec.operator",
+            "The organization that operates the site.",
+        )
+        .wide(),
+        Column::new("Place", ".spec.location.place", "The city of the site.").wide(),
+        Column::computed(
+            "Metrics",
+            "Metrics whose source fails, with the reason.",
+            failing_sources,
+        )
+        .wide(),
+        Column::computed(
+            "Backends",
+            "The free CPU cores of each backend, or that it does not answer.",
+            backends,
+        )
+        .wide(),
+        Column::new("Node", ".spec.node", "The id of the site's node.").wide(),
+        Column::new(
+            "Leaving",
+            ".status.leaving",
+            "What the site is waiting for before it can leave.",
+        )
+        .wide(),
+    ]
+}
+
+pub(super) fn volume() -> Vec<Column> {
+    let end = |volume: &Value| match serde_json::from_value::<krake_model::Timestamp>(
+        volume["spec"]["until"].clone(),
+    ) {
+        _ if volume["metadata"].get("deletionTimestamp").is_some() => "deleting".into(),
+        Ok(until) => until.to_seconds_string().into(),
+        Err(_) => "never".into(),
+    };
+    vec![
+        Column::new(
+            "Application",
+            ".spec.app.name",
+            "The application that used the volume.",
+        ),
+        Column::new("Site", ".spec.site", "The site that keeps it."),
+        Column::new("Size", ".spec.size", "Its size."),
+        Column::new(
+            "Reason",
+            ".spec.reason",
+            "Why no copy uses it: Moved, Removed or Deleted.",
+        ),
+        Column::computed("End", "When the site deletes it.", end),
+        age(),
+        Column::new(
+            "Claim",
+            ".spec.location",
+            "The claim in the site's cluster.",
+        )
+        .wide(),
+    ]
+}
+
+pub(super) fn placement() -> Vec<Column> {
+    vec![
+        Column::new(
+            "Site",
+            ".status.copies[*].site",
+            "The sites that hold a copy.",
+        ),
+        Column::new(
+            "State",
+            ".status.copies[*].state",
+            "The state of each copy, as its site reports it.",
+        ),
+        Column::new(
+            "Outcome",
+            ".status.decision.outcome",
+            "The outcome of the latest decision.",
+        ),
+        Column::new(
+            "Trigger",
+            ".status.decision.trigger",
+            "The event that led to the latest decision.",
+        ),
+        age(),
+        Column::new(
+            "Reason",
+            ".status.decision.reason",
+            "The reason for the latest decision.",
+        )
+        .wide(),
+    ]
+}
+
+pub(super) fn node() -> Vec<Column> {
+    vec![
+        Column::new("Site", ".spec.site", "The site of the node."),
+        Column::new(
+            "State",
+            ".status.state",
+            "The state of the node: Alive, ReadOnly, Restarting, Suspect, Lost, or Unknown until it is heard.",
+        ),
+        Column::new(
+            "Leads",
+            ".status.leads",
+            "Number of Raft groups that the node leads.",
+        ),
+        Column::new(
+            "RTT-ms",
+            ".status.rttMillis",
+            "Round-trip time from the node that answers, in milliseconds.",
+        ),
+        Column::new("Version", ".status.version", "The version of krake-node."),
+        age(),
+        Column::new("Id", ".spec.node", "The id of the node.").wide(),
+        Column::new(
+            "Addresses",
+            ".spec.addresses",
+            "Addresses at which other nodes reach this one.",
+        )
+        .wide(),
+    ]
+}
+
+pub(super) fn metric() -> Vec<Column> {
+    vec![
+        Column::new("Unit", ".spec.unit", "The unit of all values."),
+        Column::new("Min", ".spec.min", "The lower end of the range."),
+        Column::new("Max", ".spec.max", "The upper end of the range."),
+        Column::computed("Better", "Which end of the range is better.", |metric| {
+            let higher = metric.pointer("/spec/direction") == Some(&json!("higherIsBetter"));
+            if higher { "higher" } else { "lower" }.into()
+        }),
+        Column::new("Max-Age", ".spec.maxAge", "How long a value counts."),
+        Column::new(
+            "Expression",
+            ".spec.expression",
+            "How the metric is computed from others.",
+        ),
+        age(),
+        Column::new("Description", ".spec.description", "What the metric says.").wide(),
+    ]
+}
+
+pub(super) fn placement_defaults() -> Vec<Column> {
+    vec![
+        Column::computed("Weights", "The weight of each metric.", |defaults| {
+            let weights = defaults.pointer("/spec/weights").and_then(Value::as_object);
+            let weights = weights.into_iter().flatten();
+            let weights = weights.map(|(metric, weight)| format!("{metric}={weight}"));
+            weights.collect::<Vec<_>>().join(",").into()
+        }),
+        Column::new(
+            "Stickiness",
+            ".spec.stickiness",
+            "How much better another site must be before an application moves there.",
+        ),
+        age(),
+    ]
+}
+
+pub(super) fn namespace() -> Vec<Column> {
+    vec![
+        Column::new("Status", ".status.phase", "The state of the namespace."),
+        age(),
+    ]
+}
+
+pub(super) fn event() -> Vec<Column> {
+    vec![
+        Column::new(
+            "Last Seen",
+            ".lastTimestamp",
+            "When the event last occurred.",
+        )
+        .date(),
+        Column::new("Type", ".type", "Normal or Warning."),
+        Column::new("Reason", ".reason", "The reason of the event, as one word."),
+        Column::new(
+            "Object",
+            ".involvedObject.name",
+            "The name of the object that the event is about.",
+        ),
+        Column::new("Message", ".message", "A description of the event."),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_kube_api::table::{Include, row};
+
+    use super::*;
+    use crate::kinds;
+
+    #[test]
+    fn a_site_has_the_free_cores_of_all_its_backends() {
+        let site = json!({"status": {"backends": {
+            "default": {"healthy": true, "freeCpu": "47.5"},
+            "gpu": {"healthy": true, "freeCpu": "3.0"},
+            "old": {"healthy": false, "freeCpu": "9.0"},
+        }}});
+        assert_eq!(free_cpu(&site), "50.5");
+        let silent = json!({"status": {"backends": {"default": {"healthy": false}}}});
+        assert_eq!(free_cpu(&silent), "0.0");
+        assert_eq!(backends(&site), "default:47.5,gpu:3.0,old:silent");
+        assert_eq!(
+            free_cpu(&json!({"status": {"state": "Unknown"}})),
+            Value::Null
+        );
+    }
+
+    #[test]
+    fn an_application_is_shown_where_it_runs() {
+        let copy = |site: &str, role: &str, state: &str| json!({"site": site, "role": role, "state": state, "ready": "1/1"});
+        let shown = |copies: &[Value]| {
+            let object = json!({"metadata": {"name": "shop"}, "status": {"phase": "Moving", "copies": copies}});
+            let now = "2026-01-01T00:00:00Z".parse().unwrap();
+            let row = row(&kinds::application(), &object, Include::None, now);
+            row["cells"][3].clone()
+        };
+        let tried = copy("oslo", "active", "Progressing");
+        assert_eq!(shown(std::slice::from_ref(&tried)), "oslo");
+        assert_eq!(
+            shown(&[tried.clone(), copy("bergen", "outgoing", "Ready")]),
+            "bergen"
+        );
+        assert_eq!(
+            shown(&[tried.clone(), copy("bergen", "outgoing", "Unknown")]),
+            "oslo"
+        );
+        assert_eq!(
+            shown(&[copy("bergen", "deleting", "Deleting"), tried]),
+            "oslo"
+        );
+        let ready = copy("oslo", "active", "Ready");
+        assert_eq!(shown(&[copy("bergen", "outgoing", "Ready"), ready]), "oslo");
+        assert_eq!(shown(&[]), Value::Null);
+    }
+}

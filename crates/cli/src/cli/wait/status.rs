@@ -1,0 +1,38 @@
+//! Reads the status of an object.
+
+use serde_json::Value;
+
+pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    let found = object.pointer(pointer).and_then(Value::as_str);
+    found.unwrap_or_default()
+}
+
+/// Whether `part` of the status refers to the newest spec.
+pub(super) fn is_current(object: &Value, part: &Value) -> bool {
+    let number = |value: &Value, pointer: &str| value.pointer(pointer).and_then(Value::as_i64);
+    let observed = number(part, "/observedGeneration")
+        .or_else(|| number(object, "/status/observedGeneration"));
+    match (observed, number(object, "/metadata/generation")) {
+        (Some(observed), Some(generation)) => observed >= generation,
+        _ => true,
+    }
+}
+
+/// The condition of this type.
+pub fn condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    object
+        .pointer("/status/conditions")?
+        .as_array()?
+        .iter()
+        .find(|condition| text(condition, "/type").eq_ignore_ascii_case(name))
+}
+
+pub(super) fn has_condition(object: &Value, name: &str, status: &str) -> bool {
+    condition(object, name).is_some_and(|condition| {
+        text(condition, "/status").eq_ignore_ascii_case(status) && is_current(object, condition)
+    })
+}
+
+pub(super) fn is_being_deleted(object: &Value) -> bool {
+    object.pointer("/metadata/deletionTimestamp").is_some()
+}

@@ -1,0 +1,74 @@
+//! Shows the state of an object while a command waits.
+
+use krake_model::loss::STARTED_WITHOUT_DATA;
+use serde_json::Value;
+
+use super::status::{condition, is_current, text};
+
+/// The most copies that a progress line names.
+const COPIES_MAX: usize = 5;
+
+/// The state of an object in one line.
+pub fn summary(object: &Value) -> String {
+    if !is_current(object, &Value::Null) {
+        return "Pending  the new spec is not processed yet".to_owned();
+    }
+    let phase = match text(object, "/status/phase") {
+        "" => text(object, "/status/state"),
+        phase => phase,
+    };
+    let mut line = if phase.is_empty() { "Pending" } else { phase }.to_owned();
+    let copies = object.pointer("/status/copies").and_then(Value::as_array);
+    let mut copies: Vec<&Value> = copies.into_iter().flatten().collect();
+    let more = copies.len() > COPIES_MAX;
+    if more {
+        copies.sort_by_key(|copy| copy["state"] == "Ready");
+        copies.truncate(COPIES_MAX);
+    }
+    if let Some(sites) = object["status"]["sites"].as_str() {
+        line = format!("{line}  {sites} sites");
+    }
+    let copies: Vec<String> = copies
+        .into_iter()
+        .map(|copy| {
+            let role = match text(copy, "/role") {
+                "active" => String::new(),
+                role => format!(" ({role})"),
+            };
+            let (site, ready) = (text(copy, "/site"), text(copy, "/ready"));
+            format!("{ready} at {site}{role}").trim().to_owned()
+        })
+        .chain(more.then(|| "…".to_owned()))
+        .collect();
+    if !copies.is_empty() {
+        line.push_str("  ");
+        line.push_str(&copies.join(", "));
+    }
+    let message = condition(object, "Ready")
+        .filter(|condition| text(condition, "/status") != "True")
+        .map(|condition| text(condition, "/message"))
+        .unwrap_or_default();
+    let address = if phase == "Running" {
+        text(object, "/status/addresses/0")
+    } else {
+        ""
+    };
+    let wishes = condition(object, "WishesMet")
+        .filter(|wishes| phase == "Running" && wishes["status"] == "False");
+    let wishes = wishes.map_or("", |wishes| text(wishes, "/message"));
+    let loss = condition(object, STARTED_WITHOUT_DATA).map_or("", |_| "started without its data");
+    // A site that leaves the federation says what it waits for.
+    for message in [
+        loss,
+        address,
+        message,
+        wishes,
+        text(object, "/status/leaving"),
+    ] {
+        if let Some(first) = message.lines().next() {
+            line.push_str("  ");
+            line.push_str(first);
+        }
+    }
+    line
+}

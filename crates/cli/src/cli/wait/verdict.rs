@@ -1,0 +1,216 @@
+//! Decides whether an object has reached the goal, and explains a wait that has failed.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::goal::{Goal, Target};
+use super::status::{condition, has_condition, is_being_deleted, is_current, text};
+use super::summary::summary;
+use crate::cli::exit::Exit;
+use crate::cli::report::{Failure, Report};
+
+/// How close an object is to the goal.
+pub(super) enum Progress {
+    Done,
+    NotYet,
+    Failed(Box<Failure>),
+}
+
+pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Progress {
+    let object = object.filter(|object| {
+        let uid = target.uid.as_deref();
+        uid.is_none_or(|uid| text(object, "/metadata/uid") == uid)
+    });
+    let Some(object) = object else {
+        match goal {
+            Goal::Deleted => return Progress::Done,
+            Goal::Created => return Progress::NotYet,
+            _ => {}
+        }
+        let title = target.title();
+        let message = match target.uid {
+            Some(_) => format!("{title} was deleted"),
+            None => format!("there is no {title} in namespace {}", target.namespace),
+        };
+        let report = Report::new(Exit::NotFound, "not-found", message);
+        return Progress::Failed(Box::new(report.into()));
+    };
+    if *goal == Goal::Deleted && target.uid.is_some() && !is_being_deleted(object) {
+        return Progress::Failed(Box::new(called_off(target).into()));
+    }
+    let reached = match goal {
+        Goal::Ready => has_condition(object, "Ready", "True"),
+        // While the application moves it is ready at its old site, which is not what was applied.
+        Goal::Running => {
+            has_condition(object, "Ready", "True") && text(object, "/status/phase") == "Running"
+        }
+        Goal::At(site) => {
+            let mut copies = object["status"]["copies"].as_array().into_iter().flatten();
+            has_condition(object, "Ready", "True")
+                && copies.all(|copy| {
+                    copy["site"] == *site
+                        || (copy["role"] == "deleting" && copy["state"] == "Unknown")
+                })
+        }
+        Goal::Condition { name, status } => has_condition(object, name, status),
+        Goal::Phase(phase) => {
+            let current = is_current(object, &Value::Null);
+            let found = ["/status/phase", "/status/state"]
+                .into_iter()
+                .any(|pointer| text(object, pointer).eq_ignore_ascii_case(phase));
+            found && current
+        }
+        Goal::Prints { template, value } => {
+            let found = template.print(object);
+            match value {
+                Some(value) => found.trim() == value.trim(),
+                None => !found.is_empty(),
+            }
+        }
+        Goal::Created => true,
+        Goal::Deleted => false,
+    };
+    let ready = condition(object, "Ready").filter(|ready| is_current(object, ready));
+    if matches!(goal, Goal::Running | Goal::At(_))
+        && ready.is_some_and(|ready| ready["reason"] == "RolledBack" || ready["reason"] == "Paused")
+    {
+        return Progress::Failed(Box::new(failed_report(target, Some(object)).into()));
+    }
+    if *goal == Goal::Running {
+        let name = format!("{}/{}", target.namespace, target.name);
+        let is_unplaceable = text(object, "/status/phase") == "Unplaceable";
+        // The application stays where it was: no other site fits, or it may not move.
+        if reached && has_condition(object, "PolicyMet", "False") {
+            let message = format!("{name} runs at a site that violates its constraints");
+            return Progress::Failed(Box::new(no_site(
+                &name,
+                message,
+                object,
+                "PolicyMet",
+                "it moves as soon as another site fits, unless it has volumes or `spec.migration.enabled: false`",
+            )));
+        }
+        if is_unplaceable && is_current(object, &Value::Null) {
+            let message = format!("no site fits {name} now");
+            return Progress::Failed(Box::new(no_site(
+                &name,
+                message,
+                object,
+                "Placed",
+                "it is placed as soon as one fits",
+            )));
+        }
+    }
+    if reached {
+        Progress::Done
+    } else {
+        Progress::NotYet
+    }
+}
+
+/// The failure for an application without a suitable site, with the message of a condition.
+fn no_site(name: &str, message: String, object: &Value, explained: &str, next: &str) -> Failure {
+    let report = Report::new(Exit::Unplaceable, "no-suitable-site", message);
+    let explained = condition(object, explained).map(|condition| text(condition, "/message"));
+    let report = match explained {
+        Some(message) if !message.is_empty() => report.note(message),
+        _ => report,
+    };
+    report
+        .help(format!(
+            "`krakectl why {name}` gives the reason for each site; {next}"
+        ))
+        .into()
+}
+
+fn called_off(target: &Target) -> Report {
+    let title = target.title();
+    let report = |message| Report::new(Exit::Failed, "called-off", message);
+    if target.resource.kind != "Site" {
+        return report(format!("{title} stays: its deletion was cancelled"));
+    }
+    report(format!("{title} stays in the federation: leaving was cancelled"))
+        .help("if no operator ran `krakectl site uncordon`, every site was about to leave: at least one must stay")
+}
+
+pub(super) fn failed_report(target: &Target, object: Option<&Value>) -> Report {
+    let title = target.title();
+    let name = format!("{}/{}", target.namespace, target.name);
+    let events = format!(
+        "`krakectl describe {} {}` shows its events",
+        target.resource.singular_name, target.name
+    );
+    let (slug, problem, help) = match object
+        .map_or("", |object| text(object, "/status/rollout/state"))
+    {
+        "Paused" => (
+            "paused",
+            format!("the rollout of {title} is paused"),
+            format!("`krakectl rollout resume {name}` continues it"),
+        ),
+        "RolledBack" => (
+            "rolled-back",
+            format!("the newest revision of {title} has failed, and was rolled back"),
+            format!(
+                "fix the cause and apply again, or try the same revision again with `krakectl rollout resume {name}`; {events}"
+            ),
+        ),
+        _ => (
+            "failed",
+            format!("{title} cannot run"),
+            format!("fix the cause and apply again; {events}"),
+        ),
+    };
+    let report = Report::new(Exit::Failed, slug, problem);
+    let message = object
+        .and_then(|object| condition(object, "Ready"))
+        .map(|condition| text(condition, "/message"));
+    let report = match message {
+        Some(message) if !message.is_empty() => report.note(message),
+        _ => report,
+    };
+    report.help(help)
+}
+
+pub(super) fn timed_out(
+    target: &Target,
+    goal: &Goal,
+    timeout: Duration,
+    state: Option<&Value>,
+) -> Report {
+    let wanted = match goal {
+        Goal::Ready | Goal::Running => "ready".to_owned(),
+        Goal::At(site) => format!("ready at {site}"),
+        Goal::Created => "there".to_owned(),
+        Goal::Deleted => "gone".to_owned(),
+        Goal::Condition { name, status } => format!("{name}={status}"),
+        Goal::Phase(phase) => phase.clone(),
+        Goal::Prints { value, .. } => value.clone().unwrap_or_else(|| "as expected".to_owned()),
+    };
+    let title = target.title();
+    let time = humantime::format_duration(timeout);
+    let mut report = Report::new(
+        Exit::TimedOut,
+        "timeout",
+        format!("{title} is not {wanted} after {time}"),
+    );
+    if let Some(object) = state {
+        report = report.note(format!("last seen: {}", summary(object)));
+        if *goal == Goal::Deleted {
+            let finalizers = object.pointer("/metadata/finalizers");
+            // A site that leaves the federation already says what it waits for.
+            let is_told = !text(object, "/status/leaving").is_empty();
+            let is_kept = |f: &&Value| !is_told && f.as_array().is_some_and(|f| !f.is_empty());
+            if let Some(finalizers) = finalizers.filter(is_kept) {
+                report = report.note(format!(
+                    "kept by {finalizers} until every site has confirmed"
+                ));
+            }
+        }
+    }
+    report.help(format!(
+        "the federation continues in the background; `krakectl describe {} {}` shows its events",
+        target.resource.singular_name, target.name
+    ))
+}

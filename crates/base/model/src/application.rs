@@ -31,7 +31,9 @@ use crate::traffic::Expose;
 pub const CONTAINER_TROUBLE: &str = "container `";
 
 /// The namespace and name of an application, for people. Its identity is [`AppUid`].
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 pub struct AppKey {
     /// The namespace in the federation.
     pub namespace: String,
@@ -456,7 +458,7 @@ pub struct Condition {
 }
 
 /// The purpose of a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum CopyRole {
     /// The copy that should run.
@@ -468,7 +470,7 @@ pub enum CopyRole {
 }
 
 /// The copy of an application at one site.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CopyStatus {
     /// The name of the site.
@@ -501,7 +503,7 @@ pub struct CopyStatus {
 }
 
 /// The state of a copy at its site.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum CopyState {
     /// Assigned; the site has not reported yet.
     Pending,

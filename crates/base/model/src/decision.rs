@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 pub const DECISION_BYTES_MAX: usize = 32 * 1024;
 
 /// What made the application's owner decide.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Trigger {
     /// The application is new, or its spec changed.
     SpecChanged,
@@ -34,7 +34,7 @@ pub enum Trigger {
 }
 
 /// The result of a decision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Outcome {
     /// The application had no site and gets one.
     Placed,
@@ -53,7 +53,9 @@ impl fmt::Display for Outcome {
 }
 
 /// One backend of one site: what placement chooses.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
+)]
 pub struct Target {
     /// The id of the site's node.
     pub node: NodeId,
@@ -81,7 +83,7 @@ impl fmt::Display for Target {
 }
 
 /// A complete record of one decision.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DecisionRecord {
     /// `d-` and the first eight characters of a hash of the record. Equal inputs give equal ids.
@@ -125,7 +127,7 @@ pub struct DecisionRecord {
 }
 
 /// The verdict on a candidate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Verdict {
     /// The application runs here.
     Chosen,
@@ -136,7 +138,7 @@ pub enum Verdict {
 }
 
 /// One candidate of a decision: a site's backend with its score.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Candidate {
     /// The backend and its site.
@@ -173,7 +175,7 @@ pub struct Candidate {
 }
 
 /// One metric's part of a score.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Term {
     /// The metric's name.
@@ -191,7 +193,7 @@ pub struct Term {
 }
 
 /// A value that a score was computed from.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Part {
     /// The metric's name.
@@ -210,7 +212,7 @@ pub struct Part {
 }
 
 /// One reason why a site was excluded.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Rejection {
     /// The filter that excluded it.
@@ -220,7 +222,9 @@ pub struct Rejection {
 }
 
 /// The filters that exclude sites, in the order in which they are applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema,
+)]
 pub enum Filter {
     /// The site counts as lost, its cluster does not answer, or its node cannot take changes.
     Lost,

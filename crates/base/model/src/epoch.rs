@@ -10,7 +10,18 @@ use serde::{Deserialize, Serialize};
 /// Restoring a shard from a backup raises its incarnation, because its terms and indexes start
 /// again and sites must still obey it.
 #[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
 )]
 pub struct Epoch {
     /// How often the shard was restored from a backup.

@@ -41,7 +41,8 @@ impl ParseIdError {
 /// A node's identity: its Ed25519 public key (32 bytes).
 ///
 /// It prints as a libp2p peer id (`12D3KooW…`). Binary codecs use the 32 bytes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, schemars::JsonSchema)]
+#[schemars(with = "String")]
 pub struct NodeId([u8; 32]);
 
 impl NodeId {
@@ -223,7 +224,20 @@ impl fmt::Display for GroupId {
 /// An application's identity: a UUID that is chosen when the application is created.
 ///
 /// An application that is deleted and created again under the same name gets another one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    schemars::JsonSchema,
+)]
+#[schemars(with = "String")]
 #[serde(transparent)]
 pub struct AppUid(Uuid);
 

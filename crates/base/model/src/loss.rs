@@ -18,7 +18,7 @@ pub const CONFIRMED_LOSS: &str = "krake.dev/confirmed-loss";
 pub const WAITS_FOR_DATA: &str = "WaitsForData";
 
 /// One start of an application without its data: an entry of `status.losses`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Loss {
     /// Identifies it. No other loss of the application has the same id.

@@ -85,7 +85,7 @@ impl Genesis {
 }
 
 /// The geographic location of a site.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Location {
     /// The city, for people.

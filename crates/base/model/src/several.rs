@@ -105,7 +105,7 @@ pub struct RolloutSpec {
 }
 
 /// The state of a rollout that has not reached all sites.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RolloutState {
     /// The newest revision is going from site to site.
     Progressing,
@@ -116,7 +116,7 @@ pub enum RolloutState {
 }
 
 /// `status.rollout`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RolloutStatus {
     /// How far it is.

@@ -10,7 +10,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 ///
 /// Correctness never depends on synchronised clocks. The type is RFC 3339 text in JSON, and an
 /// `i64` in binary codecs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, schemars::JsonSchema,
+)]
+#[schemars(with = "String")]
 pub struct Timestamp(i64);
 
 impl Timestamp {

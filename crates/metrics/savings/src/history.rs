@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::power::Watts;
@@ -23,7 +24,7 @@ pub struct Period {
 }
 
 /// A time in which a place did not account: its node was down, or its backend did not answer.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Failure {
     /// The place.
     pub site: String,
@@ -34,7 +35,7 @@ pub struct Failure {
 }
 
 /// The hourly values of one place.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SiteHistory {
     site: String,

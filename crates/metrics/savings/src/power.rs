@@ -3,6 +3,7 @@
 use krake_model::Resources;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::Requests;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -43,7 +44,7 @@ fn gpus_of(manifest: &Value) -> f64 {
 }
 
 /// The power that a site's computers draw for what applications request, without cooling.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Watts {
     /// For one core.

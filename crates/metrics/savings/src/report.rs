@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::history::{Failure, History, within};
@@ -18,7 +19,7 @@ const LISTED_MAX: usize = 1000;
 const KNOWN_MIN: f64 = 0.9;
 
 /// What the groups of a report are.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum By {
     /// Applications.
@@ -42,7 +43,7 @@ pub struct Question<'a> {
 }
 
 /// An application, a namespace or a site.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Group {
     /// Its name.
     pub name: String,
@@ -52,7 +53,7 @@ pub struct Group {
 }
 
 /// One hour.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Point {
     /// Its start.
     pub time: Timestamp,
@@ -62,7 +63,7 @@ pub struct Point {
 }
 
 /// The start of an application at another place.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Move {
     /// When the new copy started.
     pub time: Timestamp,
@@ -79,7 +80,7 @@ pub struct Move {
 }
 
 /// The time of an application at one place.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stay {
     /// The place.
     pub site: String,
@@ -90,7 +91,7 @@ pub struct Stay {
 }
 
 /// Estimates of energy, carbon and cost, compared with the baselines.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
     /// The start of the first hour.

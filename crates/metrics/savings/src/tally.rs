@@ -1,11 +1,12 @@
 //! Adds up energy, carbon and cost, and keeps what is unknown apart from zero.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::rates::QUANTITIES;
 
 /// Estimates. A value is `None` if there is no data for it.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Amounts {
     /// Energy in kWh, with the data center's overhead.
@@ -17,7 +18,7 @@ pub struct Amounts {
 }
 
 /// What the same applications would have used elsewhere.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Baselines {
     /// On average, at the sites that each application may use.
     pub average: Amounts,
@@ -28,7 +29,7 @@ pub struct Baselines {
 }
 
 /// The figures of some applications over some time.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Figures {
     /// What they used.

@@ -11,7 +11,7 @@ use super::{CLAIM, Claims, HELM_POLICY, is_numbered, templates_of};
 use crate::{list, machines};
 
 /// Where data is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Medium {
     /// In the volume of a claim.
@@ -21,7 +21,7 @@ pub enum Medium {
 }
 
 /// Data that belongs to an application.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 pub struct Data {
     /// Where it is.
     pub medium: Medium,

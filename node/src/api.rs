@@ -37,6 +37,7 @@ mod tests;
 mod tls;
 mod tokens;
 mod turns;
+mod undo;
 mod users;
 
 use std::collections::BTreeSet;
@@ -197,7 +198,7 @@ fn guarded_routes(way: Way) -> Routes {
         ("/v1/plan", post(plan::plan)),
         (SIMULATE, post(simulate::simulate)),
         (WHY, get(plan::why)),
-        (REVISIONS, get(revisions::list)),
+        (REVISIONS, get(revisions::list).post(undo::undo)),
         (savings::PATH, get(savings::report)),
         (savings::OF_SITE, get(savings::site)),
         ("/v1/upgrade/finish", post(status::finish_upgrade)),

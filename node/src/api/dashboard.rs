@@ -1,16 +1,12 @@
 //! The dashboard: its files, and the stream of events that keeps its pages current.
 //!
-//! All streams of a node share one [`Model`]. A stream updates it when it needs it, so a node
+//! All streams of a node share one [`Feed`]. A stream updates it when it needs it, so a node
 //! without an open dashboard does nothing for it.
 
-mod applications;
 pub(super) mod events;
+mod feed;
 pub(super) mod files;
 mod findings;
-mod model;
-mod scope;
-mod sites;
-mod table;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -19,11 +15,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use self::model::Model;
+use self::feed::Feed;
 
 /// What the API keeps for the dashboard.
 pub(super) struct Dashboard {
-    model: Arc<tokio::sync::Mutex<Model>>,
+    feed: Arc<tokio::sync::Mutex<Feed>>,
     /// By user. Each stream has a reference.
     streams: Mutex<BTreeMap<String, Arc<()>>>,
     addresses: Mutex<Vec<SocketAddr>>,
@@ -34,7 +30,7 @@ impl Dashboard {
     /// The streams end when `stop` is cancelled.
     pub(super) fn new(stop: CancellationToken) -> Self {
         Self {
-            model: Arc::new(Model::new().into()),
+            feed: Arc::new(Feed::new().into()),
             streams: Mutex::default(),
             addresses: Mutex::default(),
             stop,

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use super::dashboard::events;
 use super::json::refuse;
-use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup};
+use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup, undo};
 use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
 use crate::audit;
@@ -100,6 +100,17 @@ pub(super) fn bearer(headers: &HeaderMap) -> &str {
     match value.and_then(|value| value.split_once(' ')) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),
         _ => "",
+    }
+}
+
+/// What a request asks for, if it is for objects. An undo asks for a patch of its Application.
+fn asked_by(shared: &Shared, request: &Request) -> Option<Asked> {
+    let (service, route) = (&shared.parts.service, request.extensions().get());
+    match (request.method(), route.map(MatchedPath::as_str)) {
+        (&Method::POST, Some(REVISIONS)) => {
+            service.asked(&Method::PATCH, &undo::patched(request.uri())?)
+        }
+        (method, _) => service.asked(method, request.uri()),
     }
 }
 
@@ -239,7 +250,7 @@ pub(super) async fn admit(
         .get::<Arc<Peer>>()
         .cloned()
         .unwrap_or_default();
-    let asked = parts.service.asked(request.method(), &uri);
+    let asked = asked_by(&shared, &request);
     let mut wanted = asked
         .as_ref()
         .map_or_else(|| right_for_path(&request), right_for);

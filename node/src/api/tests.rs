@@ -6,6 +6,7 @@ mod plain;
 mod requests;
 mod rights;
 mod shares;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

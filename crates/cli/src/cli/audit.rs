@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::args::duration;
 use super::format::{Format, nameless};
-use super::output::{Grid, cell};
+use super::output::{Grid, Table, cell};
 use super::report::Outcome;
 use super::session::Session;
 use crate::client::encode;
@@ -65,25 +65,21 @@ async fn read(
     Ok(serde_json::from_value(answer["records"].take()).unwrap_or_default())
 }
 
-fn row(record: &Value) -> Vec<String> {
-    let names = ["namespace", "name"]
-        .into_iter()
-        .filter_map(|field| record[field].as_str());
-    let object = Some(names.collect::<Vec<_>>().join("/")).filter(|names| !names.is_empty());
-    let user = record["user"].as_str().filter(|user| !user.is_empty());
-    let of = |field: &str| record[field].clone();
-    let cells = [
-        of("time"),
-        json!(user),
-        of("verb"),
-        of("resource"),
-        json!(object),
-        of("verdict"),
-        of("site"),
-        of("address"),
-        of("detail"),
-    ];
-    cells.iter().map(cell).collect()
+fn table<'a>(records: impl IntoIterator<Item = &'a Value>) -> Table<&'a Value> {
+    let field = |name: &'static str| move |record: &Value| cell(&record[name]);
+    Table::of(records)
+        .column("TIME", field("time"))
+        .column("USER", field("user"))
+        .column("VERB", field("verb"))
+        .column("RESOURCE", field("resource"))
+        .column("OBJECT", |record| {
+            let names = [&record["namespace"], &record["name"]].map(Value::as_str);
+            cell(&Vec::from_iter(names.into_iter().flatten()).join("/").into())
+        })
+        .column("VERDICT", field("verdict"))
+        .column("NODE", field("site"))
+        .column("ADDRESS", field("address"))
+        .column("DETAIL", field("detail"))
 }
 
 /// Runs the command.
@@ -92,9 +88,7 @@ fn row(record: &Value) -> Vec<String> {
 /// When a node refuses, or none answers.
 pub async fn run(session: &Session, arguments: &AuditArgs) -> Outcome {
     let mut records = read(session, arguments, arguments.since, arguments.limit).await?;
-    let mut grid = Grid::new([
-        "TIME", "USER", "VERB", "RESOURCE", "OBJECT", "VERDICT", "NODE", "ADDRESS", "DETAIL",
-    ]);
+    let mut grid = Grid::new(table([]).headings);
     if !arguments.follow && !arguments.output.is_table() {
         return session
             .ui
@@ -115,7 +109,7 @@ pub async fn run(session: &Session, arguments: &AuditArgs) -> Outcome {
             Format::Yaml => new
                 .map(|record| format!("---\n{}", Format::Yaml.print(record)))
                 .collect(),
-            _ => grid.render(&new.map(row).collect::<Vec<_>>(), is_first),
+            _ => grid.render(&table(new).rows, is_first),
         };
         session.ui.out(&text)?;
         if !arguments.follow {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use super::args::{ConsensusCommand, TableOutput};
 use super::exit::Exit;
-use super::output::grid;
+use super::output::{Table, or_dash};
 use super::report::{Failure, Outcome};
 use super::session::Session;
 use crate::client::{ConsensusGroup, ConsensusPeer, ConsensusPeers, ConsensusStatus, Request};
@@ -106,7 +106,8 @@ fn away(groups: &[ConsensusGroup]) -> Vec<String> {
         .collect()
 }
 
-fn list(sites: &[String]) -> String {
+/// The text of a cell with sites.
+pub(super) fn list(sites: &[String]) -> String {
     if sites.is_empty() {
         "-".to_owned()
     } else {
@@ -115,32 +116,19 @@ fn list(sites: &[String]) -> String {
 }
 
 fn status_text(status: &ConsensusStatus) -> String {
-    let rows: Vec<Vec<String>> = status
-        .groups
-        .iter()
-        .map(|group| {
-            vec![
-                group.group.clone(),
-                group.leader.clone().unwrap_or_else(|| "none".to_owned()),
-                group.term.to_string(),
-                group.commit.to_string(),
-                group.applied.to_string(),
-                group.last.saturating_sub(group.snapshot).to_string(),
-                group.entries.to_string(),
-                group.bytes.to_string(),
-                list(&group.voters),
-                list(&group.learners),
-                group.unmet_rule.clone().unwrap_or_else(|| "-".to_owned()),
-            ]
-        })
-        .collect();
-    let headings = [
-        "GROUP", "LEADER", "TERM", "COMMIT", "APPLIED", "LOG", "KEYS", "BYTES", "VOTERS",
-        "LEARNERS", "SHARED",
-    ];
-    let mut text = format!("as {} sees it\n\n", status.served_by);
-    text.push_str(&grid(&headings, &rows));
-    text.push('\n');
+    let table = Table::of(&status.groups)
+        .column("GROUP", |group| &group.group)
+        .column("LEADER", |group| group.leader.as_deref().unwrap_or("none"))
+        .column("TERM", |group| group.term)
+        .column("COMMIT", |group| group.commit)
+        .column("APPLIED", |group| group.applied)
+        .column("LOG", |group| group.last.saturating_sub(group.snapshot))
+        .column("KEYS", |group| group.entries)
+        .column("BYTES", |group| group.bytes)
+        .column("VOTERS", |group| list(&group.voters))
+        .column("LEARNERS", |group| list(&group.learners))
+        .column("SHARED", |group| or_dash(group.unmet_rule.as_ref()));
+    let mut text = format!("as {} sees it\n\n{table}\n", status.served_by);
     let shared = status.groups.iter().any(|group| group.unmet_rule.is_some());
     if shared {
         text.push_str(
@@ -174,41 +162,25 @@ fn behind(peer: &ConsensusPeer) -> String {
 }
 
 fn peers_text(peers: &ConsensusPeers) -> String {
-    let rows: Vec<Vec<String>> = peers
-        .peers
-        .iter()
-        .map(|peer| {
-            let rtt = peer.rtt_millis;
-            vec![
-                peer.site.clone(),
-                peer.replica.to_string(),
-                peer.state.clone(),
-                if peer.connected { "yes" } else { "no" }.to_owned(),
-                rtt.map_or_else(|| "-".to_owned(), |millis| format!("{millis:.1} ms")),
-                peer.leads.to_string(),
-                peer.votes.to_string(),
-                peer.follows.to_string(),
-                behind(peer),
-                peer.node.clone(),
-            ]
+    let table = Table::of(&peers.peers)
+        .column("SITE", |peer| &peer.site)
+        .column("REPLICA", |peer| peer.replica)
+        .column("STATE", |peer| &peer.state)
+        .column(
+            "CONNECTED",
+            |peer| if peer.connected { "yes" } else { "no" },
+        )
+        .column("RTT", |peer| {
+            or_dash(peer.rtt_millis.map(|millis| format!("{millis:.1} ms")))
         })
-        .collect();
-    let headings = [
-        "SITE",
-        "REPLICA",
-        "STATE",
-        "CONNECTED",
-        "RTT",
-        "LEADS",
-        "VOTES",
-        "FOLLOWS",
-        "BEHIND",
-        "NODE",
-    ];
+        .column("LEADS", |peer| peer.leads)
+        .column("VOTES", |peer| peer.votes)
+        .column("FOLLOWS", |peer| peer.follows)
+        .column("BEHIND", behind)
+        .column("NODE", |peer| &peer.node);
     let mut text = format!(
-        "as {} sees it; BEHIND is known for the groups it leads\n\n{}",
-        peers.served_by,
-        grid(&headings, &rows)
+        "as {} sees it; BEHIND is known for the groups it leads\n\n{table}",
+        peers.served_by
     );
     let reluctant = peers.peers.iter().filter(|peer| peer.reluctant);
     let reluctant: Vec<&str> = reluctant.map(|peer| &*peer.site).collect();

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::args::Reserved;
 use super::exit::Exit;
 use super::format::{Format, nameless};
-use super::output::{cell, grid};
+use super::output::{Table, cell};
 use super::report::{Outcome, Report};
 use super::session::Session;
 use super::{compat, delete, get, kinds};
@@ -489,11 +489,14 @@ async fn readings(session: &Session, name: Option<&str>, output: &Format) -> Out
     if found.is_empty() {
         session.ui.note("no site reads metrics from a source");
     } else {
-        let fields = ["site", "source", "metric", "value", "measuredAt", "problem"];
-        let row = |one: &Value| fields.map(|field| cell(&one[field])).to_vec();
-        let rows: Vec<Vec<String>> = found.iter().map(row).collect();
-        let headings = ["SITE", "SOURCE", "METRIC", "VALUE", "MEASURED", "PROBLEM"];
-        session.ui.out(&grid(&headings, &rows))?;
+        let table = Table::of(&found)
+            .column("SITE", |one| cell(&one["site"]))
+            .column("SOURCE", |one| cell(&one["source"]))
+            .column("METRIC", |one| cell(&one["metric"]))
+            .column("VALUE", |one| cell(&one["value"]))
+            .column("MEASURED", |one| cell(&one["measuredAt"]))
+            .column("PROBLEM", |one| cell(&one["problem"]));
+        session.ui.out(&table.to_string())?;
     }
     session.ui.note(place);
     session.footer();

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::apply;
 use super::args::{PlanArgs, WhyArgs};
 use super::exit::Exit;
-use super::output::{grid, number_text};
+use super::output::{Table, cell, number_text, or_dash};
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
 use crate::client::{
@@ -63,77 +63,45 @@ fn note(candidate: &Candidate) -> String {
 
 /// The table of all candidates with the parts of their scores.
 fn candidates(record: &DecisionRecord, past: bool) -> String {
-    let metrics: Vec<&String> = record
-        .weights
-        .iter()
-        .filter(|(_, weight)| **weight > 0.0)
-        .map(|(metric, _)| metric)
-        .collect();
-    let mut headings = vec![
-        "  SITE".to_owned(),
-        "VERDICT".to_owned(),
-        "SCORE".to_owned(),
-    ];
-    headings.extend(
-        metrics
-            .iter()
-            .map(|metric| format!("{metric}×{}", number_text(record.weights[*metric]))),
-    );
-    let has_prices = record.candidates.iter().any(|one| one.room_price.is_some());
-    if has_prices {
-        headings.push("ROOM".to_owned());
-    }
-    headings.extend(["STICKY", "REPORT", "NOTE"].map(str::to_owned));
     let mut next = true;
-    let rows: Vec<Vec<String>> = record
-        .candidates
-        .iter()
-        .map(|candidate| {
-            let verdict = match candidate.verdict {
-                Verdict::Chosen if past => "chosen",
-                Verdict::Chosen if record.outcome == Decided::Kept => "stay",
-                Verdict::Chosen => "place",
-                Verdict::Suitable if std::mem::take(&mut next) => "next",
-                Verdict::Suitable => "suitable",
-                Verdict::Filtered => "filtered",
-            };
-            let score = candidate.score;
-            let mut row = vec![
-                format!("  {}", candidate.target),
-                verdict.to_owned(),
-                score.map_or_else(|| "-".to_owned(), |score| format!("{score:.3}")),
-            ];
-            row.extend(metrics.iter().map(|metric| {
-                let term = candidate.terms.iter().find(|term| term.metric == **metric);
-                term.map_or_else(
-                    || "-".to_owned(),
-                    |term| {
-                        let raw = term.raw.map_or_else(|| "?".to_owned(), number_text);
-                        format!("{:.2} ({raw})", term.normalized)
-                    },
-                )
-            }));
-            if has_prices {
-                let price = candidate.room_price.map(|price| format!("-{price:.2}"));
-                let price = price.map(|price| price.replace("-0.00", "0.00"));
-                row.push(price.unwrap_or_else(|| "-".to_owned()));
-            }
-            row.push(if candidate.stickiness > 0.0 {
-                format!("+{:.2}", candidate.stickiness)
-            } else {
-                "-".to_owned()
-            });
-            row.push(if candidate.report_age_ms == u64::MAX {
-                "never".to_owned()
-            } else {
-                short_duration(candidate.report_age_ms)
-            });
-            row.push(note(candidate));
-            row
+    let mut table = Table::indented("  ", &record.candidates)
+        .column("SITE", |one| &one.target)
+        .column("VERDICT", |one| match one.verdict {
+            Verdict::Chosen if past => "chosen",
+            Verdict::Chosen if record.outcome == Decided::Kept => "stay",
+            Verdict::Chosen => "place",
+            Verdict::Suitable if std::mem::take(&mut next) => "next",
+            Verdict::Suitable => "suitable",
+            Verdict::Filtered => "filtered",
         })
-        .collect();
-    let headings: Vec<&str> = headings.iter().map(String::as_str).collect();
-    grid(&headings, &rows)
+        .column("SCORE", |one| {
+            or_dash(one.score.map(|score| format!("{score:.3}")))
+        });
+    for (metric, weight) in record.weights.iter().filter(|(_, weight)| **weight > 0.0) {
+        table = table.column(&format!("{metric}×{}", number_text(*weight)), |one| {
+            let term = one.terms.iter().find(|term| term.metric == *metric);
+            or_dash(term.map(|term| {
+                let raw = term.raw.map_or_else(|| "?".to_owned(), number_text);
+                format!("{:.2} ({raw})", term.normalized)
+            }))
+        });
+    }
+    if record.candidates.iter().any(|one| one.room_price.is_some()) {
+        table = table.column("ROOM", |one| {
+            let price = one.room_price.map(|price| format!("-{price:.2}"));
+            or_dash(price.map(|price| price.replace("-0.00", "0.00")))
+        });
+    }
+    table
+        .column("STICKY", |one| {
+            or_dash((one.stickiness > 0.0).then(|| format!("+{:.2}", one.stickiness)))
+        })
+        .column("REPORT", |one| match one.report_age_ms {
+            u64::MAX => "never".to_owned(),
+            age => short_duration(age),
+        })
+        .column("NOTE", note)
+        .to_string()
 }
 
 /// Where the values of the first candidates come from, if not from their sites' configuration.
@@ -320,34 +288,18 @@ fn weights(record: &DecisionRecord) -> String {
 }
 
 fn copies(copies: &[CopyStatus], now: Timestamp) -> String {
-    let rows: Vec<Vec<String>> = copies
-        .iter()
-        .map(|copy| {
-            let role = json!(copy.role);
-            vec![
-                match copy.backend.as_str() {
-                    "" | "default" => format!("  {}", copy.site),
-                    backend => format!("  {}/{backend}", copy.site),
-                },
-                role.as_str().unwrap_or_default().to_owned(),
-                copy.state.to_string(),
-                copy.ready.clone(),
-                copy.namespace.clone().unwrap_or_else(|| "-".to_owned()),
-                clock(copy.since, now),
-                copy.message.clone().unwrap_or_default(),
-            ]
+    Table::indented("  ", copies)
+        .column("COPY AT", |copy| match copy.backend.as_str() {
+            "" | "default" => copy.site.clone(),
+            backend => format!("{}/{backend}", copy.site),
         })
-        .collect();
-    let headings = [
-        "  COPY AT",
-        "ROLE",
-        "STATE",
-        "READY",
-        "NAMESPACE",
-        "SINCE",
-        "MESSAGE",
-    ];
-    grid(&headings, &rows)
+        .column("ROLE", |copy| cell(&json!(copy.role)))
+        .column("STATE", |copy| copy.state)
+        .column("READY", |copy| &copy.ready)
+        .column("NAMESPACE", |copy| or_dash(copy.namespace.as_ref()))
+        .column("SINCE", |copy| clock(copy.since, now))
+        .column("MESSAGE", |copy| copy.message.as_deref().unwrap_or(""))
+        .to_string()
 }
 
 /// The decision of an application at one site, and what would be decided now.
@@ -407,22 +359,13 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
         let _ = write!(text, "\n{}", copies(&why.copies, now));
     }
     if !why.history.is_empty() {
-        let rows: Vec<Vec<String>> = why
-            .history
-            .iter()
-            .map(|entry| {
-                let dash = || "-".to_owned();
-                vec![
-                    format!("  {}", clock(entry.decided_at, now)),
-                    entry.outcome.to_string(),
-                    entry.previous.clone().unwrap_or_else(dash),
-                    entry.chosen.clone().unwrap_or_else(dash),
-                    entry.reason.clone(),
-                ]
-            })
-            .collect();
-        let headings = ["  EARLIER", "OUTCOME", "FROM", "TO", "REASON"];
-        let _ = write!(text, "\n{}", grid(&headings, &rows));
+        let table = Table::indented("  ", &why.history)
+            .column("EARLIER", |entry| clock(entry.decided_at, now))
+            .column("OUTCOME", |entry| entry.outcome)
+            .column("FROM", |entry| or_dash(entry.previous.as_ref()))
+            .column("TO", |entry| or_dash(entry.chosen.as_ref()))
+            .column("REASON", |entry| &entry.reason);
+        let _ = write!(text, "\n{table}");
     }
     text
 }

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::args::{Consistency, DescribeArgs};
 use super::exit::Exit;
 use super::kinds;
-use super::output::{cell, grid};
+use super::output::{Table, cell, or_dash};
 use super::report::Outcome;
 use super::session::Session;
 use crate::client::{Resource, encode};
@@ -97,36 +97,13 @@ fn table(items: &[Value], pad: &str) -> Option<String> {
     };
     let mut keys: Vec<&String> = keys.into_iter().collect();
     keys.sort_by_key(|key| (rank(key), (*key).clone()));
-    let headings: Vec<String> = keys
-        .iter()
-        .enumerate()
-        .map(|(index, key)| {
-            let text = heading(key).to_uppercase();
-            if index == 0 {
-                format!("{pad}{text}")
-            } else {
-                text
-            }
-        })
-        .collect();
-    let rows: Vec<Vec<String>> = maps
-        .iter()
-        .map(|map| {
-            keys.iter()
-                .enumerate()
-                .map(|(index, key)| {
-                    let text = map.get(*key).map_or_else(|| "-".to_owned(), scalar);
-                    if index == 0 {
-                        format!("{pad}{text}")
-                    } else {
-                        text
-                    }
-                })
-                .collect()
-        })
-        .collect();
-    let headings: Vec<&str> = headings.iter().map(String::as_str).collect();
-    Some(grid(&headings, &rows))
+    let mut table = Table::indented(pad, maps.iter().copied());
+    for key in keys {
+        table = table.column(&heading(key).to_uppercase(), |map| {
+            or_dash(map.get(key).map(scalar))
+        });
+    }
+    Some(table.to_string())
 }
 
 fn write_value(out: &mut String, key: &str, value: &Value, depth: usize) {
@@ -207,7 +184,7 @@ pub fn text(object: &Value, events: &[Value]) -> String {
             write_value(&mut out, key, &value, 0);
         }
     }
-    if let Some(finding) = krake_doctor::of_data(object) {
+    if let Some(finding) = krake_answers::doctor::of_data(object) {
         let text = format!("{}; {}", finding.problem, finding.help);
         write_value(&mut out, "warning", &text.into(), 0);
     }
@@ -229,21 +206,13 @@ pub fn text(object: &Value, events: &[Value]) -> String {
         out.push_str("Events:          -\n");
         return out;
     }
-    let field = |event: &Value, name: &str| cell(event.get(name).unwrap_or(&Value::Null));
-    let mut rows: Vec<Vec<String>> = events
-        .iter()
-        .map(|event| {
-            vec![
-                format!("  {}", field(event, "lastTimestamp")),
-                field(event, "type"),
-                field(event, "reason"),
-                field(event, "message"),
-            ]
-        })
-        .collect();
-    rows.sort();
-    out.push_str("Events:\n");
-    out.push_str(&grid(&["  LAST SEEN", "TYPE", "REASON", "MESSAGE"], &rows));
+    let mut table = Table::indented("  ", events)
+        .column("LAST SEEN", |event| cell(&event["lastTimestamp"]))
+        .column("TYPE", |event| cell(&event["type"]))
+        .column("REASON", |event| cell(&event["reason"]))
+        .column("MESSAGE", |event| cell(&event["message"]));
+    table.rows.sort();
+    out.push_str(&format!("Events:\n{table}"));
     out
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use krake_doctor::{
+use krake_answers::doctor::{
     APPLICATIONS_MAX, Finding, of_backends, of_containers, of_data, of_drained, of_peers,
     of_refusal, of_status,
 };

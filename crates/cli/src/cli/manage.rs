@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::args::{Cli, ConfigCommand, Global, Goal, InitArgs, SiteCommand, TokenCommand};
 use super::exit::Exit;
 use super::format::Format;
-use super::output::{Ui, grid};
+use super::output::{Table, Ui, or_dash};
 use super::report::{Failure, Outcome, Report};
 use super::session::{self, Session};
 use crate::client::{Request, Resource};
@@ -115,22 +115,14 @@ pub async fn token(session: &Session, command: &TokenCommand) -> Outcome {
                     .note("no invitations; `krakectl token create` creates one");
                 return Ok(());
             }
-            let dash = || "-".to_owned();
-            let rows: Vec<Vec<String>> = tokens
-                .into_iter()
-                .map(|token| {
-                    vec![
-                        token.id,
-                        token.state,
-                        token.expires_at.to_seconds_string(),
-                        token.site.unwrap_or_else(dash),
-                        token.issuer,
-                        token.used_by.unwrap_or_else(dash),
-                    ]
-                })
-                .collect();
-            let headings = ["ID", "STATE", "EXPIRES", "SITE", "MADE BY", "USED BY"];
-            session.ui.out(&grid(&headings, &rows))
+            let table = Table::of(&tokens)
+                .column("ID", |token| &token.id)
+                .column("STATE", |token| &token.state)
+                .column("EXPIRES", |token| token.expires_at.to_seconds_string())
+                .column("SITE", |token| or_dash(token.site.as_ref()))
+                .column("MADE BY", |token| &token.issuer)
+                .column("USED BY", |token| or_dash(token.used_by.as_ref()));
+            session.ui.out(&table.to_string())
         }
         TokenCommand::Revoke { id } => {
             for id in id {
@@ -159,26 +151,26 @@ pub fn config(global: &Global, ui: Ui, command: &ConfigCommand) -> Outcome {
                 ui.note(&format!("no contexts in {}", path.display()));
                 return Ok(());
             }
-            let rows: Vec<Vec<String>> = file
-                .contexts
-                .iter()
-                .map(|(name, context)| {
-                    let current = file.current_context.as_ref() == Some(name);
-                    let token = context.token_path(&path);
-                    vec![
-                        if current { "*" } else { "" }.to_owned(),
-                        name.clone(),
-                        context.servers.join(","),
-                        context
-                            .namespace
-                            .clone()
-                            .unwrap_or_else(|| "default".to_owned()),
-                        token.map_or_else(|| "-".to_owned(), |token| token.display().to_string()),
-                    ]
+            let current = file.current_context.as_ref();
+            let table = Table::of(&file.contexts)
+                .column(
+                    "CURRENT",
+                    |(name, _)| if current == Some(name) { "*" } else { "" },
+                )
+                .column("NAME", |(name, _)| name)
+                .column("SERVERS", |(_, context)| context.servers.join(","))
+                .column("NAMESPACE", |(_, context)| {
+                    context.namespace.as_deref().unwrap_or("default")
                 })
-                .collect();
-            let headings = ["CURRENT", "NAME", "SERVERS", "NAMESPACE", "TOKEN FILE"];
-            ui.out(&grid(&headings, &rows))
+                .column("TOKEN FILE", |(_, context)| {
+                    or_dash(
+                        context
+                            .token_path(&path)
+                            .as_ref()
+                            .map(|file| file.display()),
+                    )
+                });
+            ui.out(&table.to_string())
         }
         ConfigCommand::UseContext { name } => {
             file.select(Some(name), &path)?;

@@ -24,6 +24,8 @@ mod moves;
 mod oidc;
 mod output;
 mod pods;
+#[cfg(test)]
+mod reference;
 pub(crate) mod report;
 mod rollout;
 mod savings;

@@ -5,14 +5,15 @@
 
 mod escape;
 pub(super) mod progress;
+mod table;
 
 use std::io::{IsTerminal, Write};
 
 use anstyle::Style;
-use comfy_table::{ColumnConstraint, ContentArrangement, Table, TableStyle, Width};
 use serde_json::Value;
 
 pub use self::escape::{to_json, to_json_line, to_yaml};
+pub use self::table::{Grid, Table, or_dash};
 use super::report::{Look, Outcome, Report};
 
 /// Where and how to print.
@@ -106,62 +107,6 @@ fn write_out(text: &str) -> Outcome {
     Ok(())
 }
 
-/// A table with headings and without borders. Column widths only grow, so that rows printed later
-/// by a watch still line up.
-#[derive(Debug, Clone)]
-pub struct Grid {
-    headings: Vec<String>,
-    widths: Vec<u16>,
-}
-
-impl Grid {
-    /// A table with these headings.
-    pub fn new(headings: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        let headings: Vec<String> = headings.into_iter().map(Into::into).collect();
-        Self {
-            widths: vec![0; headings.len()],
-            headings,
-        }
-    }
-
-    /// Formats rows, with the headings if `headings` is set.
-    pub fn render(&mut self, rows: &[Vec<String>], headings: bool) -> String {
-        let mut table = Table::new();
-        table
-            .load_style(TableStyle::new())
-            .set_content_arrangement(ContentArrangement::Disabled);
-        if headings {
-            table.add_row(&self.headings);
-        }
-        for row in rows {
-            table.add_row(row.iter().map(|cell| {
-                // A cell is always one line, even if its text has line breaks.
-                cell.replace(escape::is_unseen, " ")
-            }));
-        }
-        let content = table.column_max_content_widths();
-        for (index, width) in self.widths.iter_mut().enumerate() {
-            *width = (*width).max(content.get(index).copied().unwrap_or(0));
-            if let Some(column) = table.column_mut(index) {
-                column.set_padding((0, 3));
-                let least = width.saturating_add(3);
-                column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(least)));
-            }
-        }
-        let mut text = String::new();
-        for line in table.lines() {
-            text.push_str(line.trim_end());
-            text.push('\n');
-        }
-        text
-    }
-}
-
-/// Formats a complete table.
-pub fn grid(headings: &[&str], rows: &[Vec<String>]) -> String {
-    Grid::new(headings.iter().copied()).render(rows, true)
-}
-
 /// The text of a cell in a server's table.
 pub fn cell(value: &Value) -> String {
     match value {
@@ -189,20 +134,6 @@ pub fn number_text(number: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn columns_stand_under_their_headings_also_later() {
-        let mut grid = Grid::new(["NAME", "SITE"]);
-        let row = |name: &str, site: &str| vec![name.to_owned(), site.to_owned()];
-        assert_eq!(
-            grid.render(&[row("shop", "-"), row("long-name", "a b")], true),
-            "NAME        SITE\nshop        -\nlong-name   a b\n"
-        );
-        assert_eq!(
-            grid.render(&[row("x", "osl1\ny")], false),
-            "x           osl1 y\n"
-        );
-    }
 
     #[test]
     fn numbers_are_short() {

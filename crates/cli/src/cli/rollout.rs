@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use clap::{ArgAction, Args, Subcommand};
+use krake_answers::revisions::{Revision, Revisions, Undo};
+use krake_model::AppKey;
 use krake_model::several::RolloutStatus;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -10,11 +12,11 @@ use serde_json::{Value, json};
 use super::args::{DryRun, duration};
 use super::exit::Exit;
 use super::format::{Format, nameless};
-use super::output::{grid, to_yaml};
+use super::output::{Table, to_yaml};
 use super::report::{Outcome, Report};
 use super::session::Session;
 use super::wait::{self, Goal, Target};
-use crate::client::encode;
+use crate::client::{ClientError, encode};
 
 /// `rollout …`
 #[derive(Debug, Subcommand)]
@@ -78,30 +80,14 @@ impl Named {
     }
 }
 
-/// A revision as `/v1/revisions` has it.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Revision {
-    number: u64,
-    created_at: String,
-    changed_by: String,
-    change_cause: String,
-    last_ready: bool,
-    hidden: bool,
-    manifests: Vec<Value>,
-    overrides: Vec<Value>,
-    /// The entries of `spec.expose` that fit it.
-    expose: Vec<Value>,
-}
-
-async fn revisions(session: &Session, target: &Target) -> Outcome<(Value, Vec<Revision>)> {
+async fn revisions(session: &Session, target: &Target) -> Outcome<(Value, Revisions)> {
     let path = format!(
         "/v1/revisions/{}/{}",
         encode(&target.namespace),
         encode(&target.name)
     );
     let answer = session.client.get(&path).await?;
-    let read = Deserialize::deserialize(&answer["revisions"]);
+    let read = Revisions::deserialize(&answer);
     let unread = |error| {
         Report::new(
             Exit::Failed,
@@ -112,17 +98,9 @@ async fn revisions(session: &Session, target: &Target) -> Outcome<(Value, Vec<Re
     Ok((answer.clone(), read.map_err(unread)?))
 }
 
-fn find(revisions: &[Revision], number: u64) -> Outcome<&Revision> {
-    let found = match number {
-        0 => revisions.iter().rev().nth(1),
-        _ => revisions.iter().find(|revision| revision.number == number),
-    };
-    found.ok_or_else(|| {
-        let text = match number {
-            0 => "there is no earlier revision".to_owned(),
-            _ => format!("the history has no revision {number}"),
-        };
-        let numbers: Vec<String> = revisions.iter().map(|one| one.number.to_string()).collect();
+fn find(history: &Revisions, number: u64) -> Outcome<&Revision> {
+    history.find(number).map_err(|text| {
+        let numbers = Vec::from_iter(history.revisions.iter().map(|one| one.number.to_string()));
         Report::new(Exit::NotFound, "not-found", text)
             .help(format!("revisions: {}", numbers.join(", ")))
             .into()
@@ -243,60 +221,33 @@ async fn history(
         (Some(number), false) => output.print(&json!(find(&revisions, number)?.manifests)),
         (None, false) => output.print(&answer),
         (None, true) => {
-            let rows = revisions.into_iter().map(|one| {
-                let ready = if one.last_ready { "yes" } else { "-" }.to_owned();
-                let cells = [
-                    one.number.to_string(),
-                    one.created_at,
-                    one.changed_by,
-                    ready,
-                    one.change_cause,
-                ];
-                cells
-                    .map(|cell| {
-                        if cell.is_empty() {
-                            "<none>".to_owned()
-                        } else {
-                            cell
-                        }
-                    })
-                    .to_vec()
-            });
-            grid(
-                &["REVISION", "CREATED", "BY", "LAST-READY", "CHANGE-CAUSE"],
-                &rows.collect::<Vec<_>>(),
-            )
+            let or_none = |text: &str| if text.is_empty() { "<none>" } else { text }.to_owned();
+            Table::of(&revisions.revisions)
+                .column("REVISION", |one| one.number)
+                .column("CREATED", |one| or_none(&one.created_at))
+                .column("BY", |one| or_none(&one.changed_by))
+                .column("LAST-READY", |one| if one.last_ready { "yes" } else { "-" })
+                .column("CHANGE-CAUSE", |one| or_none(&one.change_cause))
+                .to_string()
         }
     };
     session.ui.out(&text)
 }
 
 async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) -> Outcome {
-    let (_, revisions) = revisions(session, target).await?;
-    let (revision, title) = (find(&revisions, number)?, target.title());
+    let (_, history) = revisions(session, target).await?;
+    let (revision, title) = (find(&history, number)?, target.title());
     let number = revision.number;
-    if revisions
-        .last()
-        .is_some_and(|newest| newest.number == number)
-    {
+    if history.is_newest(revision) {
         return session.ui.out(&format!(
             "{title} skipped rollback (it already has revision {number})"
         ));
     }
-    if revision.hidden {
-        let text =
-            format!("revision {number} has Secrets, and you may not read those of this namespace");
-        return Err(Report::new(Exit::Denied, "forbidden", text).into());
-    }
     let (client, path) = (&session.client, target.path());
     let before = client.get(&path).await?;
-    let [overrides, expose] =
-        [&revision.overrides, &revision.expose].map(|all| (!all.is_empty()).then_some(all));
-    if before["spec"]["expose"]
-        .as_array()
-        .filter(|all| !all.is_empty())
-        != expose
-    {
+    let patches = Undo::new(&before, revision)
+        .map_err(|text| Report::new(Exit::Denied, "forbidden", text))?;
+    if krake_workload::list(&before["spec"], "expose") != revision.expose {
         session.ui.note(&format!(
             "warning: spec.expose does not fit revision {number}, and becomes {}",
             json!(revision.expose)
@@ -312,19 +263,23 @@ async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) ->
             "{title} rolled back to revision {number} (dry run)"
         ));
     }
-    let cause = Some(&revision.change_cause).filter(|cause| !cause.is_empty());
-    let metadata = json!({"annotations": {"kubernetes.io/change-cause": cause}});
-    let spec = json!({"source": {"manifests": revision.manifests}, "overrides": overrides, "expose": expose});
-    client
-        .merge(&path, &json!({"metadata": metadata, "spec": spec}))
-        .await?;
-    // The manifests keep their manager, whose next apply would otherwise be a conflict.
-    client
-        .merge(
-            &path,
-            &json!({"metadata": {"managedFields": before["metadata"]["managedFields"]}}),
-        )
-        .await?;
+    let app = AppKey::new(&target.namespace, &target.name);
+    match client.undo(&app, number, before).await {
+        Ok(()) => {}
+        // An older node has only the history at that path.
+        Err(error) if error.refusal().is_some_and(|refusal| refusal.code == 405) => {
+            client.merge(&path, &patches.change).await?;
+            client.merge(&path, &patches.managers).await?;
+        }
+        // An earlier attempt may have taken effect, and its node may have stopped halfway.
+        Err(error) if error.is_not_found() || matches!(error, ClientError::Overtaken) => {
+            if !revisions(session, target).await?.1.is_at(revision) {
+                return Err(error.into());
+            }
+            client.merge(&path, &patches.managers).await?;
+        }
+        Err(error) => return Err(error.into()),
+    }
     session
         .ui
         .out(&format!("{title} rolled back to revision {number}"))

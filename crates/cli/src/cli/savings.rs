@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use krake_savings::{Amounts, By, Figures, Report};
+use krake_savings::{Amounts, By, Report};
 
 use super::args::duration;
 use super::exit::Exit;
 use super::format::Format;
-use super::output::{grid, number_text};
+use super::output::{Table, number_text};
 use super::report::{self, Outcome};
 use super::session::Session;
 use crate::client::encode;
@@ -54,16 +54,16 @@ fn rounded(number: f64) -> String {
     }
 }
 
-/// Energy, carbon and cost, each with its unit.
-fn quantities(amounts: &Amounts) -> [(Option<f64>, &'static str); 3] {
-    [
-        (amounts.energy_kwh, "kWh"),
-        (amounts.carbon_grams, "g"),
-        (amounts.cost, "EUR"),
-    ]
-}
+/// The heading of a column, its unit, and its value.
+type Quantity = (&'static str, &'static str, fn(&Amounts) -> Option<f64>);
 
-fn amount((number, unit): (Option<f64>, &str)) -> String {
+const QUANTITIES: &[Quantity] = &[
+    ("ENERGY", "kWh", |amounts| amounts.energy_kwh),
+    ("CARBON", "g", |amounts| amounts.carbon_grams),
+    ("COST", "EUR", |amounts| amounts.cost),
+];
+
+fn amount(number: Option<f64>, unit: &str) -> String {
     match number {
         None => NO_DATA.to_owned(),
         Some(grams) if unit == "g" && grams.abs() >= 1000.0 => {
@@ -73,49 +73,61 @@ fn amount((number, unit): (Option<f64>, &str)) -> String {
     }
 }
 
-fn row(name: &str, figures: &Figures) -> Vec<String> {
-    let mut row = vec![name.to_owned()];
-    row.extend(quantities(&figures.actual).map(amount));
-    row.push(figures.moves.to_string());
-    row.extend([figures.hours, figures.hours_without_data].map(rounded));
-    row
+fn groups(report: &Report) -> String {
+    let by = match report.by {
+        By::App => "APP",
+        By::Namespace => "NAMESPACE",
+        By::Site => "SITE",
+    };
+    let rows = report.groups.iter().map(|one| (&*one.name, &one.figures));
+    let rows = rows.chain([("total", &report.total)]);
+    let mut table = Table::of(rows).column(by, |(name, _)| name);
+    for (heading, unit, value) in QUANTITIES {
+        table = table.column(heading, |(_, figures)| amount(value(&figures.actual), unit));
+    }
+    table
+        .column("MOVES", |(_, figures)| figures.moves)
+        .column("HOURS", |(_, figures)| rounded(figures.hours))
+        .column("WITHOUT DATA", |(_, figures)| {
+            rounded(figures.hours_without_data)
+        })
+        .to_string()
 }
 
-fn saved(name: &str, baseline: &Amounts, actual: &Amounts) -> Vec<String> {
-    let pairs = quantities(baseline).into_iter().zip(quantities(actual));
-    let cells = pairs.map(|((baseline, unit), (actual, _))| {
-        let Some((baseline, actual)) = baseline.zip(actual) else {
-            return NO_DATA.to_owned();
-        };
-        let saved = amount((Some(baseline - actual), unit));
-        // A share of a cost that is negative would have the wrong sign.
-        match baseline > 0.0 {
-            true => {
-                let percent = (1000.0 * (baseline - actual) / baseline).round() / 10.0;
-                format!("{saved} ({} %)", number_text(percent))
-            }
-            false => saved,
+fn saving(baseline: f64, actual: f64, unit: &str) -> String {
+    let saved = amount(Some(baseline - actual), unit);
+    // A share of a cost that is negative would have the wrong sign.
+    match baseline > 0.0 {
+        true => {
+            let percent = (1000.0 * (baseline - actual) / baseline).round() / 10.0;
+            format!("{saved} ({} %)", number_text(percent))
         }
-    });
-    [name.to_owned()].into_iter().chain(cells).collect()
+        false => saved,
+    }
+}
+
+fn saved<'a>(baselines: &[(&'a str, Amounts)], actual: &Amounts) -> Table<(&'a str, Amounts)> {
+    let mut table = Table::of(baselines.iter().copied()).column("SAVED AGAINST", |(name, _)| name);
+    for (heading, unit, value) in QUANTITIES {
+        table = table.column(heading, |(_, baseline)| {
+            match (value(&baseline), value(actual)) {
+                (Some(baseline), Some(actual)) => saving(baseline, actual, unit),
+                _ => NO_DATA.to_owned(),
+            }
+        });
+    }
+    table
 }
 
 fn moves(report: &Report) -> String {
     let newest = &report.moves[report.moves.len().saturating_sub(MOVES_MAX)..];
-    let rows = newest.iter().map(|one| {
-        let kind = if one.failover { "failover" } else { "move" };
-        vec![
-            one.time.to_seconds_string(),
-            format!("{}/{}", one.namespace, one.name),
-            one.from.clone(),
-            one.to.clone(),
-            kind.to_owned(),
-        ]
-    });
-    let table = grid(
-        &["TIME", "APP", "FROM", "TO", "KIND"],
-        &rows.collect::<Vec<_>>(),
-    );
+    let table = Table::of(newest)
+        .column("TIME", |one| one.time.to_seconds_string())
+        .column("APP", |one| format!("{}/{}", one.namespace, one.name))
+        .column("FROM", |one| &one.from)
+        .column("TO", |one| &one.to)
+        .column("KIND", |one| if one.failover { "failover" } else { "move" })
+        .to_string();
     match report.total.moves {
         all if all > newest.len() => format!("The last {} of {all} moves:\n{table}", newest.len()),
         _ => table,
@@ -155,33 +167,13 @@ fn table(report: &Report) -> String {
     if report.hour_seconds < 3600.0 {
         title += &format!("; {} s count as an hour", number_text(report.hour_seconds));
     }
-    let by = match report.by {
-        By::App => "APP",
-        By::Namespace => "NAMESPACE",
-        By::Site => "SITE",
-    };
-    let headings = [
-        by,
-        "ENERGY",
-        "CARBON",
-        "COST",
-        "MOVES",
-        "HOURS",
-        "WITHOUT DATA",
-    ];
-    let rows = report.groups.iter().map(|one| row(&one.name, &one.figures));
-    let rows: Vec<_> = rows.chain([row("total", total)]).collect();
-    let savings = [
+    let baselines = [
         ("the average of the allowed sites", total.baselines.average),
         ("the site where it first ran", total.baselines.first),
         ("the best single site in hindsight", total.baselines.best),
     ];
-    let savings = savings.map(|(name, baseline)| saved(name, &baseline, &total.actual));
-    let mut parts = vec![
-        title,
-        grid(&headings, &rows),
-        grid(&["SAVED AGAINST", "ENERGY", "CARBON", "COST"], &savings),
-    ];
+    let saved = saved(&baselines, &total.actual).to_string();
+    let mut parts = vec![title, groups(report), saved];
     parts.extend((total.moves > 0).then(|| moves(report)));
     parts.push(notes(report));
     let parts: Vec<&str> = parts.iter().map(|part| part.trim_end()).collect();
@@ -239,7 +231,7 @@ mod tests {
             cost: None,
         };
         assert_eq!(
-            saved("best", &amounts(0.02, 4000.0), &amounts(0.025, 1000.0)),
+            saved(&[("best", amounts(0.02, 4000.0))], &amounts(0.025, 1000.0)).rows[0],
             ["best", "-0.00500 kWh (-25 %)", "3.00 kg (75 %)", "no data"]
         );
     }

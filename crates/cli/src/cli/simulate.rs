@@ -9,7 +9,7 @@ use krake_savings::simulation::{Change, Scenario, Setting, Simulation};
 use serde_json::json;
 
 use super::args::TableOutput;
-use super::output::grid;
+use super::output::{Table, or_dash};
 use super::report::Outcome;
 use super::session::Session;
 use crate::client::Request;
@@ -62,52 +62,29 @@ fn text(simulation: &Simulation) -> String {
         count(moves),
         count(unplaced)
     );
-    let row = |change: &Change| {
-        let site = |site: &Option<String>| site.clone().unwrap_or_else(|| "-".to_owned());
-        vec![
-            change.namespace.clone(),
-            change.name.clone(),
-            site(&change.from),
-            site(&change.to),
-            change.reason.clone(),
-        ]
-    };
-    let rows = Vec::from_iter(unplaced.iter().chain(moves).map(row));
-    if !rows.is_empty() {
-        let _ = write!(
-            text,
-            "\n{}",
-            grid(&["NAMESPACE", "NAME", "FROM", "TO", "WHY"], &rows)
-        );
+    let changes = Table::of(unplaced.iter().chain(moves))
+        .column("NAMESPACE", |change| &change.namespace)
+        .column("NAME", |change| &change.name)
+        .column("FROM", |change| or_dash(change.from.as_ref()))
+        .column("TO", |change| or_dash(change.to.as_ref()))
+        .column("WHY", |change| &change.reason);
+    if !changes.rows.is_empty() {
+        let _ = write!(text, "\n{changes}");
     }
-    let sum = |what: &str, before: f64, after: f64, digits: usize| {
-        let change = format!("{:+.digits$}", after - before);
-        vec![
-            what.to_owned(),
-            format!("{before:.digits$}"),
-            format!("{after:.digits$}"),
-            change,
-        ]
-    };
+    let carbon = [before, after].map(|rates| rates.carbon_grams_per_hour);
+    let cost = [before, after].map(|rates| rates.cost_per_hour);
     let sums = [
-        sum(
-            "carbon, g CO2e an hour",
-            before.carbon_grams_per_hour,
-            after.carbon_grams_per_hour,
-            2,
-        ),
-        sum(
-            "cost, EUR an hour",
-            before.cost_per_hour,
-            after.cost_per_hour,
-            5,
-        ),
+        ("carbon, g CO2e an hour", carbon, 2),
+        ("cost, EUR an hour", cost, 5),
     ];
-    let _ = write!(
-        text,
-        "\n{}",
-        grid(&["ESTIMATE", "NOW", "THEN", "CHANGE"], &sums)
-    );
+    let sums = Table::of(sums)
+        .column("ESTIMATE", |(what, ..)| what)
+        .column("NOW", |(_, [now, _], digits)| format!("{now:.digits$}"))
+        .column("THEN", |(_, [_, then], digits)| format!("{then:.digits$}"))
+        .column("CHANGE", |(_, [now, then], digits)| {
+            format!("{:+.digits$}", then - now)
+        });
+    let _ = write!(text, "\n{sums}");
     if !unplaced.is_empty() {
         text.push_str("applications without a place are in neither sum\n");
     }

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use krake_doctor::{Finding, ranges};
+use krake_answers::doctor::{Finding, ranges};
 use tokio::time::Instant;
 
 use super::args::StatusArgs;
+use super::consensus::list;
 use super::doctor;
 use super::exit::Exit;
-use super::output::grid;
+use super::output::{Table, or_dash};
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
 use crate::client::{FederationStatus, GroupStatus, Request, SiteStatus};
@@ -21,7 +22,7 @@ pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(500);
 /// Leader, voters and learners of a group.
 type Makeup<'a> = (Option<&'a str>, &'a [String], &'a [String]);
 
-fn group_rows(groups: &[GroupStatus]) -> Vec<Vec<String>> {
+fn groups(groups: &[GroupStatus]) -> String {
     let mut alike: BTreeMap<Makeup<'_>, Vec<&str>> = BTreeMap::new();
     for group in groups {
         let key = (
@@ -31,27 +32,14 @@ fn group_rows(groups: &[GroupStatus]) -> Vec<Vec<String>> {
         );
         alike.entry(key).or_default().push(&group.group);
     }
-    let mut rows: Vec<Vec<String>> = alike
-        .into_iter()
-        .map(|((leader, voters, learners), names)| {
-            let list = |sites: &[String]| {
-                if sites.is_empty() {
-                    "-".to_owned()
-                } else {
-                    sites.join(" ")
-                }
-            };
-            vec![
-                ranges(&names),
-                leader.unwrap_or("none").to_owned(),
-                list(voters),
-                list(learners),
-            ]
-        })
-        .collect();
+    let mut table = Table::of(&alike)
+        .column("GROUPS", |(_, names)| ranges(names))
+        .column("LEADER", |((leader, ..), _)| leader.unwrap_or("none"))
+        .column("VOTERS", |((_, voters, _), _)| list(voters))
+        .column("LEARNERS", |((.., learners), _)| list(learners));
     // `meta` first, then the shards by number.
-    rows.sort_by_key(|row| (!row[0].starts_with("meta"), natural(&row[0])));
-    rows
+    (table.rows).sort_by_key(|row| (!row[0].starts_with("meta"), natural(&row[0])));
+    table.to_string()
 }
 
 /// A sort key that orders numbers by value.
@@ -76,29 +64,17 @@ pub fn text(status: &FederationStatus, findings: &[Finding]) -> String {
     };
     let mut sites: Vec<&SiteStatus> = status.sites.iter().collect();
     sites.sort_by_key(|site| &site.name);
-    let rows: Vec<Vec<String>> = sites
-        .into_iter()
-        .map(|site| {
-            vec![
-                site.name.clone(),
-                site.state.clone(),
-                count(&|group| group.leader.as_deref() == Some(&site.name)),
-                count(&|group| group.voters.contains(&site.name)),
-                site.addresses
-                    .first()
-                    .cloned()
-                    .unwrap_or_else(|| "-".to_owned()),
-            ]
+    let sites = Table::of(sites)
+        .column("SITE", |site| &site.name)
+        .column("STATE", |site| &site.state)
+        .column("LEADS", |site| {
+            count(&|group| group.leader.as_deref() == Some(&site.name))
         })
-        .collect();
-    text.push_str(&grid(
-        &["SITE", "STATE", "LEADS", "VOTES", "ADDRESS"],
-        &rows,
-    ));
-    text.push('\n');
-    let headings = ["GROUPS", "LEADER", "VOTERS", "LEARNERS"];
-    text.push_str(&grid(&headings, &group_rows(&status.groups)));
-    text.push('\n');
+        .column("VOTES", |site| {
+            count(&|group| group.voters.contains(&site.name))
+        })
+        .column("ADDRESS", |site| or_dash(site.addresses.first()));
+    let _ = write!(text, "{sites}\n{}\n", groups(&status.groups));
     if findings.is_empty() {
         text.push_str("nothing is wrong\n");
     }
@@ -178,7 +154,7 @@ async fn look(session: &Session) -> Outcome<(serde_json::Value, FederationStatus
 
 #[cfg(test)]
 mod tests {
-    use krake_doctor::of_status;
+    use krake_answers::doctor::of_status;
 
     use super::*;
 

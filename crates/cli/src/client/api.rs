@@ -2,9 +2,8 @@
 
 use http::Method;
 use krake_access::rbac;
-use krake_doctor::answers::FederationStatus;
-use krake_model::application::CopyStatus;
-use krake_model::decision::Outcome;
+use krake_answers::decisions::{Plan, Why};
+use krake_answers::status::FederationStatus;
 use krake_model::{AppKey, DecisionRecord, Timestamp};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
@@ -164,74 +163,6 @@ pub struct Applied {
     pub outcome: ApplyOutcome,
     /// Warnings from the server.
     pub warnings: Vec<String>,
-}
-
-/// The answer of `/v1/why`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Why {
-    /// The decision that placed the application where it is; absent if there is none yet.
-    pub decision: Option<DecisionRecord>,
-    /// What the answering node would decide now. Nodes of version 0.1.0 do not say it.
-    #[serde(default)]
-    pub now: Option<DecisionRecord>,
-    /// The decision of each slot, if the application runs at several sites.
-    #[serde(default)]
-    pub slots: Vec<DecisionRecord>,
-    /// What the answering node would decide now for each slot.
-    #[serde(default, rename = "nowSlots")]
-    pub now_slots: Vec<DecisionRecord>,
-    /// Earlier decisions, newest first.
-    #[serde(default)]
-    pub history: Vec<DecisionSummary>,
-    /// The copies.
-    #[serde(default)]
-    pub copies: Vec<CopyStatus>,
-}
-
-impl Why {
-    /// The decision about the copy at one of these sites.
-    pub fn decision_at(self, sites: &[String]) -> Option<DecisionRecord> {
-        let is_there = |one: &DecisionRecord| {
-            one.chosen
-                .as_ref()
-                .is_some_and(|at| sites.contains(&at.site))
-        };
-        match self.slots.is_empty() {
-            true => self.decision,
-            false => self.slots.into_iter().find(is_there),
-        }
-    }
-}
-
-/// The answer of `/v1/plan`.
-#[derive(Clone, Debug, Deserialize)]
-pub struct Plan {
-    /// A decision for each application.
-    pub decisions: Vec<DecisionRecord>,
-    /// For each application, the decisions of its slots. Empty for one at a single site.
-    #[serde(default)]
-    pub slots: Vec<Vec<DecisionRecord>>,
-    /// What would not work as the user may expect.
-    #[serde(default)]
-    pub warnings: Vec<String>,
-}
-
-/// One entry of an application's history.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct DecisionSummary {
-    /// The decision's id.
-    pub id: String,
-    /// When the decision was made.
-    pub decided_at: Timestamp,
-    /// What was decided.
-    pub outcome: Outcome,
-    /// The site where the application goes.
-    pub chosen: Option<String>,
-    /// The site where the application was.
-    pub previous: Option<String>,
-    /// Why it was decided.
-    pub reason: String,
 }
 
 /// The answer of `/v1/consensus`.
@@ -400,7 +331,7 @@ impl Client {
             .collect())
     }
 
-    /// Applies `patch` to an object that was in the state `before` when it was read.
+    /// Applies `patch` to the object at `path`, which was in the state `before` when it was read.
     ///
     /// If the outcome of an attempt is unknown, the patch is only repeated for the unchanged
     /// object: otherwise it could undo another client's change. A patch that would no longer change
@@ -411,11 +342,11 @@ impl Client {
     /// object that was never created.
     async fn change(
         &self,
+        path: &str,
         plain: Request,
         patch: &Value,
         mut before: Option<Value>,
     ) -> Result<Response, ClientError> {
-        let path = plain.path.split('?').next().unwrap_or_default();
         let again = only_as(before.as_ref(), patch);
         let mut request = plain.clone().repeatable_as(again);
         for _ in 0..STATUSES_MAX {
@@ -485,7 +416,7 @@ impl Client {
         let answer = if options.dry_run {
             self.send(&request.repeatable()).await?
         } else {
-            self.change(request, object, before.clone()).await?
+            self.change(&path, request, object, before.clone()).await?
         };
         let after: Value = answer.json()?;
         let outcome = match before {
@@ -550,7 +481,29 @@ impl Client {
             MERGE_PATCH,
             patch.to_string(),
         );
-        self.change(request, patch, Some(before)).await?.json()
+        self.change(path, request, patch, Some(before))
+            .await?
+            .json()
+    }
+
+    /// Lets the node take an application back to a revision. `before` is the Application as it was
+    /// read last.
+    ///
+    /// # Errors
+    /// When no node answers, or one refuses. A node that cannot undo answers 405.
+    pub(crate) async fn undo(
+        &self,
+        app: &AppKey,
+        revision: u64,
+        before: Value,
+    ) -> Result<(), ClientError> {
+        let object = Resource::applications().object(&app.namespace, &app.name);
+        let (namespace, name) = (encode(&app.namespace), encode(&app.name));
+        let path = format!("/v1/revisions/{namespace}/{name}?fieldManager={FIELD_MANAGER}");
+        let body = json!({"revision": revision});
+        let request = Request::write(Method::POST, path, "application/json", body.to_string());
+        let answer = self.change(&object, request, &body, Some(before)).await;
+        answer.map(drop)
     }
 
     /// Asks where these applications would run, without changing anything.

@@ -12,7 +12,9 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-use super::{Attempt, Client, ClientError, Refusal, Request, Server, failure, header_text};
+use super::response::header_text;
+use super::transport::{Server, failure};
+use super::{Attempt, Client, ClientError, Refusal, Request};
 
 /// How long a stream may be silent while its node is alive.
 const SILENCE_MAX: Duration = Duration::from_secs(365 * 24 * 3600);

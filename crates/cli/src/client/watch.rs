@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::{Client, ClientError, LogLevel, Refusal, Request, Response, chain, header_text};
+use super::response::header_text;
+use super::transport::{chain, failure};
+use super::{Client, ClientError, LogLevel, Refusal, Request, Response};
 
 /// After this time without an event, a watch checks whether its node is alive. The nodes' own
 /// bookmarks come only every 10 s, which is too slow for a waiting user.
@@ -426,7 +428,7 @@ impl Watch {
         let deadline = Instant::now() + self.client.inner.timeout;
         let answer = server
             .attend(deadline, async {
-                sent.send().await.map_err(|error| super::failure(&error))
+                sent.send().await.map_err(|error| failure(&error))
             })
             .await;
         let answer = match answer {

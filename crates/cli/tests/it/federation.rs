@@ -97,7 +97,8 @@ impl Federation {
         })
     }
 
-    fn serve(&self, name: &'static str, change: impl FnOnce(Router) -> Router) -> Node {
+    /// A node whose routes `change` has altered.
+    pub fn serve(&self, name: &'static str, change: impl FnOnce(Router) -> Router) -> Node {
         let runtime = runtime();
         let shared = Shared {
             service: Arc::clone(&self.service),

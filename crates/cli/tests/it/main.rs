@@ -9,3 +9,4 @@ mod escapes;
 mod failover;
 mod federation;
 mod krake_metrics;
+mod undo;

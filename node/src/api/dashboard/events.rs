@@ -13,12 +13,12 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use futures::StreamExt as _;
 use http::{HeaderName, header};
+use krake_answers::dashboard::Cursor;
 use krake_kube_api::ApiError;
 use krake_kube_api::serve::Peer;
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::Dashboard;
-use super::model::Cursor;
 use crate::access::sessions::is_session;
 use crate::access::{Caller, Proof};
 use crate::api::ApiState;
@@ -54,11 +54,11 @@ impl Stream {
                 .await;
             self.caller = Arc::new(caller.ok()?);
         }
-        let mut model = Arc::clone(&self.shared.dashboard.model).lock_owned().await;
+        let mut feed = Arc::clone(&self.shared.dashboard.feed).lock_owned().await;
         // The first event reads all applications.
         let event = tokio::task::spawn_blocking(move || {
             (
-                model.event(&self.shared, &self.caller, &mut self.cursor),
+                feed.event(&self.shared, &self.caller, &mut self.cursor),
                 self,
             )
         });

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use axum::extract::State;
 use futures::FutureExt as _;
-use krake_doctor::{Finding, of_peers, of_refusal};
+use krake_answers::doctor::{Finding, of_peers, of_refusal};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::api::{ApiState, checks, consensus};

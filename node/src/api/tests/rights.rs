@@ -44,6 +44,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     ("/v1/simulate", "POST", ALL),
     (WHY, "GET", "veaf"),
     (REVISIONS, "GET", "veaf"),
+    (REVISIONS, "POST", "eaf"),
     (savings::PATH, "GET", ALL),
     (savings::OF_SITE, "GET", ALL),
     ("/v1/upgrade/finish", "POST", "f"),

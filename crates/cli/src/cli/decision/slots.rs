@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use krake_model::{AppKey, DecisionRecord, Timestamp};
 
 use super::{candidates, clock, footer, weights};
-use crate::cli::output::{grid, number_text};
+use crate::cli::output::{Table, number_text};
 use crate::client::Why;
 
 /// The most slots whose candidates are shown.
@@ -24,17 +24,14 @@ fn sites(slots: &[DecisionRecord]) -> Option<String> {
 
 /// A row for each slot. With `now`, it has the time of the decision.
 fn overview(slots: &[DecisionRecord], now: Option<Timestamp>) -> String {
-    let row = |record: &DecisionRecord| {
-        let slot = format!("  {}", record.slot.unwrap_or_default());
-        let mut row = vec![slot, site(record), record.outcome.to_string()];
-        row.extend(now.map(|now| clock(record.decided_at, now)));
-        row.push(record.reason.clone());
-        row
-    };
-    let mut headings = vec!["  SLOT", "SITE", "OUTCOME"];
-    headings.extend(now.map(|_| "DECIDED"));
-    headings.push("REASON");
-    grid(&headings, &Vec::from_iter(slots.iter().map(row)))
+    let mut table = Table::indented("  ", slots)
+        .column("SLOT", |record| record.slot.unwrap_or_default())
+        .column("SITE", site)
+        .column("OUTCOME", |record| record.outcome);
+    if let Some(now) = now {
+        table = table.column("DECIDED", |record| clock(record.decided_at, now));
+    }
+    table.column("REASON", |record| &record.reason).to_string()
 }
 
 /// The candidates of some slots. Those without a site come first, because they need the reader.

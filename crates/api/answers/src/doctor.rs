@@ -1,20 +1,20 @@
 //! The rules by which `krakectl doctor` and the dashboard find problems in the answers of a node.
 
-pub mod answers;
 mod applications;
 
 use krake_model::application::CONTAINER_TROUBLE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use self::answers::{ConsensusPeers, FederationStatus, SiteStatus};
 pub use self::applications::{of_data, of_drained};
+use crate::status::{ConsensusPeers, FederationStatus, SiteStatus};
 
 /// The most applications that are named.
 pub const APPLICATIONS_MAX: usize = 20;
 
 /// A problem of the federation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Finding {
     /// What is wrong.
     pub problem: String,

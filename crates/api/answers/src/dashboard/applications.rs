@@ -1,68 +1,66 @@
-//! The rows of applications, and their moves. An application is read again only when it changes.
+//! The rows of applications, and their moves.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
-use krake_consensus::Entry;
-use krake_doctor::{APPLICATIONS_MAX, Finding, of_containers, of_data, of_drained};
 use krake_model::decision::Target;
 use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::{AppKey, GroupId, Revision, Timestamp};
 use krake_workload::data::deletion::data_of;
 use krake_workload::needs::stays_at_drained_site;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::event::{self, AppCopy, Encoded, RecentMove};
+use super::field;
 use super::scope::Scope;
 use super::table::Table;
-use crate::catalog::{Catalog, parse};
-use crate::records::{self, DecisionSummary};
+use crate::decisions::DecisionSummary;
+use crate::doctor::{APPLICATIONS_MAX, Finding, of_containers, of_data, of_drained};
 
 /// The most moves that a stream has.
 const MOVES_MAX: usize = 100;
 /// The most characters of a message. The application's page reads the whole one.
 const MESSAGE_MAX: usize = 300;
 
-#[derive(PartialEq, Serialize)]
-pub(super) struct Move {
-    namespace: String,
-    name: String,
-    from: String,
-    to: String,
-    at: Timestamp,
-    reason: String,
+/// An application, as a node has read it from its replica.
+pub struct StoredApp {
+    /// Its namespace and name.
+    pub key: AppKey,
+    /// Its shard.
+    pub group: GroupId,
+    /// The Application.
+    pub object: Value,
+    /// Its Placement.
+    pub placement: Placement,
+    /// The last change of either.
+    pub modified: Revision,
 }
 
 #[derive(PartialEq)]
 pub(super) struct App {
-    /// The row, as it is sent.
-    pub(super) json: String,
-    group: GroupId,
+    pub(super) row: Encoded<event::App>,
+    pub(super) group: GroupId,
     sites: BTreeSet<String>,
     /// Also the sites where it was before. Their operators must learn that it has left.
     sites_ever: BTreeSet<String>,
-    moves: Vec<Move>,
+    moves: Vec<RecentMove>,
     /// What [`of_drained`] reads of it, as JSON. A text takes less memory than a value.
     presence: String,
     loss: Option<Finding>,
     trouble: Option<Finding>,
 }
 
-/// The revisions of an Application and of its Placement.
-type Revisions = (Revision, Option<Revision>);
-
 #[derive(Default)]
 pub(super) struct Applications {
     pub(super) table: Table<AppKey, App>,
-    /// What was read of each shard: its revision, and those of its applications by their keys.
-    read: BTreeMap<GroupId, (Option<Revision>, HashMap<String, Revisions>)>,
 }
 
 /// A Placement without its scores, which are most of it.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Placement {
+pub struct Placement {
     status: Decisions,
 }
 
@@ -89,7 +87,7 @@ fn shortened(text: &str) -> String {
     }
 }
 
-fn moves(app: &AppKey, Decisions { decision, history }: Decisions) -> Vec<Move> {
+fn moves(app: &AppKey, Decisions { decision, history }: Decisions) -> Vec<RecentMove> {
     let site = |target: Option<Target>| target.map(|target| target.site);
     let newest = decision.map(|one| {
         (
@@ -113,7 +111,7 @@ fn moves(app: &AppKey, Decisions { decision, history }: Decisions) -> Vec<Move> 
         .into_iter()
         .chain(earlier)
         .filter_map(|(from, to, at, reason)| {
-            Some(Move {
+            Some(RecentMove {
                 namespace: app.namespace.clone(),
                 name: app.name.clone(),
                 from: from?,
@@ -129,12 +127,12 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn row(app: &AppKey, object: &Value, version: Revision) -> Value {
+fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
     let (metadata, status) = (&object["metadata"], &object["status"]);
     let active = || items(&status["copies"]).filter(|copy| copy["role"] == "active");
     let count = match status["sites"].as_str() {
-        Some(sites) => Some(format!("{sites} sites").into()),
-        None => active().next().map(|copy| copy["ready"].clone()),
+        Some(sites) => Some(format!("{sites} sites")),
+        None => active().next().and_then(|copy| field(&copy["ready"])),
     };
     let wishes = items(&status["conditions"])
         .find(|one| one["type"] == "WishesMet" && one["status"] == "False");
@@ -146,28 +144,33 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> Value {
         Some("Running" | "Moving") if loss.is_some() => STARTED_WITHOUT_DATA,
         phase => phase.unwrap_or("Pending"),
     };
-    let copies = items(&status["copies"])
-        .map(|copy| json!({"site": copy["site"], "role": copy["role"], "state": copy["state"], "slot": copy["slot"].as_u64().unwrap_or(0)}));
-    json!({
-        "namespace": app.namespace,
-        "name": app.name,
-        "labels": metadata.get("labels").unwrap_or(&json!({})),
-        "createdAt": metadata["creationTimestamp"],
-        "phase": phase,
-        "loss": loss.map(|one| shortened(one["message"].as_str().unwrap_or_default())),
-        "sites": active().map(|copy| &copy["site"]).collect::<Vec<_>>(),
-        "several": status["sites"].is_string(),
-        "ready": count,
-        "rollout": status["rollout"],
-        "wishes": shortened(wishes.and_then(|one| one["message"].as_str()).unwrap_or_default()),
-        "message": shortened(unready.and_then(|one| one["message"].as_str()).unwrap_or_default()),
-        "copies": copies.collect::<Vec<_>>(),
-        "addresses": items(&status["addresses"]).collect::<Vec<_>>(),
-        "pin": object["spec"]["placement"]["pin"]["site"],
-        "data": data_of(object),
-        "stays": stays_at_drained_site(object),
-        "version": version.number().to_string(),
-    })
+    let copies = items(&status["copies"]).map(|copy| AppCopy {
+        site: field(&copy["site"]),
+        role: field(&copy["role"]),
+        state: field(&copy["state"]),
+        slot: field(&copy["slot"]),
+    });
+    let message = |condition: &Value| shortened(condition["message"].as_str().unwrap_or_default());
+    event::App {
+        namespace: app.namespace.clone(),
+        name: app.name.clone(),
+        labels: field(&metadata["labels"]),
+        created_at: field(&metadata["creationTimestamp"]),
+        phase: phase.to_owned(),
+        loss: loss.map(message),
+        sites: active().map(|copy| field(&copy["site"])).collect(),
+        several: status["sites"].is_string(),
+        ready: count,
+        rollout: field(&status["rollout"]),
+        wishes: wishes.map(message).unwrap_or_default(),
+        message: unready.map(message).unwrap_or_default(),
+        copies: copies.collect(),
+        addresses: field(&status["addresses"]),
+        pin: field(&object["spec"]["placement"]["pin"]["site"]),
+        data: data_of(object),
+        stays: stays_at_drained_site(object),
+        version: version.number().to_string(),
+    }
 }
 
 /// Where an application runs, and whether it has completed.
@@ -195,48 +198,8 @@ impl App {
 }
 
 impl Applications {
-    /// Reads what has changed in this node's replicas. A shard that cannot be read keeps its rows.
-    pub(super) fn update(&mut self, catalog: &Catalog, version: u64) {
-        let mut has_lost_some = false;
-        for group in catalog.shard_groups() {
-            let (read_at, known) = self.read.remove(&group).unwrap_or_default();
-            let revision = Some(catalog.host.revision(group));
-            if revision == read_at || catalog.host.check_here(&[group]).is_err() {
-                self.read.insert(group, (read_at, known));
-                continue;
-            }
-            let mut found = HashMap::with_capacity(known.len());
-            for (key, entry) in catalog.host.list(group, "applications/").0 {
-                let placement = key.replacen("applications/", "placements/", 1);
-                let placement = catalog.host.get(group, &placement);
-                let revisions = (entry.modified, placement.as_ref().map(|one| one.modified));
-                if known.get(&key) != Some(&revisions) {
-                    self.put(group, &key, (&entry, placement.as_ref()), version);
-                }
-                found.insert(key, revisions);
-            }
-            has_lost_some |= known.keys().any(|key| !found.contains_key(key));
-            self.read.insert(group, (revision, found));
-        }
-        if has_lost_some {
-            self.table.retain(version, |key, app| {
-                let read = self.read.get(&app.group);
-                read.is_some_and(|(_, found)| found.contains_key(&records::app_key(key)))
-            });
-        }
-    }
-
-    fn put(&mut self, group: GroupId, key: &str, entries: (&Entry, Option<&Entry>), version: u64) {
-        let (entry, placement) = entries;
-        let Some(object) = parse::<Value>(key, entry) else {
-            return;
-        };
-        let (namespace, name) = records::object_names(key);
-        let app = AppKey::new(namespace, name);
-        let modified = placement.map_or(entry.modified, |one| one.modified.max(entry.modified));
-        let placement: Placement = placement
-            .and_then(|one| parse(key, one))
-            .unwrap_or_default();
+    pub(super) fn put(&mut self, stored: StoredApp, version: u64) {
+        let (app, object) = (stored.key, stored.object);
         let sites = items(&object["status"]["copies"]).filter_map(|copy| copy["site"].as_str());
         let sites: BTreeSet<String> = sites.map(str::to_owned).collect();
         let before = self
@@ -245,11 +208,11 @@ impl Applications {
             .into_iter()
             .flat_map(|last| &last.sites_ever);
         let new = App {
-            json: row(&app, &object, modified).to_string(),
-            group,
+            row: Encoded::new(&row(&app, &object, stored.modified)),
+            group: stored.group,
             sites_ever: before.chain(&sites).cloned().collect(),
             sites,
-            moves: moves(&app, placement.status),
+            moves: moves(&app, stored.placement.status),
             presence: presence(&app, &object).to_string(),
             loss: of_data(&object),
             trouble: of_containers(&object),
@@ -264,13 +227,14 @@ impl Applications {
 
     /// The newest moves, newest first. They are part of decisions, which a site's operator may not
     /// read.
-    pub(super) fn moves(&self, scope: &Scope) -> Vec<&Move> {
+    pub(super) fn moves(&self, scope: &Scope) -> Vec<RecentMove> {
         let apps = self
             .visible(scope)
             .filter(|(key, _)| scope.namespaces.has(&key.namespace));
         let moves = apps.flat_map(|(_, app)| &app.moves);
         moves
             .k_smallest_by_key(MOVES_MAX, |one| Reverse(one.at))
+            .cloned()
             .collect()
     }
 

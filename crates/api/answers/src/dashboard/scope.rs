@@ -5,10 +5,9 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use krake_access::rbac::{ALL, Wanted};
 use krake_access::roles::APPLICATIONS_OF_SITE;
-use serde_json::{Value, json};
+use krake_model::kinds::KRAKE;
 
-use crate::access::{Access, Caller};
-use crate::kinds::GROUP;
+use super::event::User;
 
 /// Names of namespaces or sites for which a right holds. [`ALL`] stands for every name.
 #[derive(Hash)]
@@ -16,10 +15,12 @@ pub(super) struct Names(BTreeSet<String>);
 
 impl Names {
     /// `holds` is asked with an empty name for the right to all.
-    fn of<'a>(known: impl Iterator<Item = &'a str>, holds: impl Fn(&str) -> bool) -> Self {
+    fn of(known: &[&str], holds: impl Fn(&str) -> bool) -> Self {
         Self(match holds("") {
             true => BTreeSet::from([ALL.to_owned()]),
             false => known
+                .iter()
+                .copied()
                 .filter(|name| holds(name))
                 .map(str::to_owned)
                 .collect(),
@@ -31,42 +32,45 @@ impl Names {
     }
 }
 
-pub(super) struct Scope {
+/// The rights of a user that matter to a stream.
+pub struct Scope {
     /// The namespaces whose applications the user may list.
     pub(super) namespaces: Names,
     /// The sites whose applications the user may list as their operator.
     pub(super) sites: Names,
     pub(super) reads_sites: bool,
-    pub(super) reads_peers: bool,
-    pub(super) reads_checks: bool,
-    /// The user's name, and where the page offers actions.
-    pub(super) user: Value,
+    /// Whether the user may see the findings about the members of the groups.
+    pub reads_peers: bool,
+    /// Whether the user may see the findings of the checks.
+    pub reads_checks: bool,
+    pub(super) user: User,
 }
 
 impl Scope {
-    pub(super) fn of(access: &Access, caller: &Caller, sites: &[&str]) -> Self {
-        let grants = access.directory().policy.grants(&caller.principal);
+    /// `namespaces` are those in which the user has a role. `allows` checks one right.
+    pub fn of(
+        user: &str,
+        namespaces: &[&str],
+        sites: &[&str],
+        allows: impl Fn(&Wanted) -> bool,
+    ) -> Self {
         let may = |verb: &str, resource: &str, namespace: &str, name: &str| {
-            caller.may(&Wanted::new(verb, GROUP, resource).of(namespace, name))
+            allows(&Wanted::new(verb, KRAKE, resource).of(namespace, name))
         };
-        let namespaces = |verb| {
-            let known = grants.iter().map(|grant| grant.namespace.as_str());
-            Names::of(known, |namespace| may(verb, "applications", namespace, ""))
-        };
-        let sites =
-            |verb, resource| Names::of(sites.iter().copied(), |site| may(verb, resource, "", site));
-        let reads = |path| caller.may(&Wanted::new("get", "", path));
+        let namespaces = |verb| Names::of(namespaces, |one| may(verb, "applications", one, ""));
+        let sites = |verb, resource| Names::of(sites, |site| may(verb, resource, "", site));
+        let reads = |path| allows(&Wanted::new("get", "", path));
         Self {
             namespaces: namespaces("list"),
             sites: sites("list", APPLICATIONS_OF_SITE),
             reads_sites: may("list", "sites", "", ""),
             reads_peers: reads("/v1/consensus/peers"),
             reads_checks: reads("/v1/checks"),
-            user: json!({
-                "name": caller.principal.name,
-                "edit": namespaces("patch").0,
-                "sites": sites("patch", "sites").0,
-            }),
+            user: User {
+                name: user.to_owned(),
+                edit: namespaces("patch").0,
+                sites: sites("patch", "sites").0,
+            },
         }
     }
 

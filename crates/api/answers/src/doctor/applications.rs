@@ -3,7 +3,7 @@
 use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
 use serde_json::Value;
 
-use crate::{APPLICATIONS_MAX, Finding};
+use super::{APPLICATIONS_MAX, Finding};
 
 fn items<'a>(app: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     app["status"][field].as_array().into_iter().flatten()

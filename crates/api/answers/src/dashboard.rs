@@ -1,0 +1,26 @@
+//! What the dashboard shows of the federation, and the events that keep its pages current.
+//!
+//! A node feeds one [`Model`] from its replicas. Each stream has a [`Cursor`], and gets an event
+//! with the changes that the [`Scope`] of its user covers.
+
+mod applications;
+mod event;
+mod model;
+mod scope;
+mod sites;
+mod table;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+pub use self::applications::{Placement, StoredApp};
+#[cfg(test)]
+pub(crate) use self::event::Update;
+pub use self::model::{Cursor, Examined, Model};
+pub use self::scope::Scope;
+pub use self::sites::SeenSite;
+
+/// A field of a stored object, or the default if the object lacks it.
+fn field<T: DeserializeOwned + Default>(value: &Value) -> T {
+    T::deserialize(value).unwrap_or_default()
+}

@@ -1,0 +1,77 @@
+//! `/v1/why` and `/v1/plan`: where applications run or would run, and why.
+
+use krake_model::Timestamp;
+use krake_model::application::CopyStatus;
+use krake_model::decision::{DecisionRecord, Outcome};
+use serde::{Deserialize, Serialize};
+
+/// The answer of `/v1/why`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Why {
+    /// The decision that placed the application where it is; absent if there is none yet.
+    pub decision: Option<DecisionRecord>,
+    /// What the answering node would decide now. Nodes of version 0.1.0 do not say it.
+    #[serde(default)]
+    pub now: Option<DecisionRecord>,
+    /// The decision of each slot, if the application runs at several sites.
+    #[serde(default)]
+    pub slots: Vec<DecisionRecord>,
+    /// What the answering node would decide now for each slot.
+    #[serde(default, rename = "nowSlots")]
+    pub now_slots: Vec<DecisionRecord>,
+    /// Earlier decisions, newest first.
+    #[serde(default)]
+    pub history: Vec<DecisionSummary>,
+    /// The copies.
+    #[serde(default)]
+    pub copies: Vec<CopyStatus>,
+}
+
+impl Why {
+    /// The decision about the copy at one of these sites.
+    pub fn decision_at(self, sites: &[String]) -> Option<DecisionRecord> {
+        let is_there = |one: &DecisionRecord| {
+            one.chosen
+                .as_ref()
+                .is_some_and(|at| sites.contains(&at.site))
+        };
+        match self.slots.is_empty() {
+            true => self.decision,
+            false => self.slots.into_iter().find(is_there),
+        }
+    }
+}
+
+/// The answer of `/v1/plan`.
+#[derive(Clone, Debug, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Plan {
+    /// A decision for each application.
+    pub decisions: Vec<DecisionRecord>,
+    /// For each application, the decisions of its slots. Empty for one at a single site.
+    #[serde(default)]
+    pub slots: Vec<Vec<DecisionRecord>>,
+    /// What would not work as the user may expect.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+/// One entry of an application's history.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DecisionSummary {
+    /// The decision's id.
+    pub id: String,
+    /// When the decision was made.
+    pub decided_at: Timestamp,
+    /// What was decided.
+    pub outcome: Outcome,
+    /// The site where the application goes.
+    pub chosen: Option<String>,
+    /// The site where the application was.
+    pub previous: Option<String>,
+    /// Why it was decided.
+    pub reason: String,
+}

@@ -1,0 +1,12 @@
+//! What a node answers under `/v1`, for the node, `krakectl` and the dashboard. Pure.
+//!
+//! The dashboard's types in `ui/src/lib/types.ts` are generated from the types here. After a
+//! change, run `KRAKE_WRITE=1 cargo test -p krake-answers typescript`.
+
+pub mod dashboard;
+pub mod decisions;
+pub mod doctor;
+pub mod revisions;
+pub mod status;
+#[cfg(test)]
+mod typescript;

@@ -1,0 +1,200 @@
+//! Feeds the dashboard's model from this node's replicas and its view.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use krake_answers::dashboard::{Cursor, Examined, Model, Scope, SeenSite, StoredApp};
+use krake_consensus::Entry;
+use krake_gossip::Seen;
+use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
+use krake_owner::world::World as _;
+use serde_json::Value;
+
+use super::findings::Examinations;
+use crate::access::Caller;
+use crate::api::{ApiState, status};
+use crate::catalog::{Catalog, parse};
+use crate::clock::now;
+use crate::federation::Federation;
+use crate::kinds::{is_cordoned, is_draining};
+use crate::records;
+use crate::store::Overlay as _;
+
+/// How long the model is used for further streams before it is updated.
+const LASTS: Duration = Duration::from_millis(900);
+/// How often round trips are read. Their number grows with the square of the sites.
+const ROUND_TRIPS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The revisions of an Application and of its Placement.
+type Revisions = (Revision, Option<Revision>);
+
+/// The model, and what was read into it.
+#[derive(Default)]
+pub(super) struct Feed {
+    model: Model,
+    updated_at: Option<Instant>,
+    round_trips_at: Option<Instant>,
+    /// What was read of each shard: its revision, and those of its applications by their keys.
+    read: BTreeMap<GroupId, (Option<Revision>, HashMap<String, Revisions>)>,
+    /// When the newest report of each node arrived, by both clocks. Converting it once keeps the
+    /// row of a silent site the same.
+    arrivals: BTreeMap<NodeId, (Instant, Timestamp)>,
+    examinations: Examinations,
+}
+
+fn stored_app(
+    group: GroupId,
+    key: &str,
+    app: &Entry,
+    placement: Option<&Entry>,
+) -> Option<StoredApp> {
+    let (namespace, name) = records::object_names(key);
+    Some(StoredApp {
+        key: AppKey::new(namespace, name),
+        group,
+        object: parse(key, app)?,
+        placement: placement
+            .and_then(|one| parse(key, one))
+            .unwrap_or_default(),
+        modified: placement.map_or(app.modified, |one| one.modified.max(app.modified)),
+    })
+}
+
+impl Feed {
+    pub(super) fn new() -> Self {
+        Self {
+            model: Model::new(rand::random()),
+            ..Self::default()
+        }
+    }
+
+    /// The next event of a stream.
+    pub(super) fn event(
+        &mut self,
+        shared: &ApiState,
+        caller: &Caller,
+        cursor: &mut Cursor,
+    ) -> String {
+        if self.updated_at.is_none_or(|at| at.elapsed() >= LASTS) {
+            self.update(&shared.parts.federation);
+        }
+        let grants = (shared.parts.access.directory().policy).grants(&caller.principal);
+        let namespaces = Vec::from_iter(grants.iter().map(|grant| grant.namespace.as_str()));
+        let (user, sites) = (&caller.principal.name, self.model.site_names());
+        let scope = Scope::of(user, &namespaces, &sites, |wanted| caller.may(wanted));
+        let mut examined = Examined::default();
+        if scope.reads_peers {
+            examined.peers = self.examinations.of_peers(shared);
+        }
+        if scope.reads_checks {
+            examined.checks = self.examinations.of_checks(shared);
+        }
+        self.model.event(&scope, examined, cursor, now())
+    }
+
+    fn update(&mut self, federation: &Federation) {
+        self.model.next_version();
+        self.read_sites(federation);
+        self.read_applications(&federation.catalog);
+        let status = status::of(federation).ok();
+        let status = status.and_then(|one| serde_json::from_value(one.0).ok());
+        let name = &federation.genesis.name;
+        (self.model).set_federation(name, &federation.site, status.as_ref());
+        self.model.set_metrics(&federation.definitions());
+        self.updated_at = Some(Instant::now());
+    }
+
+    /// Reads the applications that have changed. A shard that cannot be read keeps its rows.
+    fn read_applications(&mut self, catalog: &Catalog) {
+        let mut has_lost_some = false;
+        for group in catalog.shard_groups() {
+            let (read_at, known) = self.read.remove(&group).unwrap_or_default();
+            let revision = Some(catalog.host.revision(group));
+            if revision == read_at || catalog.host.check_here(&[group]).is_err() {
+                self.read.insert(group, (read_at, known));
+                continue;
+            }
+            let mut found = HashMap::with_capacity(known.len());
+            for (key, entry) in catalog.host.list(group, "applications/").0 {
+                let placement = key.replacen("applications/", "placements/", 1);
+                let placement = catalog.host.get(group, &placement);
+                let revisions = (entry.modified, placement.as_ref().map(|one| one.modified));
+                if known.get(&key) != Some(&revisions)
+                    && let Some(app) = stored_app(group, &key, &entry, placement.as_ref())
+                {
+                    self.model.put_application(app);
+                }
+                found.insert(key, revisions);
+            }
+            has_lost_some |= known.keys().any(|key| !found.contains_key(key));
+            self.read.insert(group, (revision, found));
+        }
+        if has_lost_some {
+            self.model.retain_applications(|group, key| {
+                let read = self.read.get(&group);
+                read.is_some_and(|(_, found)| found.contains_key(&records::app_key(key)))
+            });
+        }
+    }
+
+    fn arrival(&mut self, seen: &Seen) -> Timestamp {
+        let known = self.arrivals.get(&seen.report.node);
+        if let Some((_, time)) = known.filter(|(arrived, _)| *arrived == seen.arrived) {
+            return *time;
+        }
+        let time = now().plus_millis(-(seen.age(Instant::now()).as_millis() as i64));
+        self.arrivals.insert(seen.report.node, (seen.arrived, time));
+        time
+    }
+
+    fn read_sites(&mut self, federation: &Federation) {
+        let catalog = &federation.catalog;
+        if catalog.host.check_here(&[GroupId::META]).is_err() {
+            return;
+        }
+        let view = federation.network.view().borrow().clone();
+        let (mut names, mut sites) = (BTreeMap::new(), Vec::new());
+        for (_, mut object, _) in catalog.read_all::<Value>(GroupId::META, "sites/") {
+            let node = object["spec"]["node"].as_str();
+            let node = node.and_then(|node| node.parse().ok());
+            let name = object["metadata"]["name"].as_str().map(str::to_owned);
+            let (Some(node), Some(name)) = (node, name) else {
+                continue;
+            };
+            federation.add("sites", &mut object);
+            let seen = view.get(&node);
+            let heard_at = seen.map(|seen| match federation.is_unheard(&node) {
+                // Another node may have passed on the report long after it was made.
+                true => self.arrival(seen).min(seen.report.observed_at),
+                false => self.arrival(seen),
+            });
+            names.insert(node, name.clone());
+            sites.push(SeenSite {
+                name,
+                cordoned: is_cordoned(&object),
+                draining: is_draining(&object),
+                object,
+                report: seen.map(|seen| &*seen.report),
+                heard_at,
+            });
+        }
+        self.model.set_sites(sites);
+        self.arrivals.retain(|node, _| names.contains_key(node));
+        if (self.round_trips_at).is_none_or(|at| at.elapsed() >= ROUND_TRIPS_INTERVAL) {
+            self.read_round_trips(federation, &names);
+        }
+    }
+
+    fn read_round_trips(&mut self, federation: &Federation, names: &BTreeMap<NodeId, String>) {
+        self.round_trips_at = Some(Instant::now());
+        let moment = federation.moment();
+        let measured = &moment.geography().rtts_micros;
+        for (node, name) in names {
+            let times = names.iter().filter_map(|(other, name)| {
+                let micros = measured.get(&(*node, *other))?;
+                Some((name.clone(), (*micros as f64 / 100.0).round() / 10.0))
+            });
+            self.model.set_round_trips(name.clone(), &times.collect());
+        }
+    }
+}

@@ -3,7 +3,7 @@
   import { appPath, ask } from '../lib/api.svelte';
   import { word } from '../lib/format';
   import { live, mayEdit } from '../lib/live.svelte';
-  import type { AppObject } from '../lib/types';
+  import type { AppObject } from '../lib/kubernetes';
   import Dialog from './Dialog.svelte';
   import { planFor } from './plan';
   import PlanView from './PlanView.svelte';

@@ -1,7 +1,8 @@
 <!-- @component Accepts that an application has started without its data. -->
 <script lang="ts">
   import { appPath, ask, keyOf, merge } from '../lib/api.svelte';
-  import type { AppKey, AppObject, Loss } from '../lib/types';
+  import type { AppObject } from '../lib/kubernetes';
+  import type { AppKey, Loss } from '../lib/types';
   import Dialog from './Dialog.svelte';
 
   let { app, onclose }: { app: AppKey; onclose: () => void } = $props();

@@ -3,7 +3,8 @@
   import { appPath, ask, keyOf, merge, send } from '../lib/api.svelte';
   import { live } from '../lib/live.svelte';
   import { go, links } from '../lib/route.svelte';
-  import type { AppKey, AppObject } from '../lib/types';
+  import type { AppObject } from '../lib/kubernetes';
+  import type { AppKey } from '../lib/types';
   import Dialog from './Dialog.svelte';
 
   let { app, onclose }: { app: AppKey; onclose: () => void } = $props();

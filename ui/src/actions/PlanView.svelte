@@ -4,10 +4,9 @@
   import { keyOf } from '../lib/api.svelte';
 
   import { live } from '../lib/live.svelte';
-  import type { Decision } from '../lib/types';
+  import type { DecisionRecord, Plan } from '../lib/types';
   import Paged from '../parts/Paged.svelte';
   import Prose from '../parts/Prose.svelte';
-  import type { Plan } from './plan';
 
   let { plan }: { plan: Plan } = $props();
 
@@ -15,7 +14,7 @@
     plan.decisions.flatMap((one, index) => (plan.slots?.[index]?.length ? plan.slots[index] : one)),
   );
 
-  function outcome({ slot, chosen }: Decision, key: string) {
+  function outcome({ slot, chosen }: DecisionRecord, key: string) {
     const [app, to] = [live.appByKey.get(key), chosen?.site];
     if (slot !== undefined)
       return to ? `A copy of ${key} would run at ${to}` : `No further site fits ${key}`;

@@ -1,11 +1,12 @@
 <!-- @component Goes back to the manifests and overrides of an earlier revision. -->
 <script lang="ts">
-  import { appPath, ask, keyOf, merge } from '../lib/api.svelte';
-  import type { AppKey, AppObject, Revision } from '../lib/types';
+  import { ask, keyOf, writeQuery } from '../lib/api.svelte';
+  import type { AppObject } from '../lib/kubernetes';
+  import type { AppKey, Revision } from '../lib/types';
   import Paged from '../parts/Paged.svelte';
   import { changes } from './changes';
   import Dialog from './Dialog.svelte';
-  import { planPatch } from './plan';
+  import { planFor } from './plan';
   import PlanView from './PlanView.svelte';
 
   let {
@@ -14,29 +15,18 @@
     to,
     onclose,
   }: { app: AppKey; from: Revision; to: Revision; onclose: () => void } = $props();
-  const patch = $derived({
-    metadata: { annotations: { 'kubernetes.io/change-cause': to.changeCause || null } },
-    spec: {
-      source: { manifests: to.manifests },
-      overrides: to.overrides.length ? to.overrides : null,
-      expose: to.expose.length ? to.expose : null,
-    },
-  });
-  const plan = $derived(planPatch(app, patch));
-
-  async function run() {
-    const { managedFields } = (await ask<AppObject>(appPath(app))).metadata;
-    await merge(appPath(app), patch);
-    // The manifests keep their manager, whose next apply would otherwise be a conflict.
-    await merge(appPath(app), { metadata: { managedFields } });
-  }
+  const undo = (isDryRun: boolean) =>
+    ask<AppObject>(`/v1/revisions/${keyOf(app)}${writeQuery(isDryRun)}`, {
+      body: { revision: to.number },
+    });
+  const plan = $derived(undo(true).then((undone) => planFor([undone])));
 </script>
 
 <Dialog
   title="Go back to revision {to.number} of {keyOf(app)}"
   verb="Undo"
   {plan}
-  {run}
+  run={() => undo(false)}
   {onclose}
   command="krakectl rollout undo {keyOf(app)} --to-revision {to.number}"
 >

@@ -1,13 +1,7 @@
 // What a change of applications would do. Nothing here changes anything.
 import { appPath, ask, merge } from '../lib/api.svelte';
-import type { AppKey, AppObject, Decision } from '../lib/types';
-
-export interface Plan {
-  decisions: Decision[];
-  /** For each decision, those of all slots of an application at several sites. */
-  slots?: Decision[][];
-  warnings?: string[];
-}
+import type { AppObject } from '../lib/kubernetes';
+import type { AppKey, Plan } from '../lib/types';
 
 export const planFor = (applications: AppObject[]) =>
   ask<Plan>('/v1/plan', { body: { applications } });

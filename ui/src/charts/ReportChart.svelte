@@ -1,8 +1,8 @@
 <!-- @component One quantity of a report over time, with baselines, moves and failures. -->
 <script lang="ts">
   import { series } from '../lib/colors';
-  import { BASELINES, marksOf, timesOf, type Quantity } from '../lib/report';
-  import type { Baseline, Report } from '../lib/types';
+  import { BASELINES, marksOf, timesOf, type Quantity, type Baseline } from '../lib/report';
+  import type { Report } from '../lib/types';
   import TimeChart from './TimeChart.svelte';
 
   interface Props {

@@ -3,10 +3,10 @@
   import { GREY, series } from '../lib/colors';
   import { measure, number } from '../lib/format';
   import { live } from '../lib/live.svelte';
-  import type { Candidate, Decision } from '../lib/types';
+  import type { Candidate, DecisionRecord } from '../lib/types';
   import Paged from '../parts/Paged.svelte';
 
-  let { decision, size = 8 }: { decision: Decision; size?: number } = $props();
+  let { decision, size = 8 }: { decision: DecisionRecord; size?: number } = $props();
   const metrics = $derived(Object.keys(decision.weights));
   const full = $derived(Math.max(1, ...decision.candidates.map(({ score }) => score ?? 0)));
 

@@ -48,8 +48,12 @@ export async function send(path: string, options: Options = {}): Promise<Respons
 export const ask = async <T>(path: string, options?: Options): Promise<T> =>
   (await send(path, options)).json();
 
+/** The dashboard writes as krakectl does, so that neither takes fields from the other. */
+export const writeQuery = (isDryRun: boolean) =>
+  `?fieldManager=krakectl${isDryRun ? '&dryRun=All' : ''}`;
+
 export const merge = <T>(path: string, body: unknown, isDryRun = false) =>
-  ask<T>(`${path}?fieldManager=krakectl${isDryRun ? '&dryRun=All' : ''}`, {
+  ask<T>(path + writeQuery(isDryRun), {
     method: 'PATCH',
     body,
     headers: { 'content-type': 'application/merge-patch+json' },

@@ -1,11 +1,14 @@
 // The state of the federation, kept current by one event stream.
 import { keyOf, messageOf, pieces, send } from './api.svelte';
 import { duration } from './format';
-import type { App, Site, Summary, Update } from './types';
+import type { App, Site, Update } from './types';
 
 /** A node sends an event every second. After this long without one, the stream is broken. */
 const SILENCE_MILLIS = 10_000;
 const RETRY_MILLIS = 1000;
+
+/** The parts of the federation's state that an event replaces as a whole. */
+type Summary = Required<Pick<Update, 'user' | 'federation' | 'metrics' | 'findings' | 'moves'>>;
 
 class Live {
   /** Absent until the first event. */

@@ -3,7 +3,9 @@ import type { Mark } from '../charts/TimeChart.svelte';
 import { keyOf } from './api.svelte';
 import { euros, grams, kilowattHours } from './format';
 import { route } from './route.svelte';
-import type { Amounts, Baseline, Figures, Period, Report } from './types';
+import type { Amounts, Baselines, Failure, Figures, Report } from './types';
+
+export type Baseline = keyof Baselines;
 
 export const BASELINES: Record<Baseline, string> = {
   average: 'average of the allowed sites',
@@ -43,7 +45,7 @@ export function saved(figures: Figures, baseline: Baseline, key: keyof Amounts):
 /** The start of each period, and the end of the last one. */
 export const timesOf = (starts: string[], until: string) => [...starts, until].map(Date.parse);
 
-export const failureMarks = (failures: Period[]): Mark[] =>
+export const failureMarks = (failures: Failure[]): Mark[] =>
   failures.map(({ site, from }) => ({
     time: Date.parse(from),
     text: `${site} failed`,

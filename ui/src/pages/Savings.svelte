@@ -3,8 +3,17 @@
   import { messageOf, send } from '../lib/api.svelte';
   import { count, moment, number, sentence } from '../lib/format';
   import { remote } from '../lib/remote.svelte';
-  import { BASELINES, CARBON, COST, ENERGY, PERIODS, chosen, chosenPeriod } from '../lib/report';
-  import type { Baseline, Report } from '../lib/types';
+  import {
+    BASELINES,
+    CARBON,
+    COST,
+    ENERGY,
+    PERIODS,
+    chosen,
+    chosenPeriod,
+    type Baseline,
+  } from '../lib/report';
+  import type { Report } from '../lib/types';
   import Card from '../parts/Card.svelte';
   import Choice from '../parts/Choice.svelte';
   import Command from '../parts/Command.svelte';

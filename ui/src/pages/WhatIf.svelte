@@ -23,7 +23,8 @@
     10,
     REST_MILLIS,
   );
-  const moves = $derived(answer.error ? [] : (answer.value?.moves ?? []));
+  const changes = $derived(answer.error ? [] : (answer.value?.moves ?? []));
+  const moves = $derived(changes.flatMap(({ from, to }) => (to ? { from, to } : [])));
   const flows = $derived(flowsOf(moves.map((move) => ({ ...move, isActive: true }))));
   const ranked = $derived(
     rank(

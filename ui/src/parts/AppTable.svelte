@@ -6,45 +6,37 @@
   import type { App } from '../lib/types';
   import AppLink from './AppLink.svelte';
   import AppSites from './AppSites.svelte';
+  import Column from './Column.svelte';
   import Paged from './Paged.svelte';
   import State from './State.svelte';
+  import Table from './Table.svelte';
 
   let { apps, size }: { apps: App[]; size?: number } = $props();
+  const siteOf = (app: App) => live.siteByName.get(app.several ? '' : app.sites[0]);
 </script>
 
 <Paged items={apps} {size} name="page">
   {#snippet children(rows)}
-    <div class="scroll">
-      <table>
-        <thead>
-          <tr>
-            <th>Application</th><th>State</th><th>Site</th>
-            <th class="wide-only">Ready</th><th class="wide-only">Address</th>
-            <th class="wide-only number">Created</th>
-          </tr>
-        </thead>
-        <tbody>
-          {#each rows as app (keyOf(app))}
-            {const site = $derived(live.siteByName.get(app.several ? '' : app.sites[0]))}
-            <tr class={{ stale: isCutOff(site) }}>
-              <td>
-                <AppLink {app} />
-                {#if app.loss !== null}<p class="small">It has started without its data.</p>{/if}
-                {#if app.message}<p class="small muted">{app.message}</p>{/if}
-              </td>
-              <td><State state={app.phase} /></td>
-              <td>
-                <AppSites {app} most={3} />
-                {#if app.pin}<span class="chip">pinned</span>{/if}
-                {#if site && isCutOff(site)}<p class="small">{lastHeard(site)}</p>{/if}
-              </td>
-              <td class="wide-only">{app.ready ?? '–'}</td>
-              <td class="wide-only muted">{app.addresses.join(', ') || '–'}</td>
-              <td class="wide-only number muted">{ago(app.createdAt)}</td>
-            </tr>
-          {/each}
-        </tbody>
-      </table>
-    </div>
+    <Table {rows} key={keyOf} isStale={(app) => isCutOff(siteOf(app))}>
+      {#snippet columns(row)}
+        <Column heading="Application" {row}>
+          <AppLink app={row} />
+          {#if row.loss !== null}<p class="small">It has started without its data.</p>{/if}
+          {#if row.message}<p class="small muted">{row.message}</p>{/if}
+        </Column>
+        <Column heading="State" {row}><State state={row.phase} /></Column>
+        <Column heading="Site" {row}>
+          {const site = $derived(siteOf(row))}
+          <AppSites app={row} most={3} />
+          {#if row.pin}<span class="chip">pinned</span>{/if}
+          {#if site && isCutOff(site)}<p class="small">{lastHeard(site)}</p>{/if}
+        </Column>
+        <Column heading="Ready" class="wide-only" {row}>{row.ready ?? '–'}</Column>
+        <Column heading="Address" class="wide-only muted" {row}>
+          {row.addresses.join(', ') || '–'}
+        </Column>
+        <Column heading="Created" class="wide-only number muted" {row}>{ago(row.createdAt)}</Column>
+      {/snippet}
+    </Table>
   {/snippet}
 </Paged>

@@ -1,8 +1,8 @@
 <!-- @component What was saved against a baseline. A loss is shown as clearly as a gain. -->
 <script lang="ts">
   import { number } from '../lib/format';
-  import { saved, type Quantity } from '../lib/report';
-  import type { Baseline, Figures } from '../lib/types';
+  import { saved, type Quantity, type Baseline } from '../lib/report';
+  import type { Figures } from '../lib/types';
   import Tile from './Tile.svelte';
 
   let {

@@ -1,7 +1,8 @@
 <script lang="ts">
   import { ago } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
-  import type { App, AppEvent } from '../../lib/types';
+  import type { AppEvent } from '../../lib/kubernetes';
+  import type { App } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
   import Loaded from '../../parts/Loaded.svelte';
   import Paged from '../../parts/Paged.svelte';

@@ -3,7 +3,8 @@
   import { count } from '../../lib/format';
   import { remote } from '../../lib/remote.svelte';
   import { route } from '../../lib/route.svelte';
-  import type { App, Pod } from '../../lib/types';
+  import type { Pod } from '../../lib/kubernetes';
+  import type { App } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
   import Loaded from '../../parts/Loaded.svelte';

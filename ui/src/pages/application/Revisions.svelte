@@ -3,13 +3,13 @@
   import { keyOf } from '../../lib/api.svelte';
   import { ago, mayEdit } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
-  import type { App, AppKey, Revision } from '../../lib/types';
+  import type { App, AppKey, Revision, Revisions } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
   import Loaded from '../../parts/Loaded.svelte';
   import Paged from '../../parts/Paged.svelte';
 
   let { app }: { app: App } = $props();
-  const answer = remote<{ revisions: Revision[] }>(
+  const answer = remote<Revisions>(
     () => ({ path: `/v1/revisions/${keyOf(app)}?consistency=local`, version: app.version }),
     60,
   );

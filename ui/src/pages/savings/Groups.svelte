@@ -6,11 +6,12 @@
   import type { Report } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
+  import Column from '../../parts/Column.svelte';
   import Paged from '../../parts/Paged.svelte';
+  import Table from '../../parts/Table.svelte';
 
   let { report, groups, by }: { report: Report; groups: Record<string, string>; by: string } =
     $props();
-  const COLUMNS = ['Energy', 'Carbon', 'Cost', 'Carbon saved', 'Cost saved', 'Moves'];
   const baseline = $derived(chosenBaseline());
   const linkTo = (name: string) =>
     ({
@@ -29,32 +30,22 @@
   {/snippet}
   <Paged items={report.groups} size={20} name="page">
     {#snippet children(rows)}
-      <div class="scroll">
-        <table>
-          <thead>
-            <tr>
-              <th>{sentence(groups[report.by])}</th>
-              {#each COLUMNS as text (text)}
-                <th class="number">{text}</th>
-              {/each}
-            </tr>
-          </thead>
-          <tbody>
-            {#each rows as group (group.name)}
-              <tr>
-                <td><a class="name" href={linkTo(group.name)}>{group.name}</a></td>
-                {#each [ENERGY, CARBON, COST] as { key, format } (key)}
-                  <td class="number">{format(group.actual[key])}</td>
-                {/each}
-                {#each [CARBON, COST] as { key, format } (key)}
-                  <td class="number"><b>{format(saved(group, baseline, key))}</b></td>
-                {/each}
-                <td class="number">{number(group.moves)}</td>
-              </tr>
-            {/each}
-          </tbody>
-        </table>
-      </div>
+      <Table {rows} key={(group) => group.name}>
+        {#snippet columns(row)}
+          <Column heading={sentence(groups[report.by])} {row}>
+            <a class="name" href={linkTo(row.name)}>{row.name}</a>
+          </Column>
+          {#each [ENERGY, CARBON, COST] as { key, name, format } (key)}
+            <Column heading={name} class="number" {row}>{format(row.actual[key])}</Column>
+          {/each}
+          {#each [CARBON, COST] as { key, name, format } (key)}
+            <Column heading="{name} saved" class="number" {row}>
+              <b>{format(saved(row, baseline, key))}</b>
+            </Column>
+          {/each}
+          <Column heading="Moves" class="number" {row}>{number(row.moves)}</Column>
+        {/snippet}
+      </Table>
     {/snippet}
   </Paged>
 </Card>

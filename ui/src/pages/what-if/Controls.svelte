@@ -3,10 +3,11 @@
   import { measure } from '../../lib/format';
   import { live } from '../../lib/live.svelte';
   import { valueOf } from '../../lib/sites';
+  import type { Scenario } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
   import Paged from '../../parts/Paged.svelte';
-  import { setFailed, setMetric, settingOf, type Scenario } from './scenario';
+  import { setFailed, setMetric, settingOf } from './scenario';
 
   let { scenario, metric }: { scenario: Scenario; metric: string } = $props();
   const { min = 0, max = 1, unit = '' } = $derived(live.metrics[metric] ?? {});

@@ -1,16 +1,7 @@
 // The scenario is in the URL, in the words of `krakectl simulate`.
 import { word } from '../../lib/format';
 import { route } from '../../lib/route.svelte';
-
-export interface Setting {
-  site: string;
-  metric: string;
-  value: number;
-}
-export interface Scenario {
-  fail: string[];
-  set: Setting[];
-}
+import type { Scenario, Setting } from '../../lib/types';
 
 const textOf = ({ site, metric, value }: Setting) => `${site}:${metric}=${value}`;
 

@@ -1,0 +1,24 @@
+// Objects in Kubernetes' conventions, as far as the pages read them. The node passes them on as
+// JSON and has no Rust types from which these could be generated.
+import type { AppKey, Loss } from './types';
+
+/** An Application as the Kubernetes API has it. */
+export interface AppObject {
+  metadata: AppKey & { uid?: string };
+  spec: unknown;
+  status?: { losses?: Loss[] };
+}
+
+export interface Pod {
+  metadata: { name: string; labels: Record<string, string> };
+  spec: { containers: { name: string }[] };
+  status: { phase: string; containerStatuses?: { ready: boolean; restartCount: number }[] };
+}
+
+export interface AppEvent {
+  metadata: { name: string };
+  type: string;
+  reason: string;
+  message: string;
+  lastTimestamp: string;
+}

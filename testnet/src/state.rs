@@ -3,7 +3,7 @@
 //! ```text
 //! DIR/state.json        processes with pids and start times, and active faults
 //! DIR/lock              held while state.json is changed
-//! DIR/krakectl.toml     context `testnet` for krakectl
+//! DIR/krakectl.toml     contexts for krakectl: `testnet`, and one for each site
 //! DIR/day.json, day.log the day that is played, and where applications ran in each hour
 //! DIR/sites/NAME/       node.toml, node.log, api.kubeconfig, data/ (of the node), cluster/,
 //!                       gateway.toml, gateway.log

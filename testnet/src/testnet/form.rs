@@ -107,17 +107,20 @@ impl Testnet {
     fn write_contexts(&self, state: &State) -> anyhow::Result<()> {
         use krake_cli::context::{Context as Entry, ContextFile};
         let founder = state.sites.first().context("a testnet without sites")?;
-        let servers = state.sites.iter();
-        let entry = Entry {
-            servers: servers
+        let entry = |sites: &[SiteState]| Entry {
+            servers: (sites.iter())
                 .map(|site| format!("http://127.0.0.1:{}", site.api_port))
                 .collect(),
             token_file: Some(self.directory.token(&founder.profile.name)),
             ..Entry::default()
         };
+        // A site's own context asks only its node, which shows the minority side of a partition.
+        let own = |site: &SiteState| (site.profile.name.clone(), entry(std::slice::from_ref(site)));
+        let mut contexts: BTreeMap<_, _> = state.sites.iter().map(own).collect();
+        contexts.insert(CONTEXT.to_owned(), entry(&state.sites));
         let file = ContextFile {
             current_context: Some(CONTEXT.to_owned()),
-            contexts: BTreeMap::from([(CONTEXT.to_owned(), entry)]),
+            contexts,
         };
         Ok(file.save(&self.directory.contexts())?)
     }

@@ -1,5 +1,6 @@
 //! Helm, for system tests.
 
+use std::path::PathBuf;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -21,16 +22,21 @@ pub enum Helm {
 }
 
 impl Helm {
-    /// Runs Helm against a site's node, in the repository, with the words of a line.
-    pub fn run(self, site: &Site, line: &str) -> Output {
+    /// The path of the program.
+    pub fn program(self) -> PathBuf {
         let (name, package) = match self {
             Self::Three => ("helm3", "kubernetes-helm=3.19.0"),
             Self::Four => ("helm", "kubernetes-helm=4.2.0"),
         };
         let prefix = conda(name, &[package], &Progress::default());
         let program = prefix.and_then(|prefix| prefix.program("helm"));
+        program.expect("Helm")
+    }
+
+    /// Runs Helm against a site's node, in the repository, with the words of a line.
+    pub fn run(self, site: &Site, line: &str) -> Output {
         let home = tempfile::tempdir().expect("a directory");
-        let mut helm = Command::new(program.expect("Helm"));
+        let mut helm = Command::new(self.program());
         helm.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
             .env("HOME", home.path())
             .env_remove("XDG_CACHE_HOME")

@@ -3,7 +3,9 @@
 mod bad_input;
 mod embedded;
 mod kube_api;
+mod manual;
 mod metrics;
 mod node;
 mod plain;
 mod quotas;
+mod reader;

@@ -13,6 +13,7 @@ mod hanging_cluster;
 mod history;
 mod layers;
 mod lost_data;
+mod manual;
 mod members;
 mod metrics;
 mod moves;

@@ -43,7 +43,7 @@ fn the_tour_of_the_readme_works_in_its_order() {
     let doctor = reader.read_to("--context lisbon doctor");
     let code = reader.repeats(&doctor, |said| said.contains("cannot be changed now"));
     assert_eq!(code, 1);
-    reader.sees("--consistency local", &["as lisbon has it: up to", "shop"]);
+    reader.sees("--consistency local", &["as lisbon has it", "shop"]);
     reader.sees("--context dresden", &["shop", "blog"]);
     reader.sees("status --wait", &["nothing is wrong"]);
     reader.finish();

@@ -14,6 +14,7 @@ mod history;
 mod layers;
 mod levels;
 mod lost_data;
+mod manual;
 mod members;
 mod metrics;
 mod moves;

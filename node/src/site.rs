@@ -9,5 +9,3 @@ pub mod pods;
 mod proven;
 pub mod report;
 pub mod sources;
-
-use krake_agent::{market, reservations};

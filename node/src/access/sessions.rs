@@ -4,7 +4,6 @@ use std::time::Instant;
 
 use krake_kube_api::ApiError;
 use krake_login::sessions::Credential;
-pub use krake_login::sessions::is_session;
 
 use super::{Access, Caller, Proof, unauthorized};
 use crate::clock::now;

@@ -452,11 +452,11 @@ mod tests {
 
     use super::*;
     use crate::catalog::put;
-    use crate::config::Config;
     use crate::kinds::FINALIZER;
     use crate::owner::loaded::{Loaded, load};
     use crate::run;
     use crate::testing::{LIMIT, alone};
+    use krake_config::Config;
 
     fn app() -> Value {
         let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});

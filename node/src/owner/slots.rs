@@ -9,8 +9,8 @@ use krake_model::{AppKey, ApplicationSpec};
 use krake_owner::slots::{Slots, StoredSlot};
 use krake_owner::wishes::nodes_of;
 use krake_owner::{RevisionSummary, StoredApp};
-use krake_spec::several::bundle_of;
 use krake_placement::wishes::Neighbours;
+use krake_spec::several::bundle_of;
 use krake_workload::history::{History, digest_of, digests_in, is_same, name_of_ready};
 use krake_workload::variant::bundle_digest;
 

@@ -37,10 +37,10 @@ use tracing::{debug, warn};
 use crate::federation::{Federation, NOT_ASKED};
 use crate::records::{self, Assigned, CopyReport, Tombstone};
 use crate::site::ledger::Ledger;
-use crate::site::market::Market;
-use crate::site::reservations::Reservations;
 use crate::tasks::Tasks;
 use crate::work_queue::{self, WorkQueue};
+use krake_agent::market::Market;
+use krake_agent::reservations::Reservations;
 
 /// Applications that are worked on at once. Each mostly waits for the cluster's API server, which
 /// must not be overloaded.

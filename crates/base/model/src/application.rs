@@ -290,8 +290,9 @@ pub struct MigrationSpec {
     ///
     /// Default: `true`, with two exceptions. An application with a Job, which would start again
     /// from the beginning, moves only if it cannot stay. An application with volumeClaimTemplates
-    /// or a PersistentVolumeClaim moves only if its site leaves permanently or cannot run it: the
-    /// old volumes are kept there, and the volumes at the new site are empty.
+    /// or a PersistentVolumeClaim stays at its site once it has data, and waits for that site if
+    /// it leaves the federation. With `true`, it restarts elsewhere with empty volumes, and the old
+    /// site keeps the old ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// The order in which the old copy is deleted and the new one starts. Default: `surge`, and

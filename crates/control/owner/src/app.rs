@@ -7,11 +7,7 @@ use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, Fai
 use krake_model::assignment::{Assigned, AssignedCopy, CarryOver};
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
-use krake_spec::{ResolvedPolicy, failover_mode};
 use krake_placement::wishes::Neighbours;
-use krake_spec::definitions::Definitions;
-use krake_spec::home::Home;
-use krake_spec::several::sites_of;
 use krake_spec::{ResolvedPolicy, failover_mode};
 use krake_traffic::Reach;
 use krake_workload::data::allows_empty_volumes;

@@ -2,10 +2,10 @@
 
 use krake_model::Resources;
 use krake_model::several::{Bundle, Variant};
+use krake_placement::shares::Divisible;
 use krake_spec::definitions::Definitions;
 use krake_spec::home::Home;
 use krake_spec::several::sites_of;
-use krake_placement::shares::Divisible;
 use krake_workload::history::{name_of, overrides_digest};
 use krake_workload::needs::{Needs, needs_of};
 use krake_workload::outline::Outline;

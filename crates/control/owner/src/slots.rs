@@ -29,7 +29,6 @@ use krake_model::assignment::Assigned;
 use krake_model::decision::Verdict;
 use krake_model::several::{Coordination, SlotNumber, Strict};
 use krake_model::{DecisionRecord, Steady};
-use krake_spec::several::{Several, Sites};
 use krake_placement::wishes::OtherSlots;
 use krake_spec::several::{Several, Sites};
 

@@ -16,8 +16,8 @@ use super::reconcile::workload_of;
 use super::{Agent, SiteBackend};
 use crate::clock::now;
 use crate::rpc::Release;
-use crate::site::market::{Applicant, sizes};
-use crate::site::reservations::UNLIMITED;
+use krake_agent::market::{Applicant, sizes};
+use krake_agent::reservations::UNLIMITED;
 
 /// How often the site checks whether its price list has to be made again.
 const LOOK: Duration = Duration::from_secs(2);

@@ -22,7 +22,7 @@ use crate::clock::now;
 use crate::records::ReportedState;
 use crate::rpc::{Reply, Reserve};
 use crate::site::proven::has_run_with_its_rights;
-use crate::site::reservations::{Room, UNLIMITED, shown};
+use krake_agent::reservations::{Room, UNLIMITED, shown};
 
 /// How long before its first failure a backend may have fallen silent. An inventory that fails
 /// after a longer time was held up in this node, for example by a pause of its machine.

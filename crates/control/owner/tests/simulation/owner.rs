@@ -13,6 +13,7 @@ use krake_owner::{Ask, Memory, Next, coordinate};
 use krake_placement::decide::SiteState;
 use krake_placement::near::Geography;
 use krake_placement::trade::{Answer, Terms};
+use krake_spec::definitions::Definitions;
 
 use crate::catalog::App;
 use crate::{Mistake, SITES, Simulation, trace, wall};

@@ -5,7 +5,7 @@ use krake_model::Resources;
 
 use super::*;
 use crate::rpc::{Reply, Reserve};
-use crate::site::reservations::UNLIMITED;
+use krake_agent::reservations::UNLIMITED;
 
 fn request(number: u128, cpu_millis: u64) -> Reserve {
     Reserve {

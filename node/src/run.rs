@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use krake_config::{BackendConfig, Config};
+use krake_config::{BackendConfig, Config, SiteConfig};
 use krake_consensus::DiskError;
 use krake_gossip::{Network, NetworkConfig};
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
@@ -98,15 +98,16 @@ pub fn defaults(config: &Config) -> Defaults {
 async fn open_backend(
     config: &BackendConfig,
     federation: FederationId,
-    site: &str,
+    site: &SiteConfig,
 ) -> anyhow::Result<Arc<SiteBackend>> {
+    let country = &site.location.country;
     let site = krake_machines::Site {
         federation,
-        name: site.to_owned(),
+        name: site.name.clone(),
         backend: config.name.clone(),
         namespaces: config.namespaces.clone(),
     };
-    let driver = config.driver.open(site).await.with_context(|| {
+    let driver = config.driver.open(site, country).await.with_context(|| {
         format!(
             "the backend `{}` cannot be used; see its entry under `backends` in the configuration",
             config.name
@@ -162,7 +163,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
     let mut backends = Vec::new();
     for backend in &config.backends {
         let federation = genesis.federation_id()?;
-        backends.push(open_backend(backend, federation, &config.site.name).await?);
+        backends.push(open_backend(backend, federation, &config.site).await?);
     }
     let handler = Arc::<NodeHandler>::default();
     let network = io.spawn(Network::start(

@@ -22,6 +22,7 @@ mod namespaces;
 mod objects;
 mod observe;
 mod ownership;
+mod places;
 mod plain;
 mod plain_reports;
 mod probes;
@@ -43,6 +44,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use krake_driver::{Backend, BackendError, Capabilities, Code, Inventory};
+use krake_model::real_names::RealNames;
 use krake_model::{AppUid, Epoch, FederationId};
 use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::core::ApiResource;
@@ -112,6 +114,8 @@ pub struct Config {
     pub context: Option<String>,
     /// The site's namespace for a namespace of the federation, as a template with `{namespace}`.
     pub namespace_template: String,
+    /// The namespaces that get their real name instead, if the cluster does not have it yet.
+    pub real_names: RealNames,
     /// What pods may do in these namespaces.
     pub pod_security: PodSecurity,
     /// Cluster-scoped kinds that applications may bring, see [`KindName`].
@@ -189,6 +193,7 @@ struct Inner {
     known: Mutex<BTreeMap<AppUid, Known>>,
     withheld: Mutex<roles::Withheld>,
     namespaces: Mutex<BTreeSet<String>>,
+    places: Mutex<places::Places>,
     /// Since when objects have been seen in deletion, by UID.
     going: Mutex<BTreeMap<String, Instant>>,
     /// Since when each of the driver's namespaces has been without an application.
@@ -501,6 +506,7 @@ impl Backend for KubernetesBackend {
             largest: room.largest,
             others: room.others,
             kinds,
+            real_names: inner.real_names().await,
             begun: self.begun.load(Ordering::Relaxed),
         })
     }

@@ -5,8 +5,10 @@ use std::path::PathBuf;
 use krake_driver::BackendError;
 use krake_model::FederationId;
 use krake_model::ids::is_dns_label;
+use krake_model::real_names::RealNames;
 use serde::Deserialize;
 
+use crate::naming::{PLACEHOLDER, real_names};
 use crate::{
     Config, Growth, Images, KindName, KubernetesBackend, PodRights, PodSecurity, Right,
     RightsPolicy,
@@ -22,8 +24,18 @@ pub struct Settings {
     /// The context in the kubeconfig.
     #[serde(default)]
     pub context: Option<String>,
-    /// The namespace in the cluster. `{namespace}` stands for the application's namespace in the
-    /// federation.
+    /// Whether a namespace of the federation gets its real name in the cluster, so that
+    /// `db.shop.svc.cluster.local` resolves. Reserved names and names that the cluster has already
+    /// fall back to `namespace_template`.
+    #[serde(default)]
+    pub real_names: bool,
+    /// Further names that `real_names` does not give, such as `monitoring` or `team-*`. Always
+    /// reserved are `default`, `kube-*`, `openshift*`, `krake`, `krake-*`, `svc`, `com`, `net`,
+    /// `org`, `io` and the site's country code.
+    #[serde(default)]
+    pub reserved_names: Vec<String>,
+    /// The namespace in the cluster, unless it gets its real name. `{namespace}` stands for the
+    /// application's namespace in the federation.
     #[serde(default = "default_namespace_template")]
     pub namespace_template: String,
     /// The Pod Security Standard that pods have to meet.
@@ -64,8 +76,23 @@ impl Settings {
     /// # Errors
     /// The key, what is wrong with it, and what to do.
     pub fn check(&self) -> Result<(), String> {
-        if !self.namespace_template.contains("{namespace}") {
+        if !self.namespace_template.contains(PLACEHOLDER) {
             return Err("namespace_template must contain {namespace}".to_owned());
+        }
+        if self.real_names && self.namespace_template == PLACEHOLDER {
+            return Err(
+                "with real_names, namespace_template names the reserved namespaces, so it cannot be \"{namespace}\": remove it"
+                    .to_owned(),
+            );
+        }
+        let is_name = |name: &&String| match name.strip_suffix('*') {
+            Some(beginning) => is_dns_label(&format!("{beginning}x")),
+            None => is_dns_label(name),
+        };
+        if let Some(name) = self.reserved_names.iter().find(|name| !is_name(name)) {
+            return Err(format!(
+                "reserved_names: `{name}` must be the name of a namespace, such as `dev`, or its beginning and `*`, such as `team-*`"
+            ));
         }
         if self.grows_to.as_ref().is_some_and(Growth::is_too_small) {
             return Err("grows_to has less cpu or memory than one new machine".to_owned());
@@ -93,7 +120,8 @@ impl Settings {
         Ok(())
     }
 
-    /// Reads the kubeconfig. The cluster need not answer yet.
+    /// Reads the kubeconfig. The cluster need not answer yet. `country` is the site's code, or
+    /// empty.
     ///
     /// # Errors
     /// When the kubeconfig cannot be read or used.
@@ -101,6 +129,7 @@ impl Settings {
         &self,
         federation: FederationId,
         site: &str,
+        country: &str,
     ) -> Result<KubernetesBackend, BackendError> {
         let backend = KubernetesBackend::new(Config {
             federation,
@@ -108,6 +137,10 @@ impl Settings {
             kubeconfig: self.kubeconfig.clone(),
             context: self.context.clone(),
             namespace_template: self.namespace_template.clone(),
+            real_names: match self.real_names {
+                true => real_names(&self.namespace_template, country, &self.reserved_names),
+                false => RealNames::default(),
+            },
             pod_security: self.pod_security,
             cluster_scoped_kinds: self.cluster_scoped_kinds.clone(),
             denied_kinds: self.denied_kinds.clone(),

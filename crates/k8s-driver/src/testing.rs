@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use krake_model::real_names::RealNames;
 use krake_model::{AppKey, AppUid, Epoch, FederationId};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -78,6 +79,7 @@ pub(crate) fn config_of(directory: &Path, address: &str, user: &Value) -> Config
         kubeconfig: Some(path),
         context: None,
         namespace_template: "krake-{namespace}".to_owned(),
+        real_names: RealNames::default(),
         pod_security: PodSecurity::default(),
         cluster_scoped_kinds: Vec::new(),
         denied_kinds: Vec::new(),

@@ -178,7 +178,7 @@ pub async fn driver(site: &str, kubeconfig: &Path) -> Result<KubernetesBackend> 
         "namespace_template": format!("{site}-{{namespace}}"), "images": {"debian-12": "disks/debian:12"}}))?;
     settings.check().map_err(anyhow::Error::msg)?;
     Ok(settings
-        .open(FederationId::from_bytes([7; 32]), site)
+        .open(FederationId::from_bytes([7; 32]), site, "")
         .await?)
 }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use krake_driver::{BackendError, Code, Copies as _, Deletion, Observed, Phase, Workload};
 use krake_k8s_driver::{Config, KubernetesBackend, PodSecurity};
+use krake_model::real_names::RealNames;
 use krake_model::{AppKey, AppUid, Epoch, FederationId};
 use kube::Client;
 use serde_json::{Value, json};
@@ -46,6 +47,7 @@ impl Site {
             kubeconfig: Some(self.kubeconfig.clone()),
             context: None,
             namespace_template: "krake-{namespace}".to_owned(),
+            real_names: RealNames::default(),
             pod_security: PodSecurity::default(),
             cluster_scoped_kinds: Vec::new(),
             denied_kinds: Vec::new(),

@@ -27,6 +27,7 @@ pub mod member;
 pub mod metric;
 pub mod phase;
 pub mod plain;
+pub mod real_names;
 pub mod report;
 pub mod resources;
 pub mod revision;

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 
 use async_trait::async_trait;
 use krake_model::Resources;
+use krake_model::real_names::RealNames;
 use thiserror::Error;
 
 pub use self::copies::{Copies, Deletion, Fits, Observed, Phase, Survey, Trial, Workload};
@@ -53,6 +54,8 @@ pub struct Inventory {
     pub others: BTreeMap<String, u64>,
     /// API kinds that the backend serves, as `group/version/Kind`, sorted.
     pub kinds: Vec<String>,
+    /// The namespaces of the federation whose Services have their full names at the backend.
+    pub real_names: RealNames,
     /// A number that changes when the backend was rolled back or replaced by another one. Objects
     /// that were applied before may then be missing, and objects that were removed may be back.
     pub begun: u64,

@@ -189,10 +189,10 @@ impl Inner {
         let before = self.known_with_data(workload.uid);
         // An application keeps its namespace even if the template has changed. Otherwise it would
         // run twice.
-        let namespace = before.as_ref().map_or_else(
-            || self.namespace_for(&workload.app),
-            |known| known.ledger.namespace.clone(),
-        );
+        let namespace = match &before {
+            Some(known) => known.ledger.namespace.clone(),
+            None => self.find_place(&workload.app.namespace).await?,
+        };
         if let Some(before) = &before
             && before.ledger.epoch > workload.epoch
         {

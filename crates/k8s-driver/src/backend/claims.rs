@@ -151,7 +151,8 @@ impl Inner {
         app: &AppKey,
         names: &[String],
     ) -> Result<bool, BackendError> {
-        let api = self.core(CLAIM, Some(&self.namespace_for(app))).await?;
+        let place = self.find_place(&app.namespace).await?;
+        let api = self.core(CLAIM, Some(&place)).await?;
         for name in names {
             let found = call_unless(404, "looking for a claim", api.get(name)).await?;
             // The data of an application that has moved is not the newest.
@@ -173,6 +174,7 @@ impl Inner {
         &self,
         workload: &Workload,
     ) -> Result<Vec<Claim>, BackendError> {
+        self.find_place_of(workload).await?;
         let (namespace, mut left) = (self.place_of(workload), Vec::new());
         for set in workload
             .components

@@ -96,6 +96,7 @@ impl Inner {
             known: parking_lot::Mutex::default(),
             withheld: parking_lot::Mutex::default(),
             namespaces: parking_lot::Mutex::default(),
+            places: parking_lot::Mutex::default(),
             empty_since: parking_lot::Mutex::default(),
             loaded: tokio::sync::OnceCell::new(),
             capacity: std::sync::OnceLock::new(),

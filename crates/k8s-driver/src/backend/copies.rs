@@ -94,6 +94,7 @@ impl Copies for KubernetesBackend {
         let inner = &self.inner();
         inner.load().await?;
         let workload = &*self.rendered(workload)?;
+        inner.find_place_of(workload).await?;
         // Whether a new copy may lack rights was decided when it was admitted.
         let withheld = self.admit_roles(inner, workload, true).await?;
         inner.withheld.lock().insert(workload.uid, withheld);
@@ -181,7 +182,7 @@ impl Copies for KubernetesBackend {
             uid: workload.uid,
             app: workload.app.clone(),
             epoch: workload.epoch,
-            namespace: inner.namespace_for(&workload.app),
+            namespace: inner.find_place(&workload.app.namespace).await?,
             objects: objects?,
             finished: Vec::new(),
             failed: Vec::new(),
@@ -304,6 +305,7 @@ impl KubernetesBackend {
             }
         }
         self.admit_objects(inner, workload).await?;
+        inner.find_place_of(workload).await?;
         self.admit_roles(inner, workload, may_lack_rights).await?;
         let probed = inner.probe(workload).await;
         probed.map_err(|error| plain::blamed(plain::named_in(&error, workload), error))

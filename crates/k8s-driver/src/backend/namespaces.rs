@@ -9,6 +9,7 @@ use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use tracing::{debug, info, warn};
 
+use super::places::MANAGED_BY;
 use super::projects::{created_for, is_of_template};
 use super::{Inner, MANAGER};
 use crate::cluster::{call, call_unless};
@@ -81,27 +82,6 @@ pub(super) fn foreign(name: &str, of: &str) -> BackendError {
 }
 
 impl Inner {
-    pub(super) fn namespace_for(&self, app: &AppKey) -> String {
-        self.config
-            .namespace_template
-            .replace("{namespace}", &app.namespace)
-    }
-
-    /// Whether a namespace of the cluster is for the applications of this one's namespace. Objects
-    /// in it cannot speak for any other.
-    pub(super) async fn is_for(&self, name: &str, app: &AppKey) -> Result<bool, BackendError> {
-        if name == self.namespace_for(app) {
-            return Ok(true);
-        }
-        // The operator may have changed the template.
-        match self.read_namespace(name).await {
-            Ok(found) => Ok(found.is_some_and(|found| created_for(&found) == Some(&app.namespace))),
-            // What cannot be checked counts: an application that is forgotten would run twice.
-            Err(error) if error.code == Code::Forbidden => Ok(true),
-            Err(error) => Err(error),
-        }
-    }
-
     pub(super) async fn ensure_namespace(
         &self,
         name: &str,
@@ -114,18 +94,26 @@ impl Inner {
         let api = self.api(&resource, None);
         let what = format!("namespace `{name}`");
         let level = self.config.pod_security.name();
-        let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {
+        let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {
             "name": name,
             "labels": {NAMESPACE_LABEL: app.namespace, POD_SECURITY_LABEL: level,
-                "app.kubernetes.io/managed-by": "krake"}}});
-        let (params, patch) = (PatchParams::apply(MANAGER), Patch::Apply(&object));
+                MANAGED_BY.0: MANAGED_BY.1}}});
         let mut found = self.read_namespace(name).await?;
+        // Sites that share a cluster tell their namespaces apart by these labels. The first stays.
+        for (key, own) in self.marks() {
+            let first = found.as_ref().and_then(|found| found.labels().get(key));
+            object["metadata"]["labels"][key] = first.unwrap_or(&own).as_str().into();
+        }
+        let (params, patch) = (PatchParams::apply(MANAGER), Patch::Apply(&object));
         let is_new = found.is_none();
         if is_new
             && let Err(error) = call(&what, api.patch(name, &params.clone().force(), &patch)).await
         {
-            self.projects_after(error)?;
-            found = Some(self.request_project(name, &app.namespace).await?);
+            let requested = match self.projects_after(error) {
+                Ok(_) => self.request_project(name, &app.namespace).await,
+                Err(error) => Err(error),
+            };
+            found = Some(requested.map_err(|error| self.fall_back(name, &app.namespace, error))?);
         }
         match found {
             Some(found) if found.metadata.deletion_timestamp.is_some() => {
@@ -272,6 +260,7 @@ impl Inner {
                 continue;
             }
             self.remove_namespace(&name).await?;
+            self.places.lock().forget(&name);
             info!(name, "an empty namespace was removed");
         }
         Ok(())

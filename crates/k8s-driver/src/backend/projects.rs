@@ -11,7 +11,7 @@ use kube::api::{Api, DeleteParams, DynamicObject, ListParams, ObjectMeta, PostPa
 use serde_json::json;
 
 use super::Inner;
-use crate::cluster::{call, call_unless};
+use crate::cluster::call_unless;
 use crate::ledger::NAMESPACE_LABEL;
 
 const VERSION: &str = "project.openshift.io/v1";
@@ -32,7 +32,7 @@ const OF_TEMPLATE: [&str; 4] = [
 /// Within this many seconds after a project, the objects of its template are created.
 const TEMPLATE_SECONDS: i64 = 5;
 
-fn requested_for(namespace: &DynamicObject) -> Option<&str> {
+pub(super) fn requested_for(namespace: &DynamicObject) -> Option<&str> {
     namespace
         .annotations()
         .get(DESCRIPTION)?
@@ -120,22 +120,20 @@ impl Inner {
 
     /// The namespaces and projects that the driver has created.
     pub(super) async fn own_namespaces(&self) -> Result<Vec<DynamicObject>, BackendError> {
-        let (api, what) = (
-            self.core("Namespace", None).await?,
-            "reading the namespaces",
-        );
+        self.labelled_namespaces(NAMESPACE_LABEL).await
+    }
+
+    /// Those of them that match a label selector. Projects have no labels, so on OpenShift these
+    /// are all of them.
+    pub(super) async fn labelled_namespaces(
+        &self,
+        selector: &str,
+    ) -> Result<Vec<DynamicObject>, BackendError> {
         let params = match self.project_api("Project") {
             Some(_) => ListParams::default(),
-            None => ListParams::default().labels(NAMESPACE_LABEL),
+            None => ListParams::default().labels(selector),
         };
-        let mut all = match call(what, api.list(&params)).await {
-            Err(error) => {
-                call(what, self.projects_after(error)?.list(&params))
-                    .await?
-                    .items
-            }
-            Ok(list) => list.items,
-        };
+        let mut all = self.list_namespaces(&params).await?;
         all.retain(|one| created_for(one).is_some());
         Ok(all)
     }

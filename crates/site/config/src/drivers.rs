@@ -58,15 +58,16 @@ impl Driver {
         }
     }
 
-    /// Reads the credentials. The backend need not answer yet.
+    /// Reads the credentials. The backend need not answer yet. `country` is the site's code, or
+    /// empty.
     ///
     /// # Errors
     /// When they cannot be read or used.
-    pub async fn open(&self, site: Site) -> Result<Arc<dyn Backend>, BackendError> {
+    pub async fn open(&self, site: Site, country: &str) -> Result<Arc<dyn Backend>, BackendError> {
         Ok(match self {
             Self::Kubernetes(settings) => Arc::new(
                 settings
-                    .open(site.federation, &site.name)
+                    .open(site.federation, &site.name, country)
                     .await?
                     .admitting(site.namespaces),
             ),

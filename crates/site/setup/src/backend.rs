@@ -169,7 +169,8 @@ async fn try_platform(draft: &Draft, machine: &Machine) -> anyhow::Result<()> {
             backend: backend.name.clone(),
             namespaces: Vec::new(),
         };
-        let problems = backend.driver.open(site).await?.problems().await;
+        let driver = backend.driver.open(site, &config.site.location.country);
+        let problems = driver.await?.problems().await;
         ensure!(
             problems.is_empty(),
             "the backend cannot be used: {}",

@@ -63,6 +63,8 @@ features! {
     PlainObjects = 2,
     /// Roles and bindings for ServiceAccounts.
     ServiceAccounts = 2,
+    /// CustomResourceDefinitions, and their objects as plain objects.
+    CustomResources = 3,
 }
 
 impl Feature {

@@ -3,6 +3,7 @@
 //! `copies`, `volumes`, `instances` and `traffic` each implement the trait of that name.
 
 mod abandoned;
+mod adoption;
 mod apply;
 mod claims;
 mod classes;
@@ -29,6 +30,7 @@ mod probes;
 mod projects;
 mod quotas;
 mod refusals;
+mod release;
 mod removal;
 mod rewriting;
 mod roles;
@@ -517,6 +519,10 @@ impl Backend for KubernetesBackend {
 
     async fn problems(&self) -> Vec<String> {
         self.roles_in_use()
+    }
+
+    fn adoption(&self) -> Option<&dyn krake_driver::Adoption> {
+        Some(self)
     }
 
     async fn ping(&self) -> bool {

@@ -6,7 +6,9 @@
 //! - [`reflect`]: what the objects show of their copies
 //! - [`rights`]: the roles and bindings that are meant for the sites
 //! - [`derived`]: the objects of other Applications
+//! - [`adoption`]: the objects of a cluster as plain objects, and back
 
+pub mod adoption;
 pub mod bundle;
 pub mod compose;
 pub mod derived;

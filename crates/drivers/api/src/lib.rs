@@ -10,6 +10,7 @@
 //! [`Copies::observe`], and [`Copies::watch`] tells the node when to look. The node makes all
 //! decisions and keeps all deadlines; a backend never acts on its own.
 
+mod adoption;
 mod copies;
 mod instances;
 mod traffic;
@@ -22,6 +23,7 @@ use krake_model::Resources;
 use krake_model::real_names::RealNames;
 use thiserror::Error;
 
+pub use self::adoption::{Adoption, Contents, Release};
 pub use self::copies::{Copies, Deletion, Fits, Observed, Phase, Survey, Trial, Workload};
 pub use self::instances::{Answer, Ending, Instance, Instances};
 pub use self::traffic::Traffic;
@@ -182,6 +184,11 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
     /// an application with rights that the site refuses.
     async fn problems(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// How it adopts and releases namespaces, if it has any.
+    fn adoption(&self) -> Option<&dyn Adoption> {
+        None
     }
 
     /// The error for something that this kind of backend does not have.

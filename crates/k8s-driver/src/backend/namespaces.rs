@@ -9,6 +9,7 @@ use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use tracing::{debug, info, warn};
 
+use super::adoption::adopted;
 use super::places::MANAGED_BY;
 use super::projects::{created_for, is_of_template};
 use super::{Inner, MANAGER};
@@ -126,11 +127,8 @@ impl Inner {
                 if created_for(&found) != Some(&app.namespace) {
                     return Err(foreign(name, &app.namespace));
                 }
-                if found
-                    .labels()
-                    .get(POD_SECURITY_LABEL)
-                    .is_none_or(|is| is != level)
-                {
+                let is = found.labels().get(POD_SECURITY_LABEL);
+                if adopted(&found).is_none() && is.is_none_or(|is| is != level) {
                     // On a conflict, the site's operator has set another level, which stays.
                     match call_unless(409, &what, api.patch(name, &params, &patch)).await {
                         // Applications there keep running as before.
@@ -224,7 +222,7 @@ impl Inner {
             let Some(name) = namespace.metadata.name.clone() else {
                 continue;
             };
-            let used = self.is_used(&name);
+            let used = self.is_used(&name) || adopted(&namespace).is_some();
             {
                 let mut empty_since = self.empty_since.lock();
                 if used || namespace.metadata.deletion_timestamp.is_some() {

@@ -41,7 +41,8 @@ pub(super) fn taken(object: &ObjectRef, other: &str) -> BackendError {
 }
 
 impl Inner {
-    /// Refuses an object that belongs to another application or was not created by Krake.
+    /// Refuses an object that belongs to another application, or that Krake has neither created nor
+    /// adopted.
     ///
     /// Also refuses a new object (`is_new`) while an earlier one of the application with the same
     /// name is being deleted.
@@ -104,6 +105,7 @@ impl Inner {
                     .unwrap_or(uid);
                 Err(taken(object, other))
             }
+            None if self.take_adopted(workload, &api, object, &found).await? => Ok(()),
             None if is_default_account(object) => Ok(()),
             None => Err(BackendError::new(
                 Code::Forbidden,

@@ -284,6 +284,9 @@ impl Inner {
             });
             let written = async {
                 if !is_there {
+                    if self.has_run_unseen(manifest, ledger).await? {
+                        return Ok(None);
+                    }
                     self.make_way(workload, manifest, ledger).await?;
                 }
                 // Pods that the cluster refuses would make the whole copy unfit for its site.

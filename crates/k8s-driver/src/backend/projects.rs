@@ -16,7 +16,7 @@ use crate::ledger::NAMESPACE_LABEL;
 
 const VERSION: &str = "project.openshift.io/v1";
 /// The annotation in which OpenShift stores the description of a project.
-const DESCRIPTION: &str = "openshift.io/description";
+pub(super) const DESCRIPTION: &str = "openshift.io/description";
 /// The description of the driver's projects, without the federation's namespace at its end.
 const CREATED_FOR: &str = "Created by Krake for namespace ";
 /// How long the driver waits for the right to read a project that it has requested.

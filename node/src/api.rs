@@ -5,6 +5,7 @@
 //! Unix socket, the file mode decides who may connect.
 
 pub(crate) mod admin_token;
+pub(crate) mod adoptions;
 pub(crate) mod backup;
 mod catalog_protocol;
 mod checks;
@@ -69,6 +70,7 @@ use self::pods::PodApi;
 use self::request_metrics::RequestMetrics;
 use self::turns::Turns;
 use crate::access::Access;
+use crate::adoption::Adoptions;
 use crate::audit::Trail;
 use crate::datadir::Identity;
 use crate::federation::Federation;
@@ -103,6 +105,8 @@ pub struct ApiParts {
     pub trail: Trail,
     /// The pods of all sites.
     pub pods: Arc<Pods>,
+    /// The adoptions and releases of this site.
+    pub adoptions: Arc<Adoptions>,
 }
 
 impl std::fmt::Debug for ApiParts {
@@ -229,6 +233,10 @@ fn guarded_routes(way: Way) -> Routes {
     if way == Way::Socket {
         routes.extend([
             (admin_token::PATH, post(admin_token::replace)),
+            (
+                adoptions::PATH,
+                get(adoptions::progress).post(adoptions::order),
+            ),
             (
                 site_metrics::PATH,
                 get(site_metrics::show).post(site_metrics::set),

@@ -3,6 +3,7 @@
 //! They ask the running node over its Unix socket, or change the data directory of a stopped one.
 
 pub mod admin_token;
+pub mod adoption;
 pub mod backup;
 pub mod gateway;
 pub mod guard;

@@ -49,6 +49,8 @@ macro_rules! features {
 }
 
 features! {
+    /// Namespaces that a site's operator adopts or releases.
+    Adoption = 3,
     /// Gateways between sites.
     Gateways = 2,
     /// The earlier revisions of applications.

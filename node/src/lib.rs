@@ -4,6 +4,7 @@
 pub mod access;
 mod admin_token;
 pub mod admission;
+pub mod adoption;
 pub mod api;
 pub mod audit;
 pub mod built_in;
@@ -13,6 +14,7 @@ pub mod commands;
 pub mod datadir;
 pub mod federation;
 pub mod formats;
+mod frozen;
 mod health_log;
 pub mod kinds;
 pub mod level;

@@ -11,6 +11,8 @@ use clap::{ArgAction, Args, CommandFactory as _, Parser, Subcommand};
 use krake_config::sources::{SYSTEM_FILE, file_of, keys};
 use krake_config::{Config, ConfigError, LogFormat};
 use krake_metric_sources::config::SOURCE_KEYS;
+use krake_node::adoption::Verb;
+use krake_node::commands::adoption::{Wish, hand_over};
 use krake_node::commands::backup::STREAM;
 use krake_node::commands::guard::guard;
 use krake_node::commands::leave::{Ask, Left, leave};
@@ -92,6 +94,23 @@ enum Command {
     /// The site continues to leave if this command is interrupted or the node restarts. `krakectl
     /// site uncordon NAME` cancels it; moves that have begun are completed.
     Leave(LeaveArguments),
+    /// Give a namespace of the site's cluster to the federation, without restarting its pods
+    ///
+    /// Its objects and Helm's releases become plain objects, all of them or none. From then on,
+    /// users change them through any node. All sites of the federation store its Secrets. The
+    /// namespace is pinned to this site with `failover.mode: never`, and its claims are always kept.
+    ///
+    /// The node must be running. The command shows its plan and asks. If it is interrupted, run it
+    /// again.
+    Adopt(NamespaceArguments),
+    /// Take a namespace out of the federation, and leave everything running in the site's cluster
+    ///
+    /// The cluster gets Helm's current releases, so that Helm works there. The namespace must run
+    /// at this site only, and must not be moving. It need not have been adopted.
+    ///
+    /// The node must be running. The command names the addresses and mirrors that end, and asks.
+    /// The release continues if this command is interrupted or the node restarts.
+    Release(NamespaceArguments),
     /// Replace the admin token of the federation, and print the new one
     ///
     /// Use this when the old token was lost or exposed: it is no longer valid afterwards. The node
@@ -222,6 +241,28 @@ struct LeaveArguments {
     no_wait: bool,
     /// Skip the confirmation prompt, which appears if applications would lose the data in their
     /// volumes
+    #[arg(long, short, env = "KRAKE_YES", hide_env_values = true, action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
+    yes: bool,
+    /// Any configuration key, as --KEY VALUE
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    flags: Vec<String>,
+}
+
+/// Arguments of `adopt` and `release`.
+#[derive(Debug, Args)]
+struct NamespaceArguments {
+    /// The namespace
+    namespace: String,
+    /// The backend, if several of the site have this namespace
+    #[arg(long, value_name = "NAME")]
+    backend: Option<String>,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Return as soon as the change is committed, and let the node finish it in the background
+    #[arg(long)]
+    no_wait: bool,
+    /// Skip the confirmation prompt
     #[arg(long, short, env = "KRAKE_YES", hide_env_values = true, action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
     yes: bool,
     /// Any configuration key, as --KEY VALUE
@@ -371,6 +412,23 @@ async fn take_out(file: Option<PathBuf>, given: &LeaveArguments) -> anyhow::Resu
     let left = leave(&config, given.force, !given.no_wait, ask, say_line).await?;
     say_left(&config.site.name, &left);
     Ok(())
+}
+
+/// Adopts or releases a namespace, and prints the plan.
+async fn change_hands(
+    file: Option<PathBuf>,
+    verb: Verb,
+    given: &NamespaceArguments,
+) -> anyhow::Result<()> {
+    let wish = Wish {
+        verb,
+        namespace: &given.namespace,
+        backend: given.backend.as_deref(),
+        dry_run: given.dry_run,
+        wait: !given.no_wait,
+    };
+    let ask = (!given.yes).then_some(confirm as Ask);
+    hand_over(&load(file, &given.flags)?, &wish, ask, say_line).await
 }
 
 /// The next step after a command that leaves the node ready to run.
@@ -554,6 +612,12 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
             runtime.block_on(join(&load(arguments.config, &flags)?, &token, once))?;
         }
         Command::Leave(given) => runtime.block_on(take_out(arguments.config, &given))?,
+        Command::Adopt(given) => {
+            runtime.block_on(change_hands(arguments.config, Verb::Adopt, &given))?
+        }
+        Command::Release(given) => {
+            runtime.block_on(change_hands(arguments.config, Verb::Release, &given))?
+        }
         Command::AdminToken { flags } => {
             let config = load(arguments.config, &flags)?;
             let token = runtime.block_on(admin_token::replace(&config))?;

@@ -8,6 +8,7 @@
 //! - `coordination/…`, `slots/…/N` and `bundles/…/DIGEST`: the other records of such an
 //!   application.
 //! - `objects/GROUP/PLURAL/NAMESPACE/NAME`: plain objects, in the shard of their Application.
+//! - `frozen/NAMESPACE`: an adoption or a release that is under way.
 //! - `revisions/…`: the earlier manifests and overrides of an application.
 //! - `level`, in the meta group: the level of the federation.
 //! - `tombs/UID`: copies of a deleted application at sites that are away.

@@ -23,6 +23,7 @@ use tracing::debug;
 
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
+use crate::frozen::{self, Stage};
 use crate::kinds::event;
 use crate::records::{self, CopyReport, PlacementStatus, ReportedState};
 use crate::tasks::Tasks;
@@ -220,7 +221,8 @@ impl Reflector {
 
     /// Returns the pause before the next look, and when one is due without a change.
     async fn work_on(&self, namespace: &str) -> Result<(Duration, Option<Timestamp>), String> {
-        if !self.leads(namespace) {
+        let stage = frozen::stage_of_objects(&self.catalog, namespace);
+        if !self.leads(namespace) || stage.is_some_and(|stage| stage != Stage::TakingOver) {
             return Ok((Duration::ZERO, None));
         }
         let (app, group) = (plain::app_of(namespace), self.group(namespace));

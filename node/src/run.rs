@@ -23,6 +23,7 @@ use tracing::{info, warn};
 use crate::access::Access;
 use crate::access::admission::AccessAdmission;
 use crate::admission::KrakeAdmission;
+use crate::adoption::Adoptions;
 use crate::api::ApiParts;
 use crate::api::server::Api;
 use crate::audit::Trail;
@@ -426,11 +427,14 @@ async fn compose(
         config.all_metrics(),
         config.testnet.fault_injection,
     );
+    let service = service(&federation, &store, &agent, &defaults);
+    let adoptions = Adoptions::new(&federation, &agent, &service, &store);
     let api = Api::start(
         config,
         ApiParts {
             federation: federation.clone(),
-            service: service(&federation, &store, &agent, &defaults),
+            service,
+            adoptions: Arc::clone(&adoptions),
             store: Arc::clone(&store),
             owner: owner.clone(),
             agent: agent.clone(),
@@ -476,6 +480,7 @@ async fn compose(
     tasks.spawn("access", access.keep_keys());
     tasks.spawn("audit", trail.keep());
     tasks.spawn("pods", pods.forget());
+    tasks.spawn("adoptions", adoptions.keep());
     agent.start(&tasks);
     crate::plain::composer::start(&tasks, &federation.catalog, &store);
     let reports = crate::reflect::start(&tasks, federation.catalog.clone(), owner_reports);

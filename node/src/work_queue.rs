@@ -78,6 +78,11 @@ impl<K: Clone + Hash + Ord> WorkQueue<K> {
         }
     }
 
+    /// Whether a task works on a key.
+    pub(crate) fn is_busy(&self, key: &K) -> bool {
+        self.busy.contains(key)
+    }
+
     /// Forgets when keys are due, except for those that `is_kept`.
     pub(crate) fn retain_due(&mut self, is_kept: impl Fn(&K) -> bool) {
         self.due.retain(|key, _| is_kept(key));

@@ -30,7 +30,7 @@ use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of};
 use crate::namespaces::one_in;
 use crate::plain::{admission as plain, stored};
 use crate::store::{CatalogStore, read_error};
-use crate::{formats, level, shares, volumes};
+use crate::{formats, frozen, level, shares, volumes};
 
 /// The largest size of such an object in bytes. Every node reads all of them after each change.
 const OBJECT_BYTES_MAX: usize = 64 * 1024;
@@ -455,6 +455,7 @@ impl Admission for AccessAdmission {
             caller
                 .require(&Wanted::new("create", &kind.group, &kind.plural).of(&namespace, &name))?;
         }
+        frozen::check(&self.federation.catalog, kind, object).await?;
         let invalid = |cause| ApiError::invalid(&kind.group, &kind.kind, &name, vec![cause]);
         if kind.plural == "applications" && subresource.is_empty() {
             // A client without this right sees `(hidden)` for the values, and would write that
@@ -544,6 +545,7 @@ impl Admission for AccessAdmission {
             let read = catalog.host.read_barrier(&groups, PATIENCE).await;
             read.map_err(|error| read_error(&error))?;
         }
+        frozen::check(catalog, kind, object).await?;
         self.inner.admit_delete(kind, object).await?;
         match kind.plural.as_str() {
             "applications" => return plain::check_deletion(catalog, object),

@@ -104,11 +104,13 @@ impl Node {
         let id = federation.genesis.federation_id().unwrap().to_string();
         let access = Access::start(federation.catalog.clone(), &id);
         let own = SitePods::new("oslo".into(), Vec::new(), BTreeSet::new(), access.clone());
+        let service = run::service(&federation, &store, &agent, &defaults);
         let parts = ApiParts {
+            adoptions: crate::adoption::Adoptions::new(&federation, &agent, &service, &store),
             access,
             trail: Trail::new(federation.catalog.clone()),
             pods: Arc::new(Pods::new(federation.clone(), own)),
-            service: run::service(&federation, &store, &agent, &defaults),
+            service,
             store,
             owner: Owner::new(federation.clone(), defaults.clone(), agent.clone()),
             agent: agent.clone(),

@@ -27,6 +27,7 @@ use tracing::debug;
 use super::{admission, stored};
 use crate::catalog::{self, Catalog, PATIENCE, put};
 use crate::clock::now;
+use crate::frozen;
 use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
 use crate::records::{self, OBJECTS};
 use crate::store::{CatalogStore, Writer};
@@ -200,8 +201,12 @@ impl Composer {
 
     async fn look(&self, namespace: &str) -> anyhow::Result<()> {
         let catalog = &self.catalog;
+        // A frozen namespace may have only some of its objects.
+        let is_frozen = || frozen::stage_of_objects(catalog, namespace).is_some();
+        anyhow::ensure!(!is_frozen(), "the namespace is frozen");
         let application = stored::application(catalog, namespace);
         let entries = stored::entries(catalog, namespace, |kind| kind.is_written);
+        anyhow::ensure!(!is_frozen(), "the namespace is frozen");
         let mut is_ending = stored::is_ending(catalog, namespace);
         if is_ending {
             // This replica may not know yet that the namespace has gone and was created again.

@@ -13,6 +13,7 @@ mod inventory;
 mod leases;
 mod probe;
 mod reconcile;
+mod released;
 mod removal;
 #[cfg(test)]
 mod tests;

@@ -305,6 +305,16 @@ impl Ledger {
         assigned.map(|assignment| assignment.uid).collect()
     }
 
+    /// Whether applications of a namespace were assigned here, and none is now.
+    pub fn has_only_ended(&self, namespace: &str) -> bool {
+        let state = self.state.lock();
+        let entries = state.book.entries.values();
+        let mut own = entries
+            .filter(|known| known.app.namespace == namespace)
+            .peekable();
+        own.peek().is_some() && own.all(|known| known.delete)
+    }
+
     /// All assignments to a backend.
     pub fn at(&self, backend: &str) -> Vec<Assignment> {
         let state = self.state.lock();

@@ -27,12 +27,19 @@ use crate::site::ledger::Offer;
 pub(super) const COUNTED_WITHIN_MS: i64 = 30_000;
 /// The shortest pause after an error that is not temporary.
 const FAILED_PAUSE: Duration = Duration::from_secs(5);
+/// The pause between two looks at an application that is being released.
+const RELEASE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Agent {
     /// Brings an application in line with the catalog. Returns the pause before the next attempt,
     /// if one is needed without a change.
     pub(super) async fn reconcile(&self, app: &AppKey) -> Option<Duration> {
-        let orders = match self.orders(app).await {
+        let orders = self.orders(app).await;
+        // This is checked after the orders are read, because those may follow from the release.
+        if self.is_being_released(app) {
+            return Some(RELEASE_PAUSE);
+        }
+        let orders = match orders {
             Ok(orders) => orders,
             Err(error) => {
                 debug!(%app, %error, "the catalog cannot be read; this copy stays as it is");

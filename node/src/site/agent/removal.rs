@@ -122,7 +122,7 @@ impl Agent {
         Ok(deletion)
     }
 
-    async fn gone(&self, mut noted: Assignment) {
+    pub(super) async fn gone(&self, mut noted: Assignment) {
         self.inner.leases.forget(&noted.uid, &noted.backend);
         {
             let mut work = self.inner.work.lock();

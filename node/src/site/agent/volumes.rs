@@ -43,6 +43,23 @@ async fn has_claims(
         || (!names.is_empty() && driver.has_claims(&assignment.app, &names).await?))
 }
 
+/// The claims of a copy, and whether its namespace is adopted. Those of such a namespace are always
+/// kept, without an end.
+async fn claims_of(
+    backend: &SiteBackend,
+    assignment: &Assignment,
+) -> Result<(Vec<Claim>, bool), BackendError> {
+    let mut claims = backend.driver.claims(assignment.uid).await?;
+    let is_adopted = match backend.driver.adoption().filter(|_| !claims.is_empty()) {
+        Some(adoption) => adoption.is_adopted(&assignment.app.namespace).await?,
+        None => false,
+    };
+    for claim in &mut claims {
+        claim.outlasts |= is_adopted;
+    }
+    Ok((claims, is_adopted))
+}
+
 impl Agent {
     /// Changes the volumes of a copy as `decide` says. `claims` are those of the copy. Unless it
     /// `is_new`, the kept volumes are read again only if the known ones call for a change.
@@ -107,9 +124,9 @@ impl Agent {
     ) -> Result<(), BackendError> {
         let (federation, assignment) = (&self.inner.federation, &run.assignment);
         let wanted = Claims::of(&assignment.manifests);
-        let mut claims = backend.driver.claims(assignment.uid).await?;
+        let (mut claims, is_adopted) = claims_of(backend, assignment).await?;
         // The apply deletes the claims that are not kept.
-        claims.retain(|claim| !self.is_deleted(&assignment.app, claim));
+        claims.retain(|claim| is_adopted || !self.is_deleted(&assignment.app, claim));
         if claims.is_empty() && !wanted.has_data() && wanted.custom.is_empty() {
             return Ok(());
         }
@@ -146,7 +163,7 @@ impl Agent {
             let observed = backend.driver.observe_one(noted.uid).await?;
             noted.epoch = observed.map(|observed| observed.epoch).unwrap_or_default();
         }
-        let claims = backend.driver.claims(noted.uid).await?;
+        let (claims, _) = claims_of(backend, &noted).await?;
         self.change_volumes(backend, (&noted, &claims), false, |volumes| {
             Ok(volumes.before_removal(disposal))
         })

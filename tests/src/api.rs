@@ -30,10 +30,11 @@ fn resource(plural: &str) -> (&'static str, Scope) {
             ("/api/v1", Scope::Namespaced)
         }
         "namespaces" => ("/api/v1", Scope::Cluster),
+        "secrets" => ("/api/v1", Scope::Namespaced),
         "deployments" | "statefulsets" => ("/apis/apps/v1", Scope::Namespaced),
         "endpointslices" => ("/apis/discovery.k8s.io/v1", Scope::Namespaced),
         "jobs" => ("/apis/batch/v1", Scope::Namespaced),
-        "roles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Namespaced),
+        "roles" | "rolebindings" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Namespaced),
         "clusterroles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Cluster),
         other => panic!("add the resource {other} to this list"),
     }
@@ -120,13 +121,22 @@ impl Site {
 
     /// Applies an object of Krake to the node, by server-side apply.
     pub fn apply(&self, object: &Value) -> Output {
+        Self::apply_with(&self.api_kubeconfig, object)
+    }
+
+    /// Like [`Site::apply`], to the site's cluster.
+    pub fn apply_in_cluster(&self, object: &Value) -> Output {
+        Self::apply_with(&self.kubeconfig, object)
+    }
+
+    fn apply_with(kubeconfig: &Path, object: &Value) -> Output {
         let text = |pointer| object.pointer(pointer).and_then(Value::as_str);
         let plural = text("/kind").expect("a kind").to_lowercase() + "s";
         let name = text("/metadata/name").expect("a name");
         let namespace = text("/metadata/namespace").unwrap_or("default");
         let path = path(&[&plural, name, "-n", namespace]);
         let path = format!("{path}?fieldManager=kubectl&fieldValidation=Strict");
-        send(&self.api_kubeconfig, Method::PATCH, &path, Some(object))
+        send(kubeconfig, Method::PATCH, &path, Some(object))
     }
 
     /// Applies an object at a path of the site's cluster, by server-side apply, and returns it.

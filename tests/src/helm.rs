@@ -1,6 +1,6 @@
 //! Helm, for system tests.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -35,12 +35,21 @@ impl Helm {
 
     /// Runs Helm against a site's node, in the repository, with the words of a line.
     pub fn run(self, site: &Site, line: &str) -> Output {
+        self.run_with(&site.api_kubeconfig, line)
+    }
+
+    /// Like [`Helm::run`], against the site's cluster.
+    pub fn run_in_cluster(self, site: &Site, line: &str) -> Output {
+        self.run_with(&site.kubeconfig, line)
+    }
+
+    fn run_with(self, kubeconfig: &Path, line: &str) -> Output {
         let home = tempfile::tempdir().expect("a directory");
         let mut helm = Command::new(self.program());
         helm.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
             .env("HOME", home.path())
             .env_remove("XDG_CACHE_HOME")
-            .env("KUBECONFIG", &site.api_kubeconfig);
+            .env("KUBECONFIG", kubeconfig);
         run_within(helm.args(line.split(' ')), LIMIT)
     }
 }

@@ -1,5 +1,6 @@
 //! System tests with real kubelets, containers, Services and volumes.
 
+mod adoption;
 mod guards;
 mod helm;
 mod ingress;

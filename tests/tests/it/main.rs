@@ -1,5 +1,6 @@
 //! End-to-end tests that need no programs but ours: federations with the embedded Kubernetes.
 
+mod adoption;
 mod bad_input;
 mod catalog;
 mod charts;

@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 use krake_consensus::Entry;
 use krake_kube_api::{ApiError, Kind};
 use krake_model::decision::Target;
+use krake_model::kinds::{KRAKE, RBAC};
 use krake_model::plain::{APP, app_of};
 use krake_model::{AppKey, AppUid, GroupId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::catalog::{Catalog, PATIENCE};
-use crate::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
+use crate::kinds::access::QUOTAS;
 
 /// The prefix of the records.
 pub(crate) const PREFIX: &str = "frozen/";
@@ -87,10 +88,10 @@ pub(crate) fn is_released(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
 /// Refuses a client's change or deletion of a frozen object. Rights can always be taken away.
 pub(crate) async fn check(catalog: &Catalog, kind: &Kind, object: &Value) -> Result<(), ApiError> {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
-    let (namespace, app) = match kind.plural.as_str() {
-        ROLES | ROLE_BINDINGS | QUOTAS => return Ok(()),
-        "namespaces" => (text("name"), APP),
-        "applications" => (text("namespace"), text("name")),
+    let (namespace, app) = match (kind.group.as_str(), kind.plural.as_str()) {
+        (RBAC, _) | ("", QUOTAS) => return Ok(()),
+        ("", "namespaces") => (text("name"), APP),
+        (KRAKE, "applications") => (text("namespace"), text("name")),
         _ => (text("namespace"), APP),
     };
     let frozen = || of(catalog, namespace).filter(|(freeze, _)| freeze.holds(app));

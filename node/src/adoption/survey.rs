@@ -10,7 +10,7 @@ use http::{Request, header};
 use krake_driver::{Contents, Workload};
 use krake_kube_api::Kind;
 use krake_model::Epoch;
-use krake_model::plain::{APP, app_of};
+use krake_model::plain::{APP, KINDS, app_of};
 use krake_model::volume::KEEP_VOLUMES;
 use krake_plain::adoption::{self, Fate, STAY};
 use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
@@ -43,10 +43,9 @@ pub(super) struct Adoptee {
 type Admitted<T> = anyhow::Result<Result<T, String>>;
 
 fn kind_of<'a>(kinds: &'a [Arc<Kind>], object: &Value) -> Option<&'a Kind> {
-    let group = object["apiVersion"].as_str()?.split_once('/');
-    let group = group.map_or("", |(group, _)| group);
+    let version = object["apiVersion"].as_str()?;
     let mut kinds = kinds.iter().map(Arc::as_ref);
-    kinds.find(|kind| kind.group == group && object["kind"] == *kind.kind)
+    kinds.find(|kind| kind.api_version() == version && object["kind"] == *kind.kind)
 }
 
 /// Why Helm could not go on with its releases through a node.
@@ -137,10 +136,15 @@ impl Adoptions {
             )));
         };
         let name = found["metadata"]["name"].as_str().unwrap_or_default();
-        let written = adoption::written(found);
+        let mut written = adoption::written(found);
+        if title(found) == "ServiceAccount/default" {
+            // A client cannot create this account, because every namespace has it.
+            written["metadata"]["name"] = "adopted-default".into();
+        }
         let admitted = self.rehearse(kind, namespace, &written).await?;
         let admitted = admitted.map_err(|why| format!("{}: {why}", title(found)));
         Ok(admitted.map(|mut object| {
+            object["metadata"]["name"] = name.into();
             adoption::complete(&mut object, found);
             (records::object_key(&kind.plural, namespace, name), object)
         }))
@@ -161,7 +165,11 @@ impl Adoptions {
             Vec::from_iter(found.map(|(_, object)| object.clone()))
         };
         let [roles, bindings] = [ROLES, ROLE_BINDINGS].map(records::kind_prefix);
-        let mut manifests = bundle::of(&under(records::OBJECTS), &[]);
+        // In any other order than the composer's, it would write a second revision at once.
+        let mut plain = under(records::OBJECTS);
+        let position = |one: &Value| KINDS.iter().position(|kind| one["kind"] == kind.kind);
+        plain.sort_by_key(|one| position(one).unwrap_or(KINDS.len()));
+        let mut manifests = bundle::of(&plain, &[]);
         manifests.extend(rights::manifests(&under(&roles), &under(&bindings)));
         let kind = kinds::application();
         let admitted = self.rehearse(&kind, namespace, &settings).await?;

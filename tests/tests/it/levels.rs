@@ -44,12 +44,9 @@ fn join_new_node(net: &Testnet, level: u32) -> &Site {
         (sites["items"].as_array()?.len() == 2).then_some(())
     });
     std::fs::remove_dir_all(&paris.data_dir).unwrap();
-    let token = succeeded(&ctl(net, "token create -o json"));
-    let token: Value = serde_json::Deserializer::from_str(&token)
-        .into_iter()
-        .next()
-        .unwrap()
-        .unwrap();
+    let token = ctl(net, "token create -o json");
+    succeeded(&token);
+    let token: Value = serde_json::from_slice(&token.stdout).unwrap();
     succeeded(&paris.node(&["join", token["token"].as_str().unwrap()], SOON));
     assert_eq!(stored_level(paris), level.to_string());
     paris

@@ -171,6 +171,17 @@ impl Records {
         unassigned.chain(assigned).collect()
     }
 
+    /// Whether the site still has a copy that its owner has forgotten, as after the site has left
+    /// and joined again. A new copy would take over its volumes, which have older data (I13).
+    pub fn has_leftover(&self, uid: AppUid, held: &Held) -> bool {
+        let is_removed = |(one, order): &(AppUid, Order)| {
+            *one == uid && matches!(order, Order::Remove(removal) if removal.epoch == LAST)
+        };
+        held.get(&uid).is_some_and(Option::is_some)
+            && self.own_copy().is_none()
+            && self.orders(held, |_| None).iter().any(is_removed)
+    }
+
     fn application_of(&self, uid: AppUid) -> Option<&Application> {
         self.application
             .as_ref()

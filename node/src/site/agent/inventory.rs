@@ -204,6 +204,11 @@ impl Agent {
         if let Some(why) = self.closed(&app) {
             return Err(refused(why.to_owned()));
         }
+        if self.has_leftover(&app, request.uid) {
+            return Err(refused(
+                "this site is still removing an earlier copy".to_owned(),
+            ));
+        }
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
             .map_err(|_| refused("the manifests cannot be read".to_owned()))?;
         let described = needs_of(&components).unwrap_or_default().resources;

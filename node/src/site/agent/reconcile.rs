@@ -57,9 +57,8 @@ impl Agent {
         pauses.into_iter().min()
     }
 
-    /// What to do about each application that has, or had, this name.
-    async fn orders(&self, app: &AppKey) -> Result<Vec<(AppUid, Order)>, String> {
-        let (ledger, catalog) = (&self.inner.ledger, &self.inner.federation.catalog);
+    fn held(&self, app: &AppKey) -> Held {
+        let ledger = &self.inner.ledger;
         let orphans = self
             .inner
             .work
@@ -78,7 +77,22 @@ impl Agent {
                 .map(|obeyed| obeyed.epoch)
                 .max(orphans.get(&uid).copied()),
         };
-        let held: Held = uids.map(|uid| (uid, epoch(uid))).collect();
+        uids.map(|uid| (uid, epoch(uid))).collect()
+    }
+
+    /// Whether a copy of the application has to be removed before a new one may come.
+    pub(super) fn has_leftover(&self, app: &AppKey, uid: AppUid) -> bool {
+        let held = self.held(app);
+        held.contains_key(&uid)
+            && self
+                .records(app)
+                .is_ok_and(|records| records.has_leftover(uid, &held))
+    }
+
+    /// What to do about each application that has, or had, this name.
+    async fn orders(&self, app: &AppKey) -> Result<Vec<(AppUid, Order)>, String> {
+        let (ledger, catalog) = (&self.inner.ledger, &self.inner.federation.catalog);
+        let held = self.held(app);
         let mut records = self.records(app)?;
         if !records.unassigned(&held).is_empty() {
             let group = [catalog.group_of(app)];

@@ -95,6 +95,7 @@ impl Simulation {
             *leaver != app && others == ROOM && terms.budget.is_some_and(|most| *cost <= most)
         });
         let answer = match leaver {
+            _ if self.has_leftover(site, app) => return Answer::Refused,
             _ if others < ROOM || !self.is_crowded() => Answer::Reserved,
             _ if terms.is_agreed => Answer::IfTheseLeave(Vec::new()),
             Some((leaver, _)) => Answer::IfTheseLeave(vec![Leaver {

@@ -79,7 +79,6 @@ impl Simulation {
                 trace(now, || format!("{target} joins again"));
                 let byte = 100 + self.members.departed.len() as u8;
                 site.target.node = NodeId::from_bytes([byte; 32]);
-                site.joining_until = now + Duration::from_secs(5);
                 (site.away, site.process) = (None, Process::default());
                 self.owner.reconsider();
             } else if now >= away.start && !self.members.has_left(&target.node) {

@@ -192,7 +192,7 @@ impl Simulation {
                     .silent
                     .contains(&now)
                     .then(|| "no answer".to_owned()),
-                cordoned: site.draining || now < site.joining_until,
+                cordoned: site.draining,
                 draining: site.draining,
                 report_age: Some(Duration::ZERO),
                 ..SiteState::unreported(site.target.clone())

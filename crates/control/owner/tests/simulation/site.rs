@@ -46,8 +46,6 @@ pub(crate) struct Site {
     pub(crate) announced: Range<Steady>,
     /// When it is no member. It is drained until then.
     pub(crate) away: Option<Range<Steady>>,
-    /// Until when it takes no new copies, because it removes those of its earlier node.
-    pub(crate) joining_until: Steady,
     pub(crate) market: Market,
     /// The version of each application in its replica.
     pub(crate) replica: BTreeMap<usize, usize>,
@@ -57,6 +55,12 @@ pub(crate) struct Site {
 }
 
 impl Site {
+    fn held(&self, uid: AppUid) -> Held {
+        let obeyed = self.ledger.get(&uid);
+        let obeyed = obeyed.filter(|one| !one.delete || self.cluster.copies.contains_key(&uid));
+        obeyed.iter().map(|one| (uid, Some(one.epoch))).collect()
+    }
+
     pub(crate) fn new(number: usize) -> Self {
         Self {
             target: Target {
@@ -70,7 +74,6 @@ impl Site {
             silent: Range::default(),
             announced: Range::default(),
             away: None,
-            joining_until: Steady::default(),
             market: Market::default(),
             replica: BTreeMap::new(),
             process: Process::default(),
@@ -269,6 +272,12 @@ impl Simulation {
         }
     }
 
+    pub(crate) fn has_leftover(&self, site: usize, app: usize) -> bool {
+        let (site, app) = (&self.sites[site], self.app(app));
+        let uid = app.stored.uid;
+        app.records(&site.target).has_leftover(uid, &site.held(uid))
+    }
+
     fn reconcile(&mut self, site: usize, app: usize) -> Option<CopyReport> {
         let (site, versions) = (&mut self.sites[site], &self.catalog[app]);
         let version = *site.replica.get(&app)?;
@@ -279,14 +288,7 @@ impl Simulation {
             .get(&app)
             .is_none_or(|(known, _)| *known != version)
         {
-            let obeyed = site
-                .ledger
-                .get(&stored.uid)
-                .filter(|obeyed| !obeyed.delete || site.cluster.copies.contains_key(&obeyed.uid));
-            let held: Held = obeyed
-                .map(|obeyed| (obeyed.uid, Some(obeyed.epoch)))
-                .into_iter()
-                .collect();
+            let held = site.held(stored.uid);
             let records = versions[version].records(&site.target);
             let is_newest = version + 1 == versions.len() && !site.silent.contains(&self.now);
             if !is_newest && !records.unassigned(&held).is_empty() {

@@ -1,6 +1,7 @@
 //! Checks of the API before a write, beyond the schemas.
 
 pub(crate) mod contents;
+pub(crate) mod full_names;
 mod metrics;
 pub(crate) mod moves;
 pub(crate) mod namespaces;

@@ -48,6 +48,9 @@ guard:
 # The keys of [[backends]] for this cluster, such as pod_security or namespaces. If strangers run
 # applications here, set pod_rights: strict.
 backend: {}
+  # Namespaces get their real names, such as shop instead of krake-shop. Many charts need that.
+  # real_names: true
+  # reserved_names: [monitoring, dev]
 # All other sections of the node's configuration, such as metrics: {carbon: 28, price: 0.09}.
 config: {}
 # A Secret whose keys appear as files in /etc/krake-secrets, such as tokens of metric sources.

@@ -128,6 +128,11 @@ pub fn node_config(
             Table::from_iter([("kubeconfig".to_owned(), text(directory.kubeconfig(name)))])
         }
     };
+    // A user who sets a template wants the names that it gives.
+    let has_template = state.settings.contains_key("backends.namespace_template");
+    if state.real_names && site.technology.is_kubernetes() && !has_template {
+        backend.insert("real_names".to_owned(), true.into());
+    }
     backend.insert("name".to_owned(), "default".into());
     set("backends", Value::Array(vec![Value::Table(backend)]))?;
     let mut fixed = profile.metrics.clone();
@@ -236,6 +241,10 @@ impl Starter {
         let name = &site.profile.name;
         self.directory.create(Some(name))?;
         self.directory.create_socket_directory(name)?;
+        // The program may have been replaced by an older one.
+        let mut state = state.clone();
+        state.real_names = state.real_names && self.programs.has_real_names();
+        let state = &state;
         let config = node_config(&self.directory, site, state)?;
         if let Some(own) = &site.gateway {
             let config = gateway::config(&config, site, own, state)?;

@@ -217,6 +217,9 @@ pub struct State {
     /// Whether the user wants gateways; `None` if no start has said so.
     #[serde(default)]
     pub gateways: Option<bool>,
+    /// Whether namespaces get their real names at the sites. Older testnets keep `krake-NAME`.
+    #[serde(default)]
+    pub real_names: bool,
 }
 
 impl State {
@@ -237,6 +240,7 @@ impl State {
             day: None,
             network: None,
             gateways: None,
+            real_names: false,
         }
     }
 

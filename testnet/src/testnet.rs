@@ -157,7 +157,9 @@ impl Testnet {
         let built_in = started.elapsed();
         let mut day = None;
         let state = directory.claim(|before| {
+            let is_new = before.is_none();
             let mut state = prepare(&directory, before, &options)?;
+            state.real_names |= is_new && programs.has_real_names();
             assign_gateways(&directory, &mut state, &options, || programs.has_gateway())?;
             if let Some((table, length)) = &options.day {
                 let sites: Vec<&Profile> = state.sites.iter().map(|site| &site.profile).collect();

@@ -22,11 +22,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Caller, Directory};
-use crate::admission::{KrakeAdmission, moves, traffic};
+use crate::admission::{KrakeAdmission, full_names, moves, traffic};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
 use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLE_BINDINGS, ROLES, USERS};
-use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of};
+use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of, spec_of};
 use crate::namespaces::one_in;
 use crate::plain::{admission as plain, stored};
 use crate::store::{CatalogStore, read_error};
@@ -505,7 +505,7 @@ impl Admission for AccessAdmission {
 
     async fn warnings(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
         if kind_of_plural(&kind.plural).is_some() {
-            return plain::warnings(object);
+            return plain::warnings(&self.federation, object);
         }
         let mut warnings = self.inner.warnings(kind, old, object).await;
         if kind.plural == "applications" && old.is_none_or(|old| old["spec"] != object["spec"]) {
@@ -518,12 +518,20 @@ impl Admission for AccessAdmission {
                 old,
                 object,
             ));
+            let lacking = full_names::expected(&self.federation, &app, &spec_of(object).0);
+            let about_names = full_names::warnings(
+                &self.federation,
+                &app.namespace,
+                manifests_of(object),
+                &lacking,
+            );
             let sites = (self.find_claims)(app, Claims::of(manifests_of(object))).await;
             let about_data = moves::warnings(old, object, &sites);
             warnings.extend(
                 about_data
                     .into_iter()
                     .chain(about_traffic)
+                    .chain(about_names)
                     .chain(traffic::awaited(object))
                     .chain(self.store.quotas.uncounted(object))
                     .map(|warning| Cause::new("spec", warning)),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use krake_consensus::{Command, Expect};
 use krake_kube_api::{ApiError, Cause};
 use krake_model::decision::Target;
-use krake_model::{AppKey, GroupId};
+use krake_model::{AppKey, ApplicationSpec, GroupId};
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
 use krake_spec::constraint::{self, Constraint};
@@ -114,7 +114,22 @@ pub(crate) fn awaited(application: &Value) -> Vec<String> {
 
 /// Warnings for the site where the application runs, or else for all that it may get.
 pub(crate) fn warnings(federation: &Federation, app: &AppKey, object: &Value) -> Vec<String> {
-    let (spec, moment, catalog) = (spec_of(object).0, federation.moment(), &federation.catalog);
+    let spec = spec_of(object).0;
+    let (Prospect::RunsAt(targets) | Prospect::MayRunAt(targets)) =
+        prospect(federation, app, &spec);
+    federation.traffic_warnings(app, &spec, &targets)
+}
+
+/// Where an application will run with a spec, as far as that is known when it is written.
+pub(crate) enum Prospect {
+    /// It has copies at these allowed sites.
+    RunsAt(Vec<Target>),
+    /// It has none, and these sites are allowed.
+    MayRunAt(Vec<Target>),
+}
+
+pub(crate) fn prospect(federation: &Federation, app: &AppKey, spec: &ApplicationSpec) -> Prospect {
+    let (moment, catalog) = (federation.moment(), &federation.catalog);
     let placement = spec.placement.clone().unwrap_or_default();
     let require = placement
         .require
@@ -132,7 +147,7 @@ pub(crate) fn warnings(federation: &Federation, app: &AppKey, object: &Value) ->
                 .iter()
                 .all(|one| one.check(&site.labels, &site.metrics).is_ok())
     };
-    let mut targets: Vec<Target> = moment
+    let targets: Vec<Target> = moment
         .sites()
         .iter()
         .filter(is_allowed)
@@ -146,8 +161,8 @@ pub(crate) fn warnings(federation: &Federation, app: &AppKey, object: &Value) ->
             .find(|copy| targets.contains(&copy.target))
     });
     let present: Vec<Target> = copies.map(|copy| copy.target.clone()).collect();
-    if !present.is_empty() {
-        targets = present;
+    match present.is_empty() {
+        true => Prospect::MayRunAt(targets),
+        false => Prospect::RunsAt(present),
     }
-    federation.traffic_warnings(app, &spec, &targets)
 }

@@ -29,7 +29,7 @@ use super::json::{Answer, Path, ProblemJson, body_of, unread};
 use super::{ApiParts, ApiState};
 use crate::access::Caller;
 use crate::admission::warnings::of_effects;
-use crate::admission::{moves, several};
+use crate::admission::{full_names, moves, several};
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::federation::Moment;
@@ -174,9 +174,16 @@ async fn refusal_of(
     }
 }
 
+/// Decides as the owner would. Its preferences give way when the preferred sites have refused.
+fn decided(question: &Question, memory: &Memory) -> DecisionRecord {
+    let mut problem = question.problem.clone();
+    krake_owner::restrict(&question.app, memory, &mut problem);
+    decide(&problem).record
+}
+
 /// Asks the best sites at once, so that the plan shows which of them admit the application.
-async fn ask_all(parts: &ApiParts, question: &mut Question) {
-    let decision = decide(&question.problem).record;
+async fn ask_all(parts: &ApiParts, question: &mut Question, memory: &Memory) {
+    let decision = decided(question, memory);
     let candidates = decision.candidates.iter();
     let asked = candidates.filter(|one| {
         one.verdict != Verdict::Filtered && Some(&one.target) != question.problem.current.as_ref()
@@ -200,16 +207,16 @@ fn refuse(problem: &mut Problem, target: &Target, refusal: Option<String>) {
 /// Decides, and asks the chosen site whether the application fits there. If it does not, the next
 /// best site is asked.
 async fn decide_one(parts: &ApiParts, question: &mut Question, memory: &Memory) -> DecisionRecord {
-    krake_owner::restrict(&question.app, memory, &mut question.problem);
     if question.is_for_some {
-        ask_all(parts, question).await;
+        ask_all(parts, question, memory).await;
     }
     let mut asked = 0;
     loop {
-        let mut decision = decide(&question.problem).record;
+        let mut decision = decided(question, memory);
         decision.trigger = Trigger::Plan;
         krake_owner::explain(&question.app, &mut decision);
         leases::explain(question.problem.policy.failover_mode, &mut decision);
+        krake_owner::full_names::explain(&question.app, &question.problem, &mut decision);
         let chosen = decision.chosen.clone();
         let chosen = chosen.filter(|chosen| Some(chosen) != question.problem.current.as_ref());
         let Some(chosen) = chosen.filter(|_| asked < ASKED_MAX) else {
@@ -297,6 +304,14 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     }
     let spec = spec_of(&question.object).0;
     warnings.extend(federation.traffic_warnings(app, &spec, &chosen));
+    let lacking = full_names::lacking(federation, &app.namespace, &chosen);
+    let manifests = &spec.source.manifests;
+    warnings.extend(full_names::warnings(
+        federation,
+        &app.namespace,
+        manifests,
+        &lacking,
+    ));
     let directory = federation.traffic.directory().unwrap_or_default();
     let hosts = entrances_anywhere(&spec)
         .into_iter()

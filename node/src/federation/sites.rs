@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use krake_gossip::{Seen, View};
 use krake_model::decision::Target;
+use krake_model::real_names::RealNames;
 use krake_model::{GroupId, NodeId};
 use krake_placement::decide::SiteState;
 use krake_spec::place::Position;
@@ -28,6 +29,8 @@ pub struct CommittedSite {
     pub(super) leaving: bool,
     /// API kinds that each backend serves. Shared, because every decision reads them.
     kinds: BTreeMap<String, Arc<BTreeSet<String>>>,
+    /// The namespaces that have their real name at each backend.
+    pub(super) real_names: BTreeMap<String, Arc<RealNames>>,
     /// The labels that backends have of their own.
     backend_labels: BTreeMap<String, BTreeMap<String, String>>,
     /// How long each backend may be silent, where the operator has set a time.
@@ -115,10 +118,16 @@ pub(super) fn committed_site(object: &Value) -> Option<CommittedSite> {
         .flatten()
         .map(|(backend, record)| (backend.clone(), Arc::new(texts(record.get("kinds")))))
         .collect();
+    let real_names = backends.into_iter().flatten();
+    let real_names = real_names.filter_map(|(backend, record)| {
+        let names = serde_json::from_value(record.get("realNames")?.clone());
+        Some((backend.clone(), Arc::new(names.ok()?)))
+    });
     // All backends of a site have the same namespaces.
     let home_for = backends.and_then(|backends| backends.values().next()?.get("homeFor"));
     Some(CommittedSite {
         kinds,
+        real_names: real_names.collect(),
         backend_labels,
         lost_after,
         home_for: home_for.map(|namespaces| Arc::new(texts(Some(namespaces)))),
@@ -162,6 +171,7 @@ pub(super) fn site_states(
     let state = |backend: &str| SiteState {
         labels: site.labels_of(backend),
         gateway: traffic::ability(site.gateways.get(backend)),
+        real_names: site.real_names.get(backend).cloned().unwrap_or_default(),
         cordoned: site.cordoned,
         leaving: site.leaving,
         draining: site.draining,

@@ -7,6 +7,8 @@ use anyhow::{Context, bail};
 use krake_access::identity::NodeApi;
 use krake_config::{BackendConfig, Config};
 use krake_consensus::{Command, Expect};
+use krake_driver::Inventory;
+use krake_model::real_names::RealNames;
 use krake_model::{GroupId, Member};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -62,7 +64,7 @@ pub async fn publish(
 async fn try_publish(
     federation: &Federation,
     config: &Config,
-    served: &BTreeMap<String, Vec<String>>,
+    served: &BTreeMap<String, Inventory>,
     api: &NodeApi,
     level: u32,
 ) -> anyhow::Result<()> {
@@ -136,24 +138,29 @@ fn keep_decisions(spec: &mut Value, known: &Value) {
     }
 }
 
-/// The backends for the Site object, with the API kinds that they serve, their own labels, how long
-/// each may be silent, and the namespaces that may call the site home. A backend that does not
-/// answer keeps the kinds that it served before (I11).
+/// The backends for the Site object, with the API kinds that they serve, their real names, their
+/// own labels, how long each may be silent, and the namespaces that may call the site home. A
+/// backend that does not answer keeps the kinds and names that it had before (I11).
 ///
 /// The namespaces are here because nodes that do not know them accept any field of a backend. They
 /// refuse to cordon a site that has other unknown fields.
-fn backends(
-    config: &Config,
-    served: &BTreeMap<String, Vec<String>>,
-    known: Option<&Value>,
-) -> Value {
+fn backends(config: &Config, served: &BTreeMap<String, Inventory>, known: Option<&Value>) -> Value {
     let record = |backend: &BackendConfig| {
         let name = &backend.name;
-        let kinds = match served.get(name) {
-            Some(kinds) => json!(kinds),
-            None => known?.get(name)?.get("kinds")?.clone(),
+        let (kinds, real_names) = match served.get(name) {
+            Some(inventory) => {
+                let names = Some(&inventory.real_names).filter(|own| **own != RealNames::default());
+                (json!(inventory.kinds), names.map(|names| json!(names)))
+            }
+            None => {
+                let known = known?.get(name)?;
+                (known.get("kinds")?.clone(), known.get("realNames").cloned())
+            }
         };
         let mut record = json!({"kinds": kinds});
+        if let Some(real_names) = real_names {
+            record["realNames"] = real_names;
+        }
         if !backend.labels.is_empty() {
             record["labels"] = json!(backend.labels);
         }
@@ -175,7 +182,11 @@ mod tests {
     #[test]
     fn what_a_backend_served_stays_known_while_it_does_not_answer() {
         let config: Config = toml::from_str("[[backends]]\nname = 'default'").unwrap();
-        let answers = BTreeMap::from([("default".to_owned(), vec!["v1/Secret".to_owned()])]);
+        let mut inventory = Inventory {
+            kinds: vec!["v1/Secret".to_owned()],
+            ..Inventory::default()
+        };
+        let answers = BTreeMap::from([("default".to_owned(), inventory.clone())]);
         let known = backends(&config, &answers, None);
         assert_eq!(known, json!({"default": {"kinds": ["v1/Secret"]}}));
         assert_eq!(backends(&config, &BTreeMap::new(), Some(&known)), known);
@@ -185,13 +196,18 @@ mod tests {
         config.site.home_for = Some(vec!["team-a".to_owned()]);
         let known = backends(&config, &answers, Some(&old));
         assert_eq!(known["default"]["homeFor"], json!(["team-a"]));
+        inventory.real_names = RealNames::all_but([]);
+        let answers = BTreeMap::from([("default".to_owned(), inventory)]);
+        let known = backends(&config, &answers, None);
+        assert_eq!(known["default"]["realNames"]["enabled"], true);
+        assert_eq!(backends(&config, &BTreeMap::new(), Some(&known)), known);
     }
 
     #[test]
     fn the_federation_knows_the_labels_of_a_cluster_and_how_long_it_may_be_silent() {
         let text = "[[backends]]\nname = 'default'\nlost_after = '10m'\nlabels = {arch = 'arm64'}";
         let config: Config = toml::from_str(text).unwrap();
-        let answers = BTreeMap::from([("default".to_owned(), Vec::new())]);
+        let answers = BTreeMap::from([("default".to_owned(), Inventory::default())]);
         let labels = json!({"arch": "arm64"});
         let expected = json!({"default": {"kinds": [], "labels": labels, "lostAfter": "10m"}});
         assert_eq!(backends(&config, &answers, None), expected);

@@ -7,11 +7,11 @@ use krake_model::plain::{APP, app_of};
 use krake_plain::{bundle, derived, is_composed, is_deleted};
 use krake_spec::{Defaults, resolve};
 use krake_workload::data::CLAIM;
-use krake_workload::{full_names, hosts, shipped, title};
+use krake_workload::{hosts, shipped, title};
 use serde_json::{Value, json};
 
 use super::{limits, stored};
-use crate::admission::{contents, traffic};
+use crate::admission::{contents, full_names, traffic};
 use crate::catalog::Catalog;
 use crate::federation::Federation;
 use crate::kinds::manifests_of;
@@ -149,14 +149,21 @@ pub(crate) async fn admit(
 }
 
 /// Warnings about a plain object that was written.
-pub(crate) fn warnings(object: &Value) -> Vec<Cause> {
+pub(crate) fn warnings(federation: &Federation, object: &Value) -> Vec<Cause> {
     if !bundle::is_sent(object) {
         return Vec::new();
     }
-    let found = full_names::warnings(object, names(object).0).into_iter();
-    found
-        .map(|text| Cause::new("spec", format!("{}: {text}", title(object))))
-        .collect()
+    let namespace = names(object).0;
+    let settings = stored::settings(&federation.catalog, namespace);
+    let lacking = full_names::expected(federation, &app_of(namespace), &settings);
+    let found = full_names::warnings(
+        federation,
+        namespace,
+        std::slice::from_ref(object),
+        &lacking,
+    );
+    let about = |text| Cause::new("spec", format!("{}: {text}", title(object)));
+    found.into_iter().map(about).collect()
 }
 
 /// What the deletion of a plain object waits for. As in a cluster, most objects go at once, so that

@@ -57,6 +57,7 @@ fn found_on_a_terminal(directory: &Path, port: u16) {
         ("Backend", ""),
         ("cluster/kubeconfig]", ""),
         ("Image of the guard", "guard:1"),
+        ("Real names", ""),
         ("Continue?", ""),
     ] {
         terminal.wait_for(&[shown]);
@@ -127,6 +128,9 @@ async fn setup_gives_a_node_its_rights_and_makes_it_a_member() {
     let written = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
     assert!(written("bergen.toml").contains("pod_rights = \"strict\""));
     assert!(!written("oslo.toml").contains("pod_rights"));
+    for file in ["oslo.toml", "bergen.toml"] {
+        assert!(written(file).contains("real_names = true"), "{file}");
+    }
     succeeded(&kube("bergen.kubeconfig", "get nodes"));
     cluster.stop().await;
 }

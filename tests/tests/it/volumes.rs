@@ -139,7 +139,7 @@ fn a_deletion_asks_and_can_keep_the_volumes_for_a_new_application(net: &Testnet)
     );
     let claims = net
         .site("stockholm")
-        .cluster_get(&["persistentvolumeclaims", "-n", "krake-team"]);
+        .cluster_get(&["persistentvolumeclaims", "-n", "team"]);
     assert_eq!(claims.unwrap()["items"].as_array().unwrap().len(), 1);
 }
 

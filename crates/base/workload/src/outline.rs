@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::data::Claims;
 use crate::jobs::is_not_repeated;
-use crate::{digest, history, pods};
+use crate::{digest, full_names, history, pods};
 
 /// The facts about one revision of an application's manifests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,6 +22,8 @@ pub struct Outline {
     pub claims: Claims,
     /// Digests of the Jobs that must not run again at another site.
     pub run_once: BTreeSet<String>,
+    /// The namespaces in its [`full_names`].
+    pub named_namespaces: BTreeSet<String>,
 }
 
 impl Outline {
@@ -32,7 +34,9 @@ impl Outline {
             manifest["kind"] == "Service" && matches!(kind, Some("LoadBalancer" | "NodePort"))
         });
         let exposed = exposed.filter_map(|service| service["metadata"]["name"].as_str());
+        let full_names = full_names::find(manifests, |_, _| false).into_iter();
         Self {
+            named_namespaces: full_names.map(|name| name.namespace).collect(),
             digest: history::digest_of(manifests),
             grace: pods::grace(manifests),
             exposed: exposed.map(str::to_owned).collect(),

@@ -14,7 +14,7 @@ use super::session::Session;
 use super::submit::{CONCURRENT, Item, progress, submit};
 use super::wait::{self, Goal, Target};
 use crate::client::{Applied, ApplyOptions, ApplyOutcome, ClientError, Resource};
-use crate::manifest::{Document, Wrap, check, krake, load, unresolved};
+use crate::manifest::{Document, Wrap, check, krake, load, with_place};
 
 /// Reads and checks the manifests that `-f` names.
 ///
@@ -49,9 +49,6 @@ pub async fn read_for(session: &Session, files: &Files) -> Outcome<Vec<Document>
     for document in &documents {
         for note in &document.notes {
             session.ui.note(note);
-        }
-        for warning in unresolved(document) {
-            session.ui.note(&format!("warning: {warning}"));
         }
     }
     Ok(documents)
@@ -304,8 +301,11 @@ fn print(
     total: usize,
     done: &[(&Item, &Applied)],
 ) -> Outcome {
-    for warning in done.iter().flat_map(|(_, applied)| &applied.warnings) {
-        session.ui.note(&format!("warning: {warning}"));
+    for ((_, document), applied) in done {
+        for warning in &applied.warnings {
+            let warning = with_place(document, warning);
+            session.ui.note(&format!("warning: {warning}"));
+        }
     }
     let output = &arguments.output;
     match output {

@@ -12,5 +12,5 @@ pub mod yaml;
 
 pub use encoding::decode;
 pub use load::Document;
-pub use names::unresolved;
+pub use names::with_place;
 pub use wrap::Wrap;

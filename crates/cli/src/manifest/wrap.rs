@@ -144,7 +144,7 @@ fn several(plain: &[Part], counts: &BTreeMap<String, (usize, usize)>) -> Failure
 #[cfg(test)]
 mod tests {
     use super::super::load::{Source, documents};
-    use super::super::unresolved;
+    use super::super::with_place;
     use super::*;
 
     const TILL: &str = "apiVersion: v1
@@ -186,10 +186,10 @@ data:
             "{:?}",
             read[0].notes
         );
-        let warnings = unresolved(&read[0]);
-        assert_eq!(warnings.len(), 1);
+        let warning = with_place(&read[0], "`till.bakery.svc.cluster.local` resolves only …");
         let place = "till.yaml:13:8: `till.bakery.svc.cluster.local`";
-        assert!(warnings[0].starts_with(place), "{warnings:?}");
+        assert!(warning.starts_with(place), "{warning}");
+        assert_eq!(with_place(&read[0], "`oven` is off"), "`oven` is off");
 
         // Another Namespace object is not the application's own.
         let other = TILL.replace("{name: bakery}", "{name: brewery}");

@@ -21,6 +21,7 @@ mod coordinator;
 mod deletion;
 mod departed;
 pub mod exchange;
+pub mod full_names;
 pub mod leases;
 mod losses;
 mod memory;

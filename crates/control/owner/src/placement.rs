@@ -20,7 +20,7 @@ use crate::migration::moved;
 use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
-use crate::{Memory, Step, StoredApp, leases, revisions, volumes, wishes};
+use crate::{Memory, Step, StoredApp, full_names, leases, revisions, volumes, wishes};
 
 /// Whether a site counts as lost for an application. The site where it runs (`is_current`) counts
 /// as lost only if the application does not wait for its site.
@@ -87,6 +87,7 @@ fn choose(app: &StoredApp, memory: &mut Memory, world: &dyn World, problem: &Pro
     let mut decision = decide(problem);
     volumes::explain(app, &mut decision.record);
     leases::explain(app.policy.failover_mode, &mut decision.record);
+    full_names::explain(app, problem, &mut decision.record);
     let Some(chosen) = decision.record.chosen.clone() else {
         return wait_for_site(app, memory, decision, now);
     };

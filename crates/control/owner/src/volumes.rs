@@ -14,7 +14,7 @@ use krake_workload::history::is_same;
 
 use crate::classify::classify;
 use crate::world::World;
-use crate::{Memory, StoredApp, departed, revisions};
+use crate::{Memory, StoredApp, departed, full_names, revisions};
 
 /// How long the answers of sites about claims are used.
 const CLAIMS_AGE_MS: u64 = 10_000;
@@ -179,8 +179,8 @@ fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
     }
 }
 
-/// Adds to a problem everything that speaks against its sites because of a pin, data, revisions or
-/// neighbours.
+/// Adds to a problem everything that speaks against its sites because of a pin, data, revisions,
+/// neighbours or names.
 pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     let current = problem.current.clone();
     let is_other = |site: &SiteState| current.as_ref() != Some(&site.target);
@@ -247,6 +247,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
                 .then(|| format!("it keeps older volumes of {name}, so it is chosen last"))
         });
     }
+    full_names::restrict(app, problem);
 }
 
 /// Why a copy with empty volumes cannot start at `target`.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use krake_model::application::AppKey;
 use krake_model::decision::{Target, Trigger};
 use krake_model::ids::AppUid;
+use krake_model::real_names::RealNames;
 use krake_model::report::{Price, Reading, RoomReport};
 use krake_model::resources::Resources;
 use krake_model::time::Timestamp;
@@ -46,6 +47,8 @@ pub struct SiteState {
     pub prices: Arc<Vec<Price>>,
     /// Kinds that the backend's cluster serves, as `group/version/Kind`.
     pub kinds: Arc<BTreeSet<String>>,
+    /// The namespaces that have their real name at the backend.
+    pub real_names: Arc<RealNames>,
     /// The backend's gateway.
     pub gateway: Gateway,
     /// Why the cluster cannot be used now. `None` if it can.
@@ -88,6 +91,7 @@ impl SiteState {
             room: None,
             prices: Arc::default(),
             kinds: Arc::default(),
+            real_names: Arc::default(),
             gateway: Gateway::None,
             unhealthy: None,
             runs_nothing: false,

@@ -55,6 +55,10 @@ pub struct SetupArguments {
     /// site that strangers use, baseline, or any [proposal: strict with --join, else baseline]
     #[arg(long, value_name = "LIST", help_heading = "Kubernetes")]
     pub(crate) pod_rights: Option<String>,
+    /// Whether namespaces get their real names in the cluster, so that db.shop.svc.cluster.local
+    /// resolves: yes, or no for krake-shop [proposal: yes; without --yes or a terminal: no]
+    #[arg(long, value_name = "yes|no", help_heading = "Kubernetes")]
+    pub(crate) real_names: Option<String>,
 
     /// The clouds.yaml with the node's credentials
     #[arg(long, value_name = "FILE", help_heading = "OpenStack")]

@@ -34,6 +34,9 @@ pub(crate) async fn ask(
             let cluster = Cluster::ask(dialogue, given, files).await?;
             let rights = ask_pod_rights(dialogue, given, entry)?;
             keys.extend(rights.map(|rights| ("pod_rights".to_owned(), rights.into())));
+            if ask_real_names(dialogue, given)? {
+                keys.insert("real_names".to_owned(), true.into());
+            }
             draft.put("backends", vec![keys])?;
             Ok(Some(cluster))
         }
@@ -64,6 +67,20 @@ fn ask_pod_rights(
     dialogue.ask(&question.proposing(Some("strict")), |list| match list {
         "strict" | "baseline" | "any" => Ok(Some(list.to_owned())),
         _ => bail!("write strict, baseline or any"),
+    })
+}
+
+/// Proposes real names. A script that gives neither the flag nor `--yes` gets the default.
+fn ask_real_names(dialogue: &mut Dialogue, given: &SetupArguments) -> anyhow::Result<bool> {
+    if given.real_names.is_none() && !given.yes && !dialogue.is_interactive() {
+        return Ok(false);
+    }
+    let text = "Real names for namespaces (shop, not krake-shop), as many charts need; users then choose names in this cluster";
+    let question = Question::new(text, "--real-names", given.real_names.as_deref());
+    dialogue.ask(&question.proposing(Some("yes")), |answer| match answer {
+        "yes" | "y" | "true" => Ok(true),
+        "no" | "n" | "false" => Ok(false),
+        _ => bail!("write yes or no"),
     })
 }
 

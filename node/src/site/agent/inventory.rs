@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_driver::{BackendError, Code, Observed, Workload};
+use krake_driver::{BackendError, Code, Inventory, Observed, Workload};
 use krake_model::application::Assignment;
 use krake_model::{AppKey, AppUid, Epoch, Resources};
 use krake_placement::trade::Terms;
@@ -34,15 +34,11 @@ const TIDY_PAUSE: Duration = Duration::from_secs(4);
 const UNSURE_MAX: Duration = Duration::from_secs(4);
 
 impl Agent {
-    /// The API kinds of each backend that answers.
-    pub fn served(&self) -> BTreeMap<String, Vec<String>> {
+    /// The inventory of each backend that answers.
+    pub fn served(&self) -> BTreeMap<String, Inventory> {
         let backends = self.inner.backends.iter();
         backends
-            .filter_map(|backend| {
-                let inventory = backend.inventory.lock();
-                let kinds = inventory.as_ref().ok()?.kinds.clone();
-                Some((backend.name.clone(), kinds))
-            })
+            .filter_map(|one| Some((one.name.clone(), one.inventory.lock().clone().ok()?)))
             .collect()
     }
 

@@ -57,6 +57,8 @@ features! {
     KeptVolumes = 2,
     /// Applications that consist of virtual machines.
     Machines = 2,
+    /// Services that are offered to other namespaces.
+    OffersToNamespaces = 3,
     /// Pins, overlaps of applications, and the setting for exchanges.
     MoveSettings = 2,
     /// Kubernetes objects without an Application around them.

@@ -322,6 +322,9 @@ pub struct GatewayRecord {
     pub announcement: krake_traffic::routes::Announcement,
     /// Whether its node has not heard from it for a long time.
     pub silent: bool,
+    /// The namespaces that its backend admits. Empty means all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub admitted: Vec<String>,
 }
 
 /// An invitation in the meta group.

@@ -89,13 +89,16 @@ fn update(
         is_new |= (&gateways, &claims) != (&*directory.gateways, &*directory.claims);
         (directory.gateways, directory.claims) = (Arc::new(gateways), Arc::new(claims));
     }
-    let mut namespaces = BTreeSet::new();
+    let (mut namespaces, mut partners) = (BTreeSet::new(), BTreeSet::new());
     for key in changed.apps {
-        let app = read(federation, &key, directory.get(&key).map(|known| &**known));
-        if directory.set(&key, app) {
+        let known = directory.get(&key).cloned();
+        if directory.set(&key, read(federation, &key, known.as_deref())) {
+            partners.extend(known.iter().flat_map(|known| known.partners()).cloned());
             namespaces.insert(key.namespace);
         }
     }
+    partners.extend(namespaces.iter().flat_map(|one| directory.partners(one)));
+    namespaces.append(&mut partners);
     if is_new {
         namespaces.extend(directory.apps().map(|(key, _)| key.namespace));
     }

@@ -4,6 +4,7 @@
 
 mod abandoned;
 mod apply;
+mod callees;
 mod claims;
 mod classes;
 mod connection;

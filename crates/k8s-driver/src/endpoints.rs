@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
+use krake_model::traffic::pod_name;
 use krake_workload::list;
 use krake_workload::services::{selects, tcp_ports};
 use kube::api::DynamicObject;
@@ -20,9 +21,22 @@ pub(crate) struct Addressed {
     labels: Vec<(String, String)>,
     /// The ports that have names.
     ports: Vec<(String, u16)>,
+    /// Its `hostname` and `subdomain`, which give it a name below the Service of that name.
+    host: Option<(String, String)>,
 }
 
 impl Addressed {
+    /// Where it takes the connections for an entry of a Service's ports.
+    fn address_for(&self, (number, port): (u16, &Value)) -> Option<SocketAddr> {
+        let target = match &port["targetPort"] {
+            Value::String(name) => self.ports.iter().find(|(own, _)| own == name)?.1,
+            target => target
+                .as_u64()
+                .map_or(Some(number), |target| target.try_into().ok())?,
+        };
+        Some(SocketAddr::new(*self.addresses.first()?, target))
+    }
+
     /// Reads a pod. Only its addresses are kept, unless it `may_serve`.
     pub(crate) fn read(pod: &DynamicObject, may_serve: bool) -> Option<Self> {
         let (spec, status) = (&pod.data["spec"], &pod.data["status"]);
@@ -55,12 +69,14 @@ impl Addressed {
                 ))
             });
         let mut conditions = list(status, "conditions").iter();
+        let text = |field: &str| spec[field].as_str().map(str::to_owned);
         Some(Self {
             addresses,
             is_ready: conditions.any(|one| one["type"] == "Ready" && one["status"] == "True"),
             is_ending: pod.metadata.deletion_timestamp.is_some(),
             labels: pod.metadata.labels.clone().into_iter().flatten().collect(),
             ports: ports.collect(),
+            host: text("hostname").zip(text("subdomain")),
         })
     }
 }
@@ -84,13 +100,12 @@ impl<'a> Index<'a> {
         Self(index)
     }
 
-    /// The ready pods that `selector` selects, at each TCP port of `service`.
-    pub(crate) fn behind(
+    fn ready(
         &self,
         namespace: &str,
         service: &Value,
         selector: &BTreeMap<String, String>,
-    ) -> Vec<(u16, Vec<SocketAddr>)> {
+    ) -> Vec<&'a Addressed> {
         let having = selector.iter().map(|(label, value)| {
             self.0
                 .get(&[namespace, label, value])
@@ -104,20 +119,46 @@ impl<'a> Index<'a> {
         let pods = pods.filter(|pod| {
             (pod.is_ready || takes_all) && selects(selector, &pod.labels.iter().cloned().collect())
         });
-        let pods: Vec<&Addressed> = pods.copied().collect();
-        let behind = |(number, port): (u16, &Value)| {
-            let addresses = pods.iter().filter_map(|pod| {
-                let target = match &port["targetPort"] {
-                    Value::String(name) => pod.ports.iter().find(|(own, _)| own == name)?.1,
-                    target => target
-                        .as_u64()
-                        .map_or(Some(number), |target| target.try_into().ok())?,
-                };
-                Some(SocketAddr::new(*pod.addresses.first()?, target))
-            });
-            (number, addresses.collect())
+        pods.copied().collect()
+    }
+
+    /// The ready pods that `selector` selects, at each TCP port of `service`.
+    pub(crate) fn behind(
+        &self,
+        namespace: &str,
+        service: &Value,
+        selector: &BTreeMap<String, String>,
+    ) -> Vec<(u16, Vec<SocketAddr>)> {
+        let pods = self.ready(namespace, service, selector);
+        let behind = |port: (u16, &Value)| {
+            let addresses = pods.iter().filter_map(|pod| pod.address_for(port));
+            (port.0, addresses.collect())
         };
         tcp_ports(service).map(behind).collect()
+    }
+
+    /// Those of them that have a name below the Service: that name, a port, and its address.
+    pub(crate) fn named_below(
+        &self,
+        namespace: &str,
+        service: &Value,
+        selector: &BTreeMap<String, String>,
+    ) -> Vec<(String, u16, SocketAddr)> {
+        let mut named = Vec::new();
+        if service["spec"]["clusterIP"] != "None" {
+            return named;
+        }
+        for pod in self.ready(namespace, service, selector) {
+            let is_below =
+                |(_, subdomain): &&(String, String)| service["metadata"]["name"] == *subdomain;
+            if let Some((host, subdomain)) = pod.host.as_ref().filter(is_below) {
+                let at = |port: (u16, &Value)| {
+                    Some((pod_name(host, subdomain), port.0, pod.address_for(port)?))
+                };
+                named.extend(tcp_ports(service).filter_map(at));
+            }
+        }
+        named
     }
 }
 

@@ -484,6 +484,8 @@ impl Admission for AccessAdmission {
                 let app = AppKey::new(namespace, &name);
                 moves::check(&self.federation, &app, old, object).map_err(invalid)?;
                 let change = (old.unwrap_or(&Value::Null), &*object);
+                let early = traffic::early_offer(&self.federation, change.0, change.1);
+                early.map_or(Ok(()), Err).map_err(invalid)?;
                 traffic::claim(&self.federation, &app.namespace, change, dry_run, invalid).await?;
                 let refusal = dry_run.then(|| self.store.quotas.refusal(&app, object));
                 refusal
@@ -505,7 +507,9 @@ impl Admission for AccessAdmission {
 
     async fn warnings(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
         if kind_of_plural(&kind.plural).is_some() {
-            return plain::warnings(object);
+            let mut warnings = plain::warnings(object);
+            warnings.extend(traffic::of_object(&self.federation, object));
+            return warnings;
         }
         let mut warnings = self.inner.warnings(kind, old, object).await;
         if kind.plural == "applications" && old.is_none_or(|old| old["spec"] != object["spec"]) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use krake_kube_api::Cause;
 use krake_spec::ERRORS_MAX;
 use krake_workload::possible::Content;
-use krake_workload::{reserved, secrets, title};
+use krake_workload::{offers, reserved, secrets, title};
 use serde_json::Value;
 
 /// The faults of an application's objects, by a key that is the same wherever the fault is written.
@@ -27,6 +27,9 @@ fn faults(application: &Value) -> BTreeMap<String, Cause> {
                     "must not have the label or annotation {key}, because Krake recognises its own objects by it: leave it out"
                 ),
             );
+        }
+        if let Err(why) = offers::namespaces(object) {
+            add(why.clone(), why);
         }
         if object["kind"] == "Secret" {
             for field in secrets::mistyped(object) {

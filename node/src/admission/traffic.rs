@@ -1,23 +1,28 @@
-//! Claims the host names of an application, and warns about Services that it would not reach.
+//! Claims the host names of an application, checks its offers, and warns about Services that it
+//! would not reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_consensus::{Command, Expect};
 use krake_kube_api::{ApiError, Cause};
 use krake_model::decision::Target;
+use krake_model::plain::app_of;
 use krake_model::{AppKey, GroupId};
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
+use krake_plain::bundle;
 use krake_spec::constraint::{self, Constraint};
 use krake_spec::expose::{entrances, entrances_anywhere};
 use krake_traffic::claims::of_host;
-use krake_workload::hosts;
+use krake_workload::offers::{self, OFFER_TO, PodNames};
 use krake_workload::possible::Content;
+use krake_workload::{hosts, title};
 use serde_json::Value;
 
 use crate::catalog::{PATIENCE, put};
 use crate::federation::Federation;
 use crate::kinds::spec_of;
+use crate::level::Feature;
 use crate::store::{read_error, write_error};
 use crate::{records, shares};
 
@@ -102,6 +107,46 @@ pub(crate) async fn claim(
         }
     }
     Ok(())
+}
+
+/// Refuses a new offer to other namespaces while a node may be too old for it. Such a node would
+/// move a caller to a site where its calls fail.
+pub(crate) fn early_offer(federation: &Federation, old: &Value, new: &Value) -> Option<Cause> {
+    let feature = Feature::OffersToNamespaces;
+    if feature.is_allowed(&federation.catalog) {
+        return None;
+    }
+    let offering = |application| {
+        let all = Content::of(application).objects(|_| true);
+        let all = all.filter(|one| offers::namespaces(&one.object).is_ok_and(|to| !to.is_empty()));
+        BTreeMap::from_iter(all.map(|one| (title(&one.object), one.field)))
+    };
+    let (known, mut all) = (offering(old), offering(new).into_iter());
+    let (_, field) = all.find(|(title, _)| !known.contains_key(title))?;
+    let why = format!("the annotation {OFFER_TO} {}", feature.needs());
+    Some(Cause::new(field, why))
+}
+
+/// Warnings about the calls of a plain object to other namespaces, and about the names of its pods.
+pub(crate) fn of_object(federation: &Federation, object: &Value) -> Vec<Cause> {
+    if !bundle::is_sent(object) {
+        return Vec::new();
+    }
+    let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+    let assigned = federation.catalog.assignments(&app_of(namespace));
+    let copies = assigned
+        .iter()
+        .flatten()
+        .flat_map(|(_, one, _)| &one.copies);
+    let targets = Vec::from_iter(copies.map(|copy| copy.target.clone()));
+    let manifests = std::slice::from_ref(object);
+    let mut warnings = federation.call_warnings(namespace, manifests, &targets);
+    if let Some(service) = object["spec"]["serviceName"].as_str() {
+        let warning = PodNames::of(service, manifests).warning(service);
+        warnings.extend(warning.filter(|_| !federation.gateways().is_empty()));
+    }
+    let about = |text: String| Cause::new("spec", format!("{}: {text}", title(object)));
+    warnings.into_iter().map(about).collect()
 }
 
 /// Warnings about entries of `spec.expose` that wait for a plain object.

@@ -7,11 +7,14 @@ use krake_model::decision::Target;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_spec::expose;
 use krake_traffic::{App, Directory, Duty, Gateway, Located, Reach, Version, gateway_name};
+use krake_workload::offers;
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::sync::watch;
 
 use super::Federation;
 use crate::records::GatewayRecord;
+use crate::store::derived;
 
 /// What `crate::traffic` keeps up to date.
 #[derive(Debug, Default)]
@@ -57,6 +60,7 @@ impl Federation {
                     announcement: record.announcement.clone(),
                     labels: site.labels_of(backend),
                     is_silent: record.silent,
+                    admitted: record.admitted.clone(),
                 };
                 let target = Target {
                     node: site.node,
@@ -103,6 +107,33 @@ impl Federation {
             &self.definitions(),
         );
         let directory = self.traffic.directory().unwrap_or_default();
-        directory.warnings(key, app.with_copies(copy.as_slice(), |_| None), &names)
+        let app = app.with_copies(copy.as_slice(), |_| None);
+        let mut warnings = directory.warnings(key, app, &names);
+        warnings.extend(self.call_warnings(&key.namespace, &spec.source.manifests, targets));
+        warnings
+    }
+
+    /// Warnings about the Services of other namespaces that manifests name, if they ran at one of
+    /// `targets`.
+    pub fn call_warnings(
+        &self,
+        namespace: &str,
+        manifests: &[Value],
+        targets: &[Target],
+    ) -> Vec<String> {
+        let names = targets.iter().map(|at| gateway_name(&at.site, &at.backend));
+        // The directory lags, and a client may write both sides with one command.
+        let is_just_offered = |of: &str, name: &str| {
+            let service = derived::stored_service(&self.catalog, of, name);
+            let callers = service.and_then(|service| offers::namespaces(&service).ok());
+            callers.is_some_and(|callers| callers.contains(namespace))
+        };
+        let directory = self.traffic.directory().unwrap_or_default();
+        directory.call_warnings(
+            namespace,
+            manifests,
+            &Vec::from_iter(names),
+            is_just_offered,
+        )
     }
 }

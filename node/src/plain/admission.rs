@@ -128,6 +128,7 @@ pub(crate) async fn admit(
     causes.extend(
         contents::new_faults(&before, &after)
             .into_iter()
+            .chain(traffic::early_offer(federation, &before, &after))
             .map(about_object),
     );
     if !causes.is_empty() {

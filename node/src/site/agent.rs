@@ -5,6 +5,7 @@
 //! [`krake_agent`] makes the decisions, and this module carries them out.
 
 mod apart;
+mod callees;
 mod copy_reports;
 mod exchange;
 pub mod gateway;

@@ -153,6 +153,24 @@ pub fn origin(catalog: &Catalog, kind: &Kind, namespace: &str, name: &str) -> Op
     })
 }
 
+/// A Service as its user has written it: as a plain object, or in an Application.
+pub fn stored_service(catalog: &Catalog, namespace: &str, name: &str) -> Option<Value> {
+    let key = records::object_key("services", namespace, name);
+    let stored = catalog.read(catalog.group_of(&plain::app_of(namespace)), &key);
+    stored.map(|(object, _)| object).or_else(|| {
+        let candidates = mentioning(catalog, Some(namespace), &["Service", name]);
+        candidates.iter().find_map(|entry| {
+            let application: Value = serde_json::from_slice(&entry.value).ok()?;
+            let mut all = derived::manifests(&application);
+            Some(
+                all.find(|one| one.2["kind"] == "Service" && one.1 == name)?
+                    .2
+                    .clone(),
+            )
+        })
+    })
+}
+
 /// What the change of an Application changes in its objects.
 pub(super) fn changes(change: &Change) -> Vec<Change> {
     let versions = [&change.previous, &change.entry].map(Option::as_ref);

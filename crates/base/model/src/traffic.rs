@@ -63,10 +63,16 @@ impl fmt::Display for Protocol {
 /// What a gateway has to know about the network of its backend.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Wiring {
-    /// The ready instances behind each port of each Service of an application.
+    /// The ready instances behind each port of each Service of an application. A ready pod that has
+    /// a name below a Service is also there by itself, with its [`pod_name`].
     pub endpoints: BTreeMap<(AppUid, String, u16), Vec<SocketAddr>>,
     /// The addresses of all instances, also of those that Krake did not create.
     pub sources: BTreeMap<IpAddr, Source>,
+}
+
+/// The name of a pod below a headless Service, such as `db-0.db`.
+pub fn pod_name(pod: &str, service: &str) -> String {
+    format!("{pod}.{service}")
 }
 
 /// An instance that may connect to a gateway.
@@ -78,7 +84,7 @@ pub struct Source {
     pub moving: Option<AppUid>,
 }
 
-/// A Service that has to exist at a backend, because other applications of its namespace run there.
+/// A Service that has to exist at a backend, because applications that may call it run there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mirror {
     /// The application that has the Service.
@@ -92,6 +98,29 @@ pub struct Mirror {
     pub is_outward: bool,
     /// Whether the Service has no cluster IP. Its ports are then those of the pods.
     pub is_headless: bool,
+    /// Whether some of these applications are in other namespaces. The backend then has to provide
+    /// its namespace, even if nothing else is in it.
+    pub has_other_callers: bool,
+    /// The pods that have their names below it, such as `db-0`.
+    pub pods: BTreeMap<String, MirrorPod>,
+}
+
+impl Mirror {
+    /// Whether the gateway has opened all of its ports.
+    pub fn is_complete(&self) -> bool {
+        let of_pods = self.pods.values().flat_map(|pod| &pod.ports);
+        let mut all = self.ports.iter().chain(of_pods);
+        all.all(|port| port.gateway.is_some())
+    }
+}
+
+/// A pod of a StatefulSet in a [`Mirror`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirrorPod {
+    /// The ports that lead only to this pod.
+    pub ports: Vec<MirrorPort>,
+    /// Whether DNS answers have it.
+    pub resolves: bool,
 }
 
 /// A port of a [`Mirror`].

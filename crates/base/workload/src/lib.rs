@@ -1,6 +1,7 @@
 //! Reads Kubernetes manifests: their pods and requests, autoscalers, data, jobs, ports and secrets.
 //! Placement, owners, quotas and drivers all use these answers.
 
+pub mod calls;
 pub mod data;
 pub mod full_names;
 pub mod history;
@@ -9,6 +10,7 @@ pub mod hosts;
 pub mod jobs;
 pub mod machines;
 pub mod needs;
+pub mod offers;
 pub mod outline;
 pub mod patch;
 pub mod pods;

@@ -6,12 +6,13 @@ use base64::Engine as _;
 use serde_json::Value;
 
 use crate::machines::{self, Machine};
+use crate::offers::{self, PodNames};
 use crate::{list, pods};
 
 /// The annotation with which a user decides whether a Service is offered at other sites.
 pub const OFFER: &str = "krake.dev/offer";
 /// The most host names that are remembered of one application.
-const NAMED_MAX: usize = 64;
+pub(crate) const NAMED_MAX: usize = 64;
 
 type Labels = BTreeMap<String, String>;
 
@@ -26,6 +27,10 @@ pub struct Service {
     pub pods: Vec<Labels>,
     /// The value of [`OFFER`].
     pub offer: Option<bool>,
+    /// The other namespaces whose pods may call it.
+    pub offer_to: BTreeSet<String>,
+    /// The pods that have their names below it.
+    pub pod_names: PodNames,
     /// Whether it has to lead to its own pods while they run: a load balancer or an ingress
     /// controller sends clients to it, or it gives the pods of a StatefulSet their names.
     pub is_outward: bool,
@@ -107,6 +112,8 @@ fn of_machine(manifest: &Value) -> Option<Service> {
         ports,
         pods: vec![labels_in(&manifest["metadata"]["labels"])],
         offer: offer.and_then(|offer| offer.parse().ok()),
+        offer_to: offers::namespaces(manifest).unwrap_or_default(),
+        pod_names: PodNames::default(),
         is_outward: false,
         direct_ports: None,
     })
@@ -191,6 +198,11 @@ pub fn services(manifests: &[Value]) -> Vec<Service> {
             ports: tcp_ports(manifest).map(named).collect(),
             pods,
             offer: offer.and_then(|offer| offer.parse().ok()),
+            offer_to: offers::namespaces(manifest).unwrap_or_default(),
+            pod_names: match is_headless {
+                true => PodNames::of(name, manifests),
+                false => PodNames::default(),
+            },
         }
     };
     let services = of_kind(manifests, "v1", "Service").map(read);
@@ -244,6 +256,15 @@ pub fn ingress_ends(manifests: &[Value]) -> [BTreeSet<String>; 2] {
 /// The names that look like hosts of `namespace` in variables, arguments, ConfigMaps and Secrets.
 pub fn named_hosts(manifests: &[Value], namespace: &str) -> BTreeSet<String> {
     let mut named = BTreeSet::new();
+    settings(manifests, |key, text| {
+        find_hosts(key, text, namespace, &mut named)
+    });
+    named
+}
+
+/// Calls `found` with the key and the text of each variable, command line, and entry of a ConfigMap
+/// or Secret.
+pub(crate) fn settings(manifests: &[Value], mut found: impl FnMut(&str, &str)) {
     for manifest in manifests {
         let is_secret = manifest["kind"] == "Secret";
         if is_secret || manifest["kind"] == "ConfigMap" {
@@ -254,7 +275,7 @@ pub fn named_hosts(manifests: &[Value], namespace: &str) -> BTreeSet<String> {
                         let decoded = base64::engine::general_purpose::STANDARD.decode(&text);
                         text = decoded.unwrap_or_default();
                     }
-                    find_hosts(key, &String::from_utf8_lossy(&text), namespace, &mut named);
+                    found(key, &String::from_utf8_lossy(&text));
                 }
             }
         }
@@ -266,16 +287,15 @@ pub fn named_hosts(manifests: &[Value], namespace: &str) -> BTreeSet<String> {
             for variable in list(container, "env") {
                 let [name, value] = ["name", "value"].map(|key| variable[key].as_str());
                 let (name, value) = (name.unwrap_or_default(), value.unwrap_or_default());
-                find_hosts(name, value, namespace, &mut named);
+                found(name, value);
             }
             let words = list(container, "command")
                 .iter()
                 .chain(list(container, "args"));
             let words: Vec<&str> = words.filter_map(Value::as_str).collect();
-            find_hosts("", &words.join(" "), namespace, &mut named);
+            found("", &words.join(" "));
         }
     }
-    named
 }
 
 /// Adds the hosts in `text`, which is the value of `key`. A word alone says too little: it needs a

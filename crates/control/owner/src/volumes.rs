@@ -232,12 +232,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
                     &site.target.site,
                     &site.target.backend,
                 ));
-            is_cut_off.then(|| {
-                format!(
-                    "no gateway would connect it there with application {}",
-                    tie.neighbour
-                )
-            })
+            is_cut_off.then(|| format!("no gateway would connect it there with {}", tie.neighbour))
         });
     }
     if namesakes(app).next().is_some() {

@@ -19,9 +19,14 @@ pub trait Traffic: Send + Sync {
     /// the last call.
     async fn wiring_changed(&self);
 
-    /// Makes exactly these Services exist beside the applications of their namespaces, and lead to
-    /// the gateway unless their own application serves here. Returns whether a part has to wait, so
-    /// that the node calls again soon.
+    /// The only namespaces that may have mirrors here. Empty means all.
+    fn admitted(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Makes exactly these Services exist in their namespaces, and lead to the gateway unless their
+    /// own application serves here. Returns whether a part has to wait, so that the node calls
+    /// again soon.
     ///
     /// # Errors
     /// The first one that could not be changed. All others were tried.

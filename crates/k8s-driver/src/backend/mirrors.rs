@@ -10,7 +10,8 @@
 //!
 //! The mirror of a headless Service is headless, too, so its name never vanishes. Its clients dial
 //! the port of the pods, which the gateway does not have. So its EndpointSlice names a *relay*: a
-//! second mirror with a cluster IP and those ports.
+//! second mirror with a cluster IP and those ports. Each pod of a StatefulSet has a relay of its
+//! own, which is in the EndpointSlice with the pod's `hostname`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -18,12 +19,13 @@ use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
 use krake_model::AppUid;
-use krake_model::traffic::{Mirror, Mirrors, Wiring};
+use krake_model::traffic::{Mirror, MirrorPod, MirrorPort, Mirrors, Wiring, pod_name};
 use krake_workload::digest;
 use krake_workload::services::labels_in;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
+use super::callees::Callees;
 use super::namesakes::Namesakes;
 use super::{Inner, MANAGER};
 use crate::cluster::{call, call_unless, write};
@@ -79,6 +81,7 @@ pub(super) struct Diversions {
     /// Those of their Services whose EndpointSlice is in place.
     diverted: BTreeSet<Place>,
     pub(super) namesakes: Namesakes,
+    pub(super) callees: Callees,
 }
 
 pub(super) fn is_service(object: &ObjectRef) -> bool {
@@ -117,20 +120,41 @@ fn service_of(name: &str, mirror: &Mirror) -> Value {
     json!({"apiVersion": SERVICE.0, "kind": SERVICE.1, "metadata": {"name": name}, "spec": spec})
 }
 
-/// The place of the relay of a headless Service.
-fn relay_of((namespace, name): &Place) -> Place {
-    let hash = digest(&name.as_str().into());
+/// The place of the relay of a headless Service, or of one of its pods.
+fn relay_of((namespace, name): &Place, pod: Option<&str>) -> Place {
+    let host = pod.map_or_else(|| name.clone(), |pod| pod_name(pod, name));
+    let hash = digest(&host.into());
     (namespace.clone(), format!("{name:.50}-via-{hash:.6}"))
 }
 
-/// A mirror as it is written at `place`: a headless one leads to its relay.
+/// The relays that the mirror at `place` needs.
+fn relays(place: &Place, mirror: &Mirror) -> Vec<(Place, Mirror)> {
+    let own = mirror.is_headless.then_some((None, &mirror.ports));
+    let pods = (mirror.pods.iter()).map(|(name, pod)| (Some(&**name), &pod.ports));
+    let relay = |(pod, ports): (Option<&str>, &Vec<MirrorPort>)| {
+        // It belongs to no application, so it stays when that comes and goes.
+        let relay = Mirror {
+            app: AppUid::new(uuid::Uuid::nil()),
+            ports: ports.clone(),
+            is_headless: false,
+            pods: BTreeMap::new(),
+            ..*mirror
+        };
+        (relay_of(place, pod), relay)
+    };
+    own.into_iter().chain(pods).map(relay).collect()
+}
+
+/// A mirror as it is written at `place`: a headless one leads to its relays.
 fn leading(place: &Place, mirror: &Mirror, written: &BTreeMap<Place, Written>) -> Mirror {
     let mut mirror = mirror.clone();
-    if mirror.is_headless {
+    let own = mirror.is_headless.then_some((None, &mut mirror.ports));
+    let pods = (mirror.pods.iter_mut()).map(|(name, pod)| (Some(&**name), &mut pod.ports));
+    for (pod, ports) in own.into_iter().chain(pods) {
         let relay = written
-            .get(&relay_of(place))
+            .get(&relay_of(place, pod))
             .and_then(|relay| relay.address);
-        for port in &mut mirror.ports {
+        for port in ports {
             port.gateway = port
                 .gateway
                 .and(relay)
@@ -146,11 +170,21 @@ fn slice_of(name: &str, mirror: &Mirror) -> Option<Value> {
     let ports = mirror.ports.iter().filter_map(|port| {
         Some(json!({"name": port.name, "port": port.gateway?.port(), "protocol": "TCP"}))
     });
+    let named = |(name, pod): (&String, &MirrorPod)| {
+        let address = pod.ports.iter().find_map(|port| port.gateway)?.ip();
+        Some(
+            json!({"addresses": [address], "hostname": name, "conditions": {"ready": pod.resolves}}),
+        )
+    };
+    let any = json!({"addresses": [address], "conditions": {"ready": true}});
+    let endpoints = [any]
+        .into_iter()
+        .chain(mirror.pods.iter().filter_map(named));
     let labels = json!({"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": "krake.dev"});
     Some(json!({"apiVersion": SLICE.0, "kind": SLICE.1,
         "metadata": {"name": format!("{name}{SLICE_SUFFIX}"), "labels": labels},
         "addressType": if address.is_ipv4() { "IPv4" } else { "IPv6" },
-        "endpoints": [{"addresses": [address], "conditions": {"ready": true}}],
+        "endpoints": Value::from_iter(endpoints),
         "ports": Value::from_iter(ports)}))
 }
 
@@ -327,20 +361,27 @@ impl Inner {
             ));
             here.insert(known.ledger.uid, known.deleting_since.is_none());
         }
+        let called = wished.iter().filter(|(_, one)| one.has_other_callers);
+        let mut called: BTreeSet<&String> = called.map(|((of, _), _)| of).collect();
+        called.retain(|of| namespaces.iter().all(|(running, _)| running != *of));
+        let (mut outcome, mut missing) = (Ok(false), BTreeSet::new());
+        for provided in self.provide_callees(&called).await? {
+            match provided.outcome {
+                Ok(()) => namespaces.insert((provided.of, provided.place)),
+                Err(error) => {
+                    outcome = Err(error);
+                    missing.insert(provided.place)
+                }
+            };
+        }
         for ((own, name), mirror) in &wished {
             let found = namespaces
                 .range((own.clone(), String::new())..)
                 .take_while(|(of, _)| of == own);
             for (_, namespace) in found {
                 let place = (namespace.clone(), name.clone());
-                if mirror.is_headless {
-                    // It belongs to no application, so it stays when that comes and goes.
-                    let relay = Mirror {
-                        app: AppUid::new(uuid::Uuid::nil()),
-                        is_headless: false,
-                        ..mirror.clone()
-                    };
-                    places.insert(relay_of(&place), Some(relay));
+                for (place, relay) in relays(&place, mirror) {
+                    places.insert(place, Some(relay));
                 }
                 places.insert(place, Some(mirror.clone()));
             }
@@ -353,7 +394,7 @@ impl Inner {
         {
             self.rewired.notify_one();
         }
-        let written = {
+        let mut written = {
             let mut mirroring = self.mirroring.lock().await;
             mirroring.wished.clone_from(&wished);
             let is_idle = wished.is_empty() && mirroring.written.is_empty();
@@ -368,7 +409,10 @@ impl Inner {
         for place in written.keys().chain(&self.diversions.lock().diverted) {
             places.entry(place.clone()).or_default();
         }
-        let (mut outcome, mut wiring) = (Ok(false), None);
+        places.retain(|(namespace, _), _| !missing.contains(namespace));
+        // A headless mirror needs the addresses of its relays.
+        let (mut places, mut wiring) = (Vec::from_iter(places), None);
+        places.sort_by_key(|(_, mirror)| mirror.as_ref().is_some_and(|one| one.is_headless));
         for (place, mirror) in places {
             let mirror = mirror.map(|mirror| leading(&place, &mirror, &written));
             let mirror = mirror.as_ref();
@@ -388,12 +432,17 @@ impl Inner {
                 continue;
             }
             let mut mirroring = self.mirroring.lock().await;
-            let written = mirroring.written.entry(place.clone()).or_default();
-            match self.mirror_one(&place, mirror, written, &mut wiring).await {
+            let now = mirroring.written.entry(place.clone()).or_default();
+            match self.mirror_one(&place, mirror, now, &mut wiring).await {
                 Err(error) if error.code == Code::Unreachable => return Err(error),
-                one => outcome = outcome.and_then(|waits| Ok(waits | one?)),
+                Err(error) => {
+                    self.doubt_callee(&place.0);
+                    outcome = outcome.and(Err(error));
+                }
+                Ok(waits) => outcome = outcome.map(|others| others | waits),
             }
-            if written.service.is_none() && written.slice.is_none() {
+            written.insert(place.clone(), now.clone());
+            if now.service.is_none() && now.slice.is_none() {
                 mirroring.written.remove(&place);
             }
         }
@@ -435,11 +484,7 @@ impl Inner {
                 if let Some(known) = self.known.lock().get_mut(&mirror.app) {
                     known.applied.remove(&object);
                 }
-                let before = written.address;
-                let is_free = self.put_service(place, mirror, written).await?;
-                // A headless mirror may be waiting for this address.
-                waits = written.address != before;
-                is_free
+                self.put_service(place, mirror, written).await?
             }
             // The copy here is of a revision in which the Service was of the other type.
             (Some(mirror), Some(_))
@@ -462,7 +507,11 @@ impl Inner {
                         .endpoints
                         .range((uid, name.clone(), 0)..=(uid, name.clone(), u16::MAX))
                 });
-                let serves = !is_diverted && endpoints.any(|(_, addresses)| !addresses.is_empty());
+                // The pods of a StatefulSet arrive one after the other, and each has its clients.
+                let may_lack_pods = mirror.is_elsewhere && !mirror.pods.is_empty();
+                let serves = !is_diverted
+                    && !may_lack_pods
+                    && endpoints.any(|(_, addresses)| !addresses.is_empty());
                 if diverts || !serves {
                     written.needed_at = Some(Instant::now());
                 }

@@ -216,6 +216,9 @@ impl Inner {
     }
 
     fn is_used(&self, namespace: &str) -> bool {
+        if self.is_callee(namespace) {
+            return true;
+        }
         let known = self.known.lock();
         known
             .values()

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use krake_driver::{BackendError, Code, Traffic};
+use krake_driver::{BackendError, Code, Traffic, admit_namespace};
 use krake_model::AppUid;
 use krake_model::traffic::{Mirrors, Source, Wiring};
 
@@ -49,10 +49,15 @@ impl Inner {
         let wiring = self.capacity().with_addresses(|addressed, pods| {
             let (index, mut wiring) = (Index::new(addressed), Wiring::default());
             for (uid, namespace, name, service) in &services {
-                for (port, addresses) in index.behind(namespace, service, &selector_of(service)) {
+                let selector = selector_of(service);
+                for (port, addresses) in index.behind(namespace, service, &selector) {
                     wiring
                         .endpoints
                         .insert((*uid, name.clone(), port), addresses);
+                }
+                for (pod, port, address) in index.named_below(namespace, service, &selector) {
+                    let addresses = wiring.endpoints.entry((*uid, pod, port)).or_default();
+                    addresses.push(address);
                 }
             }
             for (key, pod) in addressed {
@@ -88,7 +93,15 @@ impl Traffic for KubernetesBackend {
         rewired.notified().await;
     }
 
-    async fn mirror(&self, mirrors: Mirrors) -> Result<bool, BackendError> {
+    fn admitted(&self) -> Vec<String> {
+        self.admitted.to_vec()
+    }
+
+    async fn mirror(&self, mut mirrors: Mirrors) -> Result<bool, BackendError> {
+        for ((namespace, _), mirror) in &mut mirrors {
+            // The catalog may still have the list from before a restart.
+            mirror.has_other_callers &= admit_namespace(&self.admitted, namespace).is_ok();
+        }
         self.inner().mirror(mirrors).await
     }
 }

@@ -85,6 +85,9 @@ impl Gateway {
     fn is_needed(&self, key: &(String, Hop)) -> bool {
         let used = self.avoided.0.lock().get(key).copied();
         let ((id, hop), routes) = (key, self.routes());
+        let Some((id, _)) = routes.destination(id) else {
+            return false;
+        };
         let is_routed = match hop {
             Hop::Pod(address) => {
                 let pods = routes
@@ -93,7 +96,7 @@ impl Gateway {
                     .and_then(|local| local.endpoints.get(id));
                 pods.is_some_and(|pods| pods.contains(address))
             }
-            Hop::Gateway(..) => routes.destinations.contains_key(id),
+            Hop::Gateway(..) => true,
         };
         is_routed && used.is_some_and(|used| used.elapsed() < UNUSED_TIME)
     }

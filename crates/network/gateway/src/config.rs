@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use krake_model::ids::is_dns_label;
 use krake_model::traffic::Protocol;
-use krake_traffic::routes::Announcement;
+use krake_traffic::routes::{Announcement, CALLS_FORMAT};
 use serde::Deserialize;
 
 /// Every key with its help text.
@@ -229,6 +229,7 @@ impl Config {
             .map(|range| outward((range.address, 0).into()).ip());
         Announcement {
             key,
+            format: Some(CALLS_FORMAT),
             links: match self.advertise.is_empty() || self.listen.is_empty() {
                 true => self
                     .listen

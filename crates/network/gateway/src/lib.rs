@@ -21,6 +21,7 @@ mod sockets;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod unready;
 mod web;
 
 use std::collections::BTreeMap;
@@ -258,6 +259,7 @@ impl Gateway {
                 .iter()
                 .map(|peer| peer.name.clone())
                 .collect(),
+            unready: unready::mirrored(&routes, &self.peers.linked()),
             stranger: stranger
                 .map(|(address, _)| address)
                 .filter(|address| !is_pod(address)),

@@ -8,7 +8,7 @@
 //! A message is a length of two bytes and JSON. After [`Message::Opened`], the connection carries
 //! the application's bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,6 +30,7 @@ use crate::meters::{Entrypoint, Failure, Metered};
 use crate::pulse::{Beat, Pulse, smoothed};
 use crate::reach::{Hop, Scope, Upstream};
 use crate::sockets::{self, Client};
+use crate::unready::{self, Unready};
 use crate::{Gateway, keys};
 
 /// The time between two signs of life, with up to [`PEERS_AT_FULL_RATE`] other gateways.
@@ -121,6 +122,7 @@ pub(crate) struct Peer {
     addresses: Mutex<Vec<String>>,
     control: watch::Sender<Control>,
     round_trip: Mutex<Option<Duration>>,
+    pub(crate) unready: Unready,
     spares: Mutex<Vec<(Instant, Link)>>,
     has_spare: Notify,
     orders: Semaphore,
@@ -205,6 +207,7 @@ impl Peers {
                     addresses: Mutex::new(announced.links.clone()),
                     control: watch::Sender::default(),
                     round_trip: Mutex::default(),
+                    unready: Unready::default(),
                     spares: Mutex::default(),
                     has_spare: Notify::new(),
                     orders: Semaphore::new(ORDERS_MAX),
@@ -311,16 +314,16 @@ impl Peer {
         let (mut reader, mut writer) = tokio::io::split(link);
         let pulse = Mutex::new(Pulse::new(Instant::now()));
         let hear = async {
-            let mut patience = ANSWER_TIME;
+            let (mut patience, heard) = (ANSWER_TIME, self.unready.of_new_link());
             while let Ok(message) = receive(&mut reader, patience).await {
                 if let Message::Beat(beat) = message {
                     patience = beat.pause() * PINGS_MISSED;
+                    unready::apply(&mut heard.lock(), &beat.pods);
                     if let Some(measured) = pulse.lock().hear(Instant::now(), beat) {
                         let mut estimate = self.round_trip.lock();
                         *estimate = Some(smoothed(*estimate, measured));
                     }
-                }
-                if let (Message::More, Some(at)) = (message, dialed) {
+                } else if let (Message::More, Some(at)) = (message, dialed) {
                     let (peer, gateway) = (Arc::clone(self), Arc::clone(gateway));
                     tokio::spawn(async move {
                         let mut link = peer.dial(&gateway, at).await?;
@@ -333,12 +336,15 @@ impl Peer {
         let tell = async {
             // The other side waits for any message before it runs the link.
             let (mut message, mut due) = (Message::Ping, tokio::time::Instant::now());
+            let mut told = BTreeSet::new();
             while send(&mut writer, &message).await.is_ok() {
                 message = tokio::select! {
                     () = tokio::time::sleep_until(due) => {
                         let pause = gateway.peers.ping_interval();
                         due = tokio::time::Instant::now() + pause;
-                        Message::Beat(pulse.lock().beat(Instant::now(), pause))
+                        let mut beat = pulse.lock().beat(Instant::now(), pause);
+                        beat.pods = unready::news(&mut told, &gateway.routes());
+                        Message::Beat(beat)
                     }
                     Ok(permit) = self.wanted.acquire(), if dialed.is_none() => {
                         permit.forget();
@@ -446,6 +452,8 @@ impl Peer {
                     .slots
                     .take(&id, 2)
                     .filter(|_| !gateway.stop.is_cancelled());
+                // A gateway that only passes a stream on need not know its destination.
+                let is_relay = matches!(onward, Onward::To(_));
                 let hops = match onward {
                     _ if slot.is_none() => Vec::new(),
                     Onward::No => gateway.hops(&id, Scope::Local),
@@ -465,7 +473,10 @@ impl Peer {
                 for hop in hops {
                     if let Some(upstream) = gateway.open(&id, &hop).await {
                         send(&mut link, &Message::Opened).await.ok()?;
-                        return upstream.carry(&mut link, Vec::new()).await.then_some(());
+                        return tokio::select! {
+                            ended = upstream.carry(&mut link, Vec::new()) => ended.then_some(()),
+                            () = gateway.withdrawn(&id), if !is_relay => None,
+                        };
                     }
                 }
                 send(&mut link, &Message::Unavailable).await.ok()?;

@@ -4,11 +4,13 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::unready::Changes;
+
 /// The longest pause that another gateway may announce.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// A sign of life. Its times are microseconds.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Beat {
     /// The time on the sender's clock.
     sent: u64,
@@ -16,11 +18,14 @@ pub(crate) struct Beat {
     echo: Option<u64>,
     /// The time until the next one.
     pause: u64,
+    /// The pods at the sender that have changed since the last one.
+    #[serde(default, skip_serializing_if = "Changes::is_empty")]
+    pub(crate) pods: Changes,
 }
 
 impl Beat {
     /// The time until the next one.
-    pub(crate) fn pause(self) -> Duration {
+    pub(crate) fn pause(&self) -> Duration {
         Duration::from_micros(self.pause).min(PAUSE_MAX)
     }
 }
@@ -46,6 +51,7 @@ impl Pulse {
             sent: micros(now - self.begun),
             echo: (self.heard).map(|(sent, at)| sent.saturating_add(micros(now - at))),
             pause: micros(pause),
+            pods: Changes::new(),
         }
     }
 

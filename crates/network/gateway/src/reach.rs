@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use krake_model::traffic::Protocol;
-use krake_traffic::routes::Routes;
+use krake_traffic::routes::{Routes, has_caller};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -93,7 +93,7 @@ impl Gateway {
     /// The steps that may lead to a copy, in the order in which they are tried.
     pub(crate) fn hops(&self, id: &str, scope: Scope) -> Vec<Hop> {
         let routes = self.routes();
-        let Some(destination) = routes.destinations.get(id) else {
+        let Some((key, destination)) = routes.destination(id) else {
             return Vec::new();
         };
         let turn = TURN.fetch_add(1, Ordering::Relaxed);
@@ -101,7 +101,7 @@ impl Gateway {
             let pods = routes
                 .local
                 .as_ref()
-                .and_then(|local| local.endpoints.get(id));
+                .and_then(|local| local.endpoints.get(key));
             let pods = pods.map_or(&[][..], Vec::as_slice);
             (0..pods.len().min(PODS_TRIED))
                 .map(move |index| Hop::Pod(pods[(turn + index) % pods.len()]))
@@ -140,6 +140,16 @@ impl Gateway {
             hops.extend(relay(Onward::Anywhere));
         }
         hops
+    }
+
+    /// Returns when a connection from another namespace has to end, because its offer has.
+    pub(crate) async fn withdrawn(&self, id: &str) {
+        if !has_caller(id) {
+            return std::future::pending().await;
+        }
+        let mut routes = self.routes.subscribe();
+        // On the heap, because most connections never wait here.
+        let _ = Box::pin(routes.wait_for(|routes| routes.destination(id).is_none())).await;
     }
 
     /// Tries one step.
@@ -187,7 +197,7 @@ impl Gateway {
         let (mut routes, end) = (self.routes.subscribe(), Instant::now() + WAIT_TIME);
         loop {
             let is_several =
-                (routes.borrow().destinations.get(id)).is_some_and(|to| to.several.is_some());
+                (routes.borrow().destination(id)).is_some_and(|(_, to)| to.several.is_some());
             let round = async {
                 let hops = self.hops(id, scope);
                 if is_several {

@@ -1,11 +1,11 @@
 //! Connections that are passed on as they are: TLS by its server name, public TCP by its port, and
-//! the connections of pods to the Services of their namespace.
+//! the connections of pods to the Services that their namespace has or is offered.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_model::traffic::Protocol;
-use krake_traffic::routes::Routes;
+use krake_traffic::routes::{Routes, on_behalf_of};
 use tokio::io::AsyncReadExt as _;
 
 use crate::Gateway;
@@ -34,7 +34,11 @@ async fn carry(
             *scope,
             |hop| async move { gateway.open(id, &hop).await },
         );
-        Ok(Box::pin(reaching).await?.carry(&mut client, first).await)
+        let upstream = Box::pin(reaching).await?;
+        tokio::select! {
+            is_complete = upstream.carry(&mut client, first) => Ok(is_complete),
+            () = gateway.withdrawn(id) => Err(Failure::Forbidden),
+        }
     };
     match carrying.await {
         Ok(true) => return,
@@ -126,7 +130,11 @@ pub(crate) async fn serve_pod(gateway: Arc<Gateway>, client: Client, key: Arc<st
     let found = routes.and_then(|routes| {
         let (id, local) = (routes.mirrored.get(&*key)?, routes.local.as_ref());
         let to = routes.destinations.get(id)?;
-        let is_neighbour = local.and_then(|local| local.pods.get(&address)) == Some(&to.namespace);
+        let caller = local.and_then(|local| local.pods.get(&address));
+        let is_neighbour = caller == Some(&to.namespace);
+        if let Some(caller) = caller.filter(|one| !is_neighbour && to.offered_to.contains(*one)) {
+            return Some((on_behalf_of(id, caller), Scope::Private));
+        }
         let is_own =
             is_neighbour && local.and_then(|local| local.moving.get(&address)) == Some(&to.app);
         let scope = if is_own { Scope::Local } else { Scope::Private };

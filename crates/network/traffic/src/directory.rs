@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use krake_model::application::CopyState;
+use krake_model::real_names::RealNames;
 use krake_model::several::SlotNumber;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
 use krake_spec::constraint::{self, Constraint};
@@ -14,7 +15,7 @@ use krake_workload::possible::Content;
 
 use crate::duty::Duty;
 use crate::offering::{Offering, Version};
-use crate::routes::{Announcement, Destination, Several};
+use crate::routes::{Announcement, CALLS_FORMAT, Destination, Several};
 use crate::serving;
 
 /// The name of the gateway of a backend, which is also its label in the zone.
@@ -34,6 +35,19 @@ pub struct Gateway {
     pub labels: BTreeMap<String, String>,
     /// Whether its node has not heard from it for a long time.
     pub is_silent: bool,
+    /// The namespaces that its backend admits. Empty means all.
+    pub admitted: Vec<String>,
+}
+
+impl Gateway {
+    pub(crate) fn admits(&self, namespace: &str) -> bool {
+        self.admitted.is_empty() || self.admitted.iter().any(|one| one == namespace)
+    }
+
+    /// Whether it and its node know calls between namespaces, and the names of pods.
+    pub(crate) fn knows_calls(&self) -> bool {
+        self.announcement.format >= Some(CALLS_FORMAT)
+    }
 }
 
 /// The copy of an application at a backend.
@@ -184,6 +198,7 @@ impl App {
                 Arc::make_mut(&mut offered).add(one);
             }
         }
+        self.drop_withdrawn(&mut offered, copies);
         let name = |copy: &Located| copy.gateway.clone();
         let has_run = |copy: &Located| matches!(copy.state, CopyState::Ready | CopyState::Degraded);
         let active = copies.iter().filter(|copy| copy.duty == Duty::Serves);
@@ -199,6 +214,26 @@ impl App {
             proven: proven.map(name).collect(),
             active: active.map(name).collect(),
             ..self
+        }
+    }
+
+    /// Takes back the offers to other namespaces that only copies have which are being removed. At
+    /// a lost site, that takes long.
+    fn drop_withdrawn(&self, offered: &mut Arc<Offering>, copies: &[Located]) {
+        let staying = copies.iter().filter(|copy| copy.duty != Duty::Ends);
+        let staying = staying.map(|copy| self.offering_at(&copy.gateway));
+        let staying: Vec<&Arc<Offering>> = staying.collect();
+        if staying.is_empty() || staying.len() == copies.len() {
+            return;
+        }
+        for service in &mut Arc::make_mut(offered).services {
+            let own = || {
+                staying
+                    .iter()
+                    .filter_map(|copy| copy.service(&service.name))
+            };
+            let is_offered = |caller: &String| own().any(|one| one.offer_to.contains(caller));
+            service.offer_to.retain(is_offered);
         }
     }
 
@@ -276,6 +311,8 @@ pub struct Directory {
     pub(crate) namespaces: BTreeMap<String, Arc<Apps>>,
     /// The gateways by name.
     pub gateways: Arc<BTreeMap<String, Gateway>>,
+    /// The namespaces that have their real names at each backend, by the name of its gateway.
+    pub real_names: Arc<BTreeMap<String, RealNames>>,
     /// The holder of each public host name and port: see [`crate::claims`].
     pub claims: Arc<BTreeMap<String, String>>,
 }

@@ -5,12 +5,14 @@
 //! status, and the [`routes::Routes`] and mirrors of the node's own backends.
 
 pub mod arrivals;
+mod calls;
 pub mod claims;
 mod directory;
 mod duty;
 mod hosts;
 mod namespace;
 mod offering;
+mod pod_names;
 mod reach;
 pub mod routes;
 mod serving;

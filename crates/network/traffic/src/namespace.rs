@@ -130,6 +130,8 @@ pub(crate) fn offers(apps: &Apps) -> BTreeMap<&str, Vec<Offer<'_>>> {
             let withheld = match service.offer {
                 _ if service.pods.is_empty() || service.ports.is_empty() => Some(Withheld::NoPods),
                 Some(offer) => (!offer).then_some(Withheld::ByUser),
+                // The user has said that pods elsewhere may call it.
+                None if !service.offer_to.is_empty() => None,
                 None => (policies.iter().find(|policy| policy.protects(service)))
                     .map(|policy| Withheld::Protected(policy.name.clone())),
             };

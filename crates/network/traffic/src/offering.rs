@@ -10,6 +10,7 @@ use krake_model::traffic::Expose;
 use krake_spec::definitions::Definitions;
 use krake_spec::expose::{Entrance, entrances_of, for_earlier};
 use krake_spec::several::sites_of;
+use krake_workload::calls::{Call, calls};
 use krake_workload::history::{History, digest_of};
 use krake_workload::patch::patched;
 use krake_workload::services::{self, Policy, Service};
@@ -26,6 +27,10 @@ pub struct Offering {
     pub(crate) named: BTreeSet<String>,
     /// Those of their own Services that they name.
     pub(crate) named_own: BTreeSet<String>,
+    /// The pods of their namespace that they name, each after its Service.
+    pub(crate) named_pods: BTreeSet<(String, String)>,
+    /// What they name in other namespaces.
+    pub(crate) calls: BTreeSet<Call>,
     /// The Services that their Ingresses lead to.
     pub(crate) routed: BTreeSet<String>,
     /// The hosts of their Ingresses, exposed or not.
@@ -41,9 +46,13 @@ fn add_new<T: Clone + PartialEq>(known: &mut Vec<T>, more: &[T]) {
     }
 }
 
-/// Gives a Service the ports and pods of its namesake in another revision.
+/// Gives a Service the ports, pods and callers of its namesake in another revision.
 fn widen(service: &mut Service, other: &Service) {
     add_new(&mut service.pods, &other.pods);
+    service.offer_to.extend(other.offer_to.iter().cloned());
+    let (names, more) = (&mut service.pod_names, &other.pod_names);
+    names.offered.extend(more.offered.iter().cloned());
+    names.has_more |= more.has_more;
     for (port, name) in &other.ports {
         if service.ports.iter().all(|(own, _)| own != port) {
             service.ports.push((*port, name.clone()));
@@ -61,10 +70,16 @@ impl Offering {
         let mut named = services::named_hosts(manifests, namespace);
         let [ingress_hosts, routed] = services::ingress_ends(manifests);
         named.extend(routed.iter().cloned());
+        let (own, calls): (BTreeSet<Call>, _) =
+            (calls(manifests, namespace).into_iter()).partition(|call| call.namespace == namespace);
+        named.extend(own.iter().map(|call| call.service.clone()));
+        let pod = |call: Call| Some((call.service, call.pod?));
         let is_own = |host: &String| services.iter().any(|own| own.name == *host);
         let (named_own, named) = named.into_iter().partition(is_own);
         Self {
             named_own,
+            named_pods: own.into_iter().filter_map(pod).collect(),
+            calls,
             services,
             policies: services::policies(manifests),
             named,
@@ -88,6 +103,8 @@ impl Offering {
         self.named
             .retain(|host| self.services.iter().all(|own| own.name != *host));
         self.named_own.extend(other.named_own.iter().cloned());
+        self.named_pods.extend(other.named_pods.iter().cloned());
+        self.calls.extend(other.calls.iter().cloned());
         self.routed.extend(other.routed.iter().cloned());
         self.ingress_hosts
             .extend(other.ingress_hosts.iter().cloned());

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::AppKey;
+use krake_workload::offers::PODS_MAX;
 
 use crate::directory::{App, Apps, Directory};
 use crate::namespace::{Offer, Published, offers, published};
@@ -68,13 +69,12 @@ impl Finding {
 pub struct Tie {
     /// The backends at which all of them would work, by the names of their gateways.
     pub backends: BTreeSet<String>,
-    /// The name of the neighbour that allows the fewest.
+    /// The neighbour that allows the fewest, such as `application db` or `namespace shop`.
     pub neighbour: String,
 }
 
 impl Reach {
-    fn tie_to(&mut self, neighbour: &str, backends: BTreeSet<String>) {
-        let neighbour = neighbour.to_owned();
+    pub(crate) fn tie_to(&mut self, neighbour: String, backends: BTreeSet<String>) {
         self.tie = Some(match self.tie.take() {
             Some(tie) if tie.backends.is_subset(&backends) => tie,
             Some(tie) => Tie {
@@ -87,6 +87,16 @@ impl Reach {
             },
         });
     }
+}
+
+/// One warning for the problems that a call has at several sites.
+pub(crate) fn of_sites(problems: Vec<String>) -> Option<String> {
+    let count = problems.len();
+    let first = problems.into_iter().next()?;
+    Some(match count {
+        1 => first,
+        _ => format!("{first} (it cannot be reached from {count} of the sites)"),
+    })
 }
 
 impl Directory {
@@ -115,7 +125,7 @@ impl Directory {
             reach
                 .findings
                 .extend(Finding::failed(OFFERED, "Withheld", withheld));
-            let (mut reached, mut problems) = (Vec::new(), Vec::new());
+            let (mut reached, mut problems) = self.tie_to_callees(namespace, app, &mut reach);
             let named = app
                 .offered
                 .named
@@ -129,26 +139,17 @@ impl Directory {
                     problems.push(problem);
                     continue;
                 }
-                reached.push(&*offer.service.name);
-                if offer.app.active.is_empty() {
-                    continue;
+                reached.push(offer.service.name.clone());
+                let works =
+                    |from: &str, to: Option<&str>| self.obstacle(app, offer, from, to).is_none();
+                let from =
+                    self.backends_where(offer, at, |from| works(from, self.called(offer, from)));
+                let to = self.backends_where(offer, at, |to| works(at, Some(to)));
+                if let Some((from, to)) = from.zip(to) {
+                    reach.tie_to(format!("application {}", offer.name), from);
+                    let other = all.entry(offer.name.to_owned()).or_default();
+                    other.tie_to(format!("application {name}"), to);
                 }
-                let allowed = |works: &dyn Fn(&str) -> bool| {
-                    let backends = self.gateways.keys().chain([at]).chain(&offer.app.active);
-                    backends.filter(|backend| works(backend)).cloned().collect()
-                };
-                reach.tie_to(
-                    offer.name,
-                    allowed(&|from| {
-                        self.obstacle(app, offer, from, self.called(offer, from))
-                            .is_none()
-                    }),
-                );
-                let other = all.entry(offer.name.to_owned()).or_default();
-                other.tie_to(
-                    name,
-                    allowed(&|to| self.obstacle(app, offer, at, Some(to)).is_none()),
-                );
             }
             reached.dedup();
             let good = || {
@@ -164,10 +165,25 @@ impl Directory {
                 .extend(failed.or_else(|| (!reached.is_empty()).then(good)));
             all.insert(name.clone(), reach);
         }
+        self.tie_to_callers(namespace, &mut all);
         all
     }
 
-    /// Why Services of an application are not offered, if its user may expect that they are.
+    /// The backends at which a call from the backend `at` would work after a move of one side.
+    /// `None` if the Service runs nowhere.
+    pub(crate) fn backends_where(
+        &self,
+        offer: &Offer<'_>,
+        at: &str,
+        works: impl Fn(&str) -> bool,
+    ) -> Option<BTreeSet<String>> {
+        let known = self.gateways.keys().chain(&offer.app.active);
+        let backends = known.map(String::as_str).chain([at]);
+        let allowed = backends.filter(|one| works(one)).map(str::to_owned);
+        (!offer.app.active.is_empty()).then(|| allowed.collect())
+    }
+
+    /// Why Services or pods of an application are not offered, if its user may expect that they are.
     fn withheld(
         &self,
         name: &str,
@@ -183,15 +199,14 @@ impl Directory {
             .flat_map(|service| &offers[&*service.name])
             .filter(|offer| offer.name == name);
         let explained = own.filter_map(|offer| {
-            let why = offer
-                .withheld
-                .as_ref()
-                .filter(|why| why.surprises())?
-                .explain();
-            Some(format!(
-                "Service {} is not offered at other sites: {why}",
-                offer.service.name
-            ))
+            let service = offer.service;
+            let Some(why) = &offer.withheld else {
+                return service.pod_names.warning(&service.name);
+            };
+            (why.surprises() || !service.offer_to.is_empty()).then(|| {
+                let (name, why) = (&service.name, why.explain());
+                format!("Service {name} is not offered at other sites: {why}")
+            })
         });
         explained.collect()
     }
@@ -290,7 +305,7 @@ impl Directory {
     }
 
     /// The backend of the copy that is the easiest to reach from the backend `from`.
-    fn called<'a>(&self, offer: &Offer<'a>, from: &str) -> Option<&'a str> {
+    pub(crate) fn called<'a>(&self, offer: &Offer<'a>, from: &str) -> Option<&'a str> {
         let copies = offer.app.active.iter().map(String::as_str);
         copies.min_by_key(|at| (*at != from, self.working(at).is_none()))
     }
@@ -303,24 +318,59 @@ impl Directory {
         from: &str,
         there: Option<&str>,
     ) -> Option<String> {
-        let why = match (&offer.withheld, self.working(from)) {
-            _ if there.is_some_and(|there| there == from) => return None,
-            _ if caller.offered.routed.contains(&offer.service.name) => {
-                "an Ingress leads only to Services at its own site".to_owned()
-            }
-            (Some(why), _) => why.explain(),
-            (None, None) => format!("{from} has no gateway"),
-            (None, Some(own)) if own.announcement.pods.is_none() => {
-                format!("the gateway of {from} takes no connections of pods (`gateway.pods`)")
-            }
-            (None, Some(_)) => format!(
-                "{} has no gateway",
-                there.filter(|at| self.working(at).is_none())?
-            ),
-        };
         let (service, app) = (&offer.service.name, offer.name);
+        let why = if there == Some(from) {
+            return None;
+        } else if caller.offered.routed.contains(service) {
+            "an Ingress leads only to Services at its own site".to_owned()
+        } else {
+            let named = caller.offered.named_pods.iter();
+            let pods = named.filter(|(of, _)| of == service).map(|(_, pod)| &**pod);
+            self.gap(offer, &Vec::from_iter(pods), from, there)?
+        };
         Some(format!(
             "its manifests name Service {service} of application {app}, which cannot be reached from {from}: {why}"
+        ))
+    }
+
+    /// Why gateways do not lead from the backend `from` to a Service at another backend `there`, or
+    /// to these of its pods.
+    pub(crate) fn gap(
+        &self,
+        offer: &Offer<'_>,
+        pods: &[&str],
+        from: &str,
+        there: Option<&str>,
+    ) -> Option<String> {
+        let (service, names) = (offer.service, &offer.service.pod_names);
+        // A pod that cannot exist has no name at its own site either.
+        let lacks_name = |pod: &&&str| {
+            !names.offered.contains(**pod) && (names.has_more || service.direct_ports.is_none())
+        };
+        let cut_off = there.filter(|at| self.working(at).is_none());
+        match (&offer.withheld, self.working(from), cut_off) {
+            (Some(why), ..) => Some(why.explain()),
+            (None, None, _) => Some(format!("{from} has no gateway")),
+            (None, Some(own), _) if own.announcement.pods.is_none() => Some(format!(
+                "the gateway of {from} takes no connections of pods (`gateway.pods`)"
+            )),
+            (None, Some(_), Some(there)) => Some(format!("{there} has no gateway")),
+            (None, Some(_), None) if pods.is_empty() => None,
+            (None, Some(_), None) => match pods.iter().find(lacks_name) {
+                Some(pod) => Some(format!(
+                    "pod {pod} has no name at other sites, because only the first {PODS_MAX} pods of a headless Service have one"
+                )),
+                None => self.outdated(from, there),
+            },
+        }
+    }
+
+    /// Names the one of two gateways that knows neither other namespaces nor single pods.
+    pub(crate) fn outdated(&self, from: &str, there: Option<&str>) -> Option<String> {
+        let is_old = |at: &&str| self.gateways.get(*at).is_some_and(|one| !one.knows_calls());
+        let old = [from].into_iter().chain(there).find(is_old)?;
+        Some(format!(
+            "the node or the gateway of {old} is older than 0.6.0: its operator has to upgrade both"
         ))
     }
 
@@ -347,14 +397,7 @@ impl Directory {
                 let offer = next.meant(namesakes, apps, at);
                 next.obstacle(&apps[&key.name], offer, at, next.called(offer, at))
             });
-            let obstacles: Vec<String> = obstacles.collect();
-            match obstacles.len() {
-                0 | 1 => obstacles.into_iter().next(),
-                count => Some(format!(
-                    "{} (it cannot be reached from {count} of the sites)",
-                    obstacles[0]
-                )),
-            }
+            of_sites(obstacles.collect())
         });
         let mut warnings: Vec<String> = unreached.collect();
         warnings.extend(next.withheld(&key.name, &apps[&key.name], &offers));

@@ -16,6 +16,22 @@ pub const PATH: &str = "/v1/gateways";
 /// the parent zone, too.
 pub const PROOF_LABEL: &str = "_delegated.";
 
+/// The first [`Announcement::format`] with calls between namespaces and names of pods.
+pub const CALLS_FORMAT: u32 = 1;
+/// Parts the id of a destination from the namespace of a caller: see [`on_behalf_of`].
+const CALLER: char = '@';
+
+/// The id with which gateways carry a connection from a pod of another namespace. Each of them
+/// finds the destination only while its own routes offer it to that namespace.
+pub fn on_behalf_of(id: &str, namespace: &str) -> String {
+    format!("{id}{CALLER}{namespace}")
+}
+
+/// Whether an id comes from [`on_behalf_of`].
+pub fn has_caller(id: &str) -> bool {
+    id.contains(CALLER)
+}
+
 /// What a gateway offers. It changes rarely, and is in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -36,6 +52,10 @@ pub struct Announcement {
     pub pods: Option<IpAddr>,
     /// The ingress controller of its backend, for HTTP and for TLS.
     pub ingress: BTreeMap<Protocol, SocketAddr>,
+    /// The newest format of routes that it knows. A node of 0.5.0 drops this field, so in the
+    /// catalog it also speaks for the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub format: Option<u32>,
 }
 
 /// A gateway's request for routes, with its state.
@@ -50,6 +70,9 @@ pub struct Poll {
     pub ports: BTreeMap<String, u16>,
     /// The gateways to which it has a link.
     pub linked: BTreeSet<String>,
+    /// What each gateway says in [`Local::unready`], as far as this one has ports for those pods.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unready: BTreeMap<String, BTreeSet<String>>,
     /// The last address that it has refused lately because it is not a pod's of any namespace.
     pub stranger: Option<IpAddr>,
     /// Why it could not open a port.
@@ -93,10 +116,22 @@ pub struct Routes {
     /// The ways in for each public host name.
     pub hosts: BTreeMap<String, Vec<Way>>,
     /// The destination of each port of a Service that pods here may call, by a key such as
-    /// `default/web:80`.
+    /// `default/web:80`, or `default/db-0.db:5432` for one pod.
     pub mirrored: BTreeMap<String, String>,
     /// What the backend has. `None` if the node does not know yet: the last state stays.
     pub local: Option<Local>,
+}
+
+impl Routes {
+    /// The destination of an id, with its key. `None` also if the id has a caller to which the
+    /// destination is not offered.
+    pub fn destination<'a>(&self, id: &'a str) -> Option<(&'a str, &Destination)> {
+        let Some((key, caller)) = id.split_once(CALLER) else {
+            return Some((id, self.destinations.get(id)?));
+        };
+        let found = self.destinations.get(key)?;
+        found.offered_to.contains(caller).then_some((key, found))
+    }
 }
 
 /// A public name or a port of a Service, at the copies that have it.
@@ -115,6 +150,9 @@ pub struct Destination {
     /// The gateways that must not carry its public traffic.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub excluded: BTreeSet<String>,
+    /// The other namespaces whose pods may call it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub offered_to: BTreeSet<String>,
 }
 
 /// How many of the first [`Destination::copies`] share the traffic.
@@ -164,4 +202,7 @@ pub struct Local {
     /// The application of each pod whose copy is not the one that gets new connections. Such a pod
     /// stays with its own copy when it calls a Service of its application.
     pub moving: BTreeMap<IpAddr, String>,
+    /// The pods of StatefulSets here that have a name and are not ready, such as `default/db-0.db`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unready: BTreeSet<String>,
 }

@@ -1,33 +1,26 @@
 //! What one backend needs: the routes of its gateway, and the mirrors of Services.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use krake_model::AppKey;
-use krake_model::traffic::{Mirror, MirrorPort, Mirrors, Protocol, Wiring};
+use krake_model::traffic::{Mirror, MirrorPort, Mirrors, Protocol, Wiring, pod_name};
 use krake_spec::expose::Entrance;
 use krake_workload::services::Service;
 
 use crate::claims::service_port;
 use crate::directory::{App, Apps, Directory};
 use crate::namespace::{Offer, Withheld, kept_at, offers, published};
-use crate::routes::{Destination, Local, Routes, Way};
+use crate::offering::Offering;
+use crate::pod_names::{has_pod, unready};
+use crate::routes::{Destination, Local, Poll, Routes, Way};
 
-/// The offered Services of a namespace, each with whether the backend `own` needs its mirror. None
-/// if an application has the namespace to itself.
-fn offered<'a>(apps: &'a Apps, own: &str) -> Vec<(Offer<'a>, bool)> {
-    let is_here = |app: &App| app.backends.iter().any(|backend| backend == own);
-    let here = apps.values().filter(|app| is_here(app)).count();
-    if apps.len() < 2 {
-        return Vec::new();
-    }
-    let with_need = |namesakes: Vec<Offer<'a>>| {
-        let is_kept = kept_at(&namesakes, apps, own).is_some();
-        let first = namesakes.into_iter().next()?;
-        let is_needed = !is_kept && here > usize::from(is_here(first.app));
-        first.withheld.is_none().then_some((first, is_needed))
-    };
-    offers(apps).into_values().filter_map(with_need).collect()
+/// An offered Service, and who needs its mirror at a backend.
+struct Offered<'a> {
+    offer: Offer<'a>,
+    is_needed: bool,
+    /// Whether other namespaces are among them.
+    has_other_callers: bool,
 }
 
 /// Whether an application has a ready pod at a backend, behind one of its Services or behind any.
@@ -64,6 +57,12 @@ fn mirrored_ports(wiring: Option<&Wiring>, app: &App, service: &Service) -> Vec<
     ports
 }
 
+/// Whether a copy has a port of a Service, and a pod below that.
+fn serves(copy: &Offering, service: &str, port: u16, pod: Option<&String>) -> bool {
+    let has_port = |one: &Service| one.ports.iter().any(|(own, _)| *own == port);
+    copy.service(service).is_some_and(has_port) && pod.is_none_or(|pod| has_pod(copy, service, pod))
+}
+
 /// Whether the ingress controller of the backend `own` can serve an application.
 fn has_ingress(wiring: Option<&Wiring>, app: &App, own: &str) -> bool {
     match has_pods(wiring, app, None) {
@@ -75,6 +74,29 @@ fn has_ingress(wiring: Option<&Wiring>, app: &App, own: &str) -> bool {
 }
 
 impl Directory {
+    /// The Services of a namespace that another application may call, as the backend `own` sees them.
+    fn offered<'a>(&self, namespace: &str, apps: &'a Apps, own: &str) -> Vec<Offered<'a>> {
+        let is_here = |app: &App| app.backends.iter().any(|backend| backend == own);
+        let here = apps.values().filter(|app| is_here(app)).count();
+        let may_be_called = |service: &Service| apps.len() > 1 || !service.offer_to.is_empty();
+        let mut services = apps.values().flat_map(|app| &app.offered.services);
+        if !services.any(may_be_called) {
+            return Vec::new();
+        }
+        let with_need = |namesakes: Vec<Offer<'a>>| {
+            let is_kept = kept_at(&namesakes, apps, own).is_some();
+            let offer = namesakes.into_iter().next()?;
+            let has_neighbours = here > usize::from(is_here(offer.app));
+            let has_other_callers = self.has_callers_at(namespace, offer.service, own);
+            (offer.withheld.is_none() && may_be_called(offer.service)).then_some(Offered {
+                offer,
+                is_needed: !is_kept && (has_neighbours || has_other_callers),
+                has_other_callers,
+            })
+        };
+        offers(apps).into_values().filter_map(with_need).collect()
+    }
+
     /// Whether the pods of the backend `own` should call a Service at another backend. `has_pods`
     /// says whether it has a ready pod here.
     fn leads_elsewhere(&self, app: &App, service: &str, own: &str, has_pods: Option<bool>) -> bool {
@@ -100,47 +122,42 @@ impl Directory {
         all.any(|one| one.name == app.name && matches!(one.withheld, Some(Withheld::Taken(_))))
     }
 
-    /// The Services that have to exist at the backend of the gateway `own`, which has opened
-    /// `ports` for them. `wiring` is that of its backend.
-    pub fn mirrors(
-        &self,
-        own: &str,
-        ports: &BTreeMap<String, u16>,
-        wiring: Option<&Wiring>,
-    ) -> Mirrors {
+    /// The Services that have to exist at the backend of the gateway `own`. `poll` has the ports
+    /// that it has opened for them. `wiring` is that of its backend.
+    pub fn mirrors(&self, own: &str, poll: &Poll, wiring: Option<&Wiring>) -> Mirrors {
         let gateway = self.gateways.get(own);
         let Some(address) = gateway.and_then(|gateway| gateway.announcement.pods) else {
             return Mirrors::new();
         };
         let mut mirrors = Mirrors::new();
         for (namespace, apps) in &self.namespaces {
-            let needed = offered(apps, own)
-                .into_iter()
-                .filter(|(_, is_needed)| *is_needed);
-            for (Offer { app, service, .. }, _) in needed {
+            let offered = self.offered(namespace, apps, own).into_iter();
+            for needed in offered.filter(|one| one.is_needed) {
+                let Offer { app, service, .. } = needed.offer;
                 // A copy here decides which Services the backend has, and which ports.
                 let here = app.copy_at(own).map(|copy| copy.service(&service.name));
                 let Some(service) = here.unwrap_or(Some(service)) else {
                     continue;
                 };
-                let port = |(port, name): &(u16, String)| MirrorPort {
-                    name: name.clone(),
-                    port: service.direct_ports.as_ref().map_or(*port, |all| all[port]),
-                    gateway: (ports.get(&service_port(namespace, &service.name, *port)))
-                        .map(|port| SocketAddr::new(address, *port)),
+                let listed = mirrored_ports(wiring, app, service);
+                let ports = |host: &str| {
+                    let port = |(port, name): &(u16, String)| MirrorPort {
+                        name: name.clone(),
+                        port: service.direct_ports.as_ref().map_or(*port, |all| all[port]),
+                        gateway: (poll.ports.get(&service_port(namespace, host, *port)))
+                            .map(|port| SocketAddr::new(address, *port)),
+                    };
+                    let (all, mut seen) = (listed.iter().map(port), BTreeSet::new());
+                    Vec::from_iter(all.filter(|one| seen.insert(one.port)))
                 };
                 let has_pods = has_pods(wiring, app, Some(&service.name));
-                let mut ports: Vec<MirrorPort> = mirrored_ports(wiring, app, service)
-                    .iter()
-                    .map(port)
-                    .collect();
-                let mut seen = BTreeSet::new();
-                ports.retain(|one| seen.insert(one.port));
                 let mirror = Mirror {
                     app: app.uid,
                     is_outward: service.is_outward,
                     is_headless: service.direct_ports.is_some(),
-                    ports,
+                    has_other_callers: needed.has_other_callers,
+                    ports: ports(&service.name),
+                    pods: self.mirrored_pods((namespace, app, service), (own, poll), ports),
                     is_elsewhere: self.leads_elsewhere(app, &service.name, own, has_pods),
                 };
                 mirrors.insert((namespace.clone(), service.name.clone()), mirror);
@@ -213,17 +230,29 @@ impl Directory {
                     ways.push(Way { protocol, port, to });
                 }
             }
-            for (offer, is_needed) in offered(apps, own) {
-                let (app, service) = (offer.app, &offer.service.name);
-                for (port, _) in &offer.service.ports {
-                    let has_port = |one: &Service| one.ports.iter().any(|(own, _)| own == port);
-                    let to = app.having(|copy| copy.service(service).is_some_and(has_port));
-                    let part = format!("pods/{service}:{port}");
-                    let id = add((offer.name, app), part, to, endpoints(app, service, *port));
-                    if is_needed && announced.pods.is_some() {
-                        routes
-                            .mirrored
-                            .insert(service_port(namespace, service, *port), id);
+            for Offered {
+                offer, is_needed, ..
+            } in self.offered(namespace, apps, own)
+            {
+                let (app, service) = (offer.app, offer.service);
+                let unready = wiring.map(|all| unready((namespace, app, &service.name), own, all));
+                local.unready.extend(unready.into_iter().flatten());
+                let pods = service.pod_names.offered.iter().map(Some);
+                for pod in [None].into_iter().chain(pods) {
+                    let host = pod
+                        .map_or_else(|| service.name.clone(), |pod| pod_name(pod, &service.name));
+                    let is_mirrored = is_needed
+                        && announced.pods.is_some()
+                        && (pod.is_none() || self.names_pods(app, own));
+                    for (port, _) in &service.ports {
+                        let to = Destination {
+                            offered_to: service.offer_to.clone(),
+                            ..app.having(|copy| serves(copy, &service.name, *port, pod))
+                        };
+                        let part = format!("pods/{host}:{port}");
+                        let id = add((offer.name, app), part, to, endpoints(app, &host, *port));
+                        let key = is_mirrored.then(|| service_port(namespace, &host, *port));
+                        routes.mirrored.extend(key.map(|key| (key, id)));
                     }
                 }
             }

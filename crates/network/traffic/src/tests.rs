@@ -7,10 +7,12 @@ use krake_model::{AppKey, AppUid};
 use krake_spec::definitions::Definitions;
 use serde_json::{Value, json};
 
-use crate::routes::Announcement;
+use crate::routes::{Announcement, CALLS_FORMAT, Poll};
 use crate::{App, Directory, Duty, Gateway, Located, Reach, Version};
 
+mod calls;
 mod namesakes;
+mod pod_names;
 mod versions;
 
 /// `paris` and `oslo` have gateways.
@@ -22,6 +24,7 @@ fn federation() -> Directory {
             public: BTreeMap::from([(Protocol::Http, at.clone()), (Protocol::Tcp, at)]),
             tcp_ports: Some(19_000..=19_003),
             pods: Some([10, 0, 0, 1].into()),
+            format: Some(CALLS_FORMAT),
             ..Announcement::default()
         };
         let labels = BTreeMap::from([("country".to_owned(), country.to_owned())]);
@@ -30,7 +33,7 @@ fn federation() -> Directory {
             Gateway {
                 announcement,
                 labels,
-                is_silent: false,
+                ..Gateway::default()
             },
         )
     };
@@ -98,7 +101,7 @@ fn problems(directory: &Directory, name: &str) -> String {
 
 fn mirrored(directory: &Directory, at: &str) -> Vec<String> {
     directory
-        .mirrors(at, &BTreeMap::new(), None)
+        .mirrors(at, &Poll::default(), None)
         .into_keys()
         .map(|(_, name)| name)
         .collect()
@@ -226,7 +229,7 @@ fn a_protected_or_ambiguous_service_is_offered_only_at_its_users_word() {
                 "oslo",
             );
         }
-        let mirrors = directory.mirrors("paris", &BTreeMap::new(), None);
+        let mirrors = directory.mirrors("paris", &Poll::default(), None);
         assert_eq!(
             mirrors.values().next().map(|mirror| mirror.app),
             Some(uid(winner))
@@ -439,7 +442,7 @@ fn neighbours_call_the_copy_at_their_site_while_it_has_a_ready_pod() {
         wiring
             .endpoints
             .insert((uid("db"), "db".to_owned(), 80), pods);
-        let mirrors = directory.mirrors("paris", &BTreeMap::new(), Some(&wiring));
+        let mirrors = directory.mirrors("paris", &Poll::default(), Some(&wiring));
         assert_eq!(
             mirrors[&("shop".to_owned(), "db".to_owned())].is_elsewhere,
             has_none

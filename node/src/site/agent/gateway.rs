@@ -1,7 +1,6 @@
 //! Serves the gateway of a backend: announces it to the federation, computes its routes, and has
 //! the backend mirror the Services that lead to it.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -18,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
+use super::callees::Callees;
 use super::{Agent, SiteBackend};
 use crate::catalog::{PATIENCE, put};
 use crate::records::{self, GatewayRecord};
@@ -45,7 +45,7 @@ pub struct GatewayState {
     heard: Mutex<Option<(Arc<Poll>, Instant)>>,
     /// Tells that its announcement is new.
     announced: Notify,
-    /// Tells that its ports are new.
+    /// Tells that its ports are new, or the pods that it knows to be unready.
     has_ports: Notify,
     /// The version and the JSON of its routes.
     routes: watch::Sender<Option<(String, Bytes)>>,
@@ -54,6 +54,7 @@ pub struct GatewayState {
     /// it.
     has_mirrored: AtomicBool,
     awaited_since: OnceLock<Instant>,
+    pub(super) callees: Mutex<Callees>,
     /// Why the backend could not mirror a Service.
     problem: Mutex<Option<String>>,
 }
@@ -139,7 +140,8 @@ impl Agent {
         {
             state.announced.notify_one();
         }
-        if before.is_none_or(|before| before.ports != poll.ports) {
+        if before.is_none_or(|before| before.ports != poll.ports || before.unready != poll.unready)
+        {
             state.has_ports.notify_one();
         }
         let mut routes = state.routes.subscribe();
@@ -187,6 +189,7 @@ impl Agent {
             let record = announcement.map(|announcement| GatewayRecord {
                 announcement,
                 silent,
+                admitted: backend.driver.admitted(),
             });
             let Some(record) = record.filter(|record| Some(record) != known.as_ref()) else {
                 continue;
@@ -259,15 +262,9 @@ impl Agent {
                 state.routes.send_replace(Some((routes.version, json)));
                 // Until the gateway has named its ports, the mirrors stay as they are.
                 if gateway.is_silent || poll.is_some() {
-                    let ports = poll
-                        .as_ref()
-                        .filter(|_| !gateway.is_silent)
-                        .map(|poll| &poll.ports);
-                    state.mirrors.send_replace(directory.mirrors(
-                        &own,
-                        ports.unwrap_or(&BTreeMap::new()),
-                        wiring.as_ref(),
-                    ));
+                    let poll = poll.filter(|_| !gateway.is_silent).unwrap_or_default();
+                    let mirrors = directory.mirrors(&own, &poll, wiring.as_ref());
+                    state.mirrors.send_replace(mirrors);
                 }
                 pause_after(begun).await;
             } else if directory.is_some() {
@@ -294,7 +291,14 @@ impl Agent {
             }
             let mirrors = wishes.borrow_and_update().clone();
             let (is_needed, begun) = (!mirrors.is_empty(), Instant::now());
+            let callees = Callees::among(&mirrors);
             let mirrored = backend.driver.mirror(mirrors).await;
+            if !mirrored
+                .as_ref()
+                .is_err_and(|error| error.code.is_temporary())
+            {
+                backend.gateway.callees.lock().note(callees);
+            }
             again = match &mirrored {
                 Ok(waits) => waits.then_some(RETRY_PAUSE),
                 Err(error) if error.code.is_temporary() && is_needed => Some(RETRY_PAUSE * 2),

@@ -308,7 +308,8 @@ impl Agent {
                 return Some(self.pause(app));
             }
         }
-        if self.awaits_names(backend, app) {
+        let is_new = matches!(answer, Ok((_, None)));
+        if self.awaits_names(backend, app) || is_new && self.awaits_callees(backend, app) {
             return Some(PAUSE_MIN);
         }
         let waits_for_news = self.waits_for_news(app);

@@ -14,7 +14,7 @@ fn add_later(directory: &mut Directory, spec: &Value, at: &str) {
 }
 
 fn mirror_of_db(directory: &Directory, at: &str) -> Option<AppUid> {
-    let mirrors = directory.mirrors(at, &BTreeMap::new(), None);
+    let mirrors = directory.mirrors(at, &Poll::default(), None);
     Some(mirrors.get(&("shop".to_owned(), "db".to_owned()))?.app)
 }
 
@@ -48,7 +48,10 @@ fn the_older_service_keeps_its_name_wherever_the_newer_one_runs() {
                 .to
                 .starts_with("shop/store/")
         );
-        assert_eq!(reach(&directory, "front").tie.unwrap().neighbour, "store");
+        assert_eq!(
+            reach(&directory, "front").tie.unwrap().neighbour,
+            "application store"
+        );
         assert_eq!(problems(&directory, "store"), "");
         assert!(warnings(&directory, "store").is_empty());
         assert!(problems(&directory, "ancient").contains("store has an older Service"));

@@ -153,7 +153,7 @@ fn neighbours_reach_each_port_at_the_copies_that_have_it() {
         ("paris", Duty::Serves, assigned(Some("new"), &[])),
         ("oslo", Duty::Serves, assigned(Some("old"), &[])),
     ]);
-    let mirrors = directory.mirrors("rome", &BTreeMap::new(), None);
+    let mirrors = directory.mirrors("rome", &Poll::default(), None);
     let ports = mirrors.values().flat_map(|mirror| &mirror.ports);
     assert_eq!(
         Vec::from_iter(ports.map(|one| (one.port, &*one.name))),
@@ -178,7 +178,7 @@ fn a_fallback_and_a_copy_that_leaves_are_reached_at_the_port_of_their_revision()
     let (mut wiring, mut directory) = (Wiring::default(), leaving);
     (wiring.endpoints).insert((uid("web"), "web".to_owned(), 80), Vec::new());
     run(&mut directory, "front", &spec("front", "web"), "oslo");
-    let mirrors = directory.mirrors("oslo", &BTreeMap::new(), Some(&wiring));
+    let mirrors = directory.mirrors("oslo", &Poll::default(), Some(&wiring));
     let ports = &mirrors[&("shop".to_owned(), "web".to_owned())].ports;
     assert_eq!(
         Vec::from_iter(ports.iter().map(|one| (one.port, &*one.name))),

@@ -1,5 +1,6 @@
 //! System tests with real kubelets, containers, Services and volumes.
 
+mod calls;
 mod guards;
 mod helm;
 mod ingress;

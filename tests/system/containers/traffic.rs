@@ -12,7 +12,7 @@ use krake_tests::{Testnet, curl, run_within, succeeded, wait_for, while_asking};
 use serde_json::{Value, json};
 
 use crate::pods::app;
-use crate::{ingress, several};
+use crate::{calls, ingress, several};
 
 pub(crate) const SOON: Duration = Duration::from_secs(120);
 const FRONT: &str = "front.default.localhost";
@@ -147,6 +147,7 @@ fn clients_and_neighbours_lose_no_request_while_applications_move() {
     });
 
     strangers_are_refused(net, || page_of("stranger.other.localhost", first));
+    calls::pods_have_their_names_for_offered_namespaces(net);
     ingress::an_ingress_loses_no_request_in_a_move(net, |host| page_of(host, first));
     let checks = succeeded(&node(net).raw("/v1/checks"));
     assert!(!checks.contains("gateway"), "{checks}");

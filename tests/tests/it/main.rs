@@ -1,6 +1,7 @@
 //! End-to-end tests that need no programs but ours: federations with the embedded Kubernetes.
 
 mod bad_input;
+mod calls;
 mod catalog;
 mod charts;
 mod consensus;

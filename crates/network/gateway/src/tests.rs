@@ -1,5 +1,6 @@
 //! Gateways with real sockets, and routes that the tests write.
 
+mod calls;
 mod several;
 mod zone;
 

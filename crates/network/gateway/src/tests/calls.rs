@@ -1,0 +1,54 @@
+//! Pods of other namespaces, and the pods of StatefulSets.
+
+use super::*;
+
+/// Gives a gateway routes in which the shop runs at `c`, and is offered to these namespaces.
+async fn offer(net: &Net, gateway: &str, callers: &[&str]) {
+    let mut routes = net.routes(gateway, "c");
+    let shop = routes.destinations.get_mut(SHOP).unwrap();
+    shop.offered_to = callers.iter().map(ToString::to_string).collect();
+    net.at(gateway).take(routes).await;
+}
+
+#[tokio::test]
+async fn both_gateways_check_an_offer_and_end_its_connections_with_it() {
+    let net = Net::start(1000).await;
+    // `a` passes the streams on, and has no offer in its routes.
+    let from_other = || net.connect("b", 17_600, 3);
+    for withdrawing in ["b", "c"] {
+        for gateway in ["b", "c"] {
+            offer(&net, gateway, &["other"]).await;
+        }
+        assert!(echoes(from_other(), b"x").await);
+        let (mut open, mut own) = (from_other(), net.connect("b", 17_600, 2));
+        for stream in [&mut open, &mut own] {
+            stream.write_u8(1).await.unwrap();
+            stream.read_u8().await.unwrap();
+        }
+        offer(&net, withdrawing, &["third"]).await;
+        let ended = tokio::time::timeout(LIMIT, open.read_u8()).await.unwrap();
+        assert!(ended.is_err(), "{withdrawing}");
+        assert!(!echoes(from_other(), b"x").await, "{withdrawing}");
+        assert!(echoes(own, b"x").await, "{withdrawing}");
+    }
+}
+
+#[tokio::test]
+async fn a_gateway_learns_which_of_the_pods_that_it_mirrors_are_unready() {
+    let net = Net::start(1000).await;
+    let mut routes = net.routes("a", "c");
+    let key = "default/db-999.db:80".to_owned();
+    routes.mirrored.insert(key, SHOP.to_owned());
+    net.at("a").take(routes).await;
+    for (count, expected) in [(1000, "default/db-999.db"), (999, "")] {
+        let mut routes = net.routes("c", "c");
+        let pods = (600..count).map(|ordinal| format!("default/db-{ordinal}.db"));
+        routes.local.as_mut().unwrap().unready = pods.collect();
+        net.at("c").take(routes).await;
+        until("the news has come", || {
+            let pods = net.at("a").poll().unready.remove("c").unwrap_or_default();
+            Vec::from_iter(pods).concat() == expected
+        })
+        .await;
+    }
+}

@@ -88,6 +88,9 @@ fn update(
             (gateways.collect(), claims.collect());
         is_new |= (&gateways, &claims) != (&*directory.gateways, &*directory.claims);
         (directory.gateways, directory.claims) = (Arc::new(gateways), Arc::new(claims));
+        let real_names = federation.real_names();
+        is_new |= real_names != *directory.real_names;
+        directory.real_names = Arc::new(real_names);
     }
     let (mut namespaces, mut partners) = (BTreeSet::new(), BTreeSet::new());
     for key in changed.apps {

@@ -8,6 +8,7 @@ mod confining;
 mod connecting;
 mod deleting;
 mod fitting;
+mod naming;
 mod observing;
 mod owning;
 mod plain;
@@ -71,6 +72,11 @@ const CASES: &[Case] = cases![
         apps_of_other_namespaces_are_refused,
         an_unknown_kind_is_unsupported,
         a_wrong_manifest_is_invalid,
+    ],
+    naming: [
+        a_namespace_keeps_its_place_with_real_names,
+        the_first_site_of_a_cluster_gets_a_real_name,
+        a_namespace_with_the_label_is_the_place,
     ],
     confining: [
         a_forbidden_role_is_refused_also_in_a_new_version,

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::traffic::{Prospect, prospect};
 use crate::federation::Federation;
-use crate::records;
+use crate::store::derived;
 
 /// The most sites that a warning names.
 const SITES_MAX: usize = 3;
@@ -53,11 +53,8 @@ pub(crate) fn warnings(
     if lacking.is_empty() {
         return Vec::new();
     }
-    let catalog = &federation.catalog;
-    let group = catalog.group_of(&krake_model::plain::app_of(namespace));
     let is_service = |of: &str, name: &str| {
-        let key = records::object_key("services", of, name);
-        of == namespace && catalog.read::<Value>(group, &key).is_some()
+        of == namespace && derived::stored_service(&federation.catalog, of, name).is_some()
     };
     let sites = BTreeSet::from_iter(lacking.iter().map(|target| &*target.site));
     let mut named = Vec::from_iter(sites.iter().copied().take(SITES_MAX)).join(", ");

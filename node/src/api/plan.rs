@@ -379,6 +379,8 @@ fn planned(
     planned.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
     planned.kept = crate::volumes::usable(catalog, app);
     planned.reach = parts.federation.traffic.reach(app);
+    let named = &planned.outline.named_namespaces;
+    planned.callees = parts.federation.traffic.offering(&app.namespace, named);
     planned.neighbours = slots::neighbours(catalog, &planned);
     let status = stored.and_then(|stored| Deserialize::deserialize(&stored["status"]).ok());
     planned.status = status.unwrap_or_default();

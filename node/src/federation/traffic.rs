@@ -1,9 +1,10 @@
 //! The gateways of the federation, and what this node has worked out about traffic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::application::CopyState;
 use krake_model::decision::Target;
+use krake_model::real_names::RealNames;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_spec::expose;
 use krake_traffic::{App, Directory, Duty, Gateway, Located, Reach, Version, gateway_name};
@@ -31,6 +32,17 @@ impl Traffic {
         self.directory.borrow().clone()
     }
 
+    /// Those of these namespaces that offer a Service to the namespace `caller`.
+    pub fn offering(&self, caller: &str, among: &BTreeSet<String>) -> BTreeSet<String> {
+        let directory = self.directory.borrow();
+        let offers = |one: &&String| {
+            directory
+                .as_ref()
+                .is_some_and(|all| all.offers_to(one, caller))
+        };
+        among.iter().filter(offers).cloned().collect()
+    }
+
     /// The reach of an application, if it has been worked out.
     pub fn reach(&self, app: &AppKey) -> Option<Reach> {
         self.reaches
@@ -51,6 +63,16 @@ pub(super) fn ability(record: Option<&GatewayRecord>) -> expose::Gateway {
 }
 
 impl Federation {
+    /// The real names of all backends, by the names that their gateways have or would have.
+    pub fn real_names(&self) -> BTreeMap<String, RealNames> {
+        let committed = self.committed();
+        let of_sites = committed.sites.iter().flat_map(|site| {
+            let all = site.real_names.iter();
+            all.map(|(backend, names)| (gateway_name(&site.name, backend), (**names).clone()))
+        });
+        of_sites.collect()
+    }
+
     /// The gateways of all sites, by their names.
     pub fn gateways(&self) -> BTreeMap<String, (Target, Gateway)> {
         let (committed, mut all) = (self.committed(), BTreeMap::new());

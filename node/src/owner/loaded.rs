@@ -67,6 +67,8 @@ impl Loaded {
     fn read_first_slot(mut self, federation: &Federation, group: GroupId) -> Option<Self> {
         let (app, catalog) = (&self.app.app, &federation.catalog);
         self.app.reach = federation.traffic.reach(app);
+        let named = &self.app.outline.named_namespaces;
+        self.app.callees = federation.traffic.offering(&app.namespace, named);
         self.app.kept = volumes::usable(catalog, app);
         let assign_key = records::assign_key(app);
         let placement = catalog.host.get(

@@ -7,5 +7,6 @@ mod ingress;
 mod moves;
 mod pods;
 mod several;
+mod stack;
 mod traffic;
 mod web;

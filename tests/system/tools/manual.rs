@@ -35,7 +35,7 @@ fn the_tour_of_the_readme_works_in_its_order() {
     reader.sees("why classifier", &["runs at warsaw"]);
 
     reader.sees("get deployments,pods", &["deployment.apps/web", "objects"]);
-    reader.sees("get pods -A", &["krake-web"]);
+    reader.sees("get pods -A", &["\nweb "]);
     reader.sees("apply --name till", &["till", "Running"]);
     reader.sees("plan -f", &["default/blog"]);
     reader.sees("apply -f app.yaml", &["blog created", "Running"]);

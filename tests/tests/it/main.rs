@@ -23,6 +23,7 @@ mod open_files;
 mod operators;
 mod plain;
 mod pods;
+mod real_names;
 mod recovery;
 mod restart;
 mod restarts;

@@ -8,6 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
+use crate::calls::calls;
+
 /// The most names that are remembered of one object or one application.
 const NAMES_MAX: usize = 256;
 /// The most names about which one write is warned.
@@ -47,14 +49,21 @@ impl FullName {
     }
 }
 
-/// The full names in objects. `is_service` takes a namespace and a name, and knows the Services
-/// that are not among the objects.
+/// The full names in objects. One without `.svc` counts if it is used as a host, or names a Service.
+/// `is_service` takes a namespace and a name, and knows the Services that are not among the objects.
 pub fn find(objects: &[Value], is_service: impl Fn(&str, &str) -> bool) -> BTreeSet<FullName> {
     let services = objects.iter().filter(|one| one["kind"] == "Service");
     let services: BTreeSet<&str> = services
         .filter_map(|service| service["metadata"]["name"].as_str())
         .collect();
-    let is_service = |of: &str, name: &str| services.contains(name) || is_service(of, name);
+    // A Service may be written after its clients, or by another application.
+    let hosts = calls(objects, "");
+    let is_host = |of: &str, name: &str| {
+        let mut sure = hosts.iter().filter(|call| !call.is_doubtful);
+        sure.any(|call| call.namespace == of && call.service == name)
+    };
+    let is_service =
+        |of: &str, name: &str| services.contains(name) || is_host(of, name) || is_service(of, name);
     let mut names = BTreeSet::new();
     let mut note = |text: &str| {
         let is_inner = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '.';
@@ -129,7 +138,10 @@ mod tests {
     fn a_name_without_svc_counts_if_it_is_that_of_a_service() {
         let service = json!({"kind": "Service", "metadata": {"name": "till"}});
         let found = |text: &str| {
-            let objects = [service.clone(), json!({"data": {"key": text}})];
+            let objects = [
+                service.clone(),
+                json!({"kind": "ConfigMap", "data": {"key": text}}),
+            ];
             let names = find(&objects, |of, name| (of, name) == ("shop", "db"));
             let names = names.into_iter().filter(|name| name.namespace != "yaml");
             Vec::from_iter(names.map(|name| format!("{}/{}", name.namespace, name.short)))
@@ -138,6 +150,7 @@ mod tests {
             ("http://till.shop.svc.cluster.local:80/x", "shop/till"),
             ("a,till.shop.svc", "shop/till"),
             ("till.shop:80", "shop/till"),
+            ("redis://cache.shop", "shop/cache"),
             ("db-0.db.shop.", "shop/db-0.db"),
             ("$(POD).till.shop.svc", "shop/till"),
             ("${SERVICE}.shop.svc.cluster.local", "shop/"),

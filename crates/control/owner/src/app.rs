@@ -1,6 +1,7 @@
 //! What is stored about one application.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode};
@@ -57,6 +58,8 @@ pub struct StoredApp {
     pub kept: Vec<VolumeSpec>,
     /// How it is reached. `None` if the node has not worked that out yet.
     pub reach: Option<Reach>,
+    /// The other namespaces in its full names that offer a Service to its own.
+    pub callees: BTreeSet<String>,
     /// Where the applications run that it wishes to be with, or apart from.
     pub neighbours: Neighbours,
     /// What the coordinator wants, if this is one slot of an application at several sites.
@@ -97,6 +100,7 @@ impl StoredApp {
             earlier: None,
             kept: Vec::new(),
             reach: None,
+            callees: BTreeSet::new(),
             neighbours: Neighbours::new(),
             order: None,
         }

@@ -10,7 +10,8 @@ use crate::StoredApp;
 fn unresolved<'a>(app: &'a StoredApp, site: &SiteState) -> Option<&'a String> {
     let mut named = app.outline.named_namespaces.iter();
     // Any other name may be that of the site's own software.
-    named.find(|name| **name == app.app.namespace && !site.real_names.has(name))
+    let is_ours = |name: &String| *name == app.app.namespace || app.callees.contains(name);
+    named.find(|name| is_ours(name) && !site.real_names.has(name))
 }
 
 fn why(namespace: &str) -> String {

@@ -79,6 +79,12 @@ impl Directory {
         apps.flat_map(App::partners).cloned().collect()
     }
 
+    /// Whether a namespace offers a Service to the namespace `caller`.
+    pub fn offers_to(&self, namespace: &str, caller: &str) -> bool {
+        let mut services = (self.apps_of(namespace)).flat_map(|app| &app.offered.services);
+        services.any(|service| service.offer_to.contains(caller))
+    }
+
     fn apps_of(&self, namespace: &str) -> impl Iterator<Item = &App> {
         let apps = self.namespaces.get(namespace).into_iter();
         apps.flat_map(|apps| apps.values().map(|app| &**app))

@@ -74,6 +74,7 @@ fn site(index: u64) -> SiteState {
         leaving: false,
         draining: false,
         home_for: None,
+        real_names: Arc::default(),
         lost: false,
         report_age: Some(Duration::from_secs(1)),
         refusals: Vec::new(),

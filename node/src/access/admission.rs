@@ -522,12 +522,12 @@ impl Admission for AccessAdmission {
                 old,
                 object,
             ));
-            let lacking = full_names::expected(&self.federation, &app, &spec_of(object).0);
+            let lacking = || full_names::expected(&self.federation, &app, &spec_of(object).0);
             let about_names = full_names::warnings(
                 &self.federation,
                 &app.namespace,
                 manifests_of(object),
-                &lacking,
+                lacking,
             );
             let sites = (self.find_claims)(app, Claims::of(manifests_of(object))).await;
             let about_data = moves::warnings(old, object, &sites);

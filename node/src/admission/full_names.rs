@@ -1,5 +1,6 @@
 //! Warns about full names of Services that will not resolve where their application runs.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use krake_model::decision::Target;
@@ -14,6 +15,8 @@ use crate::store::derived;
 
 /// The most sites that a warning names.
 const SITES_MAX: usize = 3;
+/// The most Services that one write makes the node look for.
+const LOOKUPS_MAX: usize = 16;
 
 /// Those of `targets` at which a namespace does not have its real name.
 pub(crate) fn lacking(federation: &Federation, namespace: &str, targets: &[Target]) -> Vec<Target> {
@@ -43,23 +46,32 @@ pub(crate) fn expected(
     }
 }
 
-/// Warnings about the full names in objects that run at the sites `lacking`.
+/// Warnings about the full names in objects. `lacking` finds the sites at which they would run
+/// without the real name.
 pub(crate) fn warnings(
     federation: &Federation,
     namespace: &str,
     objects: &[Value],
-    lacking: &[Target],
+    lacking: impl FnOnce() -> Vec<Target>,
 ) -> Vec<String> {
+    let lookups = Cell::new(0);
+    let is_service = |of: &str, name: &str| {
+        of == namespace
+            && lookups.replace(lookups.get() + 1) < LOOKUPS_MAX
+            && derived::stored_service(&federation.catalog, of, name).is_some()
+    };
+    let names = full_names::find(objects, is_service);
+    if names.iter().all(|name| name.namespace != namespace) {
+        return Vec::new();
+    }
+    let lacking = lacking();
     if lacking.is_empty() {
         return Vec::new();
     }
-    let is_service = |of: &str, name: &str| {
-        of == namespace && derived::stored_service(&federation.catalog, of, name).is_some()
-    };
     let sites = BTreeSet::from_iter(lacking.iter().map(|target| &*target.site));
     let mut named = Vec::from_iter(sites.iter().copied().take(SITES_MAX)).join(", ");
     if sites.len() > SITES_MAX {
         named += &format!(" and {} more", sites.len() - SITES_MAX);
     }
-    full_names::warnings(&full_names::find(objects, is_service), namespace, &named)
+    full_names::warnings(&names, namespace, &named)
 }

@@ -304,13 +304,13 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     }
     let spec = spec_of(&question.object).0;
     warnings.extend(federation.traffic_warnings(app, &spec, &chosen));
-    let lacking = full_names::lacking(federation, &app.namespace, &chosen);
+    let lacking = || full_names::lacking(federation, &app.namespace, &chosen);
     let manifests = &spec.source.manifests;
     warnings.extend(full_names::warnings(
         federation,
         &app.namespace,
         manifests,
-        &lacking,
+        lacking,
     ));
     let directory = federation.traffic.directory().unwrap_or_default();
     let hosts = entrances_anywhere(&spec)

@@ -155,14 +155,11 @@ pub(crate) fn warnings(federation: &Federation, object: &Value) -> Vec<Cause> {
         return Vec::new();
     }
     let namespace = names(object).0;
-    let settings = stored::settings(&federation.catalog, namespace);
-    let lacking = full_names::expected(federation, &app_of(namespace), &settings);
-    let found = full_names::warnings(
-        federation,
-        namespace,
-        std::slice::from_ref(object),
-        &lacking,
-    );
+    let lacking = || {
+        let settings = stored::settings(&federation.catalog, namespace);
+        full_names::expected(federation, &app_of(namespace), &settings)
+    };
+    let found = full_names::warnings(federation, namespace, std::slice::from_ref(object), lacking);
     let about = |text| Cause::new("spec", format!("{}: {text}", title(object)));
     found.into_iter().map(about).collect()
 }

@@ -59,6 +59,7 @@ fn site(key: &str, value: &[u8]) -> SiteState {
         leaving: false,
         draining: number.is_multiple_of(7),
         home_for: None,
+        real_names: Arc::default(),
         lost: false,
         report_age: Some(Duration::ZERO),
         refusals: Vec::new(),

@@ -48,6 +48,7 @@ fn site(index: u8, carbon: f64, free: u64) -> SiteState {
         leaving: false,
         draining: false,
         home_for: None,
+        real_names: Arc::default(),
         lost: false,
         report_age: Some(Duration::from_secs(1)),
         refusals: Vec::new(),

@@ -227,6 +227,7 @@ fn unseen(site: usize) -> SiteState {
         leaving: false,
         draining: false,
         home_for: None,
+        real_names: Arc::default(),
         lost: false,
         report_age: None,
         refusals: Vec::new(),

@@ -117,7 +117,8 @@ pub(crate) fn early_offer(federation: &Federation, old: &Value, new: &Value) -> 
         return None;
     }
     let offering = |application| {
-        let all = Content::of(application).objects(|_| true);
+        let content = Content::of(application);
+        let all = content.objects(|_| true);
         let all = all.filter(|one| offers::namespaces(&one.object).is_ok_and(|to| !to.is_empty()));
         BTreeMap::from_iter(all.map(|one| (title(&one.object), one.field)))
     };

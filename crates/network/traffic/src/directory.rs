@@ -312,7 +312,7 @@ pub struct Directory {
     /// The gateways by name.
     pub gateways: Arc<BTreeMap<String, Gateway>>,
     /// The namespaces that have their real names at each backend, by the name of its gateway.
-    pub real_names: Arc<BTreeMap<String, RealNames>>,
+    pub real_names: Arc<BTreeMap<String, Arc<RealNames>>>,
     /// The holder of each public host name and port: see [`crate::claims`].
     pub claims: Arc<BTreeMap<String, String>>,
 }

@@ -1,6 +1,7 @@
 //! Applications call Services of other namespaces.
 
 use krake_model::NodeId;
+use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
 use krake_model::real_names::RealNames;
 
@@ -8,7 +9,7 @@ use super::*;
 
 /// `paris` and `oslo` have gateways. They and `rome` have real names.
 fn with_real_names() -> Directory {
-    let real = ["paris", "oslo", "rome"].map(|at| (at.to_owned(), RealNames::all_but([])));
+    let real = ["paris", "oslo", "rome"].map(|at| (at.to_owned(), RealNames::all_but([]).into()));
     Directory {
         real_names: Arc::new(real.into()),
         ..federation()
@@ -124,7 +125,7 @@ fn a_site_that_cannot_carry_the_call_is_named() {
     }
 
     let mut prefixed = calling();
-    Arc::make_mut(&mut prefixed.real_names).insert("paris".to_owned(), RealNames::default());
+    Arc::make_mut(&mut prefixed.real_names).insert("paris".to_owned(), Arc::default());
     assert!(said(&prefixed).contains("write db.krake-shop"));
     assert_eq!(mirrored(&prefixed, "paris"), ["db"]);
     let web = spec("web", "db.krake-shop");
@@ -146,12 +147,13 @@ fn an_offer_counts_despite_a_policy_and_not_for_a_copy_that_ends() {
         site: "rome".to_owned(),
         backend: "default".to_owned(),
     };
+    let assigned = Assigned::empty(uid("store"), key.clone(), 2);
     let lost = Located {
         gateway: "rome".to_owned(),
         duty: Duty::Ends,
         state: CopyState::Unknown,
         slot: 0,
-        version: Version::of(&Default::default(), &target, Duty::Ends, Some("earlier")),
+        version: Version::of(&assigned, &target, Duty::Ends, Some("earlier")),
     };
     let new = Located {
         gateway: "oslo".to_owned(),

@@ -1,6 +1,7 @@
 //! The gateways of the federation, and what this node has worked out about traffic.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use krake_model::application::CopyState;
 use krake_model::decision::Target;
@@ -64,11 +65,11 @@ pub(super) fn ability(record: Option<&GatewayRecord>) -> expose::Gateway {
 
 impl Federation {
     /// The real names of all backends, by the names that their gateways have or would have.
-    pub fn real_names(&self) -> BTreeMap<String, RealNames> {
+    pub fn real_names(&self) -> BTreeMap<String, Arc<RealNames>> {
         let committed = self.committed();
         let of_sites = committed.sites.iter().flat_map(|site| {
             let all = site.real_names.iter();
-            all.map(|(backend, names)| (gateway_name(&site.name, backend), (**names).clone()))
+            all.map(|(backend, names)| (gateway_name(&site.name, backend), Arc::clone(names)))
         });
         of_sites.collect()
     }

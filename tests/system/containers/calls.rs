@@ -1,7 +1,7 @@
 //! A pod calls single pods of a StatefulSet in another namespace, at another site.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use krake_tests::apps::{add_manifest, ctl, ctl_with};
+use krake_tests::apps::{add_manifest, ctl, ctl_with, node};
 use krake_tests::{Testnet, succeeded, wait_for};
 use serde_json::json;
 
@@ -33,6 +33,10 @@ pub(crate) fn pods_have_their_names_for_offered_namespaces(net: &Testnet) {
     manifests[1]["spec"]["clusterIP"] = "None".into();
     manifests[1]["metadata"]["annotations"] = json!({"krake.dev/offer-to": "invited"});
     succeeded(&ctl_with(net, "apply --wait", &db));
+    let settings = json!({"apiVersion": "v1", "kind": "ConfigMap",
+        "metadata": {"name": "settings", "namespace": "uninvited"}, "data": {"DB_HOST": "db.kv"}});
+    let said = succeeded(&node(net).kubectl_apply(&settings));
+    assert!(said.contains("krake.dev/offer-to: \"uninvited\""), "{said}");
     let start = |namespace: &str| {
         let mut caller = server("caller", "dresden", "true");
         caller["metadata"]["namespace"] = namespace.into();

@@ -76,18 +76,21 @@ fn a_caller_without_an_offer_is_told_what_to_write(net: &Testnet) {
         json!([{"name": "DB", "value": "db-1.db.shop.svc.cluster.local:8080"}]);
     let settings = json!({"apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "settings"}, "data": {"DB_HOST": "db.shop"}});
-    for (line, object) in [("plan", &front), ("apply", &front), ("apply", &settings)] {
-        let said = succeeded(&ctl_with(net, line, object));
+    for line in ["plan", "apply"] {
+        let said = succeeded(&ctl_with(net, line, &front));
         assert!(said.contains(ADVICE), "{line}: {said}");
     }
+    succeeded(&node(net).apply(&settings));
     says(net, "front", ADVICE);
     says(net, "objects", ADVICE);
     node(net).delete(&["configmaps", "settings"]);
     let [_, service] = database(2, "*");
     let why = ["krake.dev/offer-to", "not the name of a namespace"];
     refused(&node(net).apply(&service), &why);
-    let [large, _] = database(17, "");
-    let said = succeeded(&ctl_with(net, "apply --dry-run=server", &large));
+    let mut large = app("large", "1m", "carbon");
+    large["metadata"]["namespace"] = "shop".into();
+    large["spec"]["source"]["manifests"] = json!(database(17, ""));
+    let said = succeeded(&ctl_with(net, "plan", &large));
     assert!(said.contains("only the first 16 pods"), "{said}");
 }
 

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, until};
+use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, says, serving, until};
 use krake_tests::{Testnet, refused, succeeded};
 use serde_json::{Value, json};
 
@@ -87,6 +87,10 @@ fn the_level_rises_when_every_member_is_there_and_switches_features_on() {
     let defaults = json!({"apiVersion": "krake.dev/v1", "kind": "PlacementDefaults",
         "metadata": {"name": "default"}, "spec": {"exchanges": false}});
     refused(&ctl_with(&net, "apply", &defaults), &finish);
+    let mut offering = serving(app("db", "10m", "carbon"));
+    offering["spec"]["source"]["manifests"][1]["metadata"]["annotations"] =
+        json!({"krake.dev/offer-to": "front"});
+    refused(&node(&net).apply(&offering), &["offer-to needs level 3"]);
     refused(&ctl(&net, "move new --to paris"), &finish);
     refused(&ctl(&net, "rollout history new"), &finish);
     net.run(&["chaos", "kill", "paris", "--node-only"]);

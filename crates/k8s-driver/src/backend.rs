@@ -5,6 +5,7 @@
 mod abandoned;
 mod adoption;
 mod apply;
+mod callees;
 mod claims;
 mod classes;
 mod connection;

@@ -1,23 +1,28 @@
-//! Claims the host names of an application, and warns about Services that it would not reach.
+//! Claims the host names of an application, checks its offers, and warns about Services that it
+//! would not reach.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_consensus::{Command, Expect};
 use krake_kube_api::{ApiError, Cause};
 use krake_model::decision::Target;
-use krake_model::{AppKey, GroupId};
+use krake_model::plain::app_of;
+use krake_model::{AppKey, ApplicationSpec, GroupId};
 use krake_owner::world::World as _;
 use krake_placement::decide::SiteState;
+use krake_plain::bundle;
 use krake_spec::constraint::{self, Constraint};
 use krake_spec::expose::{entrances, entrances_anywhere};
 use krake_traffic::claims::of_host;
-use krake_workload::hosts;
+use krake_workload::offers::{self, OFFER_TO, PodNames};
 use krake_workload::possible::Content;
+use krake_workload::{hosts, title};
 use serde_json::Value;
 
 use crate::catalog::{PATIENCE, put};
 use crate::federation::Federation;
 use crate::kinds::spec_of;
+use crate::level::Feature;
 use crate::store::{read_error, write_error};
 use crate::{records, shares};
 
@@ -104,6 +109,47 @@ pub(crate) async fn claim(
     Ok(())
 }
 
+/// Refuses a new offer to other namespaces while a node may be too old for it. Such a node would
+/// move a caller to a site where its calls fail.
+pub(crate) fn early_offer(federation: &Federation, old: &Value, new: &Value) -> Option<Cause> {
+    let feature = Feature::OffersToNamespaces;
+    if feature.is_allowed(&federation.catalog) {
+        return None;
+    }
+    let offering = |application| {
+        let content = Content::of(application);
+        let all = content.objects(|_| true);
+        let all = all.filter(|one| offers::namespaces(&one.object).is_ok_and(|to| !to.is_empty()));
+        BTreeMap::from_iter(all.map(|one| (title(&one.object), one.field)))
+    };
+    let (known, mut all) = (offering(old), offering(new).into_iter());
+    let (_, field) = all.find(|(title, _)| !known.contains_key(title))?;
+    let why = format!("the annotation {OFFER_TO} {}", feature.needs());
+    Some(Cause::new(field, why))
+}
+
+/// Warnings about the calls of a plain object to other namespaces, and about the names of its pods.
+pub(crate) fn of_object(federation: &Federation, object: &Value) -> Vec<Cause> {
+    if !bundle::is_sent(object) {
+        return Vec::new();
+    }
+    let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+    let assigned = federation.catalog.assignments(&app_of(namespace));
+    let copies = assigned
+        .iter()
+        .flatten()
+        .flat_map(|(_, one, _)| &one.copies);
+    let targets = Vec::from_iter(copies.map(|copy| copy.target.clone()));
+    let manifests = std::slice::from_ref(object);
+    let mut warnings = federation.call_warnings(namespace, manifests, &targets);
+    if let Some(service) = object["spec"]["serviceName"].as_str() {
+        let warning = PodNames::of(service, manifests).warning(service);
+        warnings.extend(warning.filter(|_| !federation.gateways().is_empty()));
+    }
+    let about = |text: String| Cause::new("spec", format!("{}: {text}", title(object)));
+    warnings.into_iter().map(about).collect()
+}
+
 /// Warnings about entries of `spec.expose` that wait for a plain object.
 pub(crate) fn awaited(application: &Value) -> Vec<String> {
     let errors = entrances(&spec_of(application).0).1.into_iter();
@@ -114,7 +160,22 @@ pub(crate) fn awaited(application: &Value) -> Vec<String> {
 
 /// Warnings for the site where the application runs, or else for all that it may get.
 pub(crate) fn warnings(federation: &Federation, app: &AppKey, object: &Value) -> Vec<String> {
-    let (spec, moment, catalog) = (spec_of(object).0, federation.moment(), &federation.catalog);
+    let spec = spec_of(object).0;
+    let (Prospect::RunsAt(targets) | Prospect::MayRunAt(targets)) =
+        prospect(federation, app, &spec);
+    federation.traffic_warnings(app, &spec, &targets)
+}
+
+/// Where an application will run with a spec, as far as that is known when it is written.
+pub(crate) enum Prospect {
+    /// It has copies at these allowed sites.
+    RunsAt(Vec<Target>),
+    /// It has none, and these sites are allowed.
+    MayRunAt(Vec<Target>),
+}
+
+pub(crate) fn prospect(federation: &Federation, app: &AppKey, spec: &ApplicationSpec) -> Prospect {
+    let (moment, catalog) = (federation.moment(), &federation.catalog);
     let placement = spec.placement.clone().unwrap_or_default();
     let require = placement
         .require
@@ -132,7 +193,7 @@ pub(crate) fn warnings(federation: &Federation, app: &AppKey, object: &Value) ->
                 .iter()
                 .all(|one| one.check(&site.labels, &site.metrics).is_ok())
     };
-    let mut targets: Vec<Target> = moment
+    let targets: Vec<Target> = moment
         .sites()
         .iter()
         .filter(is_allowed)
@@ -146,8 +207,8 @@ pub(crate) fn warnings(federation: &Federation, app: &AppKey, object: &Value) ->
             .find(|copy| targets.contains(&copy.target))
     });
     let present: Vec<Target> = copies.map(|copy| copy.target.clone()).collect();
-    if !present.is_empty() {
-        targets = present;
+    match present.is_empty() {
+        true => Prospect::MayRunAt(targets),
+        false => Prospect::RunsAt(present),
     }
-    federation.traffic_warnings(app, &spec, &targets)
 }

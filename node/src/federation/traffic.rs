@@ -1,17 +1,22 @@
 //! The gateways of the federation, and what this node has worked out about traffic.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use krake_model::application::CopyState;
 use krake_model::decision::Target;
+use krake_model::real_names::RealNames;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_spec::expose;
 use krake_traffic::{App, Directory, Duty, Gateway, Located, Reach, Version, gateway_name};
+use krake_workload::offers;
 use parking_lot::Mutex;
+use serde_json::Value;
 use tokio::sync::watch;
 
 use super::Federation;
 use crate::records::GatewayRecord;
+use crate::store::derived;
 
 /// What `crate::traffic` keeps up to date.
 #[derive(Debug, Default)]
@@ -26,6 +31,17 @@ impl Traffic {
     /// The applications and gateways, if the catalog has been read.
     pub fn directory(&self) -> Option<Directory> {
         self.directory.borrow().clone()
+    }
+
+    /// Those of these namespaces that offer a Service to the namespace `caller`.
+    pub fn offering(&self, caller: &str, among: &BTreeSet<String>) -> BTreeSet<String> {
+        let directory = self.directory.borrow();
+        let offers = |one: &&String| {
+            directory
+                .as_ref()
+                .is_some_and(|all| all.offers_to(one, caller))
+        };
+        among.iter().filter(offers).cloned().collect()
     }
 
     /// The reach of an application, if it has been worked out.
@@ -48,6 +64,16 @@ pub(super) fn ability(record: Option<&GatewayRecord>) -> expose::Gateway {
 }
 
 impl Federation {
+    /// The real names of all backends, by the names that their gateways have or would have.
+    pub fn real_names(&self) -> BTreeMap<String, Arc<RealNames>> {
+        let committed = self.committed();
+        let of_sites = committed.sites.iter().flat_map(|site| {
+            let all = site.real_names.iter();
+            all.map(|(backend, names)| (gateway_name(&site.name, backend), Arc::clone(names)))
+        });
+        of_sites.collect()
+    }
+
     /// The gateways of all sites, by their names.
     pub fn gateways(&self) -> BTreeMap<String, (Target, Gateway)> {
         let (committed, mut all) = (self.committed(), BTreeMap::new());
@@ -57,6 +83,7 @@ impl Federation {
                     announcement: record.announcement.clone(),
                     labels: site.labels_of(backend),
                     is_silent: record.silent,
+                    admitted: record.admitted.clone(),
                 };
                 let target = Target {
                     node: site.node,
@@ -103,6 +130,33 @@ impl Federation {
             &self.definitions(),
         );
         let directory = self.traffic.directory().unwrap_or_default();
-        directory.warnings(key, app.with_copies(copy.as_slice(), |_| None), &names)
+        let app = app.with_copies(copy.as_slice(), |_| None);
+        let mut warnings = directory.warnings(key, app, &names);
+        warnings.extend(self.call_warnings(&key.namespace, &spec.source.manifests, targets));
+        warnings
+    }
+
+    /// Warnings about the Services of other namespaces that manifests name, if they ran at one of
+    /// `targets`.
+    pub fn call_warnings(
+        &self,
+        namespace: &str,
+        manifests: &[Value],
+        targets: &[Target],
+    ) -> Vec<String> {
+        let names = targets.iter().map(|at| gateway_name(&at.site, &at.backend));
+        // The directory lags, and a client may write both sides with one command.
+        let is_just_offered = |of: &str, name: &str| {
+            let service = derived::stored_service(&self.catalog, of, name);
+            let callers = service.and_then(|service| offers::namespaces(&service).ok());
+            callers.is_some_and(|callers| callers.contains(namespace))
+        };
+        let directory = self.traffic.directory().unwrap_or_default();
+        directory.call_warnings(
+            namespace,
+            manifests,
+            &Vec::from_iter(names),
+            is_just_offered,
+        )
     }
 }

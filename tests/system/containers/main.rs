@@ -1,11 +1,13 @@
 //! System tests with real kubelets, containers, Services and volumes.
 
 mod adoption;
+mod calls;
 mod guards;
 mod helm;
 mod ingress;
 mod moves;
 mod pods;
 mod several;
+mod stack;
 mod traffic;
 mod web;

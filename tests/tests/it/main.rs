@@ -2,6 +2,7 @@
 
 mod adoption;
 mod bad_input;
+mod calls;
 mod catalog;
 mod charts;
 mod consensus;
@@ -23,6 +24,7 @@ mod open_files;
 mod operators;
 mod plain;
 mod pods;
+mod real_names;
 mod recovery;
 mod restart;
 mod restarts;

@@ -86,11 +86,3 @@ pub(crate) fn pods_have_their_names_for_offered_namespaces(net: &Testnet) {
         ));
     }
 }
-
-#[test]
-fn temporary_alone() {
-    let net = &Testnet::up(&Vec::from_iter(
-        "--kube containers --sites 2 --gateways".split(' '),
-    ));
-    pods_have_their_names_for_offered_namespaces(net);
-}

@@ -4,6 +4,7 @@
 //! them, so a request is checked without a message to another node.
 
 pub mod admission;
+pub mod custom;
 mod directory;
 mod providers;
 pub mod sessions;
@@ -144,7 +145,7 @@ impl Access {
     }
 
     /// Waits until the directory has the changes of rights that were committed before this call.
-    async fn catch_up(&self) {
+    pub(crate) async fn catch_up(&self) {
         let host = &self.catalog.host;
         let _ = host.read_barrier(&[GroupId::META], CONFIRMED_WITHIN).await;
         let (question, answer) = oneshot::channel();

@@ -37,7 +37,7 @@ const SITES_JOIN: &str = "sites are made by joining: krakectl token create, then
 const SITES_KEEP: &str =
     "volumes are written by the sites that keep them, and can only be read and deleted";
 /// The error for a client that writes a status.
-const STATUS_IS_OURS: &str = "the status is written by the federation only";
+pub(crate) const STATUS_IS_OURS: &str = "the status is written by the federation only";
 
 /// Whether all members read a format.
 pub type AllRead = dyn Fn(&str) -> bool + Send + Sync;

@@ -10,6 +10,7 @@ mod catalog_protocol;
 mod checks;
 mod consensus;
 mod dashboard;
+mod definitions;
 mod faults;
 mod gateways;
 mod guard;
@@ -51,8 +52,10 @@ use axum::routing::{MethodRouter, delete, get, post};
 use axum::{Extension, Router};
 use http::StatusCode;
 use krake_access::identity::ENTRANCE_PATH;
-use krake_kube_api::{ApiError, Service};
+use krake_kube_api::{ApiError, MemoryStore, Service, Waiting};
 use krake_model::NodeId;
+use krake_model::kinds::CRDS;
+use krake_model::plain::is_custom_group;
 use krake_spec::Defaults;
 use parking_lot::Mutex;
 use serde_json::json;
@@ -61,6 +64,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::catalog_protocol::CatalogServer;
 use self::dashboard::{Dashboard, events, files};
+use self::definitions::Definitions;
 use self::guard::{Admitted, Failures};
 use self::headers::Coverage;
 use self::json::{Path, ProblemJson, is_ours, refuse, unwritten, written};
@@ -122,6 +126,9 @@ struct Shared {
     coverage: Coverage,
     catalog: CatalogServer,
     pods: PodApi,
+    definitions: Arc<Definitions>,
+    /// Answers for the kinds of which the federation has no objects.
+    empty: Arc<Service>,
     dashboard: Dashboard,
     failures: Failures,
     /// Members that a testnet has cut off.
@@ -144,6 +151,16 @@ impl Shared {
                 stop.clone(),
             ),
             pods: PodApi::new(Arc::clone(&parts.pods), &parts.service.registry),
+            definitions: Definitions::start(&parts, stop),
+            empty: Arc::new(Service {
+                registry: Arc::clone(&parts.service.registry),
+                // Argo CD cannot start a watch from the revision 0.
+                store: Arc::new(MemoryStore::new(None, 1, Vec::new())),
+                admission: Arc::clone(&parts.service.admission),
+                version: parts.service.version.clone(),
+                field_validation: parts.service.field_validation,
+                waiting: Waiting::default(),
+            }),
             dashboard: Dashboard::new(stop.clone()),
             failures: Failures::default(),
             parts,
@@ -292,7 +309,15 @@ async fn kinds(
     if is_ours(path) {
         return refuse(path, ApiError::no_such_path(path));
     }
+    shared.definitions.notice(&admitted, &request);
     let other = match &admitted.asked {
+        Some(asked) if asked.is_referred => Some(Arc::clone(&shared.empty)),
+        // A custom kind may have the plural of one of those below.
+        Some(asked) if is_custom_group(&asked.group) => None,
+        Some(asked) if asked.resource == CRDS => {
+            let answer = definitions::answer(&shared, &admitted, asked, request).await;
+            return answer.unwrap_or_else(|error| refuse("", error));
+        }
         Some(asked) if asked.resource == "pods" => {
             let answer = pods::answer(&shared, &admitted, asked, request).await;
             return answer.unwrap_or_else(|error| refuse("", error));

@@ -2,12 +2,16 @@
 
 pub mod access;
 mod columns;
+pub(crate) mod custom;
 mod events;
 pub mod plain;
 mod schemas;
 mod stored;
 
+use std::borrow::Cow;
+
 use krake_kube_api::Kind;
+use krake_model::plain::is_custom_group;
 
 pub use self::events::event;
 pub use self::plain::ADVICE;
@@ -59,7 +63,16 @@ fn kind(name: &str, plural: &str, short: &[&str], namespaced: bool) -> Kind {
     }
 }
 
-/// All kinds that the API serves.
+/// The name of a kind in the catalog: its plural, and for a custom kind also its group. A custom
+/// kind may have the plural of another one, as cert-manager's `issuers` have.
+pub(crate) fn resource(kind: &Kind) -> Cow<'_, str> {
+    match is_custom_group(&kind.group) {
+        true => format!("{}.{}", kind.plural, kind.group).into(),
+        false => kind.plural.as_str().into(),
+    }
+}
+
+/// All kinds that the API serves without a definition.
 pub fn all() -> Vec<Kind> {
     let [event, core_event] = events();
     let kinds = vec![
@@ -73,6 +86,7 @@ pub fn all() -> Vec<Kind> {
         metric(),
         placement_defaults(),
         namespace(),
+        custom::definition(),
     ];
     [kinds, access::all(), plain::SERVED.clone()].concat()
 }

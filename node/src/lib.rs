@@ -10,6 +10,7 @@ pub mod built_in;
 pub mod catalog;
 pub mod clock;
 pub mod commands;
+mod custom;
 pub mod datadir;
 pub mod federation;
 pub mod formats;

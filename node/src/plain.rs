@@ -4,4 +4,5 @@
 pub(crate) mod admission;
 pub(crate) mod composer;
 mod limits;
+pub(crate) mod releases;
 pub(crate) mod stored;

@@ -22,6 +22,7 @@ use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use crate::catalog::{self, Catalog, PATIENCE, put};
+use crate::custom;
 use crate::kinds::access::QUOTAS;
 use crate::records::{self, FENCE, USAGE};
 use crate::turns::{Turn, Turns};
@@ -98,10 +99,10 @@ fn fence(namespace: &str, revision: Option<Revision>) -> Operation {
     )
 }
 
-/// Whether limits count more than the number of applications.
+/// Whether limits count more than the number of applications or objects.
 fn count_pods(limits: &[Limit]) -> bool {
     let mut resources = limits.iter().map(|limit| &limit.resource);
-    resources.any(|resource| resource != quota::APPLICATIONS)
+    resources.any(|resource| !resource.starts_with(quota::COUNT))
 }
 
 /// Whether the sites of an application stay with an earlier revision until its user acts.
@@ -154,7 +155,7 @@ impl Usage {
         quota::refusal(limits, &others, &old.demand, &self.demand).or_else(|| {
             let limit = limits
                 .iter()
-                .find(|one| one.resource != quota::APPLICATIONS)?;
+                .find(|one| !one.resource.starts_with(quota::COUNT))?;
             let others = demands.iter().filter(|(other, _)| *other != name);
             let others = others.map(|(other, (_, usage))| (other, &usage.scaling));
             let why = self.scaling.refusal(&old.scaling, others)?;
@@ -193,8 +194,20 @@ impl Quotas {
         let quotas = self.catalog.read_all::<Value>(GroupId::META, &prefix);
         quotas
             .iter()
-            .flat_map(|(_, one, _)| quota::limits(one))
+            .flat_map(|(_, one, _)| self.limits_of(one))
             .collect()
+    }
+
+    /// The limits of a ResourceQuota, with the resources by which demands count custom objects.
+    fn limits_of(&self, object: &Value) -> Vec<Limit> {
+        let mut limits = quota::limits(object);
+        for limit in &mut limits {
+            let kind = quota::counted_kind(&limit.key);
+            if let Some(kind) = kind.and_then(|kind| custom::outline(&self.catalog, kind)) {
+                limit.resource = format!("{}{}", quota::COUNT, kind.qualified_kind());
+            }
+        }
+        limits
     }
 
     /// Warnings about what the quotas of an application's namespace cannot count.
@@ -244,7 +257,7 @@ impl Quotas {
             resource,
             most,
             ..
-        } in quota::limits(object)
+        } in self.limits_of(object)
         {
             let amount = all.get(&resource).copied().unwrap_or(0);
             hard.insert(key.clone(), quota::quantity(&resource, most).into());

@@ -8,6 +8,7 @@
 //! - `coordination/…`, `slots/…/N` and `bundles/…/DIGEST`: the other records of such an
 //!   application.
 //! - `objects/GROUP/PLURAL/NAMESPACE/NAME`: plain objects, in the shard of their Application.
+//! - `customresourcedefinitions/PLURAL.GROUP`, in the meta group: the custom kinds of plain objects.
 //! - `revisions/…`: the earlier manifests and overrides of an application.
 //! - `level`, in the meta group: the level of the federation.
 //! - `tombs/UID`: copies of a deleted application at sites that are away.
@@ -26,7 +27,7 @@ pub use krake_model::assignment::{
     Assigned, AssignedCopy, CopyReport, Lease, ReportedState, Tombstone,
 };
 use krake_model::ids::{AppUid, NodeId, shard_of};
-use krake_model::plain::{self, PlainKind};
+use krake_model::plain;
 use krake_model::several::SlotNumber;
 use krake_model::{AppKey, DecisionRecord, GroupId, Revision, Timestamp};
 use serde::de::DeserializeOwned;
@@ -135,8 +136,12 @@ pub fn token_key(id: &[u8; 16]) -> String {
     format!("{TOKENS}{}", hex::encode(id))
 }
 
-/// Prefix of all API objects of a kind.
+/// Prefix of all API objects of a kind. The plural of a custom kind has a dot and its group behind
+/// it, here and in [`object_key`].
 pub fn kind_prefix(plural: &str) -> String {
+    if let Some((plural, group)) = plural.split_once('.') {
+        return format!("{OBJECTS}{group}/{plural}/");
+    }
     match plain::kind_of_plural(plural).map(|kind| kind.group) {
         Some("") => format!("{OBJECTS}core/{plural}/"),
         Some(group) => format!("{OBJECTS}{group}/{plural}/"),
@@ -155,9 +160,19 @@ pub fn object_key(plural: &str, namespace: &str, name: &str) -> String {
     }
 }
 
-/// The kind of the plain object with this key.
-pub fn plain_kind(key: &str) -> Option<&'static PlainKind> {
-    plain::kind_of_plural(key.strip_prefix(OBJECTS)?.split('/').nth(1)?)
+/// The API group and the plural of the plain object with this key.
+pub fn plain_resource(key: &str) -> Option<(&str, &str)> {
+    let mut parts = key.strip_prefix(OBJECTS)?.split('/');
+    let (group, plural) = (parts.next()?, parts.next()?);
+    Some((if group == "core" { "" } else { group }, plural))
+}
+
+/// Whether this is the key of a plain object that clients write.
+pub fn is_written(key: &str) -> bool {
+    plain_resource(key).is_some_and(|(group, plural)| {
+        plain::is_custom_group(group)
+            || plain::kind_of_plural(plural).is_some_and(|kind| kind.is_written)
+    })
 }
 
 /// The namespace and the name of the API object with this key. Cluster-scoped kinds have an empty

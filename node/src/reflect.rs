@@ -9,10 +9,13 @@ use krake_consensus::{Batch, Command, Expect, Operation, ProposeError};
 use krake_model::application::{CopyState, CopyStatus};
 use krake_model::decision::Outcome;
 use krake_model::phase::Phase;
-use krake_model::plain::{self, KINDS};
+use krake_model::plain;
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
 use krake_owner::status::EventDraft;
 use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
+use krake_workload::custom::group_of;
+use krake_workload::needs::kind_of;
+use krake_workload::shipped::is_refused;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,6 +26,7 @@ use tracing::debug;
 
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
+use crate::custom;
 use crate::kinds::event;
 use crate::records::{self, CopyReport, PlacementStatus, ReportedState};
 use crate::tasks::Tasks;
@@ -225,16 +229,18 @@ impl Reflector {
         }
         let (app, group) = (plain::app_of(namespace), self.group(namespace));
         let (mut objects, mut revisions) = (Vec::new(), BTreeMap::new());
-        for kind in &KINDS {
-            let prefix = records::object_key(kind.plural, namespace, "");
+        let mut plurals = BTreeMap::new();
+        for plural in custom::plain_plurals(&self.catalog, group) {
+            let prefix = records::object_key(&plural, namespace, "");
             for (key, object, entry) in self.catalog.read_all::<Value>(group, &prefix) {
+                plurals.extend(group_of(&object).map(|_| (kind_of(&object), plural.clone())));
                 revisions.insert(key, entry.modified);
                 objects.push(object);
             }
         }
         let changes = self.changes(&app, &objects)?;
         let again = changes.again;
-        let operations = self.operations(&app, changes, &revisions);
+        let operations = self.operations(&app, changes, &revisions, &plurals);
         let pause = match operations.is_empty() {
             true => LOOK_PAUSE,
             false => WRITE_PAUSE,
@@ -302,7 +308,11 @@ impl Reflector {
             decision.outcome == Outcome::Unplaceable
                 && metadata["generation"] == decision.generation
         });
+        let refused = objects
+            .iter()
+            .filter(|one| group_of(one).is_some() && is_refused(one));
         let namespace = Namespace {
+            serving: &custom::serving(&self.catalog, &Vec::from_iter(refused.map(kind_of))),
             unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
             objects,
             manifests: krake_workload::list(&spec["source"], "manifests"),
@@ -311,16 +321,21 @@ impl Reflector {
         Ok(reflect(namespace, now()))
     }
 
+    /// `custom` has the plural of each custom kind among the objects.
     fn operations(
         &self,
         app: &AppKey,
         changes: Changes,
         revisions: &BTreeMap<String, Revision>,
+        custom: &BTreeMap<String, String>,
     ) -> Vec<Operation> {
         let place = |object: &Value| {
-            let kind = plain::kind_named(object["kind"].as_str()?)?;
+            let plural = match custom.get(&kind_of(object)) {
+                Some(plural) => plural,
+                None => plain::kind_named(object["kind"].as_str()?)?.plural,
+            };
             let name = object["metadata"]["name"].as_str()?;
-            let key = records::object_key(kind.plural, &app.namespace, name);
+            let key = records::object_key(plural, &app.namespace, name);
             let read = revisions.get(&key).copied();
             Some((key, read.map_or(Expect::Absent, Expect::Revision)))
         };

@@ -22,6 +22,7 @@ use tracing::{info, warn};
 
 use crate::access::Access;
 use crate::access::admission::AccessAdmission;
+use crate::access::custom::CustomAdmission;
 use crate::admission::KrakeAdmission;
 use crate::api::ApiParts;
 use crate::api::server::Api;
@@ -353,19 +354,23 @@ pub(crate) fn service(
             Arc::new(move |namespace: &str| namespaces::application_in(&catalog, namespace))
         },
     };
+    let registry = Arc::new(kinds());
     Arc::new(Service {
-        registry: Arc::new(kinds()),
+        registry: Arc::clone(&registry),
         store: Arc::clone(store) as _,
-        admission: Arc::new(AccessAdmission {
-            inner,
-            federation: federation.clone(),
-            store: Arc::clone(store),
-            find_claims: {
-                let agent = agent.clone();
-                Arc::new(move |app, claims| {
+        admission: Arc::new(CustomAdmission {
+            registry,
+            inner: AccessAdmission {
+                inner,
+                federation: federation.clone(),
+                store: Arc::clone(store),
+                find_claims: {
                     let agent = agent.clone();
-                    Box::pin(async move { agent.find_claims(&app, &claims).await })
-                })
+                    Arc::new(move |app, claims| {
+                        let agent = agent.clone();
+                        Box::pin(async move { agent.find_claims(&app, &claims).await })
+                    })
+                },
             },
         }),
         version: json!({

@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 use krake_consensus::SUBMITTED_BYTES_MAX;
 use krake_model::GroupId;
 use krake_model::kinds::{Storage, stored_as};
-use krake_model::plain::KINDS;
 use serde_json::Value;
 
 use crate::catalog::Catalog;
-use crate::records;
+use crate::{custom, records};
 
 /// With this annotation set to `"true"`, a Namespace may grow until its groups are full.
 pub(crate) const EXEMPT: &str = "krake.dev/catalog-exempt";
@@ -48,9 +47,10 @@ pub(crate) fn size(catalog: &Catalog, group: GroupId) -> usize {
 
 /// The bytes that each namespace has in a group, or only one of them.
 fn held(catalog: &Catalog, group: GroupId, only: Option<&str>) -> BTreeMap<String, usize> {
+    let plain = custom::plain_plurals(catalog, group);
     let plurals: Vec<&str> = match group {
         GroupId::META => stored_as(Storage::Rights).collect(),
-        _ => (KINDS.iter().map(|kind| kind.plural).chain(IN_SHARDS)).collect(),
+        _ => plain.iter().map(String::as_str).chain(IN_SHARDS).collect(),
     };
     let mut held = BTreeMap::new();
     for plural in plurals {

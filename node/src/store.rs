@@ -34,6 +34,7 @@ pub(crate) use self::room::Writer;
 use crate::audit;
 use crate::catalog::{self, Catalog, PATIENCE};
 use crate::kinds::access::QUOTAS;
+use crate::kinds::resource;
 use crate::quota::{Denial, Quotas};
 use crate::records;
 use crate::turns::Turns;
@@ -74,8 +75,13 @@ impl Overlay for WithUsage {
 
 /// Whether the objects of a kind are in the meta group.
 fn is_in_meta(kind: &Kind) -> bool {
-    descriptor(&kind.plural)
+    descriptor(&resource(kind))
         .is_some_and(|kind| matches!(kind.storage, Storage::Federation | Storage::Rights))
+}
+
+/// Whether the objects of a kind are plain objects.
+fn is_plain(kind: &Kind) -> bool {
+    plain::is_custom_group(&kind.group) || plain::kind_of_plural(&kind.plural).is_some()
 }
 
 /// The API's objects in the catalog, and the events for watches.
@@ -266,9 +272,7 @@ impl CatalogStore {
         let namespace = namespace.unwrap_or_default();
         match is_in_meta(kind) {
             true => GroupId::META,
-            false if plain::kind_of_plural(&kind.plural).is_some() => {
-                self.catalog.group_of(&plain::app_of(namespace))
-            }
+            false if is_plain(kind) => self.catalog.group_of(&plain::app_of(namespace)),
             false => self.catalog.group_of(&records::app_of(namespace, name)),
         }
     }
@@ -417,7 +421,7 @@ impl CatalogStore {
         found.truncate(most);
         let last = found.last().map(|(key, _)| records::object_names(key));
         let items = found.into_iter().map(|(key, entry)| {
-            let (overlay, plural) = (Arc::clone(&self.overlay), kind.plural.clone());
+            let (overlay, plural) = (Arc::clone(&self.overlay), resource(kind).into_owned());
             LazyObject::later(entry.value.len(), move || {
                 let mut object = object(&key, &entry)?;
                 overlay.add(&plural, &mut object);
@@ -461,11 +465,11 @@ impl CatalogStore {
         let (namespace, name) = names(&object);
         let group = self.group(kind, namespace.as_deref(), &name);
         let app = AppKey::new(namespace.unwrap_or_default(), &name);
-        let key = records::object_key(&kind.plural, &app.namespace, &name);
-        if let ("sites" | QUOTAS, Some(map)) = (kind.plural.as_str(), object.as_object_mut()) {
+        let key = records::object_key(&resource(kind), &app.namespace, &name);
+        if let ("sites" | QUOTAS, Some(map)) = (&*resource(kind), object.as_object_mut()) {
             map.remove("status");
         }
-        if kind.plural == "namespaces" && krake_plain::is_deleted(&object) {
+        if resource(kind) == "namespaces" && krake_plain::is_deleted(&object) {
             object["status"]["phase"] = "Terminating".into();
         }
         let value = stored(&mut object);
@@ -480,7 +484,7 @@ impl CatalogStore {
         );
         let fit = fit.await?;
         let error = loop {
-            let permit = match kind.plural.as_str() {
+            let permit = match &*resource(kind) {
                 "applications" => self.quotas.claim(&app, &object, replaces, deadline).await,
                 _ => Ok(None),
             };
@@ -560,11 +564,11 @@ impl Range {
         let after = scope.after;
         Self {
             prefix: match scope.namespace {
-                Some(namespace) => format!("{}{namespace}/", records::kind_prefix(&kind.plural)),
-                None => records::kind_prefix(&kind.plural),
+                Some(namespace) => format!("{}{namespace}/", records::kind_prefix(&resource(kind))),
+                None => records::kind_prefix(&resource(kind)),
             },
             after: after
-                .map(|(namespace, name)| records::object_key(&kind.plural, namespace, name)),
+                .map(|(namespace, name)| records::object_key(&resource(kind), namespace, name)),
             // Names are filtered later, so with a name the limit does not apply yet.
             most: scope
                 .most
@@ -668,7 +672,7 @@ impl Store for CatalogStore {
     ) -> Result<Arc<Value>, ApiError> {
         let group = self.group(kind, namespace, name);
         self.freshen(&[group], freshness).await?;
-        let key = records::object_key(&kind.plural, namespace.unwrap_or_default(), name);
+        let key = records::object_key(&resource(kind), namespace.unwrap_or_default(), name);
         let host = &self.catalog.host;
         let written = match freshness {
             Freshness::Any => self.ahead.get(host, &key).map(Arc::unwrap_or_clone),
@@ -687,7 +691,11 @@ impl Store for CatalogStore {
                 object(&key, &found.entries.first()?.1)
             })
             .ok_or_else(|| ApiError::not_found(&kind.group, &kind.plural, name))?;
-        self.overlay.add(&kind.plural, &mut object);
+        self.overlay.add(&resource(kind), &mut object);
+        if plain::is_custom_group(&kind.group) {
+            // A client may patch it in another version than the one in which it was written.
+            object["apiVersion"] = kind.api_version().into();
+        }
         Ok(Arc::new(object))
     }
 
@@ -766,7 +774,7 @@ impl Store for CatalogStore {
     ) -> Result<u64, ApiError> {
         let group = self.group(kind, namespace, name);
         let operation = Operation::Delete {
-            key: records::object_key(&kind.plural, namespace.unwrap_or_default(), name),
+            key: records::object_key(&resource(kind), namespace.unwrap_or_default(), name),
             expect: Expect::Revision(Revision::from_number(expected)),
         };
         match self.propose(group, name, vec![operation], true).await {

@@ -29,6 +29,8 @@ fn resource(plural: &str) -> (&'static str, Scope) {
         "configmaps" | "persistentvolumeclaims" | "pods" | "resourcequotas" | "services" => {
             ("/api/v1", Scope::Namespaced)
         }
+        "customresourcedefinitions" => ("/apis/apiextensions.k8s.io/v1", Scope::Cluster),
+        "gauges" | "levers" => ("/apis/example.org/v1", Scope::Namespaced),
         "namespaces" => ("/api/v1", Scope::Cluster),
         "deployments" | "statefulsets" => ("/apis/apps/v1", Scope::Namespaced),
         "endpointslices" => ("/apis/discovery.k8s.io/v1", Scope::Namespaced),

@@ -9,6 +9,7 @@ mod api;
 pub mod apps;
 pub mod bad_manifests;
 pub mod contract;
+pub mod custom;
 pub mod differential;
 pub mod helm;
 mod kubectl;

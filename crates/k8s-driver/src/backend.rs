@@ -23,6 +23,7 @@ mod objects;
 mod observe;
 mod ownership;
 mod plain;
+mod plain_kinds;
 mod plain_reports;
 mod probes;
 mod projects;
@@ -510,7 +511,7 @@ impl Backend for KubernetesBackend {
     }
 
     async fn problems(&self) -> Vec<String> {
-        self.roles_in_use()
+        [self.roles_in_use(), self.inner().kinds_without_rights()].concat()
     }
 
     async fn ping(&self) -> bool {

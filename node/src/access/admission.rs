@@ -26,6 +26,7 @@ use crate::admission::{KrakeAdmission, moves, traffic};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
 use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLE_BINDINGS, ROLES, USERS};
+use crate::kinds::plain::OF_ROLES;
 use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of};
 use crate::namespaces::one_in;
 use crate::plain::{admission as plain, stored};
@@ -210,10 +211,10 @@ fn check_subjects(namespace: &str, binding: &Value) -> Result<(), Cause> {
         let named = subject["namespace"].as_str().unwrap_or_default();
         let (field, text) = match subject["kind"].as_str() {
             Some("User" | "Group") => continue,
-            Some(ACCOUNT) if namespace.is_empty() => (
-                "kind",
-                "cannot be ServiceAccount here, because plain objects stay in their namespace: use a Role and a RoleBinding (many charts have a value for that)",
-            ),
+            Some(ACCOUNT) if namespace.is_empty() => {
+                let text = format!("cannot be ServiceAccount here, because {OF_ROLES}");
+                return Err(Cause::new(format!("subjects[{index}].kind"), text));
+            }
             Some(ACCOUNT) if !is_for_accounts(binding) => (
                 "kind",
                 "cannot be ServiceAccount beside users or groups: these get rights in the federation, and accounts at the sites. Write two bindings",
@@ -255,7 +256,7 @@ fn check_quota(object: &Value) -> Result<(), Cause> {
             Some(resource) if quota::amount(resource, quantity).is_some() => continue,
             Some(_) => format!("{quantity} is not a quantity, such as 8, 500m or 64Gi"),
             None => format!(
-                "is not counted by the federation: write requests.cpu, requests.memory, requests.nvidia.com/gpu or the like, pods, or {}",
+                "is not counted by the federation: write requests.cpu, requests.memory, requests.nvidia.com/gpu or the like, pods, {}, or count/PLURAL.GROUP for a custom kind",
                 quota::APPLICATIONS
             ),
         };

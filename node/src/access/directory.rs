@@ -14,10 +14,11 @@ use crate::catalog::Catalog;
 use crate::kinds::access::{
     CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ISSUERS, ROLE_BINDINGS, ROLES, USERS,
 };
-use crate::records;
+use crate::{custom, records};
 
 /// The keys that a directory depends on.
-pub(super) const PREFIXES: [&str; 8] = [
+pub(super) const PREFIXES: [&str; 9] = [
+    custom::PREFIX,
     records::ADMIN_HASH,
     "users/",
     "issuers/",
@@ -69,8 +70,10 @@ impl Directory {
         let bindings = bindings.into_iter().flatten();
         let bindings = bindings.map(|((namespace, _), binding)| (namespace, binding));
         let issuers = all::<Object<IssuerSpec>>(catalog, ISSUERS).into_iter();
+        let kinds = custom::definitions(catalog).into_iter();
+        let kinds = Vec::from_iter(kinds.map(|(name, _)| name));
         let mut directory = Self {
-            policy: Policy::new(roles.into_iter().flatten(), bindings),
+            policy: Policy::with_custom_kinds(&kinds, roles.into_iter().flatten(), bindings),
             issuers: issuers
                 .map(|((_, name), issuer)| (name, issuer.spec))
                 .collect(),

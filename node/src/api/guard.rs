@@ -14,22 +14,24 @@ use futures::StreamExt as _;
 use http::{HeaderMap, Method, StatusCode, header};
 use krake_access::audit::{Record, Verdict};
 use krake_access::identity::Principal;
-use krake_access::rbac::Wanted;
+use krake_access::rbac::{self, Wanted};
 use krake_access::roles;
 use krake_kube_api::serve::Peer;
 use krake_kube_api::service::asked::{Asked, Hide, Permit};
 use krake_kube_api::{ApiError, Rights};
+use krake_model::plain::is_custom_group;
 use krake_workload::secrets;
 use parking_lot::Mutex;
 
 use super::dashboard::events;
 use super::json::refuse;
-use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup, undo};
+use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup, definitions, undo};
 use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
 use crate::audit;
 use crate::kinds::GROUP;
-use crate::kinds::plain::is_referred;
+use crate::kinds::access::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
+use crate::kinds::plain::OF_ROLES;
 use crate::site::pods::right_to;
 
 /// Wrong credentials that an address may show within [`WINDOW`] before its refusals are slowed.
@@ -117,7 +119,7 @@ fn asked_by(shared: &Shared, request: &Request) -> Option<Asked> {
 /// The right that a request for objects needs.
 fn right_for(asked: &Asked) -> Wanted {
     // There are no such objects, and the advice is for everybody who may ask what there is.
-    if is_referred(&asked.group, &asked.resource) {
+    if asked.is_referred {
         return Wanted::new("get", "", "/api");
     }
     let name = asked
@@ -127,12 +129,13 @@ fn right_for(asked: &Asked) -> Wanted {
         .unwrap_or_default();
     let namespace = match asked.resource.as_str() {
         // As in Kubernetes, a role in a namespace can give rights to the Namespace itself.
-        "namespaces" if asked.name.is_some() => name,
+        "namespaces" if asked.name.is_some() && asked.group.is_empty() => name,
         _ => asked.namespace.as_deref().unwrap_or_default(),
     };
     let wanted = |resource: &str| Wanted::new(&asked.verb, &asked.group, resource);
     let wanted = match (asked.resource.as_str(), asked.subresource.as_str()) {
         (resource, "") => wanted(resource),
+        (resource, part) if !asked.group.is_empty() => wanted(&format!("{resource}/{part}")),
         ("pods", "status") if asked.verb == "get" => wanted("pods"),
         // A shell is created, also if its WebSocket begins with GET.
         ("pods", part) if let Some(right) = right_to(part) => right,
@@ -167,11 +170,11 @@ fn right_for_path(request: &Request) -> Wanted {
 fn right_of_operator(asked: &Asked) -> Option<Wanted> {
     let site = asked.fields.required("status.copies.site")?;
     let wanted = Wanted::new(&asked.verb, GROUP, roles::APPLICATIONS_OF_SITE).of("", site);
-    (asked.resource == "applications").then_some(wanted)
+    is_for_apps(Some(asked)).then_some(wanted)
 }
 
 fn is_for_apps(asked: Option<&Asked>) -> bool {
-    asked.is_some_and(|asked| asked.resource == "applications")
+    asked.is_some_and(|asked| asked.group == GROUP && asked.resource == "applications")
 }
 
 /// Whether a request that succeeds is recorded, although it writes nothing to the catalog.
@@ -197,14 +200,17 @@ fn record(shared: &Shared, peer: &Peer, caller: Option<&Caller>, wanted: &Wanted
             .or(peer.uid.map(|uid| format!("uid {uid}")))
             .unwrap_or_default(),
         verb: wanted.verb.clone(),
-        resource: wanted.resource.clone(),
+        resource: match is_custom_group(&wanted.group) {
+            true => format!("{}.{}", wanted.resource, wanted.group),
+            false => wanted.resource.clone(),
+        },
         namespace: wanted.namespace.clone(),
         name: wanted.name.clone(),
         ..Record::default()
     }
 }
 
-fn refusal(record: Record, detail: String) -> Record {
+pub(super) fn refusal(record: Record, detail: String) -> Record {
     Record {
         verdict: Verdict::Refused,
         detail,
@@ -314,6 +320,16 @@ pub(super) async fn admit(
     response.map(|body| Body::from_stream(body.into_data_stream().take_until(refused)))
 }
 
+/// Tells a user what to do about a cluster role. kubectl and Helm read one before they write it.
+fn with_advice(mut error: ApiError, wanted: &Wanted) -> ApiError {
+    let is_of_cluster = [CLUSTER_ROLES, CLUSTER_ROLE_BINDINGS].contains(&wanted.resource.as_str());
+    let may_install = matches!(wanted.verb.as_str(), "get" | "create" | "patch");
+    if wanted.group == rbac::GROUP && is_of_cluster && may_install {
+        error.message = format!("{}. In a federation, {OF_ROLES}", error.message);
+    }
+    error
+}
+
 /// Checks the right, and tells the handlers who asks.
 fn allow(admitted: &Arc<Admitted>, request: &mut Request) -> Result<(), ApiError> {
     let (caller, wanted) = (&admitted.caller, &admitted.wanted);
@@ -332,7 +348,11 @@ fn allow(admitted: &Arc<Admitted>, request: &mut Request) -> Result<(), ApiError
     if acts && caller.proof != Proof::Socket && bearer(headers).is_empty() {
         require_same_origin(headers)?;
     }
-    caller.require(wanted)?;
+    if !admitted.asked.as_ref().is_some_and(definitions::is_write) {
+        caller
+            .require(wanted)
+            .map_err(|error| with_advice(error, wanted))?;
+    }
     let extensions = request.extensions_mut();
     if is_for_apps(admitted.asked.as_ref()) && admitted.secrets.is_none() {
         extensions.insert(Hide(secrets::hide));

@@ -1,6 +1,7 @@
 //! Requests to a node that is alone in its federation.
 
 mod apart;
+mod custom;
 mod dashboard;
 mod plain;
 mod requests;

@@ -7,7 +7,7 @@ use krake_model::plain::{APP, app_of};
 use krake_plain::{bundle, derived, is_composed, is_deleted};
 use krake_spec::{Defaults, resolve};
 use krake_workload::data::CLAIM;
-use krake_workload::{full_names, hosts, shipped, title};
+use krake_workload::{custom, full_names, hosts, shipped, title};
 use serde_json::{Value, json};
 
 use super::{limits, stored};
@@ -111,11 +111,16 @@ pub(crate) async fn admit(
     dry_run: bool,
 ) -> Result<(), ApiError> {
     let catalog = &federation.catalog;
-    check_not_derived(catalog, kind, object)?;
+    let is_built_in = custom::group_of(object).is_none();
+    if is_built_in {
+        check_not_derived(catalog, kind, object)?;
+    }
     if old.is_none() {
         check_namespace(catalog, names(object).0)?;
     }
-    krake_kube_kinds::admit(kind, old, object)?;
+    if is_built_in {
+        krake_kube_kinds::admit(kind, old, object)?;
+    }
     keep_annotations(old, object);
     let (namespace, name) = names(object);
     let settings = stored::settings(catalog, namespace);
@@ -163,7 +168,8 @@ pub(crate) fn warnings(object: &Value) -> Vec<Cause> {
 /// a client can create them again.
 pub(crate) fn hold(object: &Value, options: &Value) -> Result<Hold, ApiError> {
     let policy = &options["propagationPolicy"];
-    let has_pods = krake_workload::pods::spec_in(object).is_some();
+    let has_pods =
+        krake_workload::pods::spec_in(object).is_some() || custom::group_of(object).is_some();
     if has_pods && (policy == "Orphan" || options["orphanDependents"] == true) {
         return Err(ApiError::forbidden(
             "an object cannot be deleted without its pods at the sites: leave `--cascade=orphan` out",

@@ -9,12 +9,13 @@ use futures::StreamExt as _;
 use krake_consensus::{Batch, Change, Command, Entry, Expect, Operation};
 use krake_kube_api::store::revision_of;
 use krake_kube_api::{ApiError, Kind, marked};
-use krake_model::plain::{APP, KINDS, app_of};
+use krake_model::plain::{APP, app_of};
 use krake_model::{GroupId, Revision};
 use krake_owner::status::EventDraft;
 use krake_plain::compose::{self, Contents, Step};
 use krake_plain::{bundle, is_deleted};
 use krake_spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
+use krake_workload::custom::OPTIONAL;
 use krake_workload::possible::Content;
 use krake_workload::shipped::manifest_of;
 use parking_lot::Mutex;
@@ -27,6 +28,7 @@ use tracing::debug;
 use super::{admission, stored};
 use crate::catalog::{self, Catalog, PATIENCE, put};
 use crate::clock::now;
+use crate::custom;
 use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
 use crate::records::{self, OBJECTS};
 use crate::store::{CatalogStore, Writer};
@@ -102,8 +104,8 @@ impl Composer {
     /// Plans a look at all namespaces that have plain objects or their Application in a shard.
     fn look_at_all(&self, group: GroupId) {
         let mut found = BTreeSet::new();
-        for kind in &KINDS {
-            let prefix = records::kind_prefix(kind.plural);
+        for plural in custom::plain_plurals(&self.catalog, group) {
+            let prefix = records::kind_prefix(&plural);
             found.extend(self.catalog.namespaces_under(group, &prefix));
         }
         let others = self.catalog.namespaces_under(group, APPLICATIONS);
@@ -116,19 +118,30 @@ impl Composer {
         }
     }
 
+    /// Plans a look at the namespaces with objects of a custom kind, which may be optional now.
+    fn look_at_kind(&self, kind: &str) {
+        let prefix = records::kind_prefix(kind);
+        for group in self.catalog.shard_groups() {
+            for namespace in self.catalog.namespaces_under(group, &prefix) {
+                self.look_after(namespace, QUIET);
+            }
+        }
+    }
+
     fn take(&self, batch: &Batch) {
         if batch.group != GroupId::META && !self.catalog.host.leads(batch.group) {
             return;
         }
         for change in batch.changes.iter() {
             let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
-            let is_written = records::plain_kind(key).is_some_and(|kind| kind.is_written);
             if key.starts_with(APPLICATIONS) && name == APP {
                 self.look_after(namespace, Duration::ZERO);
             } else if key.starts_with(NAMESPACES) {
                 self.look_after(name, Duration::ZERO);
+            } else if key.starts_with(custom::PREFIX) {
+                self.look_at_kind(&name);
             } else if RIGHTS.iter().any(|prefix| key.starts_with(prefix))
-                || (is_written && is_news(change))
+                || (records::is_written(key) && is_news(change))
             {
                 self.look_after(namespace, QUIET);
             }
@@ -137,7 +150,14 @@ impl Composer {
 
     async fn follow(self: Arc<Self>) {
         let host = &self.catalog.host;
-        let mut batches = host.watch(&[OBJECTS, APPLICATIONS, NAMESPACES, RIGHTS[0], RIGHTS[1]]);
+        let mut batches = host.watch(&[
+            OBJECTS,
+            APPLICATIONS,
+            NAMESPACES,
+            RIGHTS[0],
+            RIGHTS[1],
+            custom::PREFIX,
+        ]);
         let (mut status, mut led) = (host.status(), BTreeSet::new());
         status.mark_changed();
         loop {
@@ -201,7 +221,7 @@ impl Composer {
     async fn look(&self, namespace: &str) -> anyhow::Result<()> {
         let catalog = &self.catalog;
         let application = stored::application(catalog, namespace);
-        let entries = stored::entries(catalog, namespace, |kind| kind.is_written);
+        let entries = stored::written(catalog, namespace);
         let mut is_ending = stored::is_ending(catalog, namespace);
         if is_ending {
             // This replica may not know yet that the namespace has gone and was created again.
@@ -209,7 +229,7 @@ impl Composer {
             read.await?;
             is_ending = stored::is_ending(catalog, namespace);
         }
-        let contents = Contents {
+        let mut contents = Contents {
             objects: stored::parse(&entries)?,
             rights: stored::rights(catalog, namespace)?,
             application,
@@ -229,6 +249,7 @@ impl Composer {
             self.propose(namespace, &Vec::from_iter(derived.iter().map(removal)))
                 .await?;
         }
+        mark_optional(catalog, &entries, &mut contents.objects);
         match compose::next(namespace, &contents, &now().to_seconds_string()) {
             Step::Nothing => Ok(()),
             Step::Create(mut new) => {
@@ -301,6 +322,21 @@ impl Composer {
             self.catalog.host.propose(group, command, PATIENCE).await?;
         }
         Ok(())
+    }
+}
+
+/// Passes the annotation of optional kinds on to their objects. Sites never get a definition.
+fn mark_optional(catalog: &Catalog, entries: &[(String, Entry)], objects: &mut [Value]) {
+    let mut known = BTreeMap::new();
+    let is_optional = |kind: &String| {
+        custom::outline(catalog, kind).is_some_and(|one| one.annotation(OPTIONAL) == Some("true"))
+    };
+    for ((key, _), object) in entries.iter().zip(objects) {
+        if let Some(kind) = custom::kind_of_key(key)
+            && *known.entry(kind).or_insert_with_key(is_optional)
+        {
+            object["metadata"]["annotations"][OPTIONAL] = "true".into();
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::stored;
 use crate::admission::contents;
 use crate::catalog::{Catalog, PATIENCE};
+use crate::kinds::resource;
 use crate::quota::Quotas;
 use crate::records;
 use crate::store::read_error;
@@ -31,8 +32,8 @@ pub(super) async fn check(
         let read = catalog.host.read_barrier(&groups, PATIENCE).await;
         read.map_err(|error| read_error(&error))?;
     }
-    let key = records::object_key(&kind.plural, namespace, name);
-    let entries = stored::entries(catalog, namespace, |kind| kind.is_written);
+    let key = records::object_key(&resource(kind), namespace, name);
+    let entries = stored::written(catalog, namespace);
     let own = entries.iter().position(|(other, _)| *other == key);
     let before: usize = entries.iter().map(|(_, entry)| entry.value.len()).sum();
     let after = before - own.map_or(0, |at| entries[at].1.value.len()) + object.to_string().len();

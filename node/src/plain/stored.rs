@@ -9,6 +9,7 @@ use krake_plain::{is_composed, is_deleted};
 use serde_json::Value;
 
 use crate::catalog::Catalog;
+use crate::custom;
 use crate::kinds::access::{ROLE_BINDINGS, ROLES};
 use crate::kinds::spec_of;
 use crate::records::{self, RecordError};
@@ -25,6 +26,17 @@ pub(super) fn entries(
     prefixes
         .flat_map(|prefix| catalog.host.list(group, &prefix).0)
         .collect()
+}
+
+/// The entries of the objects that clients have written. Those of custom kinds come last.
+pub(super) fn written(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)> {
+    let group = catalog.group_of(&app_of(namespace));
+    let mut found = entries(catalog, namespace, |kind| kind.is_written);
+    for kind in custom::kinds_in(catalog, group) {
+        let prefix = records::object_key(&kind, namespace, "");
+        found.extend(catalog.host.list(group, &prefix).0);
+    }
+    found
 }
 
 /// Reads entries. One that cannot be read is an error: its sites would delete it (I11).
@@ -71,14 +83,14 @@ pub(super) fn is_ending(catalog: &Catalog, namespace: &str) -> bool {
 /// One of the objects that clients have written, as `KIND/NAME`.
 pub(crate) fn example(catalog: &Catalog, namespace: &str) -> Option<String> {
     let group = catalog.group_of(&app_of(namespace));
-    KINDS
-        .iter()
-        .filter(|kind| kind.is_written)
-        .find_map(|kind| {
-            let prefix = records::object_key(kind.plural, namespace, "");
-            let key = catalog.host.next_key(group, &prefix, None)?;
-            Some(format!("{}/{}", kind.kind, records::object_names(&key).1))
-        })
+    let first = |plural: &str, shown: &str| {
+        let prefix = records::object_key(plural, namespace, "");
+        let key = catalog.host.next_key(group, &prefix, None)?;
+        Some(format!("{shown}/{}", records::object_names(&key).1))
+    };
+    let mut built_in = KINDS.iter().filter(|kind| kind.is_written);
+    let found = built_in.find_map(|kind| first(kind.plural, kind.kind));
+    found.or_else(|| (custom::kinds_in(catalog, group).iter()).find_map(|kind| first(kind, kind)))
 }
 
 /// Whether a namespace has the Application for plain objects.

@@ -17,7 +17,7 @@ const APPLICATIONS: &str = "applications/";
 
 /// Whether Applications show objects of a kind.
 pub(super) fn has(kind: &Kind) -> bool {
-    plain::kind_of_plural(&kind.plural).is_some_and(derived::is_derived)
+    plain::kind_of_plural(&crate::kinds::resource(kind)).is_some_and(derived::is_derived)
 }
 
 /// The fields of an Application on which its objects depend. The generation stands for the spec.

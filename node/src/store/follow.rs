@@ -11,6 +11,7 @@ use krake_consensus::{Batch, Change, Entry, ReadError};
 use krake_kube_api::service::BOOKMARK_INTERVAL;
 use krake_kube_api::store::set_revision;
 use krake_kube_api::{Event, EventKind, EventLog, LazyObject};
+use krake_model::kinds::{CRDS, EXTENSIONS};
 use krake_model::{GroupId, Revision};
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
@@ -125,8 +126,8 @@ impl CatalogStore {
             let Some(prefix) = WATCHED.iter().find(|kind| change.key.starts_with(*kind)) else {
                 continue;
             };
-            let plain = records::plain_kind(&change.key);
-            let plural = plain.map_or(prefix.trim_end_matches('/'), |kind| kind.plural);
+            let plain = records::plain_resource(&change.key);
+            let plural = plain.map_or(prefix.trim_end_matches('/'), |(_, plural)| plural);
             let plural = plural.to_owned();
             let gone = change.entry.is_none();
             // A client that is cut off between two events of one command continues from the first
@@ -136,7 +137,7 @@ impl CatalogStore {
             let shown = revision - u64::from(last > Some(place));
             let later = |entry: Entry| {
                 let (overlay, key) = (Arc::clone(&self.overlay), change.key.clone());
-                let plural = plural.clone();
+                let plural = crate::custom::kind_of_key(&key).unwrap_or_else(|| plural.clone());
                 LazyObject::later(entry.value.len(), move || {
                     let mut object = object(&key, &entry)?;
                     overlay.add(&plural, &mut object);
@@ -157,7 +158,8 @@ impl CatalogStore {
                 (None, None) => continue,
             };
             let groups: &[&str] = match plural.as_str() {
-                _ if let Some(kind) = plain => std::slice::from_ref(&kind.group),
+                _ if let Some((group, _)) = &plain => std::slice::from_ref(group),
+                CRDS => &[EXTENSIONS],
                 "events" => &[GROUP, ""],
                 "namespaces" | "resourcequotas" => &[""],
                 "roles" | "clusterroles" | "rolebindings" | "clusterrolebindings" => &[rbac::GROUP],

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::{CatalogStore, names, read_error};
 use crate::catalog::{PATIENCE, put};
+use crate::kinds::resource;
 use crate::records;
 use crate::shares::{self, CROWDED};
 use crate::turns::Turn;
@@ -72,8 +73,8 @@ impl CatalogStore {
         deadline: Instant,
     ) -> Result<Fit, ApiError> {
         let (catalog, host) = (&self.catalog, &self.catalog.host);
-        let key = records::object_key(&kind.plural, &app.namespace, &app.name);
-        let mut history = match replaces.filter(|_| kind.plural == "applications") {
+        let key = records::object_key(&resource(kind), &app.namespace, &app.name);
+        let mut history = match replaces.filter(|_| resource(kind) == "applications") {
             Some(replaces) => self.history(app, object, replaces).await?,
             None => None,
         };

@@ -1,68 +1,13 @@
 //! `CustomResourceDefinition`s: validation, and the kinds that they define.
 
-use krake_kube_api::{Cause, Column, Kind};
+use krake_kube_api::Cause;
+pub(crate) use krake_kube_kinds::definitions::kinds;
 use serde_json::{Value, json};
 
-use super::object::{condition, list, name, next_condition, number, text};
+use super::object::{condition, list, name, next_condition, text};
 
 /// Group and plural under which definitions are stored.
 pub(crate) const CRDS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
-
-/// The kinds of a definition, one for each served version.
-pub(crate) fn kinds(definition: &Value) -> Vec<Kind> {
-    let names = |field: &str| text(definition, &format!("/spec/names/{field}")).to_owned();
-    let words = |field: &str| {
-        list(definition, &format!("/spec/names/{field}"))
-            .iter()
-            .filter_map(Value::as_str)
-            .map(ToOwned::to_owned)
-            .collect::<Vec<_>>()
-    };
-    let singular = match names("singular") {
-        empty if empty.is_empty() => names("kind").to_ascii_lowercase(),
-        given => given,
-    };
-    let served = list(definition, "/spec/versions")
-        .iter()
-        .filter(|version| version.get("served").and_then(Value::as_bool) == Some(true));
-    served
-        .map(|version| Kind {
-            group: text(definition, "/spec/group").to_owned(),
-            version: text(version, "/name").to_owned(),
-            kind: names("kind"),
-            plural: names("plural"),
-            singular: singular.clone(),
-            short_names: words("shortNames"),
-            categories: words("categories"),
-            namespaced: text(definition, "/spec/scope") == "Namespaced",
-            status: version.pointer("/subresources/status").is_some(),
-            free_names: false,
-            unwritten: &[],
-            read_only: false,
-            schema: version.pointer("/schema/openAPIV3Schema").cloned(),
-            columns: columns(version),
-        })
-        .collect()
-}
-
-fn columns(version: &Value) -> Vec<Column> {
-    let given = list(version, "/additionalPrinterColumns");
-    if given.is_empty() {
-        return krake_kube_kinds::columns::age_only();
-    }
-    given
-        .iter()
-        .map(|column| Column {
-            kind: text(column, "/type").to_owned(),
-            priority: number(column, "/priority").unwrap_or(0),
-            ..Column::new(
-                text(column, "/name"),
-                text(column, "/jsonPath"),
-                text(column, "/description"),
-            )
-        })
-        .collect()
-}
 
 /// All errors in a definition.
 pub(crate) fn check(definition: &Value) -> Vec<Cause> {

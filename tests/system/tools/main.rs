@@ -1,6 +1,7 @@
 //! System tests with the programs that people use with Kubernetes: kubectl, k9s and Python.
 
 mod bad_input;
+mod custom;
 mod embedded;
 mod kube_api;
 mod manual;

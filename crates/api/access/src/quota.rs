@@ -2,16 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use krake_model::plain::is_custom_group;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use krake_workload::pods::pods_of;
 use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
 use krake_workload::scalers::scalers_of;
-use krake_workload::{digest, is_custom, list, machines, title};
+use krake_workload::{custom, digest, is_custom, list, machines, title};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 /// The resource that counts applications.
 pub const APPLICATIONS: &str = "count/applications.krake.dev";
+/// The beginning of the resources that count objects, such as `count/Certificate.cert-manager.io`.
+/// A quota names a custom kind by its plural instead, which manifests lack.
+pub const COUNT: &str = "count/";
 /// How many objects that cannot be counted are named.
 const WARNINGS_MAX: usize = 5;
 
@@ -82,12 +86,19 @@ pub fn resource_of(key: &str) -> Option<&str> {
     match key {
         CPU | MEMORY | PODS | APPLICATIONS | "ephemeral-storage" => Some(key),
         "count/pods" => Some(PODS),
+        _ if counted_kind(key).is_some() => Some(key),
         _ => key.strip_prefix("requests.").filter(|name| {
             [CPU, MEMORY, "ephemeral-storage"].contains(name)
                 || name.starts_with("hugepages-")
                 || name.contains('/')
         }),
     }
+}
+
+/// The custom kind whose objects a key of `spec.hard` counts, as `PLURAL.GROUP`.
+pub fn counted_kind(key: &str) -> Option<&str> {
+    let kind = key.strip_prefix(COUNT)?;
+    is_custom_group(kind.split_once('.')?.1).then_some(kind)
 }
 
 /// Reads a quantity of a resource, which may be a number or a string.
@@ -144,6 +155,10 @@ pub fn demand(application: &Value) -> Demand {
         list(&application["status"], "completedJobs"),
     );
     for manifest in manifests {
+        if custom::group_of(manifest).is_some() {
+            let resource = format!("{COUNT}{}", custom::qualified_kind(manifest));
+            *demand.amounts.entry(resource).or_default() += 1;
+        }
         let Ok(Some(pods)) = pods_of(manifest) else {
             continue;
         };
@@ -252,7 +267,7 @@ fn escapes(resource: &str, old: &Demand, new: &Demand) -> bool {
     } else {
         0
     };
-    new.is_everywhere && resource != APPLICATIONS && of(&new.amounts, resource) > before
+    new.is_everywhere && !resource.starts_with(COUNT) && of(&new.amounts, resource) > before
 }
 
 /// Whether a change brings pods that do not request a resource. Plain objects that were there

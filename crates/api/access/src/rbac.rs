@@ -211,7 +211,21 @@ impl Policy {
         roles: impl IntoIterator<Item = ((String, String), Role)>,
         bindings: impl IntoIterator<Item = (String, Binding)>,
     ) -> Self {
-        let roles = roles.into_iter();
+        Self::with_custom_kinds(&[], roles, bindings)
+    }
+
+    /// The same, where the roles of namespaces also cover these kinds, as `PLURAL.GROUP`.
+    pub fn with_custom_kinds(
+        kinds: &[String],
+        roles: impl IntoIterator<Item = ((String, String), Role)>,
+        bindings: impl IntoIterator<Item = (String, Binding)>,
+    ) -> Self {
+        let of_namespaces = roles::OF_NAMESPACES.map(|name| {
+            let mut rules = roles::built_in(name).unwrap_or_default();
+            rules.extend(roles::for_custom_kinds(name, kinds));
+            ((String::new(), name.to_owned()), Role { rules })
+        });
+        let roles = roles.into_iter().chain(of_namespaces);
         let mut policy = Self {
             roles: roles.map(|(key, role)| (key, role.rules.into())).collect(),
             users: BTreeMap::new(),
@@ -244,6 +258,7 @@ impl Policy {
             self.roles.get(&key).cloned()
         };
         match role.kind.as_str() {
+            "ClusterRole" if roles::OF_NAMESPACES.contains(&role.name.as_str()) => stored(""),
             "ClusterRole" => roles::built_in(&role.name)
                 .map(Arc::from)
                 .or_else(|| stored("")),

@@ -137,6 +137,17 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
     }
 }
 
+/// The rules that custom kinds, as `PLURAL.GROUP`, add to the built-in role with this name.
+pub(crate) fn for_custom_kinds(name: &str, kinds: &[String]) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    let kinds = kinds.iter().filter(|_| OF_NAMESPACES.contains(&name));
+    for (plural, group) in kinds.filter_map(|kind| kind.split_once('.')) {
+        rules.push(objects(READ, group, &[plural, &format!("{plural}/status")]));
+        rules.extend((name != "view").then(|| objects(WRITE, group, &[plural])));
+    }
+    rules
+}
+
 /// Rights that have an effect only at the sites. The Roles of charts often have them, and users can
 /// pass on only rights that they have.
 fn at_sites() -> Vec<Rule> {

@@ -22,15 +22,11 @@ pub fn core_versions(registry: &Registry) -> Value {
 
 /// Answers `GET /apis`: all other groups.
 pub fn groups(registry: &Registry) -> Value {
-    let names: BTreeSet<String> = registry
-        .all()
+    let (all, mut seen) = (registry.all(), BTreeSet::new());
+    let groups: Vec<Value> = all
         .iter()
-        .filter(|kind| !kind.group.is_empty())
-        .map(|kind| kind.group.clone())
-        .collect();
-    let groups: Vec<Value> = names
-        .iter()
-        .filter_map(|name| group(registry, name))
+        .filter(|kind| seen.insert(&kind.group))
+        .filter_map(|kind| group(registry, &kind.group))
         .collect();
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
@@ -77,8 +73,10 @@ pub fn resources(registry: &Registry, group: &str, version: &str) -> Option<Valu
     let mut list = Vec::new();
     for kind in &kinds {
         // Programs that look for kinds to list pass over those that can only be created.
-        let verbs = if registry.advice(kind).is_some() || Review::of(kind).is_some() {
+        let verbs = if Review::of(kind).is_some() {
             vec!["create"]
+        } else if registry.advice(kind).is_some() {
+            vec!["get", "list", "watch"]
         } else {
             kind.verbs()
         };

@@ -183,12 +183,25 @@ fn key_of(kind: &Kind) -> Key {
 #[derive(Debug, Default)]
 pub struct Registry {
     kinds: RwLock<BTreeMap<Key, Arc<Kind>>>,
-    /// What to do instead with the kinds that are only known.
+    /// What to do instead with the kinds that have no objects.
     advice: RwLock<BTreeMap<Key, &'static str>>,
+    /// By group and plural. Each hides the other kinds with these.
+    defined: RwLock<BTreeMap<(String, String), Defined>>,
 }
 
 /// The group, version and plural of a kind.
 type Key = (String, String, String);
+
+/// A resource that was added while the API runs.
+#[derive(Debug)]
+struct Defined {
+    versions: Vec<Arc<Kind>>,
+    advice: Option<&'static str>,
+}
+
+fn resource(group: &str, plural: &str) -> (String, String) {
+    (group.to_owned(), plural.to_owned())
+}
 
 impl Registry {
     /// Creates a registry with these kinds.
@@ -205,20 +218,44 @@ impl Registry {
         self.kinds.write().insert(key_of(&kind), Arc::new(kind));
     }
 
-    /// Adds a kind that the API knows but does not serve. Each request for it fails with `advice`.
-    /// Without such an entry, clients like kubectl send no request and only say that the kind does
-    /// not exist.
+    /// Adds a kind of which the API has no objects. Each write of one fails with `advice`. Without
+    /// such an entry, clients like kubectl send no request and only say that the kind does not
+    /// exist.
     pub fn refer(&self, kind: Kind, advice: &'static str) {
         self.advice.write().insert(key_of(&kind), advice);
         self.insert(kind);
     }
 
-    /// What to do instead with a kind that is not served.
-    pub fn advice(&self, kind: &Kind) -> Option<&'static str> {
-        self.advice.read().get(&key_of(kind)).copied()
+    /// Replaces the versions of a custom resource in one step. Without any, it is gone. `advice` is
+    /// as in [`Self::refer`].
+    pub fn define(
+        &self,
+        (group, plural): (&str, &str),
+        versions: Vec<Kind>,
+        advice: Option<&'static str>,
+    ) {
+        let versions: Vec<Arc<Kind>> = versions.into_iter().map(Arc::new).collect();
+        let mut defined = self.defined.write();
+        match versions.is_empty() {
+            true => defined.remove(&resource(group, plural)),
+            false => defined.insert(resource(group, plural), Defined { versions, advice }),
+        };
     }
 
-    /// Removes all versions of a resource.
+    /// Whether [`Self::define`] has added a kind.
+    pub(crate) fn is_defined(&self, kind: &Kind) -> bool {
+        let key = resource(&kind.group, &kind.plural);
+        self.defined.read().contains_key(&key)
+    }
+
+    /// What to do instead with a kind of which the API has no objects.
+    pub fn advice(&self, kind: &Kind) -> Option<&'static str> {
+        let key = resource(&kind.group, &kind.plural);
+        let defined = self.defined.read().get(&key).map(|found| found.advice);
+        defined.unwrap_or_else(|| self.advice.read().get(&key_of(kind)).copied())
+    }
+
+    /// Removes all versions of a resource that [`Self::insert`] has added.
     pub fn remove(&self, group: &str, plural: &str) {
         self.kinds
             .write()
@@ -227,12 +264,21 @@ impl Registry {
 
     /// Finds a kind by its path.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
+        if let Some(defined) = self.defined.read().get(&resource(group, plural)) {
+            let mut versions = defined.versions.iter();
+            return versions.find(|kind| kind.version == version).cloned();
+        }
         let key = (group.to_owned(), version.to_owned(), plural.to_owned());
         self.kinds.read().get(&key).cloned()
     }
 
-    /// All kinds, sorted by group, version and plural.
+    /// All kinds, sorted by group. Those from [`Self::define`] come last, so that clients prefer
+    /// the others for a name that both have.
     pub fn all(&self) -> Vec<Arc<Kind>> {
-        self.kinds.read().values().cloned().collect()
+        let mut all: Vec<Arc<Kind>> = self.kinds.read().values().cloned().collect();
+        let defined = self.defined.read();
+        all.retain(|kind| !defined.contains_key(&resource(&kind.group, &kind.plural)));
+        all.extend(defined.values().flat_map(|one| one.versions.clone()));
+        all
     }
 }

@@ -1,8 +1,11 @@
 //! `GET /openapi/v2`: an OpenAPI document of version 2 with the built-in types.
 //!
-//! kubectl validates a `v1` List with it, and Argo CD finds there how lists merge. The definition
-//! of any other kind allows everything, and so leaves its objects to the server, which checks more
-//! rules and suggests the field that was probably meant. Version 3 has the schemas of all kinds.
+//! kubectl validates a `v1` List with it, and Argo CD finds there how lists merge. Both read it as
+//! protobuf. There, the definition of any other kind allows everything, and so leaves its objects
+//! to the server, which checks more rules and suggests the field that was probably meant.
+//!
+//! Terraform reads it as JSON, and replaces an object at each change unless it finds its fields. So
+//! that form has them, except for custom resources, whose definitions Terraform reads itself.
 
 use axum::body::Body;
 use http::{HeaderMap, HeaderValue, Response, header};
@@ -24,8 +27,9 @@ pub(crate) fn answer(registry: &Registry, headers: &HeaderMap) -> Response<Body>
         .get(header::ACCEPT)
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default();
-    let definitions = definitions(registry);
-    if !accept.contains("proto-openapi.spec.v2") {
+    let is_json = !accept.contains("proto-openapi.spec.v2");
+    let definitions = definitions(registry, is_json);
+    if is_json {
         let info = json!({"title": TITLE, "version": VERSION});
         let mut document = json!({"swagger": "2.0", "info": info, "paths": {}});
         document["definitions"] = definitions.into();
@@ -38,18 +42,42 @@ pub(crate) fn answer(registry: &Registry, headers: &HeaderMap) -> Response<Body>
     response
 }
 
-fn definitions(registry: &Registry) -> Map<String, Value> {
+fn definitions(registry: &Registry, has_fields: bool) -> Map<String, Value> {
     let mut definitions = Map::new();
     for kind in registry.all() {
         if let Some(found) = types::of_kind(&kind.api_version(), &kind.kind) {
             types::schemas::publish(found, Style::V2, &mut definitions);
         } else {
             let gvk = json!([{"group": kind.group, "version": kind.version, "kind": kind.kind}]);
-            let any = json!({"x-kubernetes-group-version-kind": gvk});
-            definitions.insert(schema_name(&kind), any);
+            let is_described = has_fields && !registry.is_defined(&kind);
+            let schema = kind.schema.as_ref().filter(|_| is_described);
+            let mut definition = schema.map_or_else(|| json!({}), fields_of);
+            definition["x-kubernetes-group-version-kind"] = gvk;
+            definitions.insert(schema_name(&kind), definition);
         }
     }
     definitions
+}
+
+/// The types and fields of a structural schema. Version 2 cannot describe a part of a value, so one
+/// that may have unknown fields gets no type.
+fn fields_of(schema: &Value) -> Value {
+    let is_open = |schema: &Value| schema["x-kubernetes-preserve-unknown-fields"] == true;
+    if is_open(schema) || is_open(&schema["items"]) || !schema["type"].is_string() {
+        return json!({});
+    }
+    let mut plain = json!({"type": schema["type"]});
+    if let Some(Value::Object(properties)) = schema.get("properties") {
+        let each = properties.iter();
+        let each = each.map(|(name, inner)| (name.clone(), fields_of(inner)));
+        plain["properties"] = Value::Object(each.collect());
+    } else if let Some(keyword) = ["items", "additionalProperties"]
+        .into_iter()
+        .find(|keyword| schema[keyword].is_object())
+    {
+        plain[keyword] = fields_of(&schema[keyword]);
+    }
+    plain
 }
 
 /// Encodes the message `openapi.v2.Document` (github.com/google/gnostic-models,

@@ -203,7 +203,9 @@ fn refusal(service: &Service, wanted: &Value) -> Option<String> {
             _ => format!("the API does not serve {resource}.{group}"),
         });
     };
-    if let Some(advice) = service.registry.advice(kind) {
+    if let Some(advice) = service.registry.advice(kind)
+        && !matches!(verb, "get" | "list" | "watch")
+    {
         return Some(advice.to_owned());
     }
     refused_verb(service, kind, verb, subresource)

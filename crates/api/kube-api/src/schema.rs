@@ -17,6 +17,10 @@ pub(crate) const NOT_NULL: &str = "must not be null";
 /// The message for a value that is neither an integer nor a string.
 pub(crate) const NOT_INT_OR_STRING: &str = "must be an integer or a string";
 
+/// The extension of a field that clients cannot write, and whose schema only describes it. Its
+/// value is neither checked nor pruned.
+pub const UNCHECKED: &str = "x-krake-unchecked";
+
 /// Removes fields that the schema does not know from `object`. Returns them, each with the name
 /// that was probably meant.
 pub fn prune_unknown(schema: &Value, object: &mut Value) -> Vec<Cause> {
@@ -29,7 +33,7 @@ pub fn prune_unknown(schema: &Value, object: &mut Value) -> Vec<Cause> {
         if matches!(key.as_str(), "apiVersion" | "kind" | "metadata") {
             continue;
         }
-        if let Some(schema) = property(schema, key) {
+        if let Some(schema) = property(schema, key).filter(|schema| is_checked(schema)) {
             prune(schema, value, key, &mut unknown);
         }
     }
@@ -62,6 +66,10 @@ pub(crate) fn property<'a>(schema: &'a Value, key: &str) -> Option<&'a Value> {
                 .filter(|additional| additional.is_object())
         })
         .map(resolve)
+}
+
+fn is_checked(schema: &Value) -> bool {
+    schema.get(UNCHECKED).is_none()
 }
 
 /// The schema of a list's items.
@@ -359,7 +367,8 @@ fn check_object(schema: &Value, map: &Map<String, Value>, path: &str, causes: &m
     }
     for (key, value) in map {
         let own = path.is_empty() && matches!(key.as_str(), "apiVersion" | "kind" | "metadata");
-        if let (false, Some(schema)) = (own, property(schema, key)) {
+        let inner = property(schema, key).filter(|inner| !path.is_empty() || is_checked(inner));
+        if let (false, Some(schema)) = (own, inner) {
             check_at(schema, value, &join(path, key), causes);
         }
     }

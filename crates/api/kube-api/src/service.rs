@@ -245,7 +245,10 @@ impl Service {
             .resolve(&segments)
             .ok_or_else(|| ApiError::no_such_path(&path))?;
         target.hide = parts.extensions.get().copied();
-        if let Some(advice) = self.registry.advice(&target.kind) {
+        // A deletion finds nothing, so clients can uninstall what was refused.
+        if let Some(advice) = self.registry.advice(&target.kind)
+            && !matches!(parts.method, Method::GET | Method::DELETE)
+        {
             return Err(ApiError::method_not_allowed(advice));
         }
         if !accepts_json(&parts.headers) {
@@ -642,7 +645,8 @@ fn writer(headers: &HeaderMap, target: &Target, query: &Query, default: &str) ->
 /// The most warnings that an answer has. Clients limit the size of headers.
 const WARNINGS_MAX: usize = 20;
 
-fn with_warnings(mut response: Response<Body>, warnings: &[Cause]) -> Response<Body> {
+/// Adds a header for each warning.
+pub fn with_warnings(mut response: Response<Body>, warnings: &[Cause]) -> Response<Body> {
     let more = warnings.len().saturating_sub(WARNINGS_MAX);
     let more = (more > 0).then(|| format!("and {more} more warnings"));
     let texts = warnings.iter().take(WARNINGS_MAX).map(|one| &one.message);

@@ -7,6 +7,7 @@
 mod checks;
 pub mod columns;
 mod defaults;
+pub mod definitions;
 mod immutable;
 mod kept;
 mod kinds;

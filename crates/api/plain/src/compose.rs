@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use krake_model::plain::APP;
 use krake_model::volume::KEEP_VOLUMES;
-use krake_workload::list;
 use krake_workload::pods::spec_in;
+use krake_workload::{custom, list};
 use serde_json::{Value, json};
 
 use crate::{bundle, is_composed, is_deleted, manifests_of};
@@ -80,11 +80,19 @@ pub fn as_written<'a>(application: &'a Value, stored: Option<&Value>) -> Cow<'a,
     written
 }
 
+/// Whether a site is chosen for this manifest: it has pods, or its operator may create some.
+fn starts_namespace(manifest: &Value) -> bool {
+    match custom::group_of(manifest) {
+        Some(_) => !custom::is_optional(manifest),
+        None => spec_in(manifest).is_some(),
+    }
+}
+
 fn with_manifests(old: &Value, contents: &Contents, now: &str) -> Value {
     let (mut new, before) = (old.clone(), manifests_of(old));
     let mut manifests = bundle::of(&contents.objects, before);
     // Otherwise the first claim would choose a site that may be too small for the pods.
-    let is_known = !before.is_empty() || manifests.iter().any(|one| spec_in(one).is_some());
+    let is_known = !before.is_empty() || manifests.iter().any(starts_namespace);
     if is_known && !manifests.is_empty() {
         manifests.extend(contents.rights.iter().cloned());
     } else {
@@ -142,6 +150,20 @@ mod tests {
 
         contents.objects.pop();
         assert_eq!(manifests_of(&settle(&mut contents)).len(), 1, "data stays");
+    }
+
+    #[test]
+    fn a_custom_object_starts_its_namespace_unless_it_is_optional() {
+        let sent = ["true", "false"].map(|is_optional| {
+            let mut lever = object("example.org/v1", "Lever", "a");
+            lever["metadata"]["annotations"][custom::OPTIONAL] = is_optional.into();
+            let mut contents = Contents {
+                objects: vec![lever],
+                ..Contents::default()
+            };
+            manifests_of(&settle(&mut contents)).len()
+        });
+        assert_eq!(sent, [0, 1]);
     }
 
     #[test]

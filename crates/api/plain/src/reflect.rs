@@ -6,6 +6,8 @@
 
 mod assigned;
 mod copies;
+#[cfg(test)]
+mod custom_tests;
 mod deletion;
 mod refusals;
 mod rollouts;
@@ -16,6 +18,7 @@ mod warnings;
 
 use krake_model::Timestamp;
 use krake_model::decision::Candidate;
+use krake_workload::custom;
 use krake_workload::shipped::has_ended;
 use serde_json::Value;
 
@@ -33,6 +36,8 @@ pub struct Namespace<'a> {
     pub copies: &'a [SiteCopy<'a>],
     /// The sites, if the owner has found none for these manifests.
     pub unsuitable: &'a [Candidate],
+    /// For the kinds of refused custom objects, as `group/version/Kind`: each site that serves one.
+    pub serving: &'a [(String, String)],
 }
 
 /// The changes to the objects of a namespace.
@@ -83,7 +88,8 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
             changes.removed.push(object);
             continue;
         }
-        changes.again = changes.again.into_iter().chain(end).min();
+        let again = end.into_iter().chain(refusals::next_look(&object, now));
+        changes.again = changes.again.into_iter().chain(again).min();
         if object != *stored {
             changes.written.push(object);
         }
@@ -95,8 +101,14 @@ pub fn reflect(namespace: Namespace<'_>, now: Timestamp) -> Changes {
     changes
 }
 
+/// What [`kind`] calls all custom kinds. One of them may have the name of a built-in kind.
+const CUSTOM: &str = "custom";
+
 fn kind(object: &Value) -> &str {
-    object["kind"].as_str().unwrap_or_default()
+    match custom::group_of(object) {
+        Some(_) => CUSTOM,
+        None => object["kind"].as_str().unwrap_or_default(),
+    }
 }
 
 /// Sets or removes an annotation.

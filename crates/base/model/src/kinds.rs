@@ -1,5 +1,5 @@
-//! One descriptor for each kind that the API serves. Storage, watches, the built-in roles and the
-//! gate for upgrades all follow from it.
+//! One descriptor for each kind that the API serves, except custom ones. Storage, watches, the
+//! built-in roles and the gate for upgrades all follow from it.
 
 use std::sync::LazyLock;
 
@@ -9,6 +9,10 @@ use crate::plain;
 pub const KRAKE: &str = "krake.dev";
 /// The API group of roles and bindings.
 pub const RBAC: &str = "rbac.authorization.k8s.io";
+/// The API group of CustomResourceDefinitions.
+pub const EXTENSIONS: &str = "apiextensions.k8s.io";
+/// The plural of the kind CustomResourceDefinition.
+pub const CRDS: &str = "customresourcedefinitions";
 /// The format of metrics as objects, and of site reports that say where each value comes from.
 pub const FORMAT_METRICS: &str = "metrics";
 /// The format of users, roles, quotas and audit records, and of tunnels to the pods of a site.
@@ -91,7 +95,7 @@ pub static KINDS: LazyLock<Vec<Descriptor>> = LazyLock::new(|| {
 
 /// The kinds that are not those of plain objects.
 #[rustfmt::skip]
-const OWN: [Descriptor; 17] = {
+const OWN: [Descriptor; 18] = {
     use Holder::{Admin, Basic, Edit, FederationAdmin as Top, View};
     use Storage::{Application, Federation, Rights};
     let (metrics, access) = (Some(FORMAT_METRICS), Some(FORMAT_ACCESS));
@@ -113,6 +117,7 @@ const OWN: [Descriptor; 17] = {
         kind((RBAC, "rolebindings"),        Rights,      (Admin, Admin), access),
         kind((RBAC, "clusterroles"),        Federation,  (Top, Top),     access),
         kind((RBAC, "clusterrolebindings"), Federation,  (Top, Top),     access),
+        kind((EXTENSIONS, CRDS),            Federation,  (Basic, Top),   None),
     ]
 };
 

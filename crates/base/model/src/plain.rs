@@ -73,3 +73,34 @@ pub fn kind_named(name: &str) -> Option<&'static PlainKind> {
 pub fn kind_of_plural(plural: &str) -> Option<&'static PlainKind> {
     KINDS.iter().find(|kind| kind.plural == plural)
 }
+
+/// Kubernetes' own API groups that have a domain, without `.k8s.io`.
+const OF_KUBERNETES: [&str; 18] = [
+    "admissionregistration",
+    "apiextensions",
+    "apiregistration",
+    "authentication",
+    "authorization",
+    "certificates",
+    "coordination",
+    "discovery",
+    "events",
+    "flowcontrol.apiserver",
+    "internal.apiserver",
+    "metrics",
+    "networking",
+    "node",
+    "rbac.authorization",
+    "resource",
+    "scheduling",
+    "storage",
+];
+
+/// Whether CustomResourceDefinitions define the kinds of an API group. Some such groups end in
+/// `.k8s.io`, such as that of the Gateway API.
+pub fn is_custom_group(group: &str) -> bool {
+    let of_kubernetes = group.strip_suffix(".k8s.io");
+    group.contains('.')
+        && group != crate::kinds::KRAKE
+        && of_kubernetes.is_none_or(|name| !OF_KUBERNETES.contains(&name))
+}

@@ -104,7 +104,8 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
     for (index, manifest) in manifests.iter().enumerate() {
         let kind = kind_of(manifest);
         needs.once |= is_run_once(manifest);
-        if !own.contains(&kind) && !crate::shipped::is_refused(manifest) {
+        let may_lack = crate::shipped::is_refused(manifest) || crate::custom::is_optional(manifest);
+        if !own.contains(&kind) && !may_lack {
             needs.kinds.insert(kind);
         }
         let is_scaled = scalers.iter().any(|scaler| scaler.scales(manifest));

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::custom::{self, SERVED_ELSEWHERE};
 use crate::needs::kind_of;
 use crate::{list, title};
 
@@ -54,6 +55,7 @@ pub fn is_refused(manifest: &Value) -> bool {
 /// get the annotation [`REFUSED`].
 pub fn is_right(manifest: &Value) -> bool {
     matches!(manifest["kind"].as_str(), Some("Role" | "RoleBinding"))
+        && custom::group_of(manifest).is_none()
 }
 
 /// Whether the federation removes this finalizer when no live site has the object any more.
@@ -74,7 +76,7 @@ pub fn blame(manifest: &Value) -> String {
 
 /// Whether a Job or a Pod has succeeded or failed permanently.
 pub fn has_ended(object: &Value) -> bool {
-    has_ended_as(object["kind"].as_str().unwrap_or_default(), object)
+    has_ended_as(&custom::qualified_kind(object), object)
 }
 
 /// The same for an item of a list, which lacks its kind.
@@ -126,6 +128,13 @@ pub fn manifest_of(object: &Value) -> Value {
     annotations.remove(ASSIGNED);
     annotations.remove(REVISION);
     annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
+    let is_for_now = |why: &Value| {
+        why.as_str()
+            .is_some_and(|why| why.ends_with(SERVED_ELSEWHERE))
+    };
+    if annotations.get(REFUSED).is_some_and(is_for_now) {
+        annotations.remove(REFUSED);
+    }
     // Another wording of the refusal must not cause another apply.
     annotations
         .entry(REFUSED)

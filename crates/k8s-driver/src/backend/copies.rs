@@ -9,6 +9,7 @@ use krake_driver::{
     BackendError, Code, Copies, Deletion, Observed, Phase, Survey, Trial, Workload, admit_namespace,
 };
 use krake_model::{AppUid, Epoch};
+use krake_workload::custom::is_optional;
 use krake_workload::hooks::Chart;
 use krake_workload::is_custom;
 use krake_workload::shipped::is_refused;
@@ -16,6 +17,7 @@ use tokio::sync::broadcast;
 use tracing::debug;
 
 use super::objects::{brought, reference};
+use super::plain_kinds::Usable;
 use super::{GOING_KEPT, Inner, Known, KubernetesBackend, STATUS_TIME, hooks, outdated, plain};
 use crate::fit::{self, ClusterState, Snapshot, Volumes};
 use crate::leases;
@@ -324,7 +326,11 @@ impl KubernetesBackend {
     async fn admit_objects(&self, inner: &Inner, workload: &Workload) -> Result<(), BackendError> {
         self.admit_copy(inner, workload).await?;
         let chart = Chart::of(&workload.components);
-        for manifest in chart.all().filter(|manifest| !is_refused(manifest)) {
+        let mut usable = Usable::new();
+        for manifest in chart
+            .all()
+            .filter(|one| !is_refused(one) && !is_optional(one))
+        {
             let object = reference(manifest)?;
             let found = inner
                 .cluster
@@ -337,6 +343,8 @@ impl KubernetesBackend {
             };
             let admitted = inner.admit_kind(&object, namespaced);
             admitted.map_err(|error| plain::blamed(Some(manifest), error))?;
+            let checked = inner.check_custom_kind(manifest, &mut usable).await;
+            checked.map_err(|error| plain::blamed(Some(manifest), error))?;
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use futures::stream::{self, StreamExt};
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::backoff::Backoff;
 use krake_model::plain::APP;
+use krake_workload::custom::is_optional;
 use krake_workload::data::CLAIM;
 use krake_workload::hooks::Chart;
 use krake_workload::shipped::{blame, is_refused, is_right, is_shipped, origin};
@@ -20,6 +21,7 @@ use super::fingerprint::{Fingerprint, uid};
 use super::mirrors::is_service;
 use super::objects::reference;
 use super::ownership::taken;
+use super::plain_kinds::Usable;
 use super::waves::waves;
 use super::{AT_ONCE, Inner, Known};
 use crate::cluster::call;
@@ -64,6 +66,8 @@ pub(super) struct Setback {
     is_known: bool,
     /// Whether it is a Role or a RoleBinding.
     is_right: bool,
+    /// Whether its kind is optional.
+    pub(super) is_optional: bool,
     digest: String,
     tries: u32,
     due: Instant,
@@ -83,6 +87,7 @@ impl Setback {
             uid: own,
             is_known: is_refused(manifest),
             is_right: is_right(manifest),
+            is_optional: is_optional(manifest),
             digest: digest(manifest),
             tries: tries + 1,
             due: Instant::now() + Backoff::new(PAUSE_MIN, most).after(tries),
@@ -98,7 +103,7 @@ impl Setback {
 
     /// Whether the copy can be ready without this version.
     pub(super) const fn is_left_out(&self) -> bool {
-        self.is_known || (self.is_right && self.is_refusal())
+        self.is_known || ((self.is_right || self.is_optional) && self.is_refusal())
     }
 }
 
@@ -120,9 +125,19 @@ impl Inner {
     pub(super) async fn apply_plain(&self, workload: &Workload) -> Result<(), BackendError> {
         let before = self.known.lock().get(&workload.uid).cloned();
         let (mut chart, mut outcomes) = (Chart::default(), BTreeMap::new());
+        let mut usable = Usable::new();
         for manifest in &workload.components {
             let object = reference(manifest)?;
-            if let Some(error) = self.conflict(workload, &object) {
+            let is_listed = |known: &Known| known.ledger.objects.iter().any(|one| one.is(&object));
+            let mut obstacle = self.conflict(workload, &object);
+            // The ledger must not list an object that the driver could never remove.
+            if obstacle.is_none() && !before.as_ref().is_some_and(is_listed) {
+                obstacle = match self.check_custom_kind(manifest, &mut usable).await {
+                    Err(error) if error.code == Code::Unreachable => return Err(error),
+                    checked => checked.err(),
+                };
+            }
+            if let Some(error) = obstacle {
                 let last = setback_of(before.as_ref(), &object);
                 outcomes.insert(object, Err(Setback::new(error, manifest, last)));
             } else {

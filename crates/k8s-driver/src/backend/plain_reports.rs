@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use krake_driver::Observed;
 use krake_model::assignment::ObjectReport;
+use krake_workload::custom::qualified;
 use krake_workload::list;
 use krake_workload::shipped::origin;
 use serde_json::{Map, Value, json};
@@ -19,7 +20,6 @@ const STATUS_BYTES_MAX: usize = 16 * 1024;
 const REFUSAL_BYTES_MAX: usize = 1024;
 
 /// What a site reports about the objects of one kind, beside their status.
-#[derive(Default)]
 struct Reported {
     /// Whether the kind's controller says which generation it has seen.
     has_observed_generation: bool,
@@ -75,8 +75,18 @@ fn report_of(kind: &str, found: &Value) -> Option<ObjectReport> {
             !is_large || key == "conditions" || value.to_string().len() < REFUSAL_BYTES_MAX
         });
     }
-    let reported = reported(kind).unwrap_or_default();
-    let seen = status["observedGeneration"].as_i64();
+    let reported = reported(kind);
+    let mut seen = status["observedGeneration"].as_i64();
+    if reported.is_none() {
+        // An operator may say it only in a condition, or not at all.
+        let mut conditions = list(&status, "conditions").iter();
+        let ready = conditions.find(|condition| condition["type"] == "Ready");
+        seen = seen.or(ready.and_then(|ready| ready["observedGeneration"].as_i64()));
+    }
+    let reported = reported.unwrap_or(Reported {
+        has_observed_generation: seen.is_some(),
+        assigned: &[],
+    });
     Some(ObjectReport {
         uid: uid.to_owned(),
         generation,
@@ -113,11 +123,12 @@ impl Inner {
     /// Adds the plain objects to the observation of their application.
     pub(super) fn observe_plain(&self, known: &Known, observed: &mut Observed) {
         let ledger = &known.ledger;
-        let title = |object: &ObjectRef| format!("{}/{}", object.kind, object.name);
+        let kind = |object: &ObjectRef| qualified(&object.api_version, &object.kind);
+        let title = |object: &ObjectRef| format!("{}/{}", kind(object), object.name);
         let find = |object: &ObjectRef| self.cache.get(ledger.uid, object, &ledger.namespace);
         let reports = ledger.objects.iter().filter_map(|object| {
             let found = find(object)?;
-            Some((title(object), report_of(&object.kind, &found)?))
+            Some((title(object), report_of(&kind(object), &found)?))
         });
         observed.objects = reports.collect();
         let Some(plain) = &known.plain else {

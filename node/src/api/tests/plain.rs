@@ -21,7 +21,7 @@ pub(super) fn deployment(name: &str, replicas: u32) -> Value {
 }
 
 impl Node {
-    async fn set_level(&self, level: u32) {
+    pub(super) async fn set_level(&self, level: u32) {
         let command = Command::new(vec![put(level::KEY, records::write(&level), Expect::Any)]);
         let host = &self.shared.parts.federation.catalog.host;
         host.propose(GroupId::META, command, LIMIT).await.unwrap();
@@ -49,8 +49,8 @@ async fn bad_input_is_refused_with_what_to_do() {
     let refuses = async |path: &str, body: &Value, says: &str| {
         node.refuses(Method::POST, path, body, says).await;
     };
-    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    refuses(definitions, &json!({}), "--skip-crds").await;
+    let classes = "/apis/storage.k8s.io/v1/storageclasses";
+    refuses(classes, &json!({}), "belongs to a whole cluster").await;
     let mut typo = deployment("web", 1);
     typo["spec"]["replica"] = 2.into();
     refuses(DEPLOYMENTS, &typo, "spec.replica").await;

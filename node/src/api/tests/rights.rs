@@ -66,7 +66,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
 ];
 
 /// Each kind, and who may list, get, create, and change or delete its objects in or named `own`.
-const KINDS: [(&str, [&str; 4]); 33] = [
+const KINDS: [(&str, [&str; 4]); 34] = [
     ("volumes", ["veaf", "veaf", "eaf", "eaf"]),
     ("applications", ["veaf", "veaf", "eaf", "eaf"]),
     ("placements", ["veaf", "veaf", "f", "f"]),
@@ -96,6 +96,7 @@ const KINDS: [(&str, [&str; 4]); 33] = [
     ("nodes", [ALL, ALL, "f", "f"]),
     ("metrics", [ALL, ALL, "f", "f"]),
     ("placementdefaults", [ALL, ALL, "f", "f"]),
+    ("customresourcedefinitions", [ALL, ALL, "f", "f"]),
     ("users", ["f"; 4]),
     ("issuers", ["f"; 4]),
     ("clusterroles", ["f"; 4]),
@@ -269,9 +270,12 @@ async fn every_kind_has_a_row_and_lets_pass_whom_it_names() {
             if plural.contains('/') {
                 continue;
             }
-            if kinds::plain::is_referred(group, plural) {
+            if kinds::plain::referred().any(|(one, _)| one.group == *group && one.plural == plural)
+            {
                 let path = format!("{base}/{plural}");
-                let answer = node.ask_as('n', "GET", &path, &Value::Null).await;
+                let listed = node.ask_as('n', "GET", &path, &Value::Null).await;
+                assert_eq!(listed.json()["items"], json!([]), "{}", listed.text);
+                let answer = node.ask_as('n', "POST", &path, &Value::Null).await;
                 assert!(answer.text.contains("krakectl apply"), "{}", answer.text);
                 continue;
             }

@@ -42,6 +42,8 @@ pub struct Asked {
     pub fields: FieldSelector,
     /// Whether the query says that nothing is to be written.
     pub is_dry_run: bool,
+    /// Whether the API has no objects of the kind: see [`crate::Registry::refer`].
+    pub is_referred: bool,
 }
 
 impl Service {
@@ -66,6 +68,7 @@ impl Service {
         let fields = fields.and_then(|text| FieldSelector::parse(text).ok());
         Some(Asked {
             verb,
+            is_referred: self.registry.advice(&target.kind).is_some(),
             group: target.kind.group.clone(),
             resource: target.kind.plural.clone(),
             subresource: target.subresource,

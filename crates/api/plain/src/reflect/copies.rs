@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use krake_model::application::CopyState;
 use krake_model::assignment::{AssignedCopy, ObjectReport};
 use krake_model::phase::Phase;
-use krake_workload::title;
+use krake_workload::custom::qualified_kind;
 use serde_json::Value;
 
 /// What the reports of a copy mean for the objects.
@@ -61,7 +61,8 @@ impl<'a> SiteCopy<'a> {
 
     /// The report about this object, and not about an earlier one of its name.
     pub(super) fn report(&self, object: &Value) -> Option<&'a ObjectReport> {
-        let report = self.objects?.get(&title(object));
+        let (kind, name) = (qualified_kind(object), object["metadata"]["name"].as_str()?);
+        let report = self.objects?.get(&format!("{kind}/{name}"));
         report.filter(|report| object["metadata"]["uid"] == report.uid)
     }
 }

@@ -2,15 +2,19 @@
 
 use krake_model::Timestamp;
 use krake_model::decision::{Candidate, Filter};
-use krake_workload::shipped::{BLAME, REFUSED, blame};
+use krake_workload::custom::{SERVED_ELSEWHERE, is_optional};
+use krake_workload::needs::kind_of;
+use krake_workload::shipped::{BLAME, REFUSED, blame, is_refused, origin};
 use serde_json::{Value, json};
 
 use super::copies::{Standing, is_current};
 use super::status::{condition, put_condition};
-use super::{Namespace, annotate, kind, remove};
+use super::{CUSTOM, Namespace, annotate, kind, remove};
 
 /// The condition of a refused object. Flux counts an object that has it as failed.
 pub(super) const STALLED: &str = "Stalled";
+/// How often a refused custom object is compared with the kinds of the sites, in milliseconds.
+const LOOK_MILLIS: i64 = 10_000;
 /// The kinds whose status has no conditions.
 const WITHOUT_CONDITIONS: [&str; 6] = [
     "ConfigMap",
@@ -23,6 +27,11 @@ const WITHOUT_CONDITIONS: [&str; 6] = [
 
 /// Notes or removes the refusal of an object. Returns it if it is new.
 pub(super) fn show(object: &mut Value, namespace: Namespace<'_>, now: Timestamp) -> Option<String> {
+    let is_its = |one: &Value| origin(one).is_some_and(|(uid, _)| object["metadata"]["uid"] == uid);
+    if (namespace.manifests.iter()).any(|one| is_optional(one) && is_its(one)) {
+        // Only an event shows it: clients would count a stalled object as failed.
+        return note(object, None, now);
+    }
     let copies = namespace.copies;
     let reports = |standing| {
         let live = copies.iter().filter(move |copy| copy.is_live(standing));
@@ -31,8 +40,14 @@ pub(super) fn show(object: &mut Value, namespace: Namespace<'_>, now: Timestamp)
     let has_it = |standing| {
         reports(standing).any(|(_, one)| one.refusal.is_none() && is_current(one, object))
     };
-    let refusal = reports(Standing::Counts)
-        .find_map(|(site, one)| Some(format!("{site} refuses it: {}", one.refusal.as_ref()?)));
+    let refusal = reports(Standing::Counts).find_map(|(site, one)| {
+        let why = format!("{site} refuses it: {}", one.refusal.as_ref()?);
+        if !is_served_elsewhere(object, site, namespace) {
+            return Some(why);
+        }
+        // If those sites refuse it, too, their reason is the one that an operator can mend.
+        Some(by_all(object, namespace.unsuitable).unwrap_or(why) + SERVED_ELSEWHERE)
+    });
     let why = match refusal {
         // With the note, the new copy would become ready without it, and replace one that has it.
         Some(_) if has_it(Standing::StandsIn) => return None,
@@ -42,6 +57,18 @@ pub(super) fn show(object: &mut Value, namespace: Namespace<'_>, now: Timestamp)
         why => why,
     };
     note(object, why, now)
+}
+
+/// Whether a site lacks the kind of an object, and another site has it.
+fn is_served_elsewhere(object: &Value, site: &str, namespace: Namespace<'_>) -> bool {
+    let own = kind_of(object);
+    let mut serving = namespace.serving.iter().filter(|(kind, _)| *kind == own);
+    serving.clone().next().is_some() && serving.all(|(_, other)| other != site)
+}
+
+/// When to look again whether a site has begun to serve the kind of a refused object.
+pub(super) fn next_look(object: &Value, now: Timestamp) -> Option<Timestamp> {
+    (kind(object) == CUSTOM && is_refused(object)).then(|| now.plus_millis(LOOK_MILLIS))
 }
 
 /// The refusal of an object that keeps the others from being placed. There is none while a site

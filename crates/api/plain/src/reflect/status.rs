@@ -7,7 +7,7 @@ use krake_workload::shipped::{has_ended, has_ended_as};
 use serde_json::{Value, json};
 
 use super::copies::Seen;
-use super::{kind, remove};
+use super::{CUSTOM, kind, remove};
 
 /// The numbers of pods that work. Those of a lost site count as zero.
 const READY: [&str; 4] = [
@@ -38,6 +38,7 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
         "Deployment" | "StatefulSet" | "DaemonSet" => summed(object, seen, now),
         "Job" | "Pod" if has_ended(object) => return,
         "Job" | "Pod" => of_run(object, seen, now),
+        CUSTOM => of_custom(before, seen, now),
         _ => of_any(before, seen),
     };
     if status.is_null() {
@@ -46,7 +47,7 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
     // A site counts its own generations.
     let observed = match seen.is_current {
         true => object["metadata"].get("generation"),
-        false => before.get(OBSERVED),
+        false => (before.get(OBSERVED)).or_else(|| condition(before, "Ready")?.get(OBSERVED)),
     };
     let translate = |part: &mut Value| match observed {
         Some(observed) if part.get(OBSERVED).is_some() => part[OBSERVED] = observed.clone(),
@@ -150,6 +151,15 @@ fn of_any(before: &Value, seen: &Seen<'_>) -> Value {
     let addresses: Vec<&Value> = addresses.collect();
     if !addresses.is_empty() {
         status["loadBalancer"]["ingress"] = json!(addresses);
+    }
+    status
+}
+
+/// The status that an operator has written. It is not ready while no live site has one.
+fn of_custom(before: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
+    let mut status = of_any(before, seen);
+    if !seen.live.iter().any(|one| one.status.is_object()) {
+        withdraw(&mut status, "Ready", now);
     }
     status
 }

@@ -1,6 +1,8 @@
-//! Problems that only an event shows: refused rights, and objects for which there is no site.
+//! Problems that only an event shows: refused rights, optional objects that a site leaves out, and
+//! objects for which there is no site.
 
 use krake_model::decision::Filter;
+use krake_workload::custom::is_optional;
 use krake_workload::pods::spec_in;
 use krake_workload::shipped::{is_refused, is_right, origin};
 use serde_json::{Value, json};
@@ -29,9 +31,11 @@ pub(super) fn of(namespace: Namespace<'_>) -> Vec<Warning> {
         let object = json!({"apiVersion": manifest["apiVersion"], "kind": manifest["kind"],
             "metadata": {"name": manifest["metadata"]["name"],
                 "uid": uid, "generation": generation}});
-        let refusal = is_right(manifest).then(|| refusal(&object, namespace.copies));
-        let (reason, message) = if let Some(why) = refusal.flatten() {
+        let refused = is_right(manifest).then(|| refusal(&object, namespace.copies));
+        let (reason, message) = if let Some(why) = refused.flatten() {
             ("Refused", why)
+        } else if is_optional(manifest) {
+            ("LeftOut", refusal(&object, namespace.copies)?)
         } else {
             let why = unplaced.as_ref().filter(|_| !is_refused(manifest))?;
             let live = seen(&object, namespace.copies)?.live;

@@ -1,11 +1,13 @@
 //! Plain objects stand alone: each is applied, refused and reported by itself.
 
 use anyhow::{Result, ensure};
-use krake_driver::{Code, Copies as _, Observed, Phase, Workload};
+use krake_driver::{Backend as _, Code, Copies as _, Observed, Phase, Workload};
 use krake_k8s_driver::{Config, KubernetesBackend};
 use serde_json::{Value, json};
 
-use super::support::{Site, apply, config_map, delete, deployment, eventually, ready, refused};
+use super::support::{
+    Site, apply, config_map, custom, definition, delete, deployment, eventually, ready, refused,
+};
 
 fn plain(mut manifest: Value, uid: &str) -> Value {
     manifest["metadata"]["annotations"]["krake.dev/object"] = uid.into();
@@ -28,6 +30,42 @@ async fn settle(
         Ok(seen.filter(|seen| is(seen)))
     })
     .await
+}
+
+/// `backend` has only the rights of the example role.
+pub(super) async fn a_kind_without_rights_is_named(
+    site: &Site,
+    backend: &KubernetesBackend,
+) -> Result<()> {
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let api = site.api().await?;
+    api.create(definitions, &definition("valves", "Valve"))
+        .await?;
+    let workload = site.app("objects", vec![plain(custom("Valve", "main"), "a")]);
+    let answer = eventually("the kind is served", || async {
+        let answer = backend.admit(&workload).await;
+        let is_unknown = (answer.as_ref()).is_err_and(|error| error.code == Code::Unsupported);
+        Ok((!is_unknown).then_some(answer))
+    });
+    let rule = "{apiGroups: [contract.example.org], resources: [valves]";
+    refused(
+        answer.await?,
+        Code::Forbidden,
+        &["Valve/main", "operator", rule],
+    )?;
+    settle(backend, &workload, "the object is refused", |seen| {
+        let report = seen.objects.get("Valve.contract.example.org/main");
+        report.is_some_and(|report| report.refusal.is_some())
+    })
+    .await?;
+    ensure!(
+        backend
+            .problems()
+            .await
+            .iter()
+            .any(|one| one.contains(rule))
+    );
+    delete(backend, &workload).await
 }
 
 pub(super) async fn only_a_changed_plain_object_is_applied(site: Site) -> Result<()> {

@@ -26,6 +26,7 @@ mod observe;
 mod ownership;
 mod places;
 mod plain;
+mod plain_kinds;
 mod plain_reports;
 mod probes;
 mod projects;
@@ -519,7 +520,7 @@ impl Backend for KubernetesBackend {
     }
 
     async fn problems(&self) -> Vec<String> {
-        self.roles_in_use()
+        [self.roles_in_use(), self.inner().kinds_without_rights()].concat()
     }
 
     fn adoption(&self) -> Option<&dyn krake_driver::Adoption> {

@@ -2,6 +2,7 @@
 //! Placement, owners, quotas and drivers all use these answers.
 
 pub mod calls;
+pub mod custom;
 pub mod data;
 pub mod full_names;
 pub mod history;

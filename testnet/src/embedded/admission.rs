@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::crds;
 use super::garbage;
 use super::object::{Resource, is_dying, list, name, namespace, number, text};
+use super::simulate::claims;
 use super::simulate::pods::is_finished;
 
 /// Default grace period of a pod, in seconds.
@@ -186,6 +187,15 @@ impl Checks {
         match kind.kind.as_str() {
             "Namespace" => complete_namespace(old, object),
             "Service" => self.complete_service(kind, old, object).await?,
+            "PersistentVolumeClaim" if old.is_some_and(|old| claims::shrinks(old, object)) => {
+                let why = "Forbidden: field can not be less than previous value";
+                return Err(invalid(
+                    kind,
+                    object,
+                    "spec.resources.requests.storage",
+                    why,
+                ));
+            }
             "Job" if old.is_none() => complete_job(object),
             "CustomResourceDefinition" => {
                 let causes = crds::check(object);
@@ -295,6 +305,11 @@ impl Admission for Checks {
     fn hold(&self, kind: &Kind, object: &Value, options: &Value) -> Result<Hold, ApiError> {
         let resource = (kind.group.clone(), kind.plural.clone());
         let mut hold = standing_hold(&resource, object);
+        let is_user =
+            |(of, pod): &(Resource, Arc<Value>)| of.1 == "pods" && claims::mounts(pod, object);
+        if kind.kind == "PersistentVolumeClaim" && self.store.all().iter().any(is_user) {
+            hold.finalizers.push(claims::PROTECTION.to_owned());
+        }
         if let Some(seconds) = options.get("gracePeriodSeconds").filter(|s| !s.is_null()) {
             let seconds = seconds.as_u64().ok_or_else(|| {
                 ApiError::bad_request("gracePeriodSeconds must be a number of at least 0")

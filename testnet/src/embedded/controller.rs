@@ -174,6 +174,16 @@ impl Controller {
                 }
             }
         }
+        // A deleted claim waits for its pods, and the next pod of a StatefulSet for such a claim.
+        let waiting = match changed.1.as_str() {
+            "pods" if gone => Some(resource("", "persistentvolumeclaims")),
+            "persistentvolumeclaims" if gone => Some(resource("apps", "statefulsets")),
+            _ => None,
+        };
+        if let Some(waiting) = waiting {
+            let waiting = self.view.all_inside(&waiting, namespace(object));
+            self.due.extend(waiting.map(|(key, _)| key.clone()));
+        }
         match (changed.0.as_str(), changed.1.as_str()) {
             ("", "pods") => {
                 self.due.extend(self.view.services_of(object));

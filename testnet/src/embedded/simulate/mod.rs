@@ -4,6 +4,7 @@
 //! and when to run again; [`super::controller`] carries that out. A step writes nothing if its
 //! object is already in the right state.
 
+pub(crate) mod claims;
 pub(crate) mod deployments;
 pub(crate) mod jobs;
 pub(crate) mod network;
@@ -117,6 +118,7 @@ pub(crate) fn step(
     let dying = is_dying(object);
     match (key.0.0.as_str(), key.0.1.as_str()) {
         ("", "pods") => pods::step(view, kubelets, key, object, clock),
+        ("", "persistentvolumeclaims") => claims::step(view, key, object),
         _ if dying => Outcome::default(),
         ("apps", "deployments") => deployments::step(view, key, object, clock),
         ("apps", "replicasets") => sets::replica_set(view, key, object, clock),
@@ -124,7 +126,6 @@ pub(crate) fn step(
         ("apps", "daemonsets") => sets::daemon_set(view, key, object),
         ("batch", "jobs") => jobs::step(view, key, object, clock),
         ("", "services") => network::endpoints(view, object),
-        ("", "persistentvolumeclaims") => bind(key, object),
         ("route.openshift.io", "routes") => router::step(key, object, clock),
         crds::CRDS => match crds::established(object, &clock.text) {
             Some(status) => with_status(key, object, status),
@@ -141,21 +142,6 @@ pub(crate) fn with_status(key: &Key, object: &Value, status: Value) -> Outcome {
     }
     let mut object = object.clone();
     object["status"] = status;
-    Outcome::write(Write::update(key, object))
-}
-
-/// Binds a claim to a volume immediately.
-fn bind(key: &Key, claim: &Value) -> Outcome {
-    if claim.pointer("/status/phase").and_then(Value::as_str) == Some("Bound") {
-        return Outcome::default();
-    }
-    let mut object = claim.clone();
-    object["spec"]["volumeName"] = format!("pvc-{}", super::object::uid(claim)).into();
-    object["status"] = json!({
-        "phase": "Bound",
-        "accessModes": claim.pointer("/spec/accessModes").cloned().unwrap_or_else(|| json!([])),
-        "capacity": claim.pointer("/spec/resources/requests").cloned().unwrap_or_else(|| json!({})),
-    });
     Outcome::write(Write::update(key, object))
 }
 

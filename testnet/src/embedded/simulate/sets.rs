@@ -167,7 +167,11 @@ pub(crate) fn stateful_set(view: &View, key: &Key, set: &Value) -> Outcome {
             None => {
                 outcome.writes.extend(claims(view, set, &pod_name));
                 let pod = stateful_pod(set, &template, &pod_name, number, &revision);
-                outcome.writes.extend(create(view, set, pod));
+                let all = resource("", "persistentvolumeclaims");
+                let mut all = view.all_inside(&all, namespace(set));
+                if !all.any(|(_, claim)| is_dying(claim) && super::claims::mounts(&pod, claim)) {
+                    outcome.writes.extend(create(view, set, pod));
+                }
             }
             Some(pod) if pods::is_finished(pod) && !is_dying(pod) => {
                 outcome.writes.push(Write::delete(&pod_key(pod), pod));

@@ -10,6 +10,7 @@ mod catalog_protocol;
 mod checks;
 mod consensus;
 mod dashboard;
+mod dependents;
 mod faults;
 mod gateways;
 mod guard;
@@ -61,20 +62,21 @@ use tokio_util::sync::CancellationToken;
 
 use self::catalog_protocol::CatalogServer;
 use self::dashboard::{Dashboard, events, files};
+use self::dependents::Call;
 use self::guard::{Admitted, Failures};
 use self::headers::Coverage;
 use self::json::{Path, ProblemJson, is_ours, refuse, unwritten, written};
 use self::limits::Limits;
-use self::pods::PodApi;
+use self::pods::Streams;
 use self::request_metrics::RequestMetrics;
 use self::turns::Turns;
 use crate::access::Access;
 use crate::audit::Trail;
 use crate::datadir::Identity;
+use crate::dependents::Dependents;
 use crate::federation::Federation;
 use crate::membership::departure;
 use crate::owner::controller::Owner;
-use crate::pods::Pods;
 use crate::site::agent::Agent;
 use crate::site::report::Reporter;
 use crate::store::CatalogStore;
@@ -101,8 +103,8 @@ pub struct ApiParts {
     pub access: Access,
     /// The audit trail.
     pub trail: Trail,
-    /// The pods of all sites.
-    pub pods: Arc<Pods>,
+    /// The pods, Jobs and claims of all sites.
+    pub dependents: Arc<Dependents>,
 }
 
 impl std::fmt::Debug for ApiParts {
@@ -121,7 +123,7 @@ struct Shared {
     requests: RequestMetrics,
     coverage: Coverage,
     catalog: CatalogServer,
-    pods: PodApi,
+    streams: Streams,
     dashboard: Dashboard,
     failures: Failures,
     /// Members that a testnet has cut off.
@@ -143,7 +145,7 @@ impl Shared {
                 Handle::current(),
                 stop.clone(),
             ),
-            pods: PodApi::new(Arc::clone(&parts.pods), &parts.service.registry),
+            streams: Streams::default(),
             dashboard: Dashboard::new(stop.clone()),
             failures: Failures::default(),
             parts,
@@ -292,12 +294,23 @@ async fn kinds(
     if is_ours(path) {
         return refuse(path, ApiError::no_such_path(path));
     }
+    let mirrors = &shared.parts.dependents;
     let other = match &admitted.asked {
-        Some(asked) if asked.resource == "pods" => {
-            let answer = pods::answer(&shared, &admitted, asked, request).await;
-            return answer.unwrap_or_else(|error| refuse("", error));
+        Some(asked) if let Some(mirror) = mirrors.mirror(&asked.group, &asked.resource) => {
+            let call = Call {
+                shared: &shared,
+                admitted: &admitted,
+                asked,
+                mirror,
+            };
+            return call
+                .answer(request)
+                .await
+                .unwrap_or_else(|error| refuse("", error));
         }
-        Some(asked) if asked.resource == "events" => pods::events(&shared, &admitted, asked).await,
+        Some(asked) if asked.resource == "events" => {
+            dependents::events::selected(&shared, &admitted, asked).await
+        }
         _ => None,
     };
     other

@@ -30,6 +30,7 @@ use crate::built_in;
 use crate::catalog::Catalog;
 use crate::clock;
 use crate::datadir::{DataDir, Membership};
+use crate::dependents::Dependents;
 use crate::federation::Federation;
 use crate::health_log;
 use crate::level;
@@ -37,7 +38,6 @@ use crate::membership::{self, Follower, departure, joining, own_record, upgrade}
 use crate::namespaces;
 use crate::open_files;
 use crate::owner::controller::Owner;
-use crate::pods::Pods;
 use crate::records::Departure;
 use crate::reload;
 use crate::restart;
@@ -403,7 +403,7 @@ async fn compose(
     let closed = without_shells(config);
     let site = Arc::clone(&federation.site);
     let own_pods = SitePods::new(site, backends.clone(), closed, access.clone());
-    let pods = Arc::new(Pods::new(federation.clone(), own_pods.clone()));
+    let dependents = Arc::new(Dependents::new(federation.clone(), own_pods.clone()));
     let trail = Trail::new(federation.catalog.clone());
     let agent = Agent::new(
         federation.clone(),
@@ -438,7 +438,7 @@ async fn compose(
             defaults,
             access: access.clone(),
             trail: trail.clone(),
-            pods: Arc::clone(&pods),
+            dependents: Arc::clone(&dependents),
         },
         io,
     )
@@ -474,7 +474,7 @@ async fn compose(
     ));
     tasks.spawn("access", access.keep_keys());
     tasks.spawn("audit", trail.keep());
-    tasks.spawn("pods", pods.forget());
+    tasks.spawn("dependents", dependents.forget());
     agent.start(&tasks);
     crate::plain::composer::start(&tasks, &federation.catalog, &store);
     let reports = crate::reflect::start(&tasks, federation.catalog.clone(), owner_reports);

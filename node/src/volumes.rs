@@ -153,6 +153,36 @@ pub async fn publish(
     propose(catalog, &keeping.app, operations).await
 }
 
+/// Marks the object of a volume as deleted, because its user has deleted the claim with this UID.
+/// Its site then withdraws it as soon as the claim is gone.
+///
+/// # Errors
+/// When the catalog does not accept the write.
+pub async fn note_deletion(
+    catalog: &Catalog,
+    namespace: &str,
+    id: &str,
+) -> Result<(), ProposeError> {
+    let prefix = records::object_key(PLURAL, namespace, "");
+    let groups = catalog.shard_groups().into_iter();
+    let mut all = groups.flat_map(|group| under(catalog, group, &prefix));
+    let Some(Published { spec, .. }) = all.find(|one| one.spec.volume.id == id && !one.is_deleted)
+    else {
+        return Ok(());
+    };
+    let (key, found) = stored(catalog, &spec);
+    let Some((mut object, entry)) = found.filter(|(object, _)| is_of(object, &spec)) else {
+        return Ok(());
+    };
+    object["metadata"]["deletionTimestamp"] = now().to_seconds_string().into();
+    let marked = put(
+        key,
+        records::write(&object),
+        Expect::Revision(entry.modified),
+    );
+    propose(catalog, &spec.volume.keeping.app, vec![marked]).await
+}
+
 /// Deletes the object of a volume.
 ///
 /// # Errors

@@ -8,7 +8,9 @@ mod claims;
 mod classes;
 mod connection;
 mod copies;
+mod cron;
 mod demand;
+mod dependents;
 mod dry_run;
 mod fingerprint;
 mod hooks;
@@ -145,6 +147,7 @@ struct Known {
     /// When the driver began to apply this version of the application.
     begun_at: Option<Instant>,
     podless: BTreeMap<ObjectRef, Podless>,
+    unproven: cron::Unproven,
     /// The last hook that the watch has shown at its end. The cluster may have removed it since.
     ended_hook: Option<Arc<Value>>,
     /// Set once this process has applied the application as plain objects.
@@ -169,6 +172,7 @@ impl Known {
             was_ready: false,
             begun_at: None,
             podless: BTreeMap::new(),
+            unproven: BTreeMap::new(),
             ended_hook: None,
             plain: None,
         }

@@ -116,8 +116,8 @@ struct State {
     volumes: Part<BTreeMap<String, String>>,
     troubled: Option<mpsc::Sender<Changed>>,
     used: Used,
-    /// Counts the changes of pods in the namespaces of applications.
-    pod_changes: u64,
+    /// Counts the changes of claims, and of pods in the namespaces of applications.
+    changes: u64,
 }
 
 impl State {
@@ -126,7 +126,7 @@ impl State {
     }
 
     fn take_pod(&mut self, news: &News) {
-        self.pod_changes += u64::from(match news {
+        self.changes += u64::from(match news {
             Ok(Event::Apply(pod) | Event::Delete(pod)) => {
                 let namespace = pod.metadata.namespace.as_ref();
                 namespace.is_some_and(|name| self.used.lock().contains(name))
@@ -173,6 +173,7 @@ impl State {
     }
 
     fn take_claim(&mut self, news: &News) {
+        self.changes += 1;
         if let (Ok(Event::Apply(claim) | Event::Delete(claim)), Some(troubled)) =
             (news, &self.troubled)
         {
@@ -280,10 +281,10 @@ impl Capacity {
             .then(|| look(&state.addressed.known, &state.pods.known))
     }
 
-    /// How often pods of applications have changed. `None` until the pods have been read.
-    pub(crate) fn pod_changes(&self) -> Option<u64> {
+    /// How often claims, or pods of applications, have changed. `None` until the pods have been read.
+    pub(crate) fn changes(&self) -> Option<u64> {
         let state = self.state.borrow();
-        state.pods.synced.then_some(state.pod_changes)
+        state.pods.synced.then_some(state.changes)
     }
 
     /// Whether the claims have been read.

@@ -107,7 +107,7 @@ impl Node {
         let parts = ApiParts {
             access,
             trail: Trail::new(federation.catalog.clone()),
-            pods: Arc::new(Pods::new(federation.clone(), own)),
+            dependents: Arc::new(Dependents::new(federation.clone(), own)),
             service: run::service(&federation, &store, &agent, &defaults),
             store,
             owner: Owner::new(federation.clone(), defaults.clone(), agent.clone()),

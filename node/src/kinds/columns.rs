@@ -54,17 +54,23 @@ fn running(application: &Value, field: &str) -> Value {
     copy.map_or(Value::Null, |copy| copy[field].clone())
 }
 
-/// The phase of an application, and whether it has started without its data.
+/// The phase of an application, and the conditions that keep it from being well in any phase.
 fn phase(application: &Value) -> Value {
     let status = &application["status"];
-    let lost = krake_model::loss::STARTED_WITHOUT_DATA;
-    let mut conditions = krake_workload::list(status, "conditions").iter();
-    match status["phase"].as_str() {
-        Some(phase) if conditions.any(|one| one["type"] == lost) => {
-            format!("{phase},{lost}").into()
-        }
-        _ => status["phase"].clone(),
-    }
+    let Some(phase) = status["phase"].as_str() else {
+        return Value::Null;
+    };
+    let conditions = krake_workload::list(status, "conditions");
+    let troubles = [
+        krake_model::loss::STARTED_WITHOUT_DATA,
+        krake_workload::jobs::JOBS_FAILING,
+    ];
+    let troubles = troubles
+        .into_iter()
+        .filter(|kind| conditions.iter().any(|one| one["type"] == *kind));
+    Vec::from_iter([phase].into_iter().chain(troubles))
+        .join(",")
+        .into()
 }
 
 pub(super) fn application() -> Vec<Column> {

@@ -1,16 +1,20 @@
-//! Serves the pods of this site to the nodes of the federation, as HTTP through a tunnel.
+//! Serves the pods and the other dependents of this site to the nodes of the federation, as HTTP
+//! through a tunnel.
 //!
-//! `/pods` lists them, and `/versions` changes when they may have changed.
-//! `/pods/BACKEND/NAMESPACE/NAME/PART` reaches one, if the principal in the request has the right
-//! to and the site's operator allows it. A DELETE without the part deletes it.
+//! `/PLURAL` lists them, and `/versions` changes when they may have changed.
+//! `/pods/BACKEND/NAMESPACE/NAME/PART` reaches a pod, if the principal in the request has the right
+//! to and the site's operator allows it. `/PLURAL/BACKEND/NAMESPACE/NAME` deletes or grows an
+//! object, and `/events/NAMESPACE/KIND/NAME` has its events.
+
+mod dependents;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Path, Query, Request, State};
-use axum::response::{IntoResponse as _, Response};
-use axum::routing::{any, delete, get};
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use axum::routing::{any, get};
 use axum::{Json, Router};
 use http::{HeaderMap, StatusCode};
 use hyper::upgrade::OnUpgrade;
@@ -18,17 +22,16 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use krake_access::identity::Principal;
 use krake_access::rbac::Wanted;
-use krake_driver::{Backend, BackendError, Code, Ending};
+use krake_driver::{Backend, BackendError, Code};
 use krake_kube_api::ApiError;
 use krake_kube_api::service::failure;
-use krake_model::AppKey;
 use krake_workload::list as items;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::io::DuplexStream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, copy_buf, split};
 use tracing::info;
 
+pub use self::dependents::{Listed, Order};
 use super::agent::SiteBackend;
 use crate::access::{Access, forbidden};
 
@@ -40,28 +43,6 @@ pub const SHELLS: [&str; 3] = ["exec", "attach", "portforward"];
 const BUFFER_BYTES: usize = 64 * 1024;
 /// How long a client may take to close a connection after its server has.
 const LINGER: std::time::Duration = std::time::Duration::from_secs(5);
-
-/// The pods of a site.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Listed {
-    /// Each pod with its backend and its application.
-    pub pods: Vec<(String, AppKey, Value)>,
-    /// The backends that did not answer, with the reason.
-    pub failed: Vec<(String, String)>,
-}
-
-/// The query of a request that deletes a pod. Only for members that read
-/// [`crate::formats::DELETE_PODS`].
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Deletion {
-    /// The UID of the pod. Another pod of its name stays.
-    pub uid: String,
-    /// The time that the pod gets to stop, instead of its own grace period.
-    pub grace_seconds: Option<u32>,
-    /// Whether the pod stays in any case.
-    pub dry_run: bool,
-}
 
 /// Checks that a controller would replace a pod without a loss.
 ///
@@ -86,12 +67,12 @@ pub fn require_controller(pod: &Value) -> Result<(), ApiError> {
     )))
 }
 
-/// The names under which users may see a pod. The first one that no other pod has is shown.
-pub fn shown_names(pod: &str, site: &str, backend: &str) -> [String; 3] {
+/// The names under which users may see an object. The first one that no other has is shown.
+pub fn shown_names(name: &str, site: &str, backend: &str) -> [String; 3] {
     [
-        pod.to_owned(),
-        format!("{pod}.{site}"),
-        format!("{pod}.{site}.{backend}"),
+        name.to_owned(),
+        format!("{name}.{site}"),
+        format!("{name}.{site}.{backend}"),
     ]
 }
 
@@ -198,14 +179,8 @@ impl SitePods {
             let reached = site.reach(path, request).await;
             reached.unwrap_or_else(|error| failure(&error))
         };
-        let end = async |State(site): State<Arc<Site>>, Path(path), Query(deletion), headers| {
-            let deleted = site.delete(path, deletion, headers).await;
-            deleted.map_or_else(|error| failure(&error), |pod| Json(pod).into_response())
-        };
-        let router = Router::new()
-            .route("/pods", get(list))
+        let router = dependents::routes()
             .route("/versions", get(versions))
-            .route("/pods/{backend}/{namespace}/{name}", delete(end))
             .route("/pods/{backend}/{namespace}/{name}/{part}", any(reach));
         Self(router.with_state(Arc::new(site)))
     }
@@ -219,36 +194,13 @@ impl SitePods {
     }
 }
 
-#[derive(Deserialize)]
-struct Scope {
-    namespace: Option<String>,
-}
-
-async fn list(State(site): State<Arc<Site>>, Query(scope): Query<Scope>) -> Response {
-    let mut listed = Listed::default();
-    for backend in &site.backends {
-        let name = || backend.name.clone();
-        match backend
-            .driver
-            .list_instances(scope.namespace.as_deref(), None)
-            .await
-        {
-            Ok(pods) => listed
-                .pods
-                .extend(pods.into_iter().map(|one| (name(), one.app, one.pod))),
-            Err(error) => listed.failed.push((name(), error.message)),
-        }
-    }
-    Json(listed).into_response()
-}
-
 async fn versions(State(site): State<Arc<Site>>) -> Json<Option<Vec<u64>>> {
     let backends = site.backends.iter();
     Json(backends.map(|one| one.driver.instances_version()).collect())
 }
 
 impl Site {
-    /// The principal of a request, if it has this right to a pod under one of its names.
+    /// The principal of a request, if it has this right to an object under one of its names.
     fn authorize(
         &self,
         headers: &HeaderMap,
@@ -284,38 +236,10 @@ impl Site {
     fn failed(&self, error: &BackendError) -> ApiError {
         let text = format!("{}: {error}", self.name);
         match error.code {
-            Code::Forbidden | Code::Unsupported => ApiError::forbidden(text),
+            Code::Forbidden | Code::NoCapacity | Code::Unsupported => ApiError::forbidden(text),
+            Code::Invalid => ApiError::new(422, "Invalid", text),
             _ => ApiError::unavailable(text),
         }
-    }
-
-    /// Returns the pod as the deletion has left it.
-    async fn delete(
-        &self,
-        (backend, namespace, name): (String, String, String),
-        deletion: Deletion,
-        headers: HeaderMap,
-    ) -> Result<Value, ApiError> {
-        let right = Some(Wanted::new("delete", "", "pods"));
-        let principal = self.authorize(&headers, right, [&backend, &namespace, &name])?;
-        let missing = || ApiError::not_found("", "pods", &name);
-        let driver = self.driver(&backend).ok_or_else(missing)?;
-        let pods = driver.list_instances(Some(&namespace), Some(&name)).await;
-        let mut pods = pods.map_err(|error| self.failed(&error))?.into_iter();
-        let pod = pods.find(|one| one.pod["metadata"]["uid"] == deletion.uid);
-        let pod = pod.ok_or_else(missing)?;
-        require_controller(&pod.pod)?;
-        if !deletion.dry_run {
-            info!(user = ?principal.name, namespace, pod = name, "a user deletes a pod");
-        }
-        let ending = Ending {
-            grace_seconds: deletion.grace_seconds,
-            is_dry_run: deletion.dry_run,
-        };
-        let deleted = driver.delete_instance(&pod, ending).await;
-        deleted
-            .map_err(|error| self.failed(&error))?
-            .ok_or_else(missing)
     }
 
     async fn reach(

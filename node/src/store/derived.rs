@@ -16,7 +16,7 @@ use crate::records;
 const APPLICATIONS: &str = "applications/";
 
 /// Whether Applications show objects of a kind.
-pub(super) fn has(kind: &Kind) -> bool {
+pub(crate) fn has(kind: &Kind) -> bool {
     plain::kind_of_plural(&kind.plural).is_some_and(derived::is_derived)
 }
 
@@ -121,7 +121,7 @@ fn is_stored(catalog: &Catalog, key: &str) -> bool {
 }
 
 /// The objects of a kind that the Applications in this node's replica have.
-pub(super) fn list(catalog: &Catalog, kind: &Kind, scope: Scope<'_>) -> Listed {
+pub(crate) fn list(catalog: &Catalog, kind: &Kind, scope: Scope<'_>) -> Listed {
     let is_chosen = |plain: &PlainKind, name: &str| {
         plain.plural == kind.plural && scope.name.is_none_or(|wanted| wanted == name)
     };
@@ -154,7 +154,7 @@ pub fn origin(catalog: &Catalog, kind: &Kind, namespace: &str, name: &str) -> Op
 }
 
 /// What the change of an Application changes in its objects.
-pub(super) fn changes(change: &Change) -> Vec<Change> {
+pub(crate) fn changes(change: &Change) -> Vec<Change> {
     let versions = [&change.previous, &change.entry].map(Option::as_ref);
     let matters = |entry: &Entry| {
         let outline = DerivedFrom::of(entry);

@@ -47,6 +47,11 @@ pub fn adopt(manifest: &mut Value, application: &Value) {
             manifest["metadata"][field] = own[field].clone();
         }
     }
+    if manifest["kind"] == "Job" && manifest["spec"]["selector"].is_null() {
+        // Without a selector, `kubectl logs job/NAME` takes any pod of the namespace.
+        let labels = json!({"batch.kubernetes.io/job-name": own["name"]});
+        manifest["spec"]["selector"] = json!({"matchLabels": labels});
+    }
 }
 
 /// The status of an object whose Application is ready. Sites report on an Application only as a

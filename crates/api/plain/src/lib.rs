@@ -6,10 +6,12 @@
 //! - [`reflect`]: what the objects show of their copies
 //! - [`rights`]: the roles and bindings that are meant for the sites
 //! - [`derived`]: the objects of other Applications
+//! - [`owners`]: which of these objects own the pods, Jobs and claims of a site
 
 pub mod bundle;
 pub mod compose;
 pub mod derived;
+pub mod owners;
 pub mod reflect;
 pub mod rights;
 

@@ -3,6 +3,7 @@
 
 mod events;
 mod parts;
+pub(crate) mod runs;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use krake_model::phase::Phase;
 use krake_model::{Epoch, Timestamp};
 use krake_spec::constraint::Constraint;
 use krake_traffic::Finding;
-use krake_workload::jobs::runs_once;
+use krake_workload::jobs::{FAILING, JOBS_FAILING, runs_once};
 use krake_workload::shipped::WITHOUT_RIGHTS;
 
 pub use self::events::{EventDraft, assign_event, status_events};
@@ -79,6 +80,8 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
     let (losses, data) = losses::shown(app, seen);
     let lost = losses::said(app, &losses);
     conditions.extend(lost.map(|said| condition(app, world.now(), STARTED_WITHOUT_DATA, said)));
+    let failing = runs::said(copies.iter().map(|(_, status)| status));
+    conditions.extend(failing.map(|said| condition(app, world.now(), JOBS_FAILING, said)));
     ApplicationStatus {
         observed_generation: Some(app.generation),
         phase: Some(phase),
@@ -637,7 +640,9 @@ fn phase_of_current(
         CopyState::Ready => {
             let text = match copy.message.as_deref() {
                 Some(RESTARTING) => detail("ready"),
-                Some(text) if text.starts_with(WITHOUT_RIGHTS) => detail("ready"),
+                Some(text) if text.starts_with(WITHOUT_RIGHTS) || text.starts_with(FAILING) => {
+                    detail("ready")
+                }
                 _ => format!("ready at {}", copy.site),
             };
             (AppPhase::Running, text)

@@ -6,7 +6,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use krake_model::AppKey;
 use serde_json::Value;
 
-use crate::BackendError;
+use crate::{Alteration, BackendError, Code, Dependent, DependentKind};
 
 /// Something that runs for an application, and that its users may look into.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,20 +17,11 @@ pub struct Instance {
     pub pod: Value,
 }
 
-/// How a user wants an instance to be deleted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Ending {
-    /// The time that it gets to stop, in seconds. `None` means its own grace period.
-    pub grace_seconds: Option<u32>,
-    /// Only check whether it would be deleted.
-    pub is_dry_run: bool,
-}
-
 /// The answer to [`Instances::proxy`]. If it switches protocols, its extensions have the
 /// connection.
 pub type Answer = http::Response<UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>>;
 
-/// Shows users the pods or machines of their applications.
+/// Shows users the pods or machines of their applications, and the other dependents.
 #[async_trait]
 pub trait Instances: Send + Sync {
     /// Lists what runs for the applications of a namespace of the federation, or of all. With a
@@ -45,8 +36,8 @@ pub trait Instances: Send + Sync {
         name: Option<&str>,
     ) -> Result<Vec<Instance>, BackendError>;
 
-    /// A number that changes when [`Instances::list_instances`] may answer differently. It costs
-    /// the backend nothing. `None` if the driver cannot tell.
+    /// A number that changes when the instances or the claims may have changed. It costs the
+    /// backend nothing. `None` if the driver cannot tell.
     fn instances_version(&self) -> Option<u64> {
         None
     }
@@ -63,14 +54,47 @@ pub trait Instances: Send + Sync {
         request: http::Request<()>,
     ) -> Result<Answer, BackendError>;
 
-    /// Deletes the instance with this UID, so that its controller replaces it. Returns the instance
-    /// as the deletion has left it, or `None` if no instance has this name and UID.
+    /// Lists the Jobs or the claims that controllers have created for the applications of a
+    /// namespace of the federation, or of all. Components are not among them.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn list_dependents(
+        &self,
+        _kind: DependentKind,
+        _namespace: Option<&str>,
+    ) -> Result<Vec<Dependent>, BackendError> {
+        Ok(Vec::new())
+    }
+
+    /// Alters a dependent or an instance that the backend has listed. Returns the object as the
+    /// change has left it, or `None` if no object has its name and UID any more.
     ///
     /// # Errors
     /// When the backend does not answer, or refuses.
-    async fn delete_instance(
+    async fn alter_dependent(
         &self,
-        instance: &Instance,
-        ending: Ending,
-    ) -> Result<Option<Value>, BackendError>;
+        (kind, _object): (DependentKind, &Value),
+        _alteration: &Alteration,
+        _is_dry_run: bool,
+    ) -> Result<Option<Value>, BackendError> {
+        let text = format!(
+            "this backend has no {} that users can change",
+            kind.plural()
+        );
+        Err(BackendError::new(Code::Unsupported, text))
+    }
+
+    /// Lists the events of the components and the dependents with this kind and name, in a
+    /// namespace of the federation. [`Instances::proxy`] has those of instances.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn list_events(
+        &self,
+        _namespace: &str,
+        _kind_and_name: (&str, &str),
+    ) -> Result<Vec<Value>, BackendError> {
+        Ok(Vec::new())
+    }
 }

@@ -11,6 +11,7 @@
 //! decisions and keeps all deadlines; a backend never acts on its own.
 
 mod copies;
+mod dependents;
 mod instances;
 mod traffic;
 mod volumes;
@@ -22,7 +23,8 @@ use krake_model::Resources;
 use thiserror::Error;
 
 pub use self::copies::{Copies, Deletion, Fits, Observed, Phase, Survey, Trial, Workload};
-pub use self::instances::{Answer, Ending, Instance, Instances};
+pub use self::dependents::{Alteration, Dependent, DependentKind, is_shown_as_claim};
+pub use self::instances::{Answer, Instance, Instances};
 pub use self::traffic::Traffic;
 pub use self::volumes::{Claim, VolumeChange, Volumes};
 

@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use http_body_util::{BodyExt as _, Full};
-use krake_driver::{Answer, Backend as _, BackendError, Code, Ending, Instance, Instances};
-use serde_json::{Value, json};
+use krake_driver::{Answer, Backend as _, BackendError, Code, Instance, Instances};
+use serde_json::json;
 
 use crate::backend::Machines;
 use crate::cache::Entry;
@@ -117,13 +117,5 @@ impl Instances for Machines {
             }
             _ => Err(self.lacks(part)),
         }
-    }
-
-    async fn delete_instance(
-        &self,
-        _: &Instance,
-        _: Ending,
-    ) -> Result<Option<Value>, BackendError> {
-        Err(self.lacks("pods that can be deleted"))
     }
 }

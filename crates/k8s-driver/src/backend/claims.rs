@@ -100,6 +100,30 @@ impl Inner {
         Ok(own.collect())
     }
 
+    /// The claims that these applications have created, also those that are being deleted.
+    pub(super) async fn created_claims<'a>(
+        &self,
+        ledgers: &'a [Ledger],
+    ) -> Result<Vec<(&'a AppKey, DynamicObject)>, BackendError> {
+        let mut places = BTreeMap::<&str, Vec<&Ledger>>::new();
+        for ledger in ledgers {
+            if ledger.objects.iter().any(may_have_claims) {
+                places.entry(&ledger.namespace).or_default().push(ledger);
+            }
+        }
+        let mut created = Vec::new();
+        for (place, ledgers) in places {
+            let with_pods = ledgers.iter().copied().any(has_custom);
+            let lists = self.lists_with_deleted(place, with_pods).await?;
+            for ledger in ledgers {
+                let related = self.related_claims(ledger, &lists).await?.into_iter();
+                let own = related.filter(|(_, how)| matches!(how, Relation::Created(..)));
+                created.extend(own.map(|(claim, _)| (&ledger.app, claim.clone())));
+            }
+        }
+        Ok(created)
+    }
+
     /// The bound claims of an application with custom objects. No watch shows to which application
     /// they belong.
     pub(super) async fn data_of_operators(
@@ -214,6 +238,18 @@ impl Inner {
     }
 
     async fn lists(&self, namespace: &str, with_pods: bool) -> Result<Lists, BackendError> {
+        let mut lists = self.lists_with_deleted(namespace, with_pods).await?;
+        lists
+            .claims
+            .retain(|claim| claim.metadata.deletion_timestamp.is_none());
+        Ok(lists)
+    }
+
+    async fn lists_with_deleted(
+        &self,
+        namespace: &str,
+        with_pods: bool,
+    ) -> Result<Lists, BackendError> {
         let api = self.core(CLAIM, Some(namespace)).await?;
         let params = ListParams::default().labels(&format!("!{KEPT_LABEL}"));
         let claims = call("reading the claims", api.list(&params)).await?.items;
@@ -221,9 +257,6 @@ impl Inner {
             claims,
             ..Lists::default()
         };
-        lists
-            .claims
-            .retain(|claim| claim.metadata.deletion_timestamp.is_none());
         if with_pods && !lists.claims.is_empty() {
             let api = self.core("Pod", Some(namespace)).await?;
             lists.pods = call("listing pods", api.list(&ListParams::default().match_any()))

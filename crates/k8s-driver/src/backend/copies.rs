@@ -140,6 +140,7 @@ impl Copies for KubernetesBackend {
         let inner = &self.inner();
         inner.load().await?;
         inner.look_for_refusals(uid).await;
+        inner.look_at_runs(uid).await;
         let of_operators = inner.data_of_operators(uid).await?;
         let (observed, finished) = {
             let mut known = inner.known.lock();

@@ -8,14 +8,16 @@ use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
 use http_body_util::BodyExt as _;
-use krake_driver::{Answer, BackendError, Code, Ending, Instance, Instances};
+use krake_driver::{
+    Alteration, Answer, BackendError, Code, Dependent, DependentKind, Instance, Instances,
+};
 use krake_model::{AppKey, AppUid};
 use kube::ResourceExt as _;
-use kube::api::{DeleteParams, ListParams, ObjectMeta, Preconditions};
+use kube::api::{ListParams, ObjectMeta};
 use serde_json::{Value, json};
 
 use super::{Inner, KubernetesBackend};
-use crate::cluster::{call, call_unless, status_code};
+use crate::cluster::{call, call_unless};
 use crate::kubevirt::{INSTANCE, console_of};
 use crate::ledger::UID_LABEL;
 
@@ -143,32 +145,6 @@ impl Inner {
         Ok(pods)
     }
 
-    async fn delete_pod(
-        &self,
-        instance: &Instance,
-        ending: Ending,
-    ) -> Result<Option<Value>, BackendError> {
-        let text = |field: &str| instance.pod["metadata"][field].as_str().unwrap_or_default();
-        let api = self.core("Pod", Some(text("namespace"))).await?;
-        let params = DeleteParams {
-            dry_run: ending.is_dry_run,
-            grace_period_seconds: ending.grace_seconds,
-            propagation_policy: None,
-            preconditions: Some(Preconditions {
-                uid: Some(text("uid").to_owned()),
-                resource_version: None,
-            }),
-        };
-        let deletion = async {
-            match api.delete(text("name"), &params).await {
-                Err(error) if matches!(status_code(&error), Some(404 | 409)) => Ok(None),
-                answer => answer.map(Some),
-            }
-        };
-        let answer = call("deleting a pod", deletion).await?;
-        Ok(answer.map(|pod| pod.either(|pod| json!(pod), |_| instance.pod.clone())))
-    }
-
     async fn reach(
         &self,
         instance: &Instance,
@@ -218,7 +194,7 @@ impl Instances for KubernetesBackend {
     }
 
     fn instances_version(&self) -> Option<u64> {
-        let changes = self.inner().capacity.get()?.pod_changes()?;
+        let changes = self.inner().capacity.get()?.changes()?;
         Some(self.begun.load(Ordering::Relaxed) << 48 | changes)
     }
 
@@ -231,11 +207,32 @@ impl Instances for KubernetesBackend {
         self.inner().reach(instance, part, request).await
     }
 
-    async fn delete_instance(
+    async fn list_dependents(
         &self,
-        instance: &Instance,
-        ending: Ending,
+        kind: DependentKind,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Dependent>, BackendError> {
+        match kind {
+            DependentKind::Pod => Ok(Vec::new()),
+            DependentKind::Job => self.inner().owned_jobs(namespace).await,
+            DependentKind::Claim => self.inner().controlled_claims(namespace).await,
+        }
+    }
+
+    async fn alter_dependent(
+        &self,
+        object: (DependentKind, &Value),
+        alteration: &Alteration,
+        is_dry_run: bool,
     ) -> Result<Option<Value>, BackendError> {
-        self.inner().delete_pod(instance, ending).await
+        self.inner().alter(object, alteration, is_dry_run).await
+    }
+
+    async fn list_events(
+        &self,
+        namespace: &str,
+        kind_and_name: (&str, &str),
+    ) -> Result<Vec<Value>, BackendError> {
+        self.inner().events_about(namespace, kind_and_name).await
     }
 }

@@ -376,7 +376,7 @@ impl Inner {
             self.observe_plain(known, &mut observed);
         }
         if observed.message.is_none() {
-            observed.message = self.lacking(&known.ledger);
+            observed.message = self.lacking(&known.ledger).or_else(|| known.failing_runs());
         }
         observed
     }

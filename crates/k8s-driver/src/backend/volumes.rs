@@ -84,23 +84,36 @@ async fn delete(api: &Api<DynamicObject>, claim: &DynamicObject) -> Result<(), B
 }
 
 impl Inner {
-    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+    /// The kept claims of the applications of a namespace of the federation, or of all.
+    pub(super) async fn kept_claims(
+        &self,
+        namespace: Option<&str>,
+    ) -> Result<Vec<(DynamicObject, KeptVolume)>, BackendError> {
         let api = match self.core(CLAIM, None).await {
             Err(error) if error.code == Code::Unsupported => return Ok(Vec::new()),
             api => api?,
         };
         let params = ListParams::default().labels(KEPT_LABEL);
-        let mut volumes = Vec::new();
+        let mut claims = Vec::new();
         for claim in call("reading the kept volumes", api.list(&params)).await? {
-            if let Some(mut volume) =
+            if let Some(volume) =
                 kept(&claim).filter(|_| self.is_own(claim.metadata.labels.as_ref()))
+                && namespace.is_none_or(|name| volume.keeping.app.namespace == name)
                 && self
                     .is_for(&claim.namespace().unwrap_or_default(), &volume.keeping.app)
                     .await?
             {
-                volume.can_set_aside = self.may_rebind(volume_of(&claim)).await?;
-                volumes.push(volume);
+                claims.push((claim, volume));
             }
+        }
+        Ok(claims)
+    }
+
+    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        let mut volumes = Vec::new();
+        for (claim, mut volume) in self.kept_claims(None).await? {
+            volume.can_set_aside = self.may_rebind(volume_of(&claim)).await?;
+            volumes.push(volume);
         }
         Ok(volumes)
     }

@@ -8,6 +8,7 @@ use krake_model::decision::Target;
 use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::{AppKey, GroupId, Revision, Timestamp};
 use krake_workload::data::deletion::data_of;
+use krake_workload::jobs::JOBS_FAILING;
 use krake_workload::needs::stays_at_drained_site;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -139,9 +140,11 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
     let ready = items(&status["conditions"]).find(|one| one["type"] == "Ready");
     let unready = ready.filter(|ready| ready["status"] != "True");
     let loss = items(&status["conditions"]).find(|one| one["type"] == STARTED_WITHOUT_DATA);
+    let failing = items(&status["conditions"]).find(|one| one["type"] == JOBS_FAILING);
     let phase = match status["phase"].as_str() {
         // Pages count these phases as healthy.
         Some("Running" | "Moving") if loss.is_some() => STARTED_WITHOUT_DATA,
+        Some("Running") if failing.is_some() => "Degraded",
         phase => phase.unwrap_or("Pending"),
     };
     let copies = items(&status["copies"]).map(|copy| AppCopy {
@@ -163,7 +166,7 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
         ready: count,
         rollout: field(&status["rollout"]),
         wishes: wishes.map(message).unwrap_or_default(),
-        message: unready.map(message).unwrap_or_default(),
+        message: unready.or(failing).map(message).unwrap_or_default(),
         copies: copies.collect(),
         addresses: field(&status["addresses"]),
         pin: field(&object["spec"]["placement"]["pin"]["site"]),

@@ -102,7 +102,10 @@ pub async fn delete_options_of(request: http::Request<Body>) -> Result<Value, Ap
 }
 
 /// Reads a body. An empty one becomes null.
-pub(super) async fn parse_body(headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
+///
+/// # Errors
+/// When it is too large, or is not JSON, YAML or Kubernetes' protobuf.
+pub async fn parse_body(headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
     if media_type(headers) == protobuf::MEDIA {
         return without_overlong_lists(protobuf::read(&read_bytes(body).await?)?);
     }

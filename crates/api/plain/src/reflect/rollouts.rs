@@ -10,9 +10,9 @@ use super::status::number;
 use super::{Changes, annotate, kind};
 
 /// The label that tells the ReplicaSets of a Deployment apart.
-const HASH: &str = "pod-template-hash";
+pub(crate) const HASH: &str = "pod-template-hash";
 
-fn revision_of(derived: &Value) -> u64 {
+pub(crate) fn revision_of(derived: &Value) -> u64 {
     let noted = derived["metadata"]["annotations"][REVISION].as_str();
     let noted = noted.and_then(|text| text.parse().ok());
     noted.unwrap_or_else(|| number(derived, "revision"))

@@ -7,11 +7,12 @@ use krake_model::assignment::ReportedState;
 use krake_model::decision::Target;
 use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
+use krake_workload::jobs::JOBS_FAILING;
 
 use super::Round;
 use super::state::SlotState;
 use crate::status::{
-    ENDED, ROLLED_BACK, VOLUMES, condition, has_completed, says_the_same, status, traffic,
+    ENDED, ROLLED_BACK, VOLUMES, condition, has_completed, runs, says_the_same, status, traffic,
     wishes_met,
 };
 use crate::{Memory, StoredApp, departed, losses};
@@ -128,6 +129,9 @@ impl Round<'_> {
         let lost = losses::said(app, &merged.losses);
         let lost = lost.map(|said| condition(app, now, STARTED_WITHOUT_DATA, said));
         merged.conditions.extend(lost);
+        let failing = runs::said(&merged.copies);
+        let failing = failing.map(|said| condition(app, now, JOBS_FAILING, said));
+        merged.conditions.extend(failing);
         for status in all.values_mut() {
             (status.addresses, status.decision) = (Vec::new(), None);
         }

@@ -147,7 +147,13 @@ fn rights_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option
 
 /// The events for a change of status.
 pub fn status_events(before: &ApplicationStatus, after: &ApplicationStatus) -> Vec<EventDraft> {
-    let events = [phase_event, volumes_event, fallback_event, rights_event]
-        .map(|event| event(before, after));
+    let events = [
+        phase_event,
+        volumes_event,
+        fallback_event,
+        rights_event,
+        super::runs::event,
+    ]
+    .map(|event| event(before, after));
     events.into_iter().flatten().collect()
 }

@@ -1,8 +1,7 @@
 //! The fake backend has no pods.
 
 use async_trait::async_trait;
-use krake_driver::{Answer, Backend, BackendError, Ending, Instance, Instances};
-use serde_json::Value;
+use krake_driver::{Answer, Backend, BackendError, Instance, Instances};
 
 use crate::site::agent::tests::Probe;
 
@@ -23,13 +22,5 @@ impl Instances for Probe {
         _: axum::http::Request<()>,
     ) -> Result<Answer, BackendError> {
         Err(self.lacks(part))
-    }
-
-    async fn delete_instance(
-        &self,
-        _: &Instance,
-        _: Ending,
-    ) -> Result<Option<Value>, BackendError> {
-        Err(self.lacks("pods that can be deleted"))
     }
 }

@@ -1,0 +1,180 @@
+//! The Jobs and claims that controllers have created for applications, what users can do to
+//! dependents, and the events of objects.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_driver::{Alteration, BackendError, Dependent, DependentKind, is_shown_as_claim};
+use kube::ResourceExt as _;
+use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, Preconditions};
+use serde_json::{Value, json};
+
+use super::Inner;
+use super::fingerprint::uid;
+use super::instances::labelled;
+use crate::cluster::{call, status_code, write};
+use crate::ledger::Ledger;
+
+impl Inner {
+    /// The ledgers of the applications of a namespace of the federation, or of all.
+    pub(super) async fn ledgers_in(
+        &self,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Ledger>, BackendError> {
+        self.load().await?;
+        let known = self.known.lock();
+        let ledgers = known.values().map(|known| &known.ledger);
+        let ledgers = ledgers.filter(|one| namespace.is_none_or(|name| one.app.namespace == name));
+        Ok(ledgers.cloned().collect())
+    }
+
+    pub(super) async fn api_for_dependents(
+        &self,
+        kind: DependentKind,
+        place: &str,
+    ) -> Result<Api<DynamicObject>, BackendError> {
+        let version = match kind.group() {
+            "" => "v1".to_owned(),
+            group => format!("{group}/v1"),
+        };
+        let (resource, _) = self.cluster.resource(&version, kind.name()).await?;
+        Ok(self.api(&resource, Some(place)))
+    }
+
+    /// The Jobs whose owner is an object of an application.
+    pub(super) async fn owned_jobs(
+        &self,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Dependent>, BackendError> {
+        let mut ledgers = self.ledgers_in(namespace).await?;
+        ledgers.retain(|ledger| {
+            let mut objects = ledger.objects.iter();
+            objects.any(|one| one.kind == "CronJob" || krake_workload::is_custom(&one.api_version))
+        });
+        let places: BTreeSet<&String> = ledgers.iter().map(|one| &one.namespace).collect();
+        let mut found = Vec::new();
+        for place in places {
+            let api = self.api_for_dependents(DependentKind::Job, place).await?;
+            for job in call("listing Jobs", api.list(&ListParams::default())).await? {
+                let root = self.root_of(&job.metadata).await?.map(|(uid, _)| uid);
+                let mut here = ledgers.iter().filter(|one| one.namespace == *place);
+                let ledger = here.find(|one| Some(one.uid) == root);
+                found.extend(ledger.map(|ledger| dependent(&ledger.app, job)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The claims that controllers have created, and the kept ones that they would get back.
+    pub(super) async fn controlled_claims(
+        &self,
+        namespace: Option<&str>,
+    ) -> Result<Vec<Dependent>, BackendError> {
+        let mut found = BTreeMap::new();
+        let ledgers = self.ledgers_in(namespace).await?;
+        for (app, claim) in self.created_claims(&ledgers).await? {
+            // A claim with this label is a manifest, if only of another application.
+            if labelled(&claim.metadata).is_none() {
+                found.insert(claim.uid(), dependent(app, claim));
+            }
+        }
+        // These are read last, so that a claim which is being kept right now is in one of the lists.
+        for (mut claim, volume) in self.kept_claims(namespace).await? {
+            found.remove(&claim.uid());
+            if is_shown_as_claim(&volume) {
+                claim.metadata.owner_references = None;
+                found.insert(claim.uid(), dependent(&volume.keeping.app, claim));
+            }
+        }
+        Ok(found.into_values().collect())
+    }
+
+    pub(super) async fn alter(
+        &self,
+        (kind, object): (DependentKind, &Value),
+        alteration: &Alteration,
+        dry_run: bool,
+    ) -> Result<Option<Value>, BackendError> {
+        let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+        let (api, name) = (
+            self.api_for_dependents(kind, text("namespace")).await?,
+            text("name"),
+        );
+        let request = async {
+            match alteration {
+                Alteration::Delete { grace_seconds } => {
+                    let params = DeleteParams {
+                        dry_run,
+                        grace_period_seconds: *grace_seconds,
+                        preconditions: Some(Preconditions {
+                            uid: Some(text("uid").to_owned()),
+                            resource_version: None,
+                        }),
+                        ..DeleteParams::background()
+                    };
+                    let deleted = api.delete(name, &params).await?;
+                    Ok(deleted.either(|left| json!(left), |_| object.clone()))
+                }
+                Alteration::Grow(size) => {
+                    // A UID cannot be changed, so the cluster refuses this for another claim.
+                    let patch = json!({"metadata": {"uid": text("uid")},
+                        "spec": {"resources": {"requests": {"storage": size}}}});
+                    let params = PatchParams {
+                        dry_run,
+                        ..PatchParams::default()
+                    };
+                    Ok(json!(api.patch(name, &params, &Patch::Merge(patch)).await?))
+                }
+            }
+        };
+        let request = async {
+            match request.await {
+                Err(error) if matches!(status_code(&error), Some(404 | 409)) => Ok(None),
+                answer => answer.map(Some),
+            }
+        };
+        write(&format!("{}/{name}", kind.name()), request).await
+    }
+
+    /// The events of a component or a dependent of the applications of a namespace.
+    pub(super) async fn events_about(
+        &self,
+        namespace: &str,
+        (kind, name): (&str, &str),
+    ) -> Result<Vec<Value>, BackendError> {
+        let (mut objects, mut events) = (Vec::new(), Vec::new());
+        for ledger in self.ledgers_in(Some(namespace)).await? {
+            let mut own = ledger.objects.iter();
+            let object = own.find(|one| one.kind == kind && one.name == name);
+            let found = object.and_then(|one| self.cache.get(ledger.uid, one, &ledger.namespace));
+            if let Some(found) = found {
+                events.extend(self.failure_event(ledger.uid, &found));
+                objects.push(Value::clone(&found));
+            }
+        }
+        let dependents = if kind == DependentKind::Job.name() {
+            self.owned_jobs(Some(namespace)).await?
+        } else if kind == DependentKind::Claim.name() {
+            self.controlled_claims(Some(namespace)).await?
+        } else {
+            Vec::new()
+        };
+        let dependents = dependents.into_iter().map(|one| one.object);
+        objects.extend(dependents.filter(|object| object["metadata"]["name"] == name));
+        for object in objects {
+            let api = self.core("Event", object["metadata"]["namespace"].as_str());
+            let params =
+                ListParams::default().fields(&format!("involvedObject.uid={}", uid(&object)));
+            let found = call("reading events", api.await?.list(&params)).await?;
+            events.extend(found.iter().map(|event| json!(event)));
+        }
+        Ok(events)
+    }
+}
+
+fn dependent(app: &krake_model::AppKey, mut object: DynamicObject) -> Dependent {
+    object.metadata.managed_fields = None;
+    Dependent {
+        app: app.clone(),
+        object: json!(object),
+    }
+}

@@ -1,0 +1,125 @@
+//! The events that sites have about one object, which `kubectl describe` asks for.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::future::join_all;
+use krake_kube_api::service::asked::Asked;
+use krake_kube_api::{Freshness, Scope, Service, Store as _};
+use krake_model::{AppKey, NodeId, plain};
+use krake_workload::list;
+use serde_json::Value;
+
+use super::service_of;
+use crate::api::Shared;
+use crate::api::guard::Admitted;
+use crate::dependents::Origin;
+use crate::kinds;
+
+/// The kinds whose controllers at the sites write events.
+const WITH_EVENTS: [&str; 7] = [
+    "CronJob",
+    "DaemonSet",
+    "Deployment",
+    "Job",
+    "PersistentVolumeClaim",
+    "Pod",
+    "StatefulSet",
+];
+
+/// The kind of the object that a request selects. `kubectl describe pod` names none.
+fn kind_of<'a>(shared: &Shared, asked: &'a Asked, app: &AppKey) -> Option<&'a str> {
+    let selected = |field: &str| asked.fields.required(&format!("involvedObject.{field}"));
+    selected("kind").or_else(|| {
+        let catalog = &shared.parts.federation.catalog;
+        let app = catalog.read::<Value>(catalog.group_of(app), &crate::records::app_key(app));
+        let is_other = |uid: &str| {
+            app.as_ref()
+                .is_some_and(|(app, _)| app["metadata"]["uid"] != uid)
+        };
+        (app.is_none() || selected("uid").is_some_and(is_other)).then_some("Pod")
+    })
+}
+
+/// The UID of an object at this node, and the paths at which sites have its events.
+async fn sources(
+    shared: &Shared,
+    kind: &str,
+    (namespace, name): (&str, &str),
+) -> Option<(Value, Vec<(NodeId, String)>)> {
+    let (parts, plain) = (&shared.parts, plain::kind_named(kind)?);
+    let of_site = |name: &str| format!("/events/{namespace}/{kind}/{name}");
+    let served = parts
+        .service
+        .registry
+        .find(plain.group, "v1", plain.plural)?;
+    if kind != "Pod"
+        && let Ok(stored) = parts
+            .store
+            .get(&served, Some(namespace), name, Freshness::Any)
+            .await
+    {
+        let sites = parts.dependents.sites.running(Some(namespace)).into_keys();
+        let paths = sites.map(|node| (node, of_site(name)));
+        return Some((stored["metadata"]["uid"].clone(), paths.collect()));
+    }
+    let mirror = parts.dependents.mirror(plain.group, plain.plural)?;
+    mirror.refresh(Some(namespace), Instant::now()).await;
+    let object = mirror.find(namespace, name).await.ok()?;
+    let origin = Origin::of(&object)?;
+    let path = match kind {
+        "Pod" => format!(
+            "/pods/{}/{namespace}/{}/events",
+            origin.backend, origin.name
+        ),
+        _ => of_site(&origin.name),
+    };
+    Some((object["metadata"]["uid"].clone(), vec![(origin.node, path)]))
+}
+
+/// A service with the events of the catalog, and those of the sites about the object that a list
+/// selects. `None` if the sites have none.
+pub(in crate::api) async fn selected(
+    shared: &Shared,
+    admitted: &Admitted,
+    asked: &Asked,
+) -> Option<Arc<Service>> {
+    let (parts, namespace) = (&shared.parts, asked.namespace.as_deref()?);
+    let name = asked.fields.required("involvedObject.name")?;
+    let kind = kind_of(shared, asked, &AppKey::new(namespace, name))?;
+    if asked.verb != "list" || !WITH_EVENTS.contains(&kind) {
+        return None;
+    }
+    let (uid, paths) = sources(shared, kind, (namespace, name)).await?;
+    let (sites, user) = (&parts.dependents.sites, Some(&admitted.caller.principal));
+    let reads = paths
+        .iter()
+        .map(|(node, path)| sites.read::<Value>(*node, user, path));
+    let lists = join_all(reads).await.into_iter().flatten();
+    let mut events: Vec<Value> = lists.flat_map(|one| list(&one, "items").to_vec()).collect();
+    if events.is_empty() {
+        return None;
+    }
+    for event in &mut events {
+        event["metadata"]["namespace"] = namespace.into();
+        let about = &mut event["involvedObject"];
+        (about["namespace"], about["name"], about["uid"]) =
+            (namespace.into(), name.into(), uid.clone());
+    }
+    let served = parts
+        .service
+        .registry
+        .find(&asked.group, kinds::VERSION, "events")?;
+    let scope = Scope {
+        namespace: Some(namespace),
+        ..Scope::default()
+    };
+    let own = parts
+        .store
+        .list(&served, scope, Freshness::Any)
+        .await
+        .unwrap_or_default();
+    events.extend(own.objects().map(Arc::unwrap_or_clone));
+    // A watch continues from this revision, with the events of the catalog.
+    Some(service_of(shared, &served, own.revision, events))
+}

@@ -30,7 +30,9 @@ fn resource(plural: &str) -> (&'static str, Scope) {
             ("/api/v1", Scope::Namespaced)
         }
         "namespaces" => ("/api/v1", Scope::Cluster),
-        "deployments" | "statefulsets" => ("/apis/apps/v1", Scope::Namespaced),
+        "daemonsets" | "deployments" | "replicasets" | "statefulsets" => {
+            ("/apis/apps/v1", Scope::Namespaced)
+        }
         "endpointslices" => ("/apis/discovery.k8s.io/v1", Scope::Namespaced),
         "jobs" => ("/apis/batch/v1", Scope::Namespaced),
         "roles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Namespaced),
@@ -69,9 +71,15 @@ async fn exchange(kubeconfig: &Path, request: Request<Vec<u8>>) -> anyhow::Resul
 /// Sends a request. The result looks like that of a program, for [`succeeded`] and
 /// [`crate::refused`].
 fn send(kubeconfig: &Path, method: Method, path: &str, body: Option<&Value>) -> Output {
+    let media = match method {
+        // Only a server-side apply has to name its manager.
+        Method::PATCH if path.contains("fieldManager=") => "application/apply-patch+yaml",
+        Method::PATCH => "application/merge-patch+json",
+        _ => "application/json",
+    };
     let mut request = Request::builder().method(method).uri(path);
     if body.is_some() {
-        request = request.header("content-type", "application/apply-patch+yaml");
+        request = request.header("content-type", media);
     }
     let body = body.map(Value::to_string).unwrap_or_default();
     let request = request.body(body.into_bytes()).expect("a valid request");
@@ -105,6 +113,11 @@ impl Site {
     /// The node's answer to a GET request.
     pub fn raw(&self, path: &str) -> Output {
         send(&self.api_kubeconfig, Method::GET, path, None)
+    }
+
+    /// The node's answer to any request. A PATCH is a merge patch.
+    pub fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Output {
+        send(&self.api_kubeconfig, method, path, body)
     }
 
     /// What `kubectl get` with these arguments reads from the node; `None` if it does not exist or

@@ -1,5 +1,6 @@
 //! System tests with real kubelets, containers, Services and volumes.
 
+mod cron;
 mod guards;
 mod helm;
 mod ingress;

@@ -5,6 +5,7 @@ mod catalog;
 mod charts;
 mod consensus;
 mod contract;
+mod dependents;
 mod disks;
 mod exclusive;
 mod features;

@@ -12,6 +12,7 @@ mod checks;
 mod consensus;
 mod dashboard;
 mod definitions;
+mod dependents;
 mod faults;
 mod gateways;
 mod guard;
@@ -66,21 +67,22 @@ use tokio_util::sync::CancellationToken;
 use self::catalog_protocol::CatalogServer;
 use self::dashboard::{Dashboard, events, files};
 use self::definitions::Definitions;
+use self::dependents::Call;
 use self::guard::{Admitted, Failures};
 use self::headers::Coverage;
 use self::json::{Path, ProblemJson, is_ours, refuse, unwritten, written};
 use self::limits::Limits;
-use self::pods::PodApi;
+use self::pods::Streams;
 use self::request_metrics::RequestMetrics;
 use self::turns::Turns;
 use crate::access::Access;
 use crate::adoption::Adoptions;
 use crate::audit::Trail;
 use crate::datadir::Identity;
+use crate::dependents::Dependents;
 use crate::federation::Federation;
 use crate::membership::departure;
 use crate::owner::controller::Owner;
-use crate::pods::Pods;
 use crate::site::agent::Agent;
 use crate::site::report::Reporter;
 use crate::store::CatalogStore;
@@ -107,10 +109,10 @@ pub struct ApiParts {
     pub access: Access,
     /// The audit trail.
     pub trail: Trail,
-    /// The pods of all sites.
-    pub pods: Arc<Pods>,
     /// The adoptions and releases of this site.
     pub adoptions: Arc<Adoptions>,
+    /// The pods, Jobs and claims of all sites.
+    pub dependents: Arc<Dependents>,
 }
 
 impl std::fmt::Debug for ApiParts {
@@ -129,10 +131,10 @@ struct Shared {
     requests: RequestMetrics,
     coverage: Coverage,
     catalog: CatalogServer,
-    pods: PodApi,
     definitions: Arc<Definitions>,
     /// Answers for the kinds of which the federation has no objects.
     empty: Arc<Service>,
+    streams: Streams,
     dashboard: Dashboard,
     failures: Failures,
     /// Members that a testnet has cut off.
@@ -154,7 +156,6 @@ impl Shared {
                 Handle::current(),
                 stop.clone(),
             ),
-            pods: PodApi::new(Arc::clone(&parts.pods), &parts.service.registry),
             definitions: Definitions::start(&parts, stop),
             empty: Arc::new(Service {
                 registry: Arc::clone(&parts.service.registry),
@@ -165,6 +166,7 @@ impl Shared {
                 field_validation: parts.service.field_validation,
                 waiting: Waiting::default(),
             }),
+            streams: Streams::default(),
             dashboard: Dashboard::new(stop.clone()),
             failures: Failures::default(),
             parts,
@@ -318,6 +320,7 @@ async fn kinds(
         return refuse(path, ApiError::no_such_path(path));
     }
     shared.definitions.notice(&admitted, &request);
+    let mirrors = &shared.parts.dependents;
     let other = match &admitted.asked {
         Some(asked) if asked.is_referred => Some(Arc::clone(&shared.empty)),
         // A custom kind may have the plural of one of those below.
@@ -326,11 +329,19 @@ async fn kinds(
             let answer = definitions::answer(&shared, &admitted, asked, request).await;
             return answer.unwrap_or_else(|error| refuse("", error));
         }
-        Some(asked) if asked.resource == "pods" => {
-            let answer = pods::answer(&shared, &admitted, asked, request).await;
+        Some(asked) if let Some(mirror) = mirrors.mirror(&asked.group, &asked.resource) => {
+            let call = Call {
+                shared: &shared,
+                admitted: &admitted,
+                asked,
+                mirror,
+            };
+            let answer = call.answer(request).await;
             return answer.unwrap_or_else(|error| refuse("", error));
         }
-        Some(asked) if asked.resource == "events" => pods::events(&shared, &admitted, asked).await,
+        Some(asked) if asked.resource == "events" => {
+            dependents::events::selected(&shared, &admitted, asked).await
+        }
         _ => None,
     };
     other

@@ -32,6 +32,7 @@ use crate::built_in;
 use crate::catalog::Catalog;
 use crate::clock;
 use crate::datadir::{DataDir, Membership};
+use crate::dependents::Dependents;
 use crate::federation::Federation;
 use crate::health_log;
 use crate::level;
@@ -39,7 +40,6 @@ use crate::membership::{self, Follower, departure, joining, own_record, upgrade}
 use crate::namespaces;
 use crate::open_files;
 use crate::owner::controller::Owner;
-use crate::pods::Pods;
 use crate::records::Departure;
 use crate::reload;
 use crate::restart;
@@ -410,7 +410,7 @@ async fn compose(
     let closed = without_shells(config);
     let site = Arc::clone(&federation.site);
     let own_pods = SitePods::new(site, backends.clone(), closed, access.clone());
-    let pods = Arc::new(Pods::new(federation.clone(), own_pods.clone()));
+    let dependents = Arc::new(Dependents::new(federation.clone(), own_pods.clone()));
     let trail = Trail::new(federation.catalog.clone());
     let agent = Agent::new(
         federation.clone(),
@@ -448,7 +448,7 @@ async fn compose(
             defaults,
             access: access.clone(),
             trail: trail.clone(),
-            pods: Arc::clone(&pods),
+            dependents: Arc::clone(&dependents),
         },
         io,
     )
@@ -484,7 +484,7 @@ async fn compose(
     ));
     tasks.spawn("access", access.keep_keys());
     tasks.spawn("audit", trail.keep());
-    tasks.spawn("pods", pods.forget());
+    tasks.spawn("dependents", dependents.forget());
     tasks.spawn("adoptions", adoptions.keep());
     agent.start(&tasks);
     crate::plain::composer::start(&tasks, &federation.catalog, &store);

@@ -110,7 +110,7 @@ impl Node {
             adoptions: crate::adoption::Adoptions::new(&federation, &agent, &service, &store),
             access,
             trail: Trail::new(federation.catalog.clone()),
-            pods: Arc::new(Pods::new(federation.clone(), own)),
+            dependents: Arc::new(Dependents::new(federation.clone(), own)),
             service,
             store,
             owner: Owner::new(federation.clone(), defaults.clone(), agent.clone()),

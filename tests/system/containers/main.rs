@@ -2,6 +2,7 @@
 
 mod adoption;
 mod calls;
+mod cron;
 mod guards;
 mod helm;
 mod ingress;

@@ -8,6 +8,7 @@ mod charts;
 mod consensus;
 mod contract;
 mod custom;
+mod dependents;
 mod disks;
 mod exclusive;
 mod features;

@@ -7,11 +7,13 @@
 //! - [`rights`]: the roles and bindings that are meant for the sites
 //! - [`derived`]: the objects of other Applications
 //! - [`adoption`]: the objects of a cluster as plain objects, and back
+//! - [`owners`]: which of these objects own the pods, Jobs and claims of a site
 
 pub mod adoption;
 pub mod bundle;
 pub mod compose;
 pub mod derived;
+pub mod owners;
 pub mod reflect;
 pub mod rights;
 

@@ -12,6 +12,7 @@
 
 mod adoption;
 mod copies;
+mod dependents;
 mod instances;
 mod traffic;
 mod volumes;
@@ -25,7 +26,8 @@ use thiserror::Error;
 
 pub use self::adoption::{Adoption, Contents, Release};
 pub use self::copies::{Copies, Deletion, Fits, Observed, Phase, Survey, Trial, Workload};
-pub use self::instances::{Answer, Ending, Instance, Instances};
+pub use self::dependents::{Alteration, Dependent, DependentKind, is_shown_as_claim};
+pub use self::instances::{Answer, Instance, Instances};
 pub use self::traffic::Traffic;
 pub use self::volumes::{Claim, VolumeChange, Volumes};
 

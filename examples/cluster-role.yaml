@@ -82,9 +82,38 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [roles, rolebindings]
     verbs: [get, list, watch, create, patch, delete]
+  # The node only passes on the rights from here on. The Roles of ordinary charts have them, for
+  # leader election, discovery and pods that start other pods. `pod_rights` in the node's
+  # configuration limits what pods get. Never add `escalate` or `bind`: with these, a Role could
+  # have any right.
+  - apiGroups: [""]
+    resources:
+      [configmaps, endpoints, events, persistentvolumeclaims, pods, secrets, serviceaccounts,
+       services]
+    verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+  - apiGroups: [apps, autoscaling, batch, networking.k8s.io, policy]
+    resources: ["*"]
+    verbs: [update, deletecollection]
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [get, list, watch, create, update, patch, delete, deletecollection]
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [get, list, watch, create, update, patch]
+  - apiGroups: [""]
+    resources: [namespaces, pods/status, replicationcontrollers, services/status]
+    verbs: [get, list, watch]
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [watch]
+  # Many charts still name the group that Deployments and Ingresses once had.
+  - apiGroups: [extensions]
+    resources: [daemonsets, deployments, ingresses, replicasets]
+    verbs: [get, list, watch]
 ---
 # With these, users read the logs of their pods, open shells and forward ports through any node.
-# Leave the second rule out if you allow no shells.
+# Leave the second rule out if you allow no shells. The node itself needs only `get` and `create`.
+# It passes the other verbs on to Roles such as that of Jenkins.
 #   kubectl create clusterrolebinding krake-pods --clusterrole krake-pods --user NAME
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -93,7 +122,7 @@ metadata:
 rules:
   - apiGroups: [""]
     resources: [pods/log]
-    verbs: [get]
+    verbs: [get, list, watch]
   - apiGroups: [""]
     resources: [pods/attach, pods/exec, pods/portforward]
-    verbs: [create, get]
+    verbs: [get, list, watch, create, update, patch, delete, deletecollection]

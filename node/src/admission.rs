@@ -2,6 +2,7 @@
 
 pub(crate) mod contents;
 pub(crate) mod full_names;
+pub(crate) mod ignored;
 mod metrics;
 pub(crate) mod moves;
 pub(crate) mod namespaces;

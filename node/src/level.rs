@@ -55,6 +55,8 @@ features! {
     Gateways = 2,
     /// The earlier revisions of applications.
     History = 2,
+    /// Fields of manifests that a site leaves to its cluster.
+    IgnoredFields = 3,
     /// Volumes that outlast their application.
     KeptVolumes = 2,
     /// Applications that consist of virtual machines.

@@ -63,13 +63,14 @@ pub(crate) fn application_in(catalog: &Catalog, namespace: &str) -> Option<Strin
     names.find(|name| name != APP || !stored::has_application(catalog, namespace))
 }
 
-/// All namespaces with applications, volumes, roles or quotas. This looks at one object of each
-/// kind, not at all of them.
+/// All namespaces with applications, volumes, accounts, roles or quotas. This looks at one object
+/// of each kind, not at all of them.
 fn used(catalog: &Catalog) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
+    let accounts = records::kind_prefix(crate::store::account::PLURAL);
     let shards = catalog.shard_groups().into_iter();
     let shards = shards.flat_map(|group| {
-        [APPLICATIONS, records::VOLUMES].map(|prefix| (group, prefix.to_owned()))
+        [APPLICATIONS, records::VOLUMES, &accounts].map(|prefix| (group, prefix.to_owned()))
     });
     let rights = stored_as(Storage::Rights).map(|plural| (GroupId::META, format!("{plural}/")));
     for (group, prefix) in shards.chain(rights) {

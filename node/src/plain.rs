@@ -3,6 +3,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod composer;
+pub(crate) mod ingresses;
 mod limits;
 pub(crate) mod releases;
 pub(crate) mod stored;

@@ -26,8 +26,8 @@ use tracing::debug;
 
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
-use crate::frozen::{self, Stage};
 use crate::custom;
+use crate::frozen::{self, Stage};
 use crate::kinds::event;
 use crate::records::{self, CopyReport, PlacementStatus, ReportedState};
 use crate::tasks::Tasks;

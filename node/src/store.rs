@@ -1,9 +1,11 @@
 //! Stores the API's objects in the catalog.
 
+pub(crate) mod account;
 mod ahead;
 pub(crate) mod derived;
 mod follow;
 pub(crate) mod history;
+mod notes;
 mod room;
 #[cfg(test)]
 mod tests;
@@ -61,11 +63,12 @@ pub trait Overlay: Send + Sync + 'static {
     fn add(&self, plural: &str, object: &mut Value);
 }
 
-/// Adds the usage to quotas, and leaves other objects to another overlay.
+/// Adds the usage to quotas, hides notes, and leaves the rest to another overlay.
 struct WithUsage(Arc<Quotas>, Arc<dyn Overlay>);
 
 impl Overlay for WithUsage {
     fn add(&self, plural: &str, object: &mut Value) {
+        notes::hide(plural, object);
         match plural {
             QUOTAS => object["status"] = self.0.status(object),
             _ => self.1.add(plural, object),
@@ -472,6 +475,9 @@ impl CatalogStore {
         if resource(kind) == "namespaces" && krake_plain::is_deleted(&object) {
             object["status"]["phase"] = "Terminating".into();
         }
+        if replaces.is_some() {
+            self.restore_note(kind, group, &key, &mut object);
+        }
         let value = stored(&mut object);
         let expect = replaces.map_or(Expect::Absent, Expect::Revision);
         let deadline = Instant::now() + PATIENCE;
@@ -761,8 +767,12 @@ impl Store for CatalogStore {
         object: Value,
         expected: u64,
     ) -> Result<Arc<Value>, ApiError> {
+        if account::is_implied(&object) {
+            return self.replace_implied(kind, object).await;
+        }
         let replaces = Some(Revision::from_number(expected));
-        self.put((kind, Writer::Client), object, replaces).await
+        let written = self.put((kind, Writer::Client), object, replaces).await?;
+        Ok(notes::hidden(&kind.plural, written))
     }
 
     async fn remove(

@@ -7,6 +7,7 @@ pub mod containers;
 pub mod day;
 pub mod embedded;
 pub mod kube;
+pub mod load_balancer;
 pub mod openshift;
 pub mod openstack;
 pub mod packages;

@@ -337,11 +337,29 @@ impl Starter {
                 let note = |processes: &_| self.note_cluster(name, processes);
                 let cluster = RealCluster::start_with(assets, &dir, name, capacity, note).await?;
                 cluster.detach();
+                self.start_component(name, "load-balancer", &[])?;
                 self.start_pod_proxy(site).await
             }
             KubeKind::Embedded => self.start_embedded(site).await,
             KubeKind::Containers => self.start_containers(site).await,
         }
+    }
+
+    /// Starts a command of this program beside a real cluster, as one of the cluster's processes.
+    fn start_component(&self, site: &str, command: &str, more: &[String]) -> anyhow::Result<()> {
+        let kubeconfig = format!("--kubeconfig={}", self.directory.kubeconfig(site).display());
+        let arguments = [&[command.to_owned(), kubeconfig], more].concat();
+        let log = self.directory.cluster(site);
+        let log = log.join(format!("logs/{command}.log"));
+        let process = process::spawn_detached(&self.programs.testnet, &arguments, &[], &log)
+            .with_context(|| format!("cannot start the {command} of {site}"))?;
+        self.directory.update(|state| {
+            state.site_mut(site)?.cluster.push(Component {
+                name: command.to_owned(),
+                process,
+            });
+            Ok(())
+        })
     }
 
     async fn start_containers(&self, site: &SiteState) -> anyhow::Result<()> {

@@ -40,6 +40,9 @@ const REFUSALS: [&str; 6] = [
     "this cluster is not configured",
 ];
 
+/// What to do when a cluster refuses a Role or a binding with rights that the node lacks.
+const NOT_HELD: &str = "the site's node can only grant rights that it has. The site's operator can apply the newest examples/cluster-role.yaml, or add the rights below to the node's ClusterRole. ";
+
 /// A client, with the kinds that it has discovered.
 pub(crate) struct Cluster {
     pub(crate) client: Client,
@@ -126,7 +129,12 @@ fn translate(what: &str, error: &kube::Error) -> BackendError {
         _ if REFUSALS.iter().any(|words| status.message.contains(*words)) => Code::Forbidden,
         _ => Code::Invalid,
     };
-    BackendError::new(code, format!("{what}: {}", status.message))
+    // The advice comes first, because the list of rights can be longer than a report.
+    let advice = match status.message.contains("permissions not currently held") {
+        true => NOT_HELD,
+        false => "",
+    };
+    BackendError::new(code, format!("{what}: {advice}{}", status.message))
 }
 
 /// The innermost cause says what happened; the outer ones only say where.

@@ -26,6 +26,8 @@ const NAMESPACE: &str = "krake";
 const ACCOUNT: &str = "krake-node";
 /// The role without which a site does not work. The other one is for logs and shells.
 const NEEDED_ROLE: &str = "krake";
+/// The comment in that role before the rights that the node does not use itself.
+const PASSED_ON: &str = "  # The node only passes on the rights from here on.";
 /// How long the cluster's controller may take to issue the token.
 const TOKEN_TIME: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -100,7 +102,8 @@ fn right(verb: &str, group: &str, resource: &str) -> ResourceAttributes {
 
 /// Each right that the node needs, with its name for people.
 fn needed_rights() -> Vec<(String, ResourceAttributes)> {
-    let roles = documents::<ClusterRole>(ROLES).into_iter();
+    let used = ROLES.split(PASSED_ON).next().unwrap_or_default();
+    let roles = documents::<ClusterRole>(used).into_iter();
     let roles = roles.filter(|role| role.metadata.name.as_deref() == Some(NEEDED_ROLE));
     let mut rights = Vec::new();
     for rule in roles.flat_map(|role| role.rules).flatten() {
@@ -284,6 +287,16 @@ mod tests {
         assert!(json!(guard("mine:1")).to_string().contains("\"mine:1\""));
         let rights = needed_rights();
         assert!(rights.iter().any(|(name, _)| name == "list nodes"));
+        assert!(!rights.iter().any(|(name, _)| name == "get endpoints"));
+    }
+
+    #[test]
+    fn the_node_cannot_grant_more_rights_than_it_has() {
+        let roles = documents::<ClusterRole>(ROLES).into_iter();
+        let rules = roles.flat_map(|role| role.rules).flatten();
+        for verb in rules.flat_map(|rule| rule.verbs) {
+            assert!(!["*", "bind", "escalate", "impersonate"].contains(&verb.as_str()));
+        }
     }
 
     #[test]

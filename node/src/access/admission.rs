@@ -22,14 +22,14 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Caller, Directory};
-use crate::admission::{KrakeAdmission, full_names, moves, traffic};
+use crate::admission::{KrakeAdmission, full_names, ignored, moves, traffic};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
 use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLE_BINDINGS, ROLES, USERS};
 use crate::kinds::plain::OF_ROLES;
 use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of, spec_of};
 use crate::namespaces::one_in;
-use crate::plain::{admission as plain, stored};
+use crate::plain::{admission as plain, ingresses, stored};
 use crate::store::{CatalogStore, read_error};
 use crate::{formats, frozen, level, shares, volumes};
 
@@ -470,6 +470,8 @@ impl Admission for AccessAdmission {
             .admit(kind, old, object, subresource, dry_run)
             .await?;
         moves::check_level(&self.federation, &kind.plural, object).map_err(invalid)?;
+        let has_quota = || self.store.quotas.apply_to(&namespace);
+        ignored::check(&self.federation.catalog, has_quota, old, object).map_err(invalid)?;
         if dry_run {
             self.store.check_share(kind, old, object)?;
         }
@@ -511,6 +513,7 @@ impl Admission for AccessAdmission {
         if kind_of_plural(&kind.plural).is_some() {
             let mut warnings = plain::warnings(&self.federation, object);
             warnings.extend(traffic::of_object(&self.federation, object));
+            warnings.extend(ingresses::unpublished(&self.federation, old, object).await);
             return warnings;
         }
         let mut warnings = self.inner.warnings(kind, old, object).await;

@@ -146,7 +146,10 @@ impl Adoptions {
         Ok(admitted.map(|mut object| {
             object["metadata"]["name"] = name.into();
             adoption::complete(&mut object, found);
-            (records::object_key(&kind.plural, namespace, name), object)
+            (
+                records::object_key(&crate::kinds::resource(kind), namespace, name),
+                object,
+            )
         }))
     }
 

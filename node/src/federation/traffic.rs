@@ -96,6 +96,14 @@ impl Federation {
         all
     }
 
+    /// What the most capable gateway of the federation does.
+    pub fn best_gateway(&self) -> expose::Gateway {
+        let committed = self.committed();
+        let sites = committed.sites.iter();
+        let records = sites.flat_map(|site| site.gateways.values());
+        records.map(Some).map(ability).max().unwrap_or_default()
+    }
+
     /// The labels of a backend and its site.
     pub fn labels_at(&self, target: &Target) -> BTreeMap<String, String> {
         let committed = self.committed();

@@ -1,5 +1,6 @@
 //! The schemas of the kinds. That of a `spec` is derived from its type where it has one.
 
+use krake_kube_api::schema::APPENDABLE;
 use krake_model::ApplicationSpec;
 use krake_model::metric::{MetricSpec, PlacementDefaultsSpec};
 use krake_model::volume::VolumeSpec;
@@ -36,6 +37,8 @@ pub(super) fn application() -> Value {
         &json!({"spec": ApplicationSpec::schema(), "status": application_status()}),
     );
     schema["required"] = json!(["spec"]);
+    // The command that publishes an Ingress has to work whether or not it is the first one.
+    schema["properties"]["spec"]["properties"]["expose"][APPENDABLE] = true.into();
     schema
 }
 

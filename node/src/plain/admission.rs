@@ -16,6 +16,7 @@ use crate::catalog::Catalog;
 use crate::federation::Federation;
 use crate::kinds::manifests_of;
 use crate::quota::Quotas;
+use crate::store::account;
 use crate::store::derived::origin;
 use crate::{level, records};
 
@@ -115,7 +116,7 @@ pub(crate) async fn admit(
     if is_built_in {
         check_not_derived(catalog, kind, object)?;
     }
-    if old.is_none() {
+    if old.is_none_or(account::is_implied) {
         check_namespace(catalog, names(object).0)?;
     }
     if is_built_in {
@@ -181,6 +182,8 @@ pub(crate) fn hold(object: &Value, options: &Value) -> Result<Hold, ApiError> {
         ));
     }
     let waits = object["kind"] == CLAIM || object["kind"] == "Pod" || policy == "Foreground";
+    // An implied account cannot be removed from the catalog, so its deletion has to be a write.
+    let waits = waits || account::is_implied(object);
     let finalizer = (waits && bundle::is_sent(object)).then(|| shipped::FINALIZER.to_owned());
     Ok(Hold {
         finalizers: Vec::from_iter(finalizer),

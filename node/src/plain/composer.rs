@@ -28,8 +28,8 @@ use tracing::debug;
 use super::{admission, stored};
 use crate::catalog::{self, Catalog, PATIENCE, put};
 use crate::clock::now;
-use crate::frozen;
 use crate::custom;
+use crate::frozen;
 use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
 use crate::records::{self, OBJECTS};
 use crate::store::{CatalogStore, Writer};
@@ -249,7 +249,7 @@ impl Composer {
                 return self.propose(namespace, &deletions).await;
             }
         }
-        if entries.is_empty() {
+        if contents.objects.iter().all(krake_plain::is_default_account) {
             let derived = stored::entries(catalog, namespace, |kind| !kind.is_written);
             self.propose(namespace, &Vec::from_iter(derived.iter().map(removal)))
                 .await?;

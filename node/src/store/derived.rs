@@ -120,13 +120,13 @@ fn is_stored(catalog: &Catalog, key: &str) -> bool {
     catalog.host.get(group, key).is_some()
 }
 
-/// The objects of a kind that the Applications in this node's replica have.
+/// The objects of a kind that the Applications in this node's replica have, and the implied ones.
 pub(crate) fn list(catalog: &Catalog, kind: &Kind, scope: Scope<'_>) -> Listed {
     let is_chosen = |plain: &PlainKind, name: &str| {
         plain.plural == kind.plural && scope.name.is_none_or(|wanted| wanted == name)
     };
     let words: Vec<&str> = scope.name.into_iter().chain([&*kind.kind]).collect();
-    let mut found = BTreeMap::new();
+    let mut found = BTreeMap::from_iter(super::account::implied(catalog, kind, scope));
     for application in mentioning(catalog, scope.namespace, &words) {
         found.extend(entries(&application, is_chosen));
     }

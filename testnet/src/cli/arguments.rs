@@ -99,6 +99,9 @@ pub enum Command {
     /// Answer for the simulated pods of one site in the foreground
     #[command(hide = true)]
     PodProxy(pod_proxy::Options),
+    /// Give the load balancers of one site their addresses in the foreground
+    #[command(hide = true)]
+    LoadBalancer(krake_testnet::load_balancer::Options),
     /// Play the day of a running testnet
     #[command(hide = true)]
     PlayDay,

@@ -38,7 +38,9 @@ pub fn main() -> ExitCode {
 }
 
 async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    if let Command::EmbeddedCluster(_) | Command::PodProxy(_) = arguments.command {
+    if let Command::EmbeddedCluster(_) | Command::PodProxy(_) | Command::LoadBalancer(_) =
+        arguments.command
+    {
         tracing_subscriber::fmt()
             .with_writer(std::io::stderr)
             .with_ansi(false)
@@ -50,6 +52,7 @@ async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
     match arguments.command {
         Command::EmbeddedCluster(options) => embedded::run(options).await?,
         Command::PodProxy(options) => pod_proxy::run(options).await?,
+        Command::LoadBalancer(options) => krake_testnet::load_balancer::run(options).await,
         Command::Up(options) => return up::up(directory, options).await,
         Command::PlayDay => krake_testnet::day::play(&directory, print).await?,
         Command::Status { output } => status::status(&directory, output).await?,

@@ -52,6 +52,20 @@ await() {
     sleep 0.5
   done
 }
+# Gives each LoadBalancer without a class an address in a range for tests. kube-proxy serves it.
+load-balancer() {
+  local waiting='{{if and (eq .spec.type "LoadBalancer") (not .spec.loadBalancerClass)
+    (not .status.loadBalancer.ingress)}}{{.metadata.namespace}} {{.metadata.name}} {{.metadata.uid}}
+    {{end}}'
+  while sleep 1; do
+    kubectl get services --all-namespaces --watch --output "go-template=$waiting" |
+      while read -r namespace name uid; do
+        address=198.18.$((16#${uid:0:2})).$((16#${uid:2:2}))
+        kubectl patch service "$name" --namespace "$namespace" --subresource status --type merge \
+          --patch "{\"status\": {\"loadBalancer\": {\"ingress\": [{\"ip\": \"$address\"}]}}}"
+      done || true
+  done
+}
 
 # One image serves as workload and as pause container.
 if [ ! -e image.tar ]; then
@@ -101,6 +115,7 @@ start kubelet --kubeconfig kubeconfig --config kubelet.json --volume-plugin-dir 
 start kube-proxy --kubeconfig kubeconfig --cluster-cidr "$PODS" --conntrack-max-per-core 0 \
   --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
 start coredns -conf Corefile
+start load-balancer
 await kubectl apply --server-side --force-conflicts --filename objects.json
 await busybox nslookup -type=a kubernetes.default.svc.cluster.local "$ADDRESS"
 # After a restart the API still has the old state of the pod, so ask the guard's container itself.

@@ -29,6 +29,8 @@ const STOP_PATIENCE: Duration = Duration::from_secs(8);
 const PODS_PER_NODE: u64 = 110;
 /// The most nodes of a cluster; more would not test anything else.
 const NODES_MAX: u64 = 8;
+/// The disk that each simulated machine has for the scratch files of its pods.
+pub(crate) const EPHEMERAL_STORAGE: &str = "100Gi";
 
 /// The path of storage classes.
 const STORAGE_CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
@@ -561,7 +563,7 @@ pub(crate) fn with_gpus(mut node: Value, gpus: u64) -> Value {
 
 /// What the machine with GPUs has besides them.
 pub(crate) fn beside_gpus() -> Value {
-    json!({"cpu": "8", "memory": "64Gi", "pods": "20"})
+    json!({"cpu": "8", "memory": "64Gi", "pods": "20", "ephemeral-storage": EPHEMERAL_STORAGE})
 }
 
 /// The Node objects, whose kubelets kwok simulates.
@@ -584,6 +586,7 @@ fn nodes(name: &str, capacity: &Capacity) -> anyhow::Result<Vec<Value>> {
             "cpu": format!("{}m", share(cpu, index)),
             "memory": share(memory, index).to_string(),
             "pods": share(capacity.pods, index).to_string(),
+            "ephemeral-storage": EPHEMERAL_STORAGE,
         });
         node(&format!("{name}-{}", index + 1), &resources)
     });
@@ -609,7 +612,8 @@ fn ready_nodes(list: &Value) -> usize {
     })
 }
 
-async fn client(kubeconfig: &Path) -> anyhow::Result<Client> {
+/// A client with the rights of a kubeconfig.
+pub(crate) async fn client(kubeconfig: &Path) -> anyhow::Result<Client> {
     let file = Kubeconfig::read_from(kubeconfig)?;
     let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
     Ok(Client::try_from(config)?)

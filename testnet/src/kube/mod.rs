@@ -6,4 +6,6 @@ mod cluster;
 
 pub use assets::{Assets, VERSION, assets, directory, packaged};
 pub use cluster::{Capacity, Ports, RealCluster};
-pub(crate) use cluster::{beside_gpus, labels, storage_class, with_gpus};
+pub(crate) use cluster::{
+    EPHEMERAL_STORAGE, beside_gpus, client, labels, storage_class, with_gpus,
+};

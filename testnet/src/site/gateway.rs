@@ -4,14 +4,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
 use super::{Starter, insert, read_value, require_free};
 use crate::containers::relay::Protocol;
 use crate::process::{self, ProcessId};
-use crate::state::{Component, Gateway, KubeKind, SiteState, State};
+use crate::state::{Gateway, KubeKind, SiteState, State};
 
 /// The zone of the gateways. Clients resolve its names to the loopback address by themselves.
 pub const ZONE: &str = "localhost";
@@ -180,27 +179,14 @@ impl Starter {
 
     /// Starts the process that answers for the pods of a real cluster, if the site has a gateway.
     pub(super) async fn start_pod_proxy(&self, site: &SiteState) -> anyhow::Result<()> {
-        const COMPONENT: &str = "pod-proxy";
         let (name, Some(gateway)) = (&site.profile.name, site.gateway) else {
             return Ok(());
         };
         require_free(gateway.pod_proxy_port, name, "pods").await?;
         let arguments = [
-            COMPONENT.to_owned(),
             format!("--site={name}"),
-            format!("--kubeconfig={}", self.directory.kubeconfig(name).display()),
             format!("--listen={}", loopback(gateway.pod_proxy_port)),
         ];
-        let log = self.directory.cluster(name);
-        let log = log.join(format!("logs/{COMPONENT}.log"));
-        let process = process::spawn_detached(&self.programs.testnet, &arguments, &[], &log)
-            .with_context(|| format!("cannot simulate the pods of {name}"))?;
-        self.directory.update(|state| {
-            state.site_mut(name)?.cluster.push(Component {
-                name: COMPONENT.to_owned(),
-                process,
-            });
-            Ok(())
-        })
+        self.start_component(name, "pod-proxy", &arguments)
     }
 }

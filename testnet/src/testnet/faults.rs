@@ -90,7 +90,7 @@ impl Testnet {
         let expected = match state.kube {
             _ if !before.technology.is_kubernetes() => 1,
             // With a gateway, one more process answers for the pods.
-            KubeKind::Real => 5 + usize::from(before.gateway.is_some()),
+            KubeKind::Real => 6 + usize::from(before.gateway.is_some()),
             KubeKind::Embedded | KubeKind::Containers => 1,
         };
         let cluster_runs = before.cluster_alive().len() == expected;

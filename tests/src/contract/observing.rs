@@ -54,7 +54,11 @@ pub(super) async fn where_services_can_be_reached_is_told(site: Site) -> Result<
         service
     };
     let services = vec![
-        service("balanced", json!({"type": "LoadBalancer"})),
+        // With a class, the testnet's own controller leaves it alone.
+        service(
+            "balanced",
+            json!({"type": "LoadBalancer", "loadBalancerClass": "example.org/own"}),
+        ),
         service("at-nodes", json!({"type": "NodePort"})),
         service("inside", json!({"type": "ClusterIP"})),
         service("headless", json!({"clusterIP": "None"})),

@@ -72,7 +72,8 @@ fn a_move_keeps_the_pods_and_an_address(net: &Testnet) {
         json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
             "metadata": {"name": "api"}, "spec": {"scaleTargetRef": target, "maxReplicas": 10}}),
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "api"},
-            "spec": {"type": "LoadBalancer", "selector": {"app": "api"}, "ports": [{"port": 80}]}}),
+            "spec": {"type": "LoadBalancer", "loadBalancerClass": "example.org/own",
+                "selector": {"app": "api"}, "ports": [{"port": 80}]}}),
     ]);
     deploy(net, &app, "stockholm");
     give_address(old, "api", "192.0.2.1");

@@ -109,6 +109,7 @@ async fn setup_gives_a_node_its_rights_and_makes_it_a_member() {
     let web = app("web", "10m", "latency").to_string();
     std::fs::write(dir.join("web.json"), web).unwrap();
     succeeded(&ctl("apply -f web.json --wait"));
+    crate::chart_roles::are_granted(dir, ctl);
 
     // The second site has no administrator, only an account.
     let token = ctl("token create --site bergen").stdout;

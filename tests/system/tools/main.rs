@@ -1,5 +1,6 @@
 //! System tests with the programs that people use with Kubernetes: kubectl, k9s and Python.
 
+mod account;
 mod bad_input;
 mod custom;
 mod embedded;
@@ -8,5 +9,6 @@ mod manual;
 mod metrics;
 mod node;
 mod plain;
+mod publishing;
 mod quotas;
 mod reader;

@@ -1,6 +1,7 @@
 //! End-to-end tests that need no programs but ours: federations with the embedded Kubernetes.
 
 mod adoption;
+mod assigned;
 mod bad_input;
 mod calls;
 mod catalog;
@@ -26,6 +27,7 @@ mod open_files;
 mod operators;
 mod plain;
 mod pods;
+mod python_krake;
 mod real_names;
 mod recovery;
 mod restart;

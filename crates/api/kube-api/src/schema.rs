@@ -8,6 +8,9 @@ use crate::error::{ApiError, Cause};
 use crate::metadata::{self, Empty};
 use crate::types::schemas::resolve;
 
+/// Marks a list in a schema to which a JSON patch can append although the object lacks the list.
+pub const APPENDABLE: &str = "x-krake-appendable";
+
 /// The reason of a cause when a value has a wrong type.
 pub(crate) const WRONG_TYPE: &str = "FieldValueTypeInvalid";
 

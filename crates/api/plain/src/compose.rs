@@ -8,7 +8,7 @@ use krake_workload::pods::spec_in;
 use krake_workload::{custom, list};
 use serde_json::{Value, json};
 
-use crate::{bundle, is_composed, is_deleted, manifests_of};
+use crate::{bundle, is_composed, is_default_account, is_deleted, manifests_of};
 
 /// The reason of `Ready` while no site is chosen, because no object has pods.
 const NO_WORKLOAD: &str = "NoWorkload";
@@ -39,8 +39,10 @@ pub enum Step {
 
 /// Decides the next step. `now` is the time in RFC 3339.
 pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
+    let objects = contents.objects.iter();
+    let mut own = objects.filter(|object| !is_default_account(object));
     let Some(old) = &contents.application else {
-        if contents.objects.iter().all(is_deleted) {
+        if own.all(is_deleted) {
             return Step::Nothing;
         }
         let empty = json!({"apiVersion": "krake.dev/v1", "kind": "Application",
@@ -54,7 +56,7 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
     // The API notes each client that writes an object. The settings of a user outlast the objects.
     let is_written = old["metadata"].get("managedFields").is_some();
     let mut new = old.clone();
-    if contents.objects.is_empty() && (contents.is_deleted || !is_written) {
+    if own.next().is_none() && (contents.is_deleted || !is_written) {
         new["metadata"]["deletionTimestamp"] = now.into();
         // Deleted claims are gone by now. Those of StatefulSets stay, as they do in a cluster.
         new["metadata"]["annotations"][KEEP_VOLUMES] = "true".into();
@@ -189,6 +191,19 @@ mod tests {
                 goes
             );
         }
+    }
+
+    #[test]
+    fn the_default_account_neither_creates_the_application_nor_keeps_it() {
+        let mut contents = Contents {
+            objects: vec![object("v1", "ServiceAccount", "default")],
+            ..Contents::default()
+        };
+        assert!(settle(&mut contents).is_null());
+        contents.objects.extend(with_pod().objects);
+        assert_eq!(manifests_of(&settle(&mut contents)).len(), 2);
+        contents.objects.pop();
+        assert!(is_deleted(&settle(&mut contents)));
     }
 
     #[test]

@@ -25,18 +25,23 @@ pub fn manifests(application: &Value) -> impl Iterator<Item = (&'static PlainKin
         .filter_map(|one| Some((kind_of(one)?, one["metadata"]["name"].as_str()?, one)))
 }
 
+/// The UID of an object that is not stored. It is the same at every node.
+pub fn uid(identity: &str) -> String {
+    let hash = blake3::hash(identity.as_bytes()).to_hex();
+    let groups = [0..8, 8..12, 12..16, 16..20, 20..32].map(|digits| &hash[digits]);
+    groups.join("-")
+}
+
 /// Gives a manifest of an Application the metadata of an object. The manifest must match the schema
 /// of its kind.
 pub fn adopt(manifest: &mut Value, application: &Value) {
     let of_application = &application["metadata"];
     let identity = format!("{}/{}", of_application["uid"], title(manifest));
-    let hash = blake3::hash(identity.as_bytes()).to_hex();
-    let groups = [0..8, 8..12, 12..16, 16..20, 20..32].map(|digits| &hash[digits]);
     let own = manifest["metadata"].take();
     manifest["metadata"] = json!({
         "name": own["name"],
         "namespace": of_application["namespace"],
-        "uid": groups.join("-"),
+        "uid": uid(&identity),
         "creationTimestamp": of_application["creationTimestamp"],
         "generation": of_application["generation"],
         "ownerReferences": [{"apiVersion": "krake.dev/v1", "kind": "Application", "controller": true,

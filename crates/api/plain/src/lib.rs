@@ -24,6 +24,14 @@ pub fn is_deleted(object: &Value) -> bool {
     object["metadata"].get("deletionTimestamp").is_some()
 }
 
+/// The name of the ServiceAccount that every namespace has.
+pub const DEFAULT_ACCOUNT: &str = "default";
+
+/// Whether an object is that account. By itself, it needs no Application.
+pub fn is_default_account(object: &Value) -> bool {
+    object["kind"] == rights::ACCOUNT && object["metadata"]["name"] == DEFAULT_ACCOUNT
+}
+
 /// Whether an Application runs the plain objects of its namespace.
 pub fn is_composed(application: &Value) -> bool {
     application["spec"]["source"]["namespace"].is_object()

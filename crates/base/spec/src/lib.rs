@@ -6,7 +6,7 @@
 //! - [`home`]: entries that mean sites, by name or by labels
 //! - [`place`]: the entries of `spec.placement.near`
 //! - [`several`]: the keys for several sites
-//! - [`expose`]: `spec.expose`
+//! - [`expose`]: `spec.expose`, and in [`publishing`] the entry that an Ingress lacks
 //!
 //! [`definitions`] says what each metric means, and computes derived metrics with [`expression`].
 
@@ -19,6 +19,7 @@ pub mod expression;
 pub mod home;
 pub mod place;
 mod policy;
+pub mod publishing;
 pub mod several;
 
 pub use crate::check::{

@@ -8,7 +8,7 @@ use crate::list;
 use crate::possible::Content;
 
 /// The annotation with further hosts of an Ingress, for ingress-nginx.
-const ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
+pub(crate) const ALIASES: &str = "nginx.ingress.kubernetes.io/server-alias";
 
 /// Whether objects of a kind can name hosts.
 pub fn is_routing(kind: &str) -> bool {

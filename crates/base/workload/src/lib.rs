@@ -8,6 +8,7 @@ pub mod full_names;
 pub mod history;
 pub mod hooks;
 pub mod hosts;
+pub mod ignored;
 pub mod jobs;
 pub mod machines;
 pub mod needs;

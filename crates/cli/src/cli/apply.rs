@@ -14,7 +14,7 @@ use super::session::Session;
 use super::submit::{CONCURRENT, Item, progress, submit};
 use super::wait::{self, Goal, Target};
 use crate::client::{Applied, ApplyOptions, ApplyOutcome, ClientError, Resource};
-use crate::manifest::{Document, Wrap, check, krake, load, with_place};
+use crate::manifest::{Document, Wrap, check, krake, load, observer, with_place};
 
 /// Reads and checks the manifests that `-f` names.
 ///
@@ -30,12 +30,34 @@ pub fn read(files: &Files, namespace: &str, fixed: bool) -> Outcome<Vec<Document
     };
     let sources = load::sources(&files.filename, files.recursive)?;
     let mut documents = load::documents(sources, &wrap)?;
+    if let Some(file) = &files.observer_schema {
+        observe(&mut documents, file)?;
+    }
     let reports = check::check(&mut documents, namespace, fixed);
     if reports.is_empty() {
         Ok(documents)
     } else {
         Err(Failure::all(reports))
     }
+}
+
+/// Leaves the fields to the clusters that the observer schemas in a file lack.
+fn observe(documents: &mut [Document], file: &std::path::Path) -> Outcome {
+    let schemas = load::values(file)?;
+    let invalid = |why| {
+        Report::new(
+            Exit::Invalid,
+            "invalid",
+            format!("{}: {why}", file.display()),
+        )
+    };
+    for document in documents {
+        if let Some(manifests) = document.manifests_mut() {
+            let notes = observer::translate(manifests, &schemas).map_err(invalid)?;
+            document.notes.extend(notes);
+        }
+    }
+    Ok(())
 }
 
 /// Reads and checks the manifests of a command, and prints what the user should know of them.

@@ -254,6 +254,9 @@ pub struct Files {
     /// labels or constraints given on the command line would be lost.
     #[arg(skip)]
     pub strict: bool,
+    /// A file with observer schemas of the Python Krake for the manifests.
+    #[arg(skip)]
+    pub observer_schema: Option<PathBuf>,
 }
 
 /// Arguments of `init`.
@@ -758,6 +761,10 @@ pub struct KubeAppFile {
     /// File with Kubernetes manifests; optional with update, which then keeps the old ones
     #[arg(short, long, value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
+    /// Observer schema: fields of the manifests that it lacks are set once, and then left to the
+    /// cluster
+    #[arg(short = 'O', long = "observer_schema_file", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub observer_schema: Option<PathBuf>,
     /// Label of the application; repeatable
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = label)]
     pub label: Vec<(String, String)>,

@@ -46,15 +46,9 @@ const CONSTRAINTS: &str =
 
 /// Flags of `kube app create` and `update` that no longer exist: name, letter, the most values they
 /// take, and what replaces them.
-const GONE: [(&str, Option<char>, usize, &str); 13] = [
+const GONE: [(&str, Option<char>, usize, &str); 12] = [
     ("url", Some('u'), 1, RENDERED),
     ("inject", Some('i'), 99, RENDERED),
-    (
-        "observer_schema_file",
-        Some('O'),
-        1,
-        "leave it out: a site enforces the fields in the manifests and leaves all others alone",
-    ),
     (
         "cluster-resource-constraint",
         Some('R'),
@@ -249,6 +243,7 @@ async fn apply_file(session: &Session, arguments: &KubeAppFile, create: bool) ->
             weight: Vec::new(),
             onto: Some(app),
             strict: flags,
+            observer_schema: arguments.observer_schema.clone(),
         },
         wait: arguments.wait.clone(),
         timeout: WAIT,

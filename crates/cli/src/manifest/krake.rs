@@ -159,7 +159,11 @@ pub(super) fn refuse(part: &Part) -> Option<Report> {
     let instead = match (api, kind) {
         ("core", _) => "leave it out: the admin token has all rights, and there are no roles",
         ("kubernetes", "Application") => {
-            "write the objects in its `spec.manifest` to a file: krakectl apply --name NAME -f FILE"
+            let message = "this application of the Python Krake has no `spec.manifest`";
+            let report = Report::new(Exit::Invalid, "not-here", message).help(
+                "TOSCA and CSAR are not read: write its Kubernetes objects to a file, and use krakectl apply --name NAME -f FILE",
+            );
+            return Some(report.at(part.snippet(part.node.place("spec"), "")));
         }
         ("kubernetes", _) => {
             "a cluster belongs to a site: its operator sets the kubeconfig in the node's configuration, and joins the federation"
@@ -426,7 +430,7 @@ struct SourceTable<'a> {
     metrics: BTreeMap<&'a str, String>,
 }
 
-/// The name of a provider as one of a source, which must be a DNS label.
+/// The name of a provider or an application as a DNS label.
 pub fn label(provider: &str) -> String {
     let name = provider.rsplit('/').next().unwrap_or_default();
     let name = name.to_lowercase();

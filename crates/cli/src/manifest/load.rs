@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::krake;
 use super::wrap::{Shared, Wrap, shared_namespace};
 use super::yaml::{self, Node, Tree};
-use super::{encoding, hooks};
+use super::{encoding, hooks, python_app};
 use crate::cli::exit::Exit;
 use crate::cli::report::{Failure, Outcome, Report, Snippet, closest};
 
@@ -67,11 +67,19 @@ impl Part {
         let is_machine = matches!(self.node.text("kind"), Some(MACHINE | STACK));
         api.is_some_and(|api| !is_machine && api.split('/').next() == Some("krake.dev"))
             || krake::is_known(&self.node)
+            || python_app::is_one(&self.node)
+    }
+
+    fn into_document(self) -> Outcome<Document> {
+        match python_app::is_one(&self.node) {
+            true => python_app::translate(self),
+            false => Ok(Document::whole(self)),
+        }
     }
 }
 
 impl Document {
-    fn whole(part: Part) -> Self {
+    pub(super) fn whole(part: Part) -> Self {
         Self {
             object: part.node.to_value(),
             parts: vec![part],
@@ -99,6 +107,12 @@ impl Document {
     /// `kind`
     pub fn kind(&self) -> &str {
         self.text("/kind")
+    }
+
+    /// The manifests, if this is an Application.
+    pub fn manifests_mut(&mut self) -> Option<&mut Vec<Value>> {
+        let manifests = self.object.pointer_mut("/spec/source/manifests")?;
+        manifests.as_array_mut()
     }
 
     /// The part that contains `path`, and the path within that part.
@@ -325,9 +339,19 @@ fn items(node: &Node) -> Option<&[Node]> {
     let is_list = node.text("kind").is_some_and(|kind| kind.ends_with("List"));
     match (&node.tree, node.get("items").map(|items| &items.tree)) {
         (_, Some(Tree::List(items))) if is_list => Some(items),
+        (Tree::List(items), _) if items.is_empty() => Some(items),
         (Tree::List(items), _) if items.iter().any(|item| item.get("api").is_some()) => Some(items),
         _ => None,
     }
+}
+
+/// The documents of a file, as they are written.
+///
+/// # Errors
+/// When it cannot be read, or is not YAML.
+pub fn values(file: &Path) -> Outcome<Vec<Value>> {
+    let parts = parts(sources(&[file.to_owned()], false)?)?;
+    Ok(parts.iter().map(|part| part.node.to_value()).collect())
 }
 
 /// Splits files into documents, and lists into their items.
@@ -479,7 +503,8 @@ pub fn documents(sources: Vec<Source>, wrap: &Wrap) -> Outcome<Vec<Document>> {
     if !misspelled.is_empty() {
         return Err(Failure::all(misspelled));
     }
-    let mut documents: Vec<Document> = ours.into_iter().map(Document::whole).collect();
+    let documents = ours.into_iter().map(Part::into_document);
+    let mut documents = documents.collect::<Outcome<Vec<_>>>()?;
     if let (true, Some(name)) = (stays || !plain.is_empty(), &wrap.name) {
         let left_out = hooks::leave_out(&mut plain);
         let Shared {

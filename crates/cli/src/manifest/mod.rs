@@ -6,6 +6,8 @@ mod hooks;
 pub mod krake;
 pub mod load;
 mod names;
+pub mod observer;
+mod python_app;
 mod scalar;
 mod wrap;
 pub mod yaml;

@@ -76,6 +76,37 @@ fn retype_below(node: &mut Node, source: &str, below: Below) {
     }
 }
 
+/// Makes texts again of the scalars that Python's YAML library leaves without quotes, because it
+/// reads them as texts: `n`, `1e5`, `089`.
+pub(super) fn as_python_wrote(node: &mut Node, source: &str) {
+    match &mut node.tree {
+        Tree::Scalar(value) if value.is_boolean() || value.is_number() => {
+            let raw = plain(source, node.span.start, node.span.end).unwrap_or_default();
+            let digits = raw.trim_start_matches(['+', '-']);
+            let is_text = match (value.is_boolean(), raw.split_once(['e', 'E'])) {
+                (true, _) => raw.len() == 1,
+                _ if digits.starts_with("0x") => false,
+                (_, Some((base, power))) => !base.contains('.') || !power.starts_with(['+', '-']),
+                _ => {
+                    digits.starts_with('0')
+                        && !digits.contains('.')
+                        && digits.contains(['8', '9', 'o', 'O', 'B', 'X'])
+                }
+            };
+            if is_text {
+                *value = raw.into();
+            }
+        }
+        Tree::Scalar(_) => {}
+        Tree::List(items) => items
+            .iter_mut()
+            .for_each(|item| as_python_wrote(item, source)),
+        Tree::Map(entries) => entries
+            .iter_mut()
+            .for_each(|(_, value)| as_python_wrote(value, source)),
+    }
+}
+
 /// The text of a scalar if it has neither quotes nor a tag.
 fn plain(source: &str, start: usize, end: usize) -> Option<&str> {
     let raw = source.get(start..end)?.trim();

@@ -73,7 +73,10 @@ fn is_about_others(api_version: &str, kind: &str) -> bool {
 }
 
 impl Inner {
-    async fn adoption_of(&self, namespace: &str) -> Result<Option<Adopted>, BackendError> {
+    pub(super) async fn adoption_of(
+        &self,
+        namespace: &str,
+    ) -> Result<Option<Adopted>, BackendError> {
         let found = match self.read_namespace(namespace).await {
             // A node without this right cannot have adopted anything.
             Err(error) if error.code == Code::Forbidden => None,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use krake_driver::{Alteration, BackendError, Dependent, DependentKind, is_shown_as_claim};
+use krake_driver::{Alteration, BackendError, Code, Dependent, DependentKind, is_shown_as_claim};
 use kube::ResourceExt as _;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, Preconditions};
 use serde_json::{Value, json};
@@ -99,6 +99,14 @@ impl Inner {
             self.api_for_dependents(kind, text("namespace")).await?,
             text("name"),
         );
+        let deletes = matches!(alteration, Alteration::Delete { .. });
+        let place = text("namespace");
+        if deletes && kind == DependentKind::Claim && self.adoption_of(place).await?.is_some() {
+            let message = format!(
+                "the claims of an adopted namespace are always kept: ask the site's operator to run `kubectl delete pvc {name} -n {place}` in the cluster"
+            );
+            return Err(BackendError::new(Code::Forbidden, message));
+        }
         let request = async {
             match alteration {
                 Alteration::Delete { grace_seconds } => {

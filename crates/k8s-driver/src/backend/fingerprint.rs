@@ -1,6 +1,6 @@
 //! Tells versions of an object apart, so that the driver notices changes by other clients.
 
-use krake_workload::digest;
+use krake_workload::{digest, ignored};
 use serde_json::{Map, Value};
 
 use crate::openshift;
@@ -53,15 +53,17 @@ pub(super) fn uid(object: &Value) -> &str {
 }
 
 pub(super) fn fingerprint(object: &Value) -> Fingerprint {
-    // The generation of a Route also rises when the platform gives it a host.
+    // The generation also rises with an ignored field, and when the platform gives a Route a host.
+    let enforced = ignored::without(object);
     let generation = object
         .pointer("/metadata/generation")
         .and_then(Value::as_i64)
-        .filter(|_| !openshift::looks_like_route(object));
+        .filter(|_| enforced.is_none() && !openshift::looks_like_route(object));
+    let enforced = enforced.as_ref().unwrap_or(object);
     Fingerprint {
         uid: uid(object).to_owned(),
         generation,
-        content: generation.map_or_else(|| content(object), |_| None),
+        content: generation.map_or_else(|| content(enforced), |_| None),
         version: object
             .pointer("/metadata/resourceVersion")
             .and_then(Value::as_str)

@@ -129,7 +129,7 @@ impl Inner {
         let is_denied =
             |object: &ObjectRef| self.cluster.is_among(&self.config.denied_kinds, object);
         let reason = if is_denied(object) {
-            format!("this site does not admit {name}")
+            format!("this site does not admit {name}; its operator can change `denied_kinds`")
         } else if created_by(object).is_some_and(|made| is_denied(&made)) {
             format!("this site does not admit Jobs, which {object} creates")
         } else if Ledger::reserves(object) {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use k8s_openapi::ByteString;
 use krake_driver::{BackendError, Workload};
-use krake_workload::list;
 use krake_workload::scalers::scalers_of;
+use krake_workload::{ignored, list};
 use kube::api::{Api, DynamicObject};
 use serde_json::{Value, json};
 
@@ -48,6 +48,7 @@ impl Inner {
         keep_built(api, &object, &mut manifest).await?;
         leave_to_platform(api, &object, &mut manifest).await?;
         encode_texts(&object, &mut manifest);
+        keep_ignored(api, &object, &mut manifest).await?;
         number_pods(&mut manifest, workload.exclusive);
         rename_accounts(&mut manifest, &workload.app.namespace, namespace);
         mark(&mut manifest, workload, namespaced.then_some(namespace));
@@ -112,6 +113,22 @@ fn drop_server_fields(manifest: &mut Value) {
             !is_exported || !key.starts_with("clusterIP") || is_none
         });
     }
+}
+
+/// Keeps the values that the cluster has in the fields that a manifest leaves to it. The watches
+/// may lag, and an older value would undo a change.
+async fn keep_ignored(
+    api: &Api<DynamicObject>,
+    object: &ObjectRef,
+    manifest: &mut Value,
+) -> Result<(), BackendError> {
+    if !ignored::named(manifest).is_empty()
+        && let Some(live) = call(&object.to_string(), api.get_opt(&object.name)).await?
+        && live.metadata.deletion_timestamp.is_none()
+    {
+        ignored::keep_live(manifest, &json!(live));
+    }
+    Ok(())
 }
 
 /// Keeps an apply from removing what OpenShift fills in. The platform would add it again, and the

@@ -32,11 +32,17 @@ fn with_kind(object: &ObjectRef, mut found: Value) -> Value {
     found
 }
 
+/// A refusal of the site's policy, with what the user and the site's operator can do.
+fn advised(why: &str) -> String {
+    format!(
+        "{why}; remove that, or ask the site's operator to allow it with `allowed_rights` or `allowed_cluster_roles` in the node's configuration"
+    )
+}
+
 /// The refusal of a whole workload, which names a Role before its binding.
 fn refuse<'a>(mut refusals: impl Iterator<Item = &'a String>) -> Result<(), BackendError> {
     refusals.next().map_or(Ok(()), |why| {
-        let message = format!("{why}; remove that, or ask the site's operator to allow it");
-        Err(BackendError::new(Code::Forbidden, message))
+        Err(BackendError::new(Code::Forbidden, advised(why)))
     })
 }
 
@@ -146,7 +152,7 @@ impl Inner {
 
     /// Why the driver does not write this object of an application.
     pub(super) fn why_withheld(&self, uid: AppUid, object: &ObjectRef) -> Option<String> {
-        self.withheld.lock().get(&uid)?.get(object).cloned()
+        Some(advised(self.withheld.lock().get(&uid)?.get(object)?))
     }
 
     /// The warning for an application that lacks a refused object.
@@ -156,6 +162,6 @@ impl Inner {
             let found = self.cache.find(ledger.uid, object, &ledger.namespace);
             found.is_none() && !self.cache.is_listing(&object.api_version, &object.kind)
         })?;
-        Some(format!("{WITHOUT_RIGHTS}{why}"))
+        Some(format!("{WITHOUT_RIGHTS}{}", advised(why)))
     }
 }

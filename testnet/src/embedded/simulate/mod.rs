@@ -125,7 +125,10 @@ pub(crate) fn step(
         ("apps", "statefulsets") => sets::stateful_set(view, key, object),
         ("apps", "daemonsets") => sets::daemon_set(view, key, object),
         ("batch", "jobs") => jobs::step(view, key, object, clock),
-        ("", "services") => network::endpoints(view, object),
+        ("", "services") => match crate::load_balancer::status(object) {
+            Some(status) => with_status(key, object, status),
+            None => network::endpoints(view, object),
+        },
         ("route.openshift.io", "routes") => router::step(key, object, clock),
         crds::CRDS => match crds::established(object, &clock.text) {
             Some(status) => with_status(key, object, status),

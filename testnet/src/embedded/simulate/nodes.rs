@@ -4,7 +4,7 @@ use anyhow::Context as _;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use serde_json::{Value, json};
 
-use crate::kube::{beside_gpus, labels, with_gpus};
+use crate::kube::{EPHEMERAL_STORAGE, beside_gpus, labels, with_gpus};
 
 /// The default pod limit of a kubelet. The capacity of a cluster is divided into nodes of that
 /// size.
@@ -35,6 +35,7 @@ pub(crate) fn nodes(
                 "cpu": format!("{}m", share(millis, index)),
                 "memory": share(bytes, index).to_string(),
                 "pods": share(pods, index).to_string(),
+                "ephemeral-storage": EPHEMERAL_STORAGE,
             });
             node(site, &format!("{site}-{}", index + 1), &has, now)
         })

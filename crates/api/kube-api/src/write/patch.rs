@@ -7,6 +7,7 @@ use super::Change;
 use crate::error::ApiError;
 use crate::json::{DEPTH_MAX, depth, too_deep};
 use crate::managed::{self, Writer};
+use crate::schema::APPENDABLE;
 use crate::service::query::Query;
 use crate::strategic;
 
@@ -50,12 +51,30 @@ pub(super) fn patched(
             let patch: Patch = serde_json::from_value(patch.clone()).map_err(|error| {
                 ApiError::new(422, "Invalid", format!("not a JSON patch: {error}"))
             })?;
-            operate(old.clone(), &patch)
+            operate(with_lists(schema, old, &patch), &patch)
         }
         Change::Apply(object) => {
             managed::apply(schema, Some(old), object, writer, query.flag("force"))
         }
     }
+}
+
+/// An object with an empty list for each missing [`APPENDABLE`] one that a patch appends to.
+fn with_lists(schema: Option<&Value>, old: &Value, patch: &Patch) -> Value {
+    let mut object = old.clone();
+    for operation in &patch.0 {
+        if let PatchOperation::Add(add) = operation
+            && let Some(list) = add.path.as_str().strip_suffix("/-")
+            && let Some(own) =
+                schema.and_then(|all| all.pointer(&list.replace('/', "/properties/")))
+            && own[APPENDABLE] == true
+            && let Some((parent, key)) = list.rsplit_once('/')
+            && let Some(Value::Object(fields)) = object.pointer_mut(parent)
+        {
+            fields.entry(key).or_insert(Value::Array(Vec::new()));
+        }
+    }
+    object
 }
 
 /// Applies the operations of a JSON patch (RFC 6902) in order.

@@ -1,5 +1,6 @@
 //! The fields of a spec that a site's cluster sets, and that clients wait for.
 
+use krake_workload::ignored::leaves_replicas;
 use krake_workload::list;
 use krake_workload::scalers::scalers_of;
 use krake_workload::shipped::{ASSIGNED, assigned};
@@ -45,9 +46,10 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, all: &[Value]) {
     );
 }
 
-/// Clients compare the status with the number of replicas, so that follows the site's autoscaler.
+/// Clients compare the status with the number of replicas, so that follows the site if an
+/// autoscaler sets it there, or if it is an ignored field.
 fn follow_scaler(object: &mut Value, replicas: &Value, all: &[Value]) {
-    let is_scaled = scalers_of(object, all).next().is_some();
+    let is_scaled = scalers_of(object, all).next().is_some() || leaves_replicas(object);
     if is_scaled && object["spec"]["replicas"] != 0 && replicas.as_u64() > Some(0) {
         object["spec"]["replicas"] = replicas.clone();
     }

@@ -1,0 +1,228 @@
+//! Fields that a site sets when it creates an object, and then leaves to its cluster.
+
+use std::fmt;
+
+use serde_json::{Value, json};
+
+use crate::{hosts, machines};
+
+/// The annotation of a manifest that lists such fields, with commas or line breaks between them.
+pub const IGNORE_FIELDS: &str = "krake.dev/ignore-fields";
+
+/// A field of an object: the keys and list positions that lead to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Field(pub Vec<String>);
+
+/// Writes a JSON pointer.
+impl fmt::Display for Field {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut steps = self.0.iter();
+        steps.try_for_each(|step| write!(f, "/{}", step.replace('~', "~0").replace('/', "~1")))
+    }
+}
+
+impl Field {
+    /// Reads a path such as `spec.ports[0].port`, or a JSON pointer.
+    fn parse(text: &str) -> Self {
+        let unescaped = |step: &str| step.replace("~1", "/").replace("~0", "~");
+        if let Some(pointer) = text.strip_prefix('/') {
+            return Self(pointer.split('/').map(unescaped).collect());
+        }
+        let dotted = text.replace('[', ".").replace(']', "");
+        Self(dotted.split('.').map(str::to_owned).collect())
+    }
+
+    /// Why a site has to keep enforcing this field of a manifest.
+    pub fn obstacle(&self, manifest: &Value) -> Option<&'static str> {
+        let kind = manifest["kind"].as_str().unwrap_or_default();
+        let steps = Vec::from_iter(self.0.iter().map(String::as_str));
+        Some(match steps[..] {
+            _ if steps.iter().any(|step| ["", "*"].contains(step)) || self.has_space() => {
+                "write a path such as spec.replicas, or a JSON pointer such as /data/app.conf"
+            }
+            _ if manifest["apiVersion"] == machines::API_VERSION => {
+                "only fields of Kubernetes objects can be ignored"
+            }
+            ["metadata", "labels" | "annotations", key]
+                if !key.starts_with("krake.dev/") && key != hosts::ALIASES =>
+            {
+                return None;
+            }
+            ["metadata", ..] => {
+                "name one label or annotation that Krake does not read, as in /metadata/labels/example.org~1tier"
+            }
+            ["apiVersion" | "kind" | "status", ..] => "a manifest does not set it",
+            _ if hosts::is_routing(kind) => "the federation has to know the hosts of this object",
+            ["spec"] | ["spec", "selector", ..] if kind == "Service" => {
+                "a site changes the selector of a Service during a move"
+            }
+            _ => return None,
+        })
+    }
+
+    fn has_space(&self) -> bool {
+        self.0.iter().any(|step| step.contains(char::is_whitespace))
+    }
+
+    /// The field as the cluster stores it: a Secret has its `stringData` in `data`.
+    fn stored(mut self) -> Self {
+        if let Some(first) = self.0.first_mut().filter(|first| *first == "stringData") {
+            "data".clone_into(first);
+        }
+        self
+    }
+}
+
+/// The fields in the annotation of an object, also those that cannot be ignored.
+pub fn named(object: &Value) -> Vec<Field> {
+    let text = object["metadata"]["annotations"][IGNORE_FIELDS].as_str();
+    let entries = text.unwrap_or_default().split([',', '\n']).map(str::trim);
+    let entries = entries.filter(|entry| !entry.is_empty());
+    entries.map(Field::parse).collect()
+}
+
+/// The fields of an object that are left to its cluster. Later items of a list come first, so that
+/// the removal of one does not move the others.
+fn fields(object: &Value) -> Vec<Field> {
+    let valid = named(object).into_iter();
+    let valid = valid.filter(|field| field.obstacle(object).is_none());
+    let mut fields = Vec::from_iter(valid.map(Field::stored));
+    fields.sort_by_cached_key(|field| {
+        let steps = field.0.iter().map(|step| (step.len(), step.clone()));
+        std::cmp::Reverse(Vec::from_iter(steps))
+    });
+    fields.dedup();
+    fields
+}
+
+/// Whether the cluster decides the number of an object's replicas.
+pub fn leaves_replicas(object: &Value) -> bool {
+    let mut all = fields(object).into_iter();
+    all.any(|Field(steps)| steps == ["spec"] || steps == ["spec", "replicas"])
+}
+
+/// Gives the ignored fields of a manifest the values that the object has in its cluster. An apply
+/// without these fields would remove them.
+pub fn keep_live(manifest: &mut Value, live: &Value) {
+    let ignored_before = fields(live);
+    for field in fields(manifest) {
+        let is_set = ignored_before.contains(&field);
+        copy(manifest, live, &field.0, is_set);
+    }
+}
+
+/// Copies one field. If `live` lacks it, the cluster has removed it only if it `is_set` already.
+fn copy(own: &mut Value, live: &Value, steps: &[String], is_set: bool) {
+    let Some((step, rest)) = steps.split_first() else {
+        return;
+    };
+    match own {
+        Value::Array(items) => {
+            let Some(at) = step.parse::<usize>().ok().filter(|at| *at < items.len()) else {
+                return;
+            };
+            // The cluster may have put other items first, such as containers.
+            let mut theirs = live.as_array().into_iter().flatten();
+            let theirs = match items[at].get("name") {
+                Some(name) => theirs.find(|item| item["name"] == *name),
+                None => theirs.nth(at),
+            };
+            match (theirs, rest) {
+                (Some(item), []) => items[at] = item.clone(),
+                (Some(item), _) => copy(&mut items[at], item, rest, is_set),
+                (None, []) if is_set => drop(items.remove(at)),
+                (None, _) => {}
+            }
+        }
+        Value::Object(fields) => match (&live[step], rest) {
+            (Value::Null, []) if is_set => drop(fields.remove(step)),
+            (Value::Null, []) => {}
+            (value, []) => drop(fields.insert(step.clone(), value.clone())),
+            (value, _) => {
+                let is_new = !fields.contains_key(step);
+                let inner = fields.entry(step).or_insert_with(|| json!({}));
+                copy(inner, value, rest, is_set);
+                if is_new && *inner == json!({}) {
+                    fields.remove(step);
+                }
+            }
+        },
+        _ => {}
+    }
+}
+
+/// An object of a cluster without its ignored fields, if it has any.
+pub fn without(object: &Value) -> Option<Value> {
+    let fields = Some(fields(object)).filter(|fields| !fields.is_empty())?;
+    let mut rest = object.clone();
+    for Field(mut steps) in fields {
+        let last = steps.pop().unwrap_or_default();
+        match rest.pointer_mut(&Field(steps).to_string()) {
+            Some(Value::Object(all)) => drop(all.remove(&last)),
+            Some(list) => {
+                let item = last.parse().ok().and_then(|at: usize| list.get_mut(at));
+                drop(item.map(Value::take));
+            }
+            None => {}
+        }
+    }
+    Some(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn object(kind: &str, ignored: &str, spec: Value) -> Value {
+        json!({"kind": kind, "metadata": {"annotations": {IGNORE_FIELDS: ignored}}, "spec": spec})
+    }
+
+    fn applied(ignored: [&str; 2], own: Value, live: Value) -> Value {
+        let mut manifest = object("Deployment", ignored[0], own);
+        keep_live(&mut manifest, &object("Deployment", ignored[1], live));
+        manifest["spec"].take()
+    }
+
+    #[test]
+    fn only_the_named_fields_keep_the_values_of_the_cluster() {
+        let ignored = ["spec.replicas,\n spec.containers[0].image, /spec/a~1b/c"; 2];
+        let web = |image: &str, port: u8| json!({"name": "web", "image": image, "port": port});
+        let own = json!({"replicas": 1, "paused": false, "containers": [web("web:1", 1)]});
+        let live = json!({"replicas": 5, "paused": true, "a/b": {"c": 1, "d": 2},
+            "containers": [{"name": "proxy", "image": "proxy:1"}, web("web:2", 2)]});
+        let expected = json!({"replicas": 5, "paused": false, "a/b": {"c": 1},
+            "containers": [web("web:2", 1)]});
+        assert_eq!(applied(ignored, own, live), expected);
+    }
+
+    #[test]
+    fn a_field_is_set_once_and_stays_removed() {
+        let (ignored, own) = (
+            "spec.a.b, spec.list[1], spec.list[2], spec.c.d",
+            json!({"a": {"b": 1}, "list": [1, 2, 3]}),
+        );
+        let live = json!({"list": [1]});
+        assert_eq!(applied([ignored, ""], own.clone(), live.clone()), own);
+        let expected = json!({"a": {}, "list": [1]});
+        assert_eq!(applied([ignored; 2], own, live), expected);
+    }
+
+    #[test]
+    fn fields_that_the_federation_relies_on_cannot_be_ignored() {
+        for (kind, text, can) in [
+            ("Deployment", "spec", true),
+            ("Deployment", "/metadata/labels/example.org~1tier", true),
+            ("Deployment", "/metadata/labels/krake.dev~1app-uid", false),
+            ("Deployment", "metadata.annotations", false),
+            ("Deployment", "spec.containers[*].image", false),
+            ("Deployment", "spec.a spec.b", false),
+            ("Deployment", "kind", false),
+            ("Service", "spec.type", true),
+            ("Service", "spec", false),
+            ("Ingress", "spec.rules", false),
+        ] {
+            let found = without(&object(kind, text, json!({})));
+            assert_eq!(found.is_some(), can, "{text} of {kind}");
+        }
+    }
+}

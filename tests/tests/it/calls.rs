@@ -80,10 +80,14 @@ fn a_caller_without_an_offer_is_told_what_to_write(net: &Testnet) {
         let said = succeeded(&ctl_with(net, line, &front));
         assert!(said.contains(ADVICE), "{line}: {said}");
     }
-    succeeded(&node(net).apply(&settings));
+    let client = app("client", "1m", "carbon")["spec"]["source"]["manifests"][0].take();
+    for object in [settings, client] {
+        succeeded(&node(net).apply(&object));
+    }
     says(net, "front", ADVICE);
     says(net, "objects", ADVICE);
     node(net).delete(&["configmaps", "settings"]);
+    node(net).delete(&["deployments", "client"]);
     let [_, service] = database(2, "*");
     let why = ["krake.dev/offer-to", "not the name of a namespace"];
     refused(&node(net).apply(&service), &why);

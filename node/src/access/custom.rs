@@ -241,7 +241,7 @@ impl Admission for CustomAdmission {
     async fn warnings(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
         let warning = |text| Cause::new("spec", text);
         if is_custom_group(&kind.group) {
-            let mut warnings = plain::warnings(object);
+            let mut warnings = plain::warnings(&self.inner.federation, object);
             let known = custom::outline(self.catalog(), &resource(kind));
             let is_optional = known.is_some_and(|one| one.annotation(OPTIONAL) == Some("true"));
             if old.is_none() && !is_optional && !is_marked_optional(object) {

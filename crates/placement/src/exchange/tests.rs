@@ -1,3 +1,4 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use krake_model::application::{FailoverMode, MigrationStrategy, ScoreStrategy};

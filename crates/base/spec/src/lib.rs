@@ -6,7 +6,7 @@
 //! - [`home`]: entries that mean sites, by name or by labels
 //! - [`place`]: the entries of `spec.placement.near`
 //! - [`several`]: the keys for several sites
-//! - [`expose`]: `spec.expose`
+//! - [`expose`]: the entries of `spec.expose`
 //!
 //! [`definitions`] says what each metric means, and computes derived metrics with [`expression`].
 

@@ -145,8 +145,8 @@ impl Agent {
         }
     }
 
-    /// Why this site takes no new application now.
-    fn closed(&self, app: &AppKey) -> Option<&'static str> {
+    /// Why this site takes no new copy of the application now.
+    fn closed(&self, app: &AppKey, uid: AppUid) -> Option<&'static str> {
         let federation = &self.inner.federation;
         let host = &federation.catalog.host;
         if federation.is_leaving() {
@@ -157,6 +157,8 @@ impl Agent {
             Some("the disk of this site's node is full or does not answer")
         } else if host.has_failed(federation.catalog.group_of(app)) {
             Some("a replica failed at this site's node, so the node would not see the assignment")
+        } else if self.has_leftover(app, uid) {
+            Some("this site is still removing an earlier copy")
         } else {
             None
         }
@@ -201,13 +203,8 @@ impl Agent {
         let backend = backend
             .ok_or_else(|| refused(format!("this site has no backend `{}`", request.backend)))?;
         let app = AppKey::new(request.app.0, request.app.1);
-        if let Some(why) = self.closed(&app) {
+        if let Some(why) = self.closed(&app, request.uid) {
             return Err(refused(why.to_owned()));
-        }
-        if self.has_leftover(&app, request.uid) {
-            return Err(refused(
-                "this site is still removing an earlier copy".to_owned(),
-            ));
         }
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
             .map_err(|_| refused("the manifests cannot be read".to_owned()))?;

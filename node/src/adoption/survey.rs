@@ -16,6 +16,7 @@ use krake_plain::adoption::{self, Fate, STAY};
 use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
 use krake_plain::rights::{self, is_for_accounts};
 use krake_spec::PLAIN_OBJECTS_MAX;
+use krake_workload::custom::qualified_kind;
 use krake_workload::{is_custom, list, title};
 use serde_json::{Value, json};
 
@@ -170,7 +171,11 @@ impl Adoptions {
         let [roles, bindings] = [ROLES, ROLE_BINDINGS].map(records::kind_prefix);
         // In any other order than the composer's, it would write a second revision at once.
         let mut plain = under(records::OBJECTS);
-        let position = |one: &Value| KINDS.iter().position(|kind| one["kind"] == kind.kind);
+        let position = |one: &Value| {
+            KINDS
+                .iter()
+                .position(|kind| qualified_kind(one) == kind.kind)
+        };
         plain.sort_by_key(|one| position(one).unwrap_or(KINDS.len()));
         let mut manifests = bundle::of(&plain, &[]);
         manifests.extend(rights::manifests(&under(&roles), &under(&bindings)));

@@ -181,7 +181,8 @@ pub(crate) fn hold(object: &Value, options: &Value) -> Result<Hold, ApiError> {
             "an object cannot be deleted without its pods at the sites: leave `--cascade=orphan` out",
         ));
     }
-    let waits = object["kind"] == CLAIM || object["kind"] == "Pod" || policy == "Foreground";
+    let kind = custom::qualified_kind(object);
+    let waits = kind == CLAIM || kind == "Pod" || policy == "Foreground";
     // An implied account cannot be removed from the catalog, so its deletion has to be a write.
     let waits = waits || account::is_implied(object);
     let finalizer = (waits && bundle::is_sent(object)).then(|| shipped::FINALIZER.to_owned());

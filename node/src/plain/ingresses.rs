@@ -3,6 +3,7 @@
 use krake_kube_api::Cause;
 use krake_model::plain::app_of;
 use krake_spec::publishing::advice;
+use krake_workload::custom::qualified_kind;
 use serde_json::Value;
 
 use super::stored;
@@ -15,7 +16,7 @@ pub(crate) async fn unpublished(
     old: Option<&Value>,
     object: &Value,
 ) -> Option<Cause> {
-    if object["kind"] != "Ingress" || old.is_some_and(|old| old["spec"] == object["spec"]) {
+    if qualified_kind(object) != "Ingress" || old.is_some_and(|old| old["spec"] == object["spec"]) {
         return None;
     }
     let (catalog, namespace) = (

@@ -138,16 +138,6 @@ const DELIBERATE: &[Deliberate] = &[
         },
     },
     Deliberate {
-        what: "a JSON patch that replaces what is not there is refused",
-        reason: "RFC 6902 asks for it; the real one adds it",
-        is: |request, real, own| {
-            request.content_type.starts_with("application/json-patch")
-                && matches!(real.code, 200 | 422)
-                && own.code == 422
-                && own.body.get("details").is_none()
-        },
-    },
-    Deliberate {
         what: "no object is made that is being deleted already",
         reason: "the real one takes the time of its deletion from an apply, and then keeps it",
         is: |_, real, own| {

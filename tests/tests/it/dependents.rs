@@ -15,6 +15,7 @@ const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 fn workload(kind: &str, name: &str) -> Value {
     let mut object = app(name, "10m", "carbon")["spec"]["source"]["manifests"][0].take();
     object["kind"] = kind.into();
+    object["apiVersion"] = if kind == "Job" { "batch/v1" } else { "apps/v1" }.into();
     let spec = object["spec"].as_object_mut().unwrap();
     spec.remove("replicas");
     if kind == "Job" {
@@ -171,6 +172,7 @@ fn database(name: &str) -> Value {
 fn a_namesake_stays_and_so_does_a_claim_in_use(net: &Testnet) {
     let mut two = database("two");
     two["spec"]["placement"]["sites"] = 2.into();
+    two["spec"]["placement"]["volumes"] = "each".into();
     succeeded(&ctl_with(net, "apply", &two));
     ready_at(net, "two", &["paris", "stockholm"]);
     let names = ["data-two-0.paris", "data-two-0.stockholm"];

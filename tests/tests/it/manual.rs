@@ -16,7 +16,8 @@ const WRITERS_OF_STATUS: [&str; 4] = [
 /// Kinds, states of sites, and words of Kubernetes that Krake only reads.
 const OTHER_WORDS: &str = "Application ConfigMap ControllerRevision CronJob DaemonSet Deployment \
     Ingress Job NetworkPolicy PersistentVolumeClaim Placement Pod ReplicaSet Role Secret Service \
-    ServiceAccount StatefulSet Alive Suspect Supposed ErrImage ImagePull True False";
+    ServiceAccount StatefulSet Alive Suspect Supposed ErrImage ImagePull True False \
+    EndpointSlice Endpoints Lease LimitRange ResourceQuota RoleBinding Flux None NotFound";
 
 fn repository() -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");

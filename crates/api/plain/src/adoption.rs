@@ -5,6 +5,7 @@ mod fields;
 #[cfg(test)]
 mod tests;
 
+use krake_workload::custom::qualified_kind;
 use krake_workload::data::{CLAIM, is_numbered, templates_of};
 use krake_workload::{list, title};
 use serde_json::Value;
@@ -18,7 +19,11 @@ pub const STAY: &str = "krake.dev/stay";
 /// The annotation of an object with the Helm release that has it.
 const RELEASE: &str = "meta.helm.sh/release-name";
 /// Kinds with the site's own rules and backups.
-const OF_SITE: [&str; 3] = ["LimitRange", "ResourceQuota", "VolumeSnapshot"];
+const OF_SITE: [&str; 3] = [
+    "LimitRange",
+    "ResourceQuota",
+    "VolumeSnapshot.snapshot.storage.k8s.io",
+];
 /// Kinds that controllers and pods write while they run.
 const OF_RUNTIME: [&str; 4] = ["ControllerRevision", "EndpointSlice", "Endpoints", "Lease"];
 /// Objects that clusters create in every namespace, by their kind and the beginning of their name.
@@ -91,9 +96,8 @@ fn is_of_cluster(object: &Value) -> bool {
 
 /// The fate of one of `all` objects of a namespace.
 pub fn fate(object: &Value, all: &[Value]) -> Fate {
-    let (kind, metadata) = (object["kind"].as_str(), &object["metadata"]);
-    let kind = kind.unwrap_or_default();
-    let of_kind = |kind: &'static str| all.iter().filter(move |one| one["kind"] == kind);
+    let (kind, metadata) = (&*qualified_kind(object), &object["metadata"]);
+    let of_kind = |kind: &'static str| all.iter().filter(move |one| qualified_kind(one) == kind);
     let is_of_set = || {
         let sets = of_kind("StatefulSet").filter(|set| !is_deleted(set));
         let mut templates = sets.flat_map(templates_of);

@@ -17,6 +17,7 @@ pub mod owners;
 pub mod reflect;
 pub mod rights;
 
+use krake_workload::custom::qualified_kind;
 use serde_json::Value;
 
 /// Whether an object was deleted, and only finalizers keep it.
@@ -29,7 +30,7 @@ pub const DEFAULT_ACCOUNT: &str = "default";
 
 /// Whether an object is that account. By itself, it needs no Application.
 pub fn is_default_account(object: &Value) -> bool {
-    object["kind"] == rights::ACCOUNT && object["metadata"]["name"] == DEFAULT_ACCOUNT
+    qualified_kind(object) == rights::ACCOUNT && object["metadata"]["name"] == DEFAULT_ACCOUNT
 }
 
 /// Whether an Application runs the plain objects of its namespace.

@@ -358,6 +358,7 @@ pub struct ApplicationStatus {
     /// `VolumesKept` is false if it had to restart elsewhere with empty volumes.
     /// `StartedWithoutData` is true until its user has confirmed that, or gone back. `Exposed`,
     /// `ServicesOffered` and `NeighboursReachable` are about its traffic.
+    /// `JobsFailing` is true while the newest run of one of its CronJobs fails.
     /// `WishesMet` is about `sites`, `spread`, `with`, `apart` and weights. With several sites,
     /// `Ready` means all of them, and `Available` at least one.
     pub conditions: Vec<Condition>,

@@ -77,6 +77,16 @@ fn with_lists(schema: Option<&Value>, old: &Value, patch: &Patch) -> Value {
     object
 }
 
+/// Kubernetes lets a patch replace a field that is missing, and Terraform relies on that.
+fn make_replaceable(object: &mut Value, operation: &PatchOperation) {
+    if let PatchOperation::Replace(replace) = operation
+        && let Some((parent, key)) = replace.path.split_back()
+        && let Some(Value::Object(fields)) = object.pointer_mut(parent.as_str())
+    {
+        fields.entry(key.decoded()).or_insert(Value::Null);
+    }
+}
+
 /// Applies the operations of a JSON patch (RFC 6902) in order.
 fn operate(mut object: Value, patch: &Patch) -> Result<Value, ApiError> {
     if patch.0.len() > JSON_PATCH_MAX {
@@ -107,6 +117,7 @@ fn operate(mut object: Value, patch: &Patch) -> Result<Value, ApiError> {
                 "a JSON patch copies and moves at most {JSON_PATCH_MOVED_MAX} bytes"
             )));
         }
+        make_replaceable(&mut object, operation);
         json_patch::patch_unsafe(&mut object, std::slice::from_ref(operation)).map_err(
             |error| {
                 ApiError::new(
@@ -158,6 +169,17 @@ mod tests {
         assert_eq!(error.0, 422, "{error:?}");
         let fits = json!([{"op": "add", "path": "/w", "value": nested}]);
         assert!(operated(json!({}), fits).is_ok());
+    }
+
+    #[test]
+    fn a_patch_replaces_a_missing_field_only_of_an_existing_object() {
+        let replace = |path: &str| json!([{"op": "replace", "path": path, "value": 1}]);
+        let object = json!({"a": {}, "list": []});
+        let added = operated(object.clone(), replace("/a/b~1c")).unwrap();
+        assert_eq!(added["a"], json!({"b/c": 1}));
+        for path in ["/b/c", "/list/0"] {
+            assert_eq!(operated(object.clone(), replace(path)).unwrap_err().0, 422);
+        }
     }
 
     #[test]

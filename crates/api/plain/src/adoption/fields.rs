@@ -3,6 +3,7 @@
 //! The field managers of an object say which are which. A field without any manager was assigned by
 //! the API server, such as the address of a Service.
 
+use krake_workload::custom::qualified_kind;
 use krake_workload::data::CLAIM;
 use krake_workload::list;
 use krake_workload::shipped::{ASSIGNED, has_ended};
@@ -78,10 +79,10 @@ fn retain(object: &mut Value, pointer: &str, is_kept: impl Fn(&str) -> bool) {
 /// The values of a spec that the cluster has assigned, in the form of the annotation [`ASSIGNED`].
 fn assigned(found: &Value) -> Map<String, Value> {
     let spec = &found["spec"];
-    let fields: &[&str] = match found["kind"].as_str() {
-        Some("Service") if spec["clusterIP"] == "None" => &["clusterIPs"],
-        Some("Service") => &["clusterIP", "clusterIPs"],
-        Some(CLAIM) => &["volumeName"],
+    let fields: &[&str] = match &*qualified_kind(found) {
+        "Service" if spec["clusterIP"] == "None" => &["clusterIPs"],
+        "Service" => &["clusterIP", "clusterIPs"],
+        CLAIM => &["volumeName"],
         _ => return Map::new(),
     };
     let fields = fields.iter().filter(|field| !is_in_spec(found, field));
@@ -122,23 +123,23 @@ pub fn written(found: &Value) -> Value {
             !fields.contains(&key) || is_in_spec(found, key)
         });
     };
-    match found["kind"].as_str() {
-        Some("Service") => unless_authored(
+    match &*qualified_kind(found) {
+        "Service" => unless_authored(
             &mut object,
             &["healthCheckNodePort", "ipFamilies", "ipFamilyPolicy"],
         ),
-        Some("Pod") => unless_authored(&mut object, &["ephemeralContainers", "nodeName"]),
-        Some("Job") if found["spec"]["manualSelector"] != true => {
+        "Pod" => unless_authored(&mut object, &["ephemeralContainers", "nodeName"]),
+        "Job" if found["spec"]["manualSelector"] != true => {
             retain(&mut object, "/spec", |key| key != "selector");
             for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
                 retain(&mut object, labels, |key| !OF_JOB.contains(&key));
             }
         }
         // The token is a credential of the site's cluster.
-        Some("Secret") if found["type"] == "kubernetes.io/service-account-token" => {
+        "Secret" if found["type"] == "kubernetes.io/service-account-token" => {
             retain(&mut object, "", |key| key != "data");
         }
-        Some("ServiceAccount") if !is_authored(found, &["f:secrets"]) => {
+        "ServiceAccount" if !is_authored(found, &["f:secrets"]) => {
             retain(&mut object, "", |key| key != "secrets");
         }
         _ => {}
@@ -176,7 +177,7 @@ pub fn handed_back(object: &Value, place: &str) -> Value {
         patch["metadata"]["annotations"][RELEASE_NAMESPACE] = place.into();
     }
     let time = object["spec"].get("ttlSecondsAfterFinished");
-    if let Some(time) = time.filter(|_| object["kind"] == "Job") {
+    if let Some(time) = time.filter(|_| qualified_kind(object) == "Job") {
         patch["spec"]["ttlSecondsAfterFinished"] = time.clone();
     }
     patch

@@ -285,6 +285,10 @@ impl Copies for Machines {
                     platform.power(instance, true).await?;
                 }
                 if *copy.mark != mark {
+                    if copy.builds_stack() {
+                        let text = format!("stack {} is being built", copy.unit.name);
+                        return Err(BackendError::new(Code::Busy, text));
+                    }
                     platform.set_mark(copy.unit, &mark.text()).await?;
                 }
             }

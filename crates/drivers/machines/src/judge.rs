@@ -113,6 +113,13 @@ impl<'a> Marked<'a> {
             .collect()
     }
 
+    /// Whether the backend may be building a stack. Heat stores a mark by an update, and an update
+    /// cancels the work on nested stacks.
+    pub(crate) fn builds_stack(self) -> bool {
+        let has_stack = self.mark.parts.iter().any(|part| part.replicas.is_none());
+        has_stack && self.unit.progress == Progress::Working
+    }
+
     /// The manifest by whose name the data of the whole unit is known.
     pub(crate) fn claim(self) -> Option<&'a Part> {
         self.pieces()
@@ -207,7 +214,8 @@ impl<'a> Marked<'a> {
             None if waiting.is_none() && is_built => (Phase::Ready, None),
             None => (Phase::Progressing, reason),
         };
-        observed.continues = self.unit.progress == Progress::Incomplete || self.data() != mark.data;
+        observed.continues = self.unit.progress == Progress::Incomplete
+            || (self.data() != mark.data && !self.builds_stack());
         observed.drifted = self.needs_build() || self.stopped().next().is_some();
         for piece in &pieces {
             let addresses = piece.instances.iter().filter_map(|one| one.public_address);
@@ -227,5 +235,62 @@ impl<'a> Marked<'a> {
             }
         }
         observed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stack_is_marked_and_ready_only_after_it_is_built() {
+        let mut mark = Mark {
+            uid: "00000000-0000-0000-0000-000000000001".parse().unwrap(),
+            app: krake_model::AppKey::new("default", "legacy"),
+            epoch: krake_model::Epoch::default(),
+            parts: vec![Part {
+                name: "legacy".into(),
+                replicas: None,
+                keeps_disk: true,
+                disk: 0,
+                build: String::new(),
+                ports: Vec::new(),
+            }],
+            data: BTreeSet::new(),
+            kept: None,
+            is_off: false,
+            is_aside: false,
+        };
+        let seen = |mark: &Mark, progress| {
+            let unit = Unit {
+                name: "unit".into(),
+                id: "1".into(),
+                mark: None,
+                progress,
+                instances: vec![Instance {
+                    name: "server".into(),
+                    part: "legacy".into(),
+                    id: "2".into(),
+                    state: State::Running,
+                    address: Some([10, 0, 0, 1].into()),
+                    public_address: None,
+                    created: None,
+                }],
+            };
+            let marked = Marked {
+                unit: &unit,
+                mark,
+                unchanged: Duration::ZERO,
+            };
+            let seen = marked.observe();
+            (seen.phase, seen.has_data, seen.continues)
+        };
+        assert_eq!(
+            seen(&mark, Progress::Working),
+            (Phase::Progressing, true, false)
+        );
+        assert_eq!(seen(&mark, Progress::Done), (Phase::Ready, true, true));
+        mark.data.insert("legacy".into());
+        assert_eq!(seen(&mark, Progress::Working), (Phase::Ready, true, false));
     }
 }

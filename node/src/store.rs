@@ -5,7 +5,7 @@ mod ahead;
 pub(crate) mod derived;
 mod follow;
 pub(crate) mod history;
-mod notes;
+pub(crate) mod notes;
 mod room;
 #[cfg(test)]
 mod tests;

@@ -17,7 +17,7 @@ use super::sites::Sites;
 use crate::clock::now;
 use crate::kinds::access::APP_LABEL;
 use crate::site::pods::Listed;
-use crate::store::derived;
+use crate::store::{derived, notes};
 use crate::{catalog, records};
 
 /// The revisions of mirrors are above this one. Those of the catalog stay below it until 2058.
@@ -85,8 +85,11 @@ impl Mirror {
         let stored = groups.flat_map(|group| catalog.host.list(group, &prefix).0);
         let shown = derived::has(kind).then(|| derived::list(catalog, kind, within(namespace)));
         let all = stored.chain(shown.into_iter().flat_map(|listed| listed.entries));
-        all.filter_map(|(key, entry)| catalog::parse(&key, &entry))
-            .collect()
+        let mut all = Vec::from_iter(all.filter_map(|(key, entry)| catalog::parse(&key, &entry)));
+        for object in &mut all {
+            notes::hide(&kind.plural, object);
+        }
+        all
     }
 
     /// The mirrored objects of a namespace.

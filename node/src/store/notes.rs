@@ -15,7 +15,7 @@ use super::CatalogStore;
 const NOTED: [&str; 3] = ["jobs", "persistentvolumeclaims", "services"];
 
 /// Removes the note from an object that a client gets.
-pub(super) fn hide(plural: &str, object: &mut Value) {
+pub(crate) fn hide(plural: &str, object: &mut Value) {
     if NOTED.contains(&plural)
         && let Some(Value::Object(metadata)) = object.get_mut("metadata")
         && let Some(Value::Object(all)) = metadata.get_mut("annotations")

@@ -25,8 +25,8 @@ take() {
 # Writes the archive of the image localhost/NAME:1, with these files, their libraries and a shell.
 image() {
   local name=$1
-  mkdir -p "$root"/{bin,etc,tmp,run/postgresql,usr/share/zoneinfo,"lib/$triple"}
-  chmod 1777 "$root/tmp" "$root/run/postgresql"
+  mkdir -p "$root"/{bin,etc,tmp,var/run/postgresql,usr/share/zoneinfo,"lib/$triple"}
+  chmod 1777 "$root/tmp" "$root/var/run/postgresql"
   take "${@:2}"
   { find "$root" -type f \( -perm -u+x -o -name '*.so' \) -exec ldd {} + || true; } >"$out/needed"
   awk '$2 == "=>" {print $3}' "$out/needed" | sort -u | xargs cp -L -t "$root/lib/$triple"

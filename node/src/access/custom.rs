@@ -22,7 +22,7 @@ use crate::admission::STATUS_IS_OURS;
 use crate::catalog::{Catalog, PATIENCE};
 use crate::custom;
 use crate::kinds::access::QUOTAS;
-use crate::kinds::custom::{needs_conversion, served};
+use crate::kinds::custom::served;
 use crate::kinds::resource;
 use crate::level::Feature;
 use crate::plain::{admission as plain, releases};
@@ -253,7 +253,7 @@ impl Admission for CustomAdmission {
             return warnings;
         }
         if kind.plural == CRDS
-            && needs_conversion(object)
+            && definitions::needs_conversion(object)
             && definitions::kinds(object).len() > 1
             && let [only] = &served(object)[..]
         {

@@ -16,19 +16,9 @@ pub(super) fn definition() -> Kind {
     kind
 }
 
-/// Whether the versions of a kind differ in ways that only its operator can convert.
-pub(crate) fn needs_conversion(definition: &Value) -> bool {
-    definition["spec"]["conversion"]["strategy"] == "Webhook"
-}
-
 /// The versions that the API serves.
 pub(crate) fn served(definition: &Value) -> Vec<Kind> {
     let mut versions = definitions::kinds(definition);
-    if needs_conversion(definition) {
-        let stored = definitions::storage_version(definition);
-        versions.sort_by_key(|kind| Some(kind.version.as_str()) != stored);
-        versions.truncate(1);
-    }
     for kind in &mut versions {
         // The status comes from a site, whose operator may be newer than this definition.
         kind.status = true;

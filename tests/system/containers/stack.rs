@@ -101,7 +101,9 @@ fn a_front_moves_twice_and_keeps_its_databases_in_another_namespace() {
 
     let exec = |pod: &str, command: &[&str]| {
         let line = [&["exec", "-n", "data", pod, "--"], command].concat();
-        succeeded(&net.site(HOME).cluster(&line)).trim().to_owned()
+        let output = net.site(HOME).cluster(&line);
+        succeeded(&output);
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
     };
     let visits = visits.into_inner().to_string();
     let rows = exec("db-0", &["psql", "-Atc", "select count(*) from visits"]);

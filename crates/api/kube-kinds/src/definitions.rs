@@ -67,7 +67,13 @@ pub fn kind() -> Kind {
     }
 }
 
-/// The kinds of a definition, one for each served version.
+/// Whether the versions of a kind differ in ways that only its operator can convert.
+pub fn needs_conversion(definition: &Value) -> bool {
+    definition["spec"]["conversion"]["strategy"] == "Webhook"
+}
+
+/// The kinds of a definition, one for each served version. If it [`needs_conversion`], that is only
+/// the storage version, or else the first one.
 pub fn kinds(definition: &Value) -> Vec<Kind> {
     let names = |field: &str| text(definition, &format!("/spec/names/{field}")).to_owned();
     let words = |field: &str| {
@@ -79,8 +85,13 @@ pub fn kinds(definition: &Value) -> Vec<Kind> {
         given => given,
     };
     let versions = list(definition, "/spec/versions").iter();
-    let served = versions.filter(|version| version["served"] == true);
+    let mut served = Vec::from_iter(versions.filter(|version| version["served"] == true));
+    if needs_conversion(definition) {
+        served.sort_by_key(|version| version["storage"] != true);
+        served.truncate(1);
+    }
     served
+        .into_iter()
         .map(|version| Kind {
             group: text(definition, "/spec/group").to_owned(),
             version: text(version, "/name").to_owned(),

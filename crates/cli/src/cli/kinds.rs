@@ -45,8 +45,9 @@ pub fn find<'a>(resources: &'a [Resource], word: &str) -> Outcome<&'a Resource> 
     let report = Report::new(
         Exit::NotFound,
         "unknown-kind",
-        format!("the federation has no kind `{word}`"),
-    );
+        format!("krakectl has no kind `{word}`"),
+    )
+    .note("kubectl shows plain objects, such as Deployments and custom resources");
     let all: Vec<&str> = resources.iter().map(|r| r.name.as_str()).collect();
     Err(match closest(word, names()) {
         Some(close) => report.help(format!("did you mean `{close}`?")),

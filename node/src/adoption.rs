@@ -344,9 +344,7 @@ impl Adoptions {
 }
 
 /// The only one of the backends that have a namespace, each with what was found there.
-fn only<'a, T>(
-    mut found: Vec<(&'a SiteBackend, T)>,
-) -> anyhow::Result<Option<(&'a SiteBackend, T)>> {
+fn only<T>(mut found: Vec<(&SiteBackend, T)>) -> anyhow::Result<Option<(&SiteBackend, T)>> {
     if let [(one, _), (other, _), ..] = &found[..] {
         bail!(
             "the backends `{}` and `{}` both have this namespace: choose one with --backend",

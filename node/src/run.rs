@@ -391,6 +391,14 @@ fn without_shells(config: &Config) -> BTreeSet<String> {
     closed.map(|backend| backend.name.clone()).collect()
 }
 
+/// Starts the loops that need only the federation.
+fn start_upkeep(tasks: &Tasks, federation: &Federation) {
+    tasks.spawn("departure", departure::let_go(federation.clone()));
+    tasks.spawn("namespaces", namespaces::keep(federation.catalog.clone()));
+    tasks.spawn("health_log", health_log::keep(federation.clone()));
+    tokio::spawn(built_in::keep(federation.clone()));
+}
+
 #[allow(clippy::too_many_arguments, reason = "the parts of a node, once")]
 async fn compose(
     config: &Config,
@@ -466,10 +474,7 @@ async fn compose(
     let (left, outdated) = (follower.left(), follower.outdated());
     let tasks = Tasks::default();
     tasks.spawn("follower", follower.run());
-    tasks.spawn("departure", departure::let_go(federation.clone()));
-    tasks.spawn("namespaces", namespaces::keep(federation.catalog.clone()));
-    tasks.spawn("health_log", health_log::keep(federation.clone()));
-    tokio::spawn(built_in::keep(federation.clone()));
+    start_upkeep(&tasks, &federation);
     let (marked, level) = watch::channel(level::FIRST);
     tasks.spawn(
         "level",

@@ -257,8 +257,16 @@ impl Directory {
                 }
             }
         }
-        let sources = wiring.iter().filter(|_| !routes.mirrored.is_empty());
-        for (address, source) in sources.flat_map(|wiring| &wiring.sources) {
+        if let Some(wiring) = wiring.filter(|_| !routes.mirrored.is_empty()) {
+            self.add_callers(wiring, &mut local);
+        }
+        routes.local = wiring.map(|_| local);
+        routes
+    }
+
+    /// Notes the namespace of each pod that may call, and its application if that is moving.
+    fn add_callers(&self, wiring: &Wiring, local: &mut Local) {
+        for (address, source) in &wiring.sources {
             let namespace = source.namespace.clone().unwrap_or_default();
             let apps = source.moving.and(self.namespaces.get(&namespace));
             let mut apps = apps.into_iter().flat_map(|apps| apps.iter());
@@ -268,7 +276,5 @@ impl Directory {
                 .extend(moving.map(|(name, _)| (*address, name.clone())));
             local.pods.insert(*address, namespace);
         }
-        routes.local = wiring.map(|_| local);
-        routes
     }
 }

@@ -44,7 +44,7 @@ rules:
   # this rule out, and the node requests projects: see docs/backends/openshift.md.
   - apiGroups: [""]
     resources: [namespaces]
-    verbs: [get, list, create, patch, delete]
+    verbs: [get, list, watch, create, patch, delete]
   # Rancher requires this right to set the pod security of namespaces.
   - apiGroups: [management.cattle.io]
     resources: [projects]
@@ -101,7 +101,7 @@ rules:
     resources: [events]
     verbs: [get, list, watch, create, update, patch]
   - apiGroups: [""]
-    resources: [namespaces, pods/status, replicationcontrollers, services/status]
+    resources: [pods/status, replicationcontrollers, services/status]
     verbs: [get, list, watch]
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]

@@ -354,10 +354,11 @@ fn a_site_reads_influxdb_with_a_password() {
         })
     };
     let create = "CREATE USER admin WITH PASSWORD 'secret' WITH ALL PRIVILEGES";
+    // While it starts, it may answer a query with success and not run it.
     until("InfluxDB", || {
-        send("/query", &[("q", create)], "").is_some()
+        let queries = [create, "CREATE DATABASE energy"];
+        (queries.iter()).all(|query| send("/query", &[("q", query)], "").is_some())
     });
-    send("/query", &[("q", "CREATE DATABASE energy")], "").unwrap();
     let points = "grid,zone=DE carbon=300\ngrid,zone=DE carbon=412.5";
     for point in points.lines() {
         send("/write", &[("db", "energy")], point).unwrap();

@@ -532,6 +532,7 @@ pub(crate) fn storage_class() -> Value {
             "annotations": {"storageclass.kubernetes.io/is-default-class": "true"},
         },
         "provisioner": "kubernetes.io/host-path",
+        "allowVolumeExpansion": true,
     })
 }
 

@@ -60,9 +60,9 @@ load-balancer() {
   while sleep 1; do
     kubectl get services --all-namespaces --watch --output "go-template=$waiting" |
       while read -r namespace name uid; do
-        address=198.18.$((16#${uid:0:2})).$((16#${uid:2:2}))
+        assigned=198.18.$((16#${uid:0:2})).$((16#${uid:2:2}))
         kubectl patch service "$name" --namespace "$namespace" --subresource status --type merge \
-          --patch "{\"status\": {\"loadBalancer\": {\"ingress\": [{\"ip\": \"$address\"}]}}}"
+          --patch "{\"status\": {\"loadBalancer\": {\"ingress\": [{\"ip\": \"$assigned\"}]}}}"
       done || true
   done
 }

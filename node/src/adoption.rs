@@ -1,7 +1,7 @@
 //! Adopts namespaces of the site's cluster and releases them, at the word of its operator.
 //!
 //! A request checks everything and commits the decision. [`Adoptions::keep`] does the rest from the
-//! record in [`crate::frozen`], so neither a lost client nor a restart leaves it half done.
+//! record in `frozen`, so neither a lost client nor a restart leaves it half done.
 
 mod adopt;
 mod helm;

@@ -8,7 +8,7 @@ use krake_model::real_names::RealNames;
 pub(crate) const PLACEHOLDER: &str = "{namespace}";
 
 /// The names that no site gives to a namespace of the federation.
-const RESERVED: [&str; 11] = [
+const RESERVED: [&str; 13] = [
     // Kubernetes, OpenShift and Krake create these, perhaps later.
     "default",
     "kube-*",
@@ -23,6 +23,8 @@ const RESERVED: [&str; 11] = [
     "org",
     "io",
     "svc",
+    "internal",
+    "local",
 ];
 
 /// The real names of a site in `country`, whose operator reserves `more`.

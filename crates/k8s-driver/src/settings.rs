@@ -79,9 +79,10 @@ impl Settings {
         if !self.namespace_template.contains(PLACEHOLDER) {
             return Err("namespace_template must contain {namespace}".to_owned());
         }
-        if self.real_names && self.namespace_template == PLACEHOLDER {
+        // Only a prefix is reserved, so that no real name is the fallback of another namespace.
+        if self.real_names && self.namespace_template.starts_with(PLACEHOLDER) {
             return Err(
-                "with real_names, namespace_template names the reserved namespaces, so it cannot be \"{namespace}\": remove it"
+                "with real_names, namespace_template names the reserved namespaces, so it cannot begin with \"{namespace}\": give it a prefix, or remove it"
                     .to_owned(),
             );
         }

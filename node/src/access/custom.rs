@@ -14,6 +14,7 @@ use krake_model::GroupId;
 use krake_model::kinds::{CRDS, EXTENSIONS};
 use krake_model::plain::is_custom_group;
 use krake_workload::custom::{OPTIONAL, is_marked_optional};
+use krake_workload::list;
 use serde_json::{Value, json};
 
 use super::Caller;
@@ -162,7 +163,14 @@ impl CustomAdmission {
         definitions::establish(new);
         self.check_room(new)?;
         let changed = old.filter(|old| old["spec"] != new["spec"]);
-        match changed.and_then(|old| conflict_with_objects(old, new)) {
+        let conflict = changed.and_then(|old| conflict_with_objects(old, new));
+        if let (Some(_), Some(Value::Object(all))) =
+            (changed, new.pointer_mut("/metadata/annotations"))
+        {
+            // The word of the administrator holds for one change.
+            all.remove(COMPATIBLE);
+        }
+        match conflict {
             Some(advice) => self.require_unused(name(new), &advice).await,
             None => Ok(()),
         }
@@ -254,7 +262,7 @@ impl Admission for CustomAdmission {
         }
         if kind.plural == CRDS
             && definitions::needs_conversion(object)
-            && definitions::kinds(object).len() > 1
+            && list(&object["spec"], "versions").len() > 1
             && let [only] = &served(object)[..]
         {
             return vec![warning(format!(

@@ -9,6 +9,7 @@ use krake_workload::title;
 use serde_json::Value;
 
 use crate::catalog::Catalog;
+use crate::kinds::manifests_of;
 use crate::level::Feature;
 
 /// Visits each ignored field of an object, or of the objects of an Application. `visit` also gets
@@ -25,6 +26,24 @@ fn each(object: &Value, mut visit: impl FnMut(&str, &Value, Field)) {
     }
 }
 
+/// Refuses lower requests in an ignored field. A site would count them, and its pods would keep the
+/// higher ones.
+fn check_requests(old: &Value, object: &Value) -> Result<(), Cause> {
+    let before = Vec::from_iter(manifests_of(old).iter().chain([old]));
+    let hides = |new: &&Value| {
+        let mut before = before.iter().filter(|old| title(old) == title(new));
+        !ignored::named(new).is_empty() && before.any(|old| ignored::hides_requests(old, new))
+    };
+    let found = manifests_of(object).iter().chain([object]).find(hides);
+    found.map_or(Ok(()), |manifest| {
+        let text = format!(
+            "{} has lower requests than before, but its pods would keep theirs: remove that field from {IGNORE_FIELDS}",
+            title(manifest)
+        );
+        Err(Cause::new("spec", text))
+    })
+}
+
 /// Refuses a field that cannot be ignored, unless the stored object names it already.
 pub(crate) fn check(
     catalog: &Catalog,
@@ -39,6 +58,7 @@ pub(crate) fn check(
     });
     let mut known = BTreeSet::new();
     if let Some(old) = old.filter(|_| !new.is_empty()) {
+        check_requests(old, object)?;
         each(old, |_, manifest, field| {
             known.insert((title(manifest), field.0));
         });

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use crate::needs::needs_of;
 use crate::{hosts, machines};
 
 /// The annotation of a manifest that lists such fields, with commas or line breaks between them.
@@ -35,6 +36,9 @@ impl Field {
     /// Why a site has to keep enforcing this field of a manifest.
     pub fn obstacle(&self, manifest: &Value) -> Option<&'static str> {
         let kind = manifest["kind"].as_str().unwrap_or_default();
+        let version = manifest["apiVersion"].as_str().unwrap_or_default();
+        let is_of_rights =
+            version.contains("authorization.") && self.0.first().is_none_or(|at| at != "metadata");
         let steps = Vec::from_iter(self.0.iter().map(String::as_str));
         Some(match steps[..] {
             _ if steps.iter().any(|step| ["", "*"].contains(step)) || self.has_space() => {
@@ -43,6 +47,7 @@ impl Field {
             _ if manifest["apiVersion"] == machines::API_VERSION => {
                 "only fields of Kubernetes objects can be ignored"
             }
+            _ if is_of_rights => "a site has to check all rights that it grants",
             ["metadata", "labels" | "annotations", key]
                 if !key.starts_with("krake.dev/") && key != hosts::ALIASES =>
             {
@@ -109,6 +114,18 @@ pub fn keep_live(manifest: &mut Value, live: &Value) {
         let is_set = ignored_before.contains(&field);
         copy(manifest, live, &field.0, is_set);
     }
+}
+
+/// Whether the pods of an `old` manifest would keep larger requests than the `new` one shows.
+pub fn hides_requests(old: &Value, new: &Value) -> bool {
+    let mut kept = new.clone();
+    keep_live(&mut kept, old);
+    // Sites count the number of pods by themselves.
+    if let Some(replicas) = kept.pointer_mut("/spec/replicas") {
+        *replicas = new["spec"]["replicas"].clone();
+    }
+    let needs = |one: &Value| needs_of(std::slice::from_ref(one)).map(|all| all.resources);
+    matches!((needs(&kept), needs(new)), (Ok(kept), Ok(shown)) if !kept.fits(&shown))
 }
 
 /// Copies one field. If `live` lacks it, the cluster has removed it only if it `is_set` already.
@@ -205,6 +222,36 @@ mod tests {
         assert_eq!(applied([ignored, ""], own.clone(), live.clone()), own);
         let expected = json!({"a": {}, "list": [1]});
         assert_eq!(applied([ignored; 2], own, live), expected);
+    }
+
+    #[test]
+    fn ignored_requests_cannot_be_lowered() {
+        let web = |ignored: &str, replicas: u8, cpu: u8| {
+            let pod =
+                json!({"containers": [{"name": "a", "resources": {"requests": {"cpu": cpu}}}]});
+            let spec = json!({"replicas": replicas, "template": {"spec": pod}});
+            let mut web = object("Deployment", ignored, spec);
+            web["apiVersion"] = "apps/v1".into();
+            web
+        };
+        let old = web("", 3, 2);
+        assert!(hides_requests(&old, &web("spec", 3, 1)));
+        for new in [
+            web("spec", 1, 2),
+            web("spec", 3, 4),
+            web("spec.replicas", 1, 1),
+        ] {
+            assert!(!hides_requests(&old, &new), "{new}");
+        }
+    }
+
+    #[test]
+    fn rights_cannot_be_ignored() {
+        for text in ["rules[0].verbs", "subjects"] {
+            let mut role = object("Role", text, json!({}));
+            role["apiVersion"] = "rbac.authorization.k8s.io/v1".into();
+            assert_eq!(without(&role), None, "{text}");
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use futures::stream::{self, StreamExt};
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::backoff::Backoff;
 use krake_model::plain::APP;
-use krake_workload::custom::is_optional;
+use krake_workload::custom::{group_of, is_optional};
 use krake_workload::data::CLAIM;
 use krake_workload::hooks::Chart;
 use krake_workload::shipped::{blame, is_refused, is_right, is_shipped, origin};
@@ -339,6 +339,13 @@ impl Inner {
         let is_earlier = origin(&found)
             .zip(origin(manifest))
             .is_some_and(|(found, own)| found.0 != own.0);
+        // The claims of a custom object would go with it.
+        if is_earlier && group_of(manifest).is_some() {
+            let claims = self.created_claims(std::slice::from_ref(ledger)).await?;
+            if !claims.is_empty() {
+                return Ok(());
+            }
+        }
         if is_earlier && !self.remove_one(ledger.uid, &object, namespace).await? {
             let message = format!("the earlier {object} is still being removed");
             return Err(BackendError::new(Code::Busy, message));

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::Inner;
 use super::machines::keep_built;
 use super::marks::unmark;
+use super::mirrors::MIRROR_LABEL;
 use super::objects::reference;
 use crate::cluster::call;
 use crate::leases::number_pods;
@@ -125,6 +126,8 @@ async fn keep_ignored(
     if !ignored::named(manifest).is_empty()
         && let Some(live) = call(&object.to_string(), api.get_opt(&object.name)).await?
         && live.metadata.deletion_timestamp.is_none()
+        // A mirror has held the name of a Service that is new here.
+        && !kube::ResourceExt::labels(&live).contains_key(MIRROR_LABEL)
     {
         ignored::keep_live(manifest, &json!(live));
     }

@@ -28,7 +28,7 @@ impl Wanted<'_> {
         let (service, namespace) = (self.service, self.namespace);
         self.names.iter().any(|name| !name.is_doubtful).then(|| {
             format!(
-                "it names {service}.{namespace}, but no such Service is offered to this namespace: if Service {service} of namespace {namespace} is meant, add {caller} to its annotation {OFFER_TO}, as in {OFFER_TO}: \"{caller}\""
+                "it names {service}.{namespace}, but no such Service is offered to this namespace: if Service {service} of namespace {namespace} is meant, add {caller} to its annotation {OFFER_TO}, as in {OFFER_TO}: \"{caller}\". If a controller creates that Service, offer and call one of your own for its pods"
             )
         })
     }

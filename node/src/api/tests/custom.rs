@@ -120,7 +120,12 @@ async fn only_an_administrator_changes_a_definition_and_not_while_it_has_objects
             .contains("such as own/a")
     );
     patch["metadata"]["annotations"]["krake.dev/compatible"] = "true".into();
-    assert_eq!(node.merge(&one, &patch).await.status, 200);
+    let answer = node.merge(&one, &patch).await;
+    assert_eq!(answer.status, 200);
+    assert_eq!(
+        answer.json()["metadata"]["annotations"]["krake.dev/compatible"],
+        Value::Null
+    );
     patch["spec"]["versions"][1]["served"] = false.into();
     assert!(
         node.merge(&one, &patch)

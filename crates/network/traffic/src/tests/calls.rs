@@ -87,7 +87,7 @@ fn a_caller_without_an_offer_learns_only_what_to_write_and_ties_nothing() {
         (of_caller(directory), warnings)
     };
     let alone = told(&directory);
-    assert!(alone.1[0].ends_with("krake.dev/offer-to: \"front\""));
+    assert!(alone.1[0].contains("krake.dev/offer-to: \"front\". "));
     assert_eq!(alone.0.findings[0].message, alone.1[0]);
     for (spec, at) in [(spec("db", ""), "paris"), (offered_to("reports"), "rome")] {
         run(&mut directory, "store", &spec, at);

@@ -4,6 +4,7 @@ mod account;
 mod bad_input;
 mod custom;
 mod embedded;
+mod full_names;
 mod kube_api;
 mod manual;
 mod metrics;

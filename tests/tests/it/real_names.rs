@@ -39,7 +39,7 @@ fn full_names_lead_to_a_site_with_the_real_name_or_to_a_warning() {
     let reserved = "backends.reserved_names=['team-*']";
     let net = &Testnet::up(&["--sites", "3", "--set", reserved]);
     let taken = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "taken"}});
-    succeeded(&net.site("stockholm").cluster_apply(&taken));
+    succeeded(&net.site("stockholm").apply_in_cluster(&taken));
     let full = naming("taken", "full", "full.taken:80");
     let plan = wait_for("the plan avoids stockholm", SOON, || {
         Some(said(&ctl_with(net, "plan", &full))).filter(|plan| plan.contains("full names"))
@@ -89,12 +89,4 @@ fn full_names_lead_to_a_site_with_the_real_name_or_to_a_warning() {
     let caller = naming("front", "web", "full.taken.svc");
     succeeded(&ctl_with(net, "apply", &caller));
     assert_eq!(place(net, "front", "web"), "paris/front");
-
-    for (namespace, is_warned) in [("shop", false), ("default", true)] {
-        let settings = json!({"apiVersion": "v1", "kind": "ConfigMap",
-            "metadata": {"name": "settings", "namespace": namespace},
-            "data": {"peer": format!("db.{namespace}")}});
-        let said = said(&node(net).kubectl_apply(&settings));
-        assert_eq!(said.contains(WARNING), is_warned, "{namespace}: {said}");
-    }
 }

@@ -71,6 +71,8 @@ features! {
     ServiceAccounts = 2,
     /// CustomResourceDefinitions, and their objects as plain objects.
     CustomResources = 3,
+    /// Moves with data, and standbys.
+    Transfers = 3,
 }
 
 impl Feature {

@@ -583,6 +583,7 @@ mod tests {
     #[test]
     fn reports_of_copies_are_this_text() {
         let report = CopyReport {
+            transfer: None,
             uid: uid(),
             app: app(),
             node: node(2),

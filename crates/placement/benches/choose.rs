@@ -122,6 +122,7 @@ fn problem(sites: u64) -> Problem {
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
             several: None,
+            data: Default::default(),
             gateway: Default::default(),
         },
         sites: (0..sites).map(site).collect(),

@@ -251,6 +251,8 @@ impl Adoptions {
             components: manifests_of(&adoptee.application).to_vec(),
             exclusive: None,
             has_started: false,
+            pause_token: None,
+            is_copied: false,
         };
         obstacles.extend(adoption_of(backend)?.obstacles(&workload).await?);
         if obstacles.is_empty() {

@@ -60,6 +60,7 @@ pub fn spec_of(application: &Value) -> (ApplicationSpec, Option<FieldError>) {
             placement: part(spec, "placement"),
             migration: part(spec, "migration"),
             failover: part(spec, "failover"),
+            standby: part(spec, "standby"),
             expose: part(spec, "expose").unwrap_or_default(),
             overrides: part(spec, "overrides").unwrap_or_default(),
             rollout: part(spec, "rollout"),

@@ -70,6 +70,8 @@ pub fn workload(name: &str, components: Vec<Value>) -> Workload {
         components,
         exclusive: None,
         has_started: false,
+        pause_token: None,
+        is_copied: false,
     }
 }
 

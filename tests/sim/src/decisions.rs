@@ -108,6 +108,7 @@ pub fn decide(entries: &[(&str, &[u8])]) -> Vec<u8> {
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
             several: None,
+            data: Default::default(),
             gateway: Default::default(),
         },
         current: sites.iter().map(|site| &site.target).min().cloned(),

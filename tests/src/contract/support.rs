@@ -66,6 +66,8 @@ impl Site {
             components,
             exclusive: None,
             has_started: false,
+            pause_token: None,
+            is_copied: false,
         }
     }
 

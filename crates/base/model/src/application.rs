@@ -26,6 +26,7 @@ use crate::several::{
 };
 use crate::time::Timestamp;
 use crate::traffic::Expose;
+use crate::transfer::{DataMigration, StandbySpec, StandbyStatus, TransferStatus};
 
 /// In the message of a copy, this begins the name of a container that has failed or cannot start.
 pub const CONTAINER_TROUBLE: &str = "container `";
@@ -72,6 +73,11 @@ pub struct ApplicationSpec {
     /// What happens when the application's site is lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<FailoverSpec>,
+    /// A crash-consistent copy of the volumes at a second site, from which the application can
+    /// start when its own site is lost. Pods that write the volumes get a sidecar and share their
+    /// process namespace, which restarts them once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbySpec>,
     /// The Services and Ingresses that clients outside the federation reach through its gateways.
     /// The application then runs only at sites that have a gateway. At most 20 entries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -89,6 +95,12 @@ pub struct ApplicationSpec {
 }
 
 impl ApplicationSpec {
+    /// Whether only its user's word starts the application with empty volumes.
+    pub fn guards_data(&self) -> bool {
+        let data = self.migration.as_ref().and_then(|one| one.data);
+        data == Some(DataMigration::Copy) || self.standby.is_some()
+    }
+
     /// The schema of `spec`, derived from this type. The API and `krakectl` check manifests against
     /// it.
     pub fn schema() -> &'static Value {
@@ -211,7 +223,7 @@ pub struct PlacementSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub strict: Vec<Strict>,
-    /// Required for volumes at several sites. Krake does not copy data between sites.
+    /// Required for volumes at several sites. Krake does not copy data between them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<VolumesAt>,
     /// Required for Jobs and CronJobs at several sites.
@@ -242,6 +254,10 @@ pub enum PinVolumes {
     Empty,
     /// It starts with the volumes that the site has kept, although their data is older.
     Kept,
+    /// Its volumes are copied there first.
+    Copy,
+    /// It starts from its standby there, without the writes since the last refresh.
+    Standby,
 }
 
 /// How the score of a site is computed.
@@ -290,9 +306,8 @@ pub struct MigrationSpec {
     ///
     /// Default: `true`, with two exceptions. An application with a Job, which would start again
     /// from the beginning, moves only if it cannot stay. An application with volumeClaimTemplates
-    /// or a PersistentVolumeClaim stays at its site once it has data, and waits for that site if
-    /// it leaves the federation. With `true`, it restarts elsewhere with empty volumes, and the old
-    /// site keeps the old ones.
+    /// or a PersistentVolumeClaim stays with its data: see `data`. With `true`, it restarts
+    /// elsewhere with empty volumes, and the old site keeps the old ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
     /// The order in which the old copy is deleted and the new one starts. Default: `surge`, and
@@ -308,6 +323,14 @@ pub struct MigrationSpec {
     /// are configured otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overlap: Option<String>,
+    /// Whether the volumes follow the application. A better score never moves them. By default they
+    /// are copied only for `krakectl move --copy-data`, and when their site leaves the federation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataMigration>,
+    /// A move with data does not stop the application while the last pass of the copy would take
+    /// longer than this. The application's own restart comes on top. Default: no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_downtime: Option<String>,
 }
 
 /// What happens to an application whose site is lost.
@@ -395,6 +418,16 @@ pub struct ApplicationStatus {
     /// The rollout of its newest revision, until that has reached all of several sites.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Box<RolloutStatus>>,
+    /// The move with data that is under way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Box<TransferStatus>>,
+    /// Its standby, once a site is chosen for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<Box<StandbyStatus>>,
+    /// The time of the standby from which it has started at its site. Later writes at the old site
+    /// are missing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_from: Option<Timestamp>,
 }
 
 /// The last copy of an application that was ready.

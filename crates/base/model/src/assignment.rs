@@ -15,6 +15,7 @@ use crate::cause::Cause;
 use crate::decision::Target;
 use crate::loss::Loss;
 use crate::several::Variant;
+use crate::transfer::{Copied, Setback, Transfer, TransferReport};
 use crate::{AppKey, AppUid, Epoch, NodeId, Timestamp};
 
 /// One site's copy in an assignment.
@@ -69,6 +70,9 @@ pub struct Assigned {
     /// How the manifests of the active copy differ from those in the Application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub variant: Option<Box<Variant>>,
+    /// Where its volumes are being copied to: for a move, and for its standby.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transfers: Vec<Transfer>,
 }
 
 impl Assigned {
@@ -86,6 +90,7 @@ impl Assigned {
             lease: None,
             carry_over: Box::default(),
             variant: None,
+            transfers: Vec::new(),
         }
     }
 
@@ -141,6 +146,12 @@ pub struct CarryOver {
     /// The copies that started away from the data, oldest first, until its user has confirmed that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<Loss>,
+    /// How its data came to its site, if it was copied there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copied: Option<Box<Copied>>,
+    /// The moves with data that were given up, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub setbacks: Vec<Setback>,
 }
 
 impl CarryOver {
@@ -281,6 +292,9 @@ pub struct CopyReport {
     /// The plain objects that the site has or refuses, by kind and name, such as `Deployment/web`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub objects: BTreeMap<String, ObjectReport>,
+    /// If set, the report is only about this transfer, and says nothing about a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transfer: Option<Box<TransferReport>>,
 }
 
 /// A plain object at a site.
@@ -337,6 +351,7 @@ impl CopyReport {
             completed: BTreeSet::new(),
             daemons: BTreeMap::new(),
             objects: BTreeMap::new(),
+            transfer: None,
         }
     }
 }

@@ -35,6 +35,7 @@ pub mod schema;
 pub mod several;
 pub mod time;
 pub mod traffic;
+pub mod transfer;
 pub mod volume;
 
 pub use application::{AppKey, ApplicationSpec};

@@ -66,6 +66,8 @@ impl Phase {
             lease: _,
             carry_over: _,
             variant: _,
+            // The application is `Running` during a precopy, and `Stopping` during the last pass.
+            transfers: _,
         } = assign;
         let (mut new, mut old) = (None, None);
         for copy in copies {

@@ -13,6 +13,7 @@
 mod check;
 mod cluster_scope;
 pub mod constraint;
+pub mod data;
 pub mod definitions;
 pub mod expose;
 pub mod expression;

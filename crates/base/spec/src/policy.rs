@@ -11,6 +11,7 @@ use krake_workload::needs::{self, Needs};
 
 use crate::check::{Check, FieldError, check_weights, shortened};
 use crate::constraint::Constraint;
+use crate::data::DataPolicy;
 use crate::definitions::Definitions;
 use crate::expose::{self, Gateway};
 use crate::home::Home;
@@ -70,6 +71,8 @@ pub struct ResolvedPolicy {
     pub detect_after: Duration,
     /// Whether the application is then started at another site.
     pub failover_mode: FailoverMode,
+    /// What happens to its volumes.
+    pub data: DataPolicy,
     /// The gateway that its backend must have.
     pub gateway: Gateway,
     /// Its keys for several sites, neighbours and overrides, if it has any.
@@ -186,6 +189,7 @@ pub fn resolve(
             3,
         ),
         failover_mode: failover_mode(spec, &needs),
+        data: check.data(spec),
         gateway: expose::needed(spec),
         several: None,
     };

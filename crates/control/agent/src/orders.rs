@@ -320,7 +320,7 @@ fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> R
     let unless_told = |reuse| match word.filter(|_| is_new) {
         Some(PinVolumes::Kept) => Reuse::Any,
         Some(PinVolumes::Empty) => Reuse::Nothing,
-        None => reuse,
+        Some(PinVolumes::Copy | PinVolumes::Standby) | None => reuse,
     };
     if assign.carry_over.data_at.is_none() && application.has_claims && has_disks() {
         // The machines were here.

@@ -369,6 +369,8 @@ mod tests {
             components: Vec::new(),
             exclusive: None,
             has_started: false,
+            pause_token: None,
+            is_copied: false,
         })
     }
 

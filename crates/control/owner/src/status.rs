@@ -102,6 +102,9 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
             .clone(),
         sites: None,
         rollout: None,
+        transfer: None,
+        standby: None,
+        data_from: None,
     }
 }
 

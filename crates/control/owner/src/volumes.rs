@@ -158,6 +158,7 @@ pub(crate) fn note_move(
         match word {
             PinVolumes::Kept => carry_over.data_at = Some(chosen.clone()),
             PinVolumes::Empty => drop(carry_over.data_at.take_if(|at| at == chosen)),
+            PinVolumes::Copy | PinVolumes::Standby => {}
         }
     }
 }

@@ -31,6 +31,12 @@ pub struct Workload {
     /// Whether the site remembers that this copy has started here. If it has data and the backend
     /// has nothing of it, that data is missing.
     pub has_started: bool,
+    /// Set if the application has a standby. The backend lets its movers pause everything that
+    /// writes the volumes, with this token.
+    pub pause_token: Option<String>,
+    /// Whether its volumes were copied here from a site at which this revision has run. Its first
+    /// apply then runs no hooks.
+    pub is_copied: bool,
 }
 
 /// The state of an application at a backend.

@@ -15,6 +15,7 @@ mod copies;
 mod dependents;
 mod instances;
 mod traffic;
+mod transfers;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ pub use self::copies::{Copies, Deletion, Fits, Observed, Phase, Survey, Trial, W
 pub use self::dependents::{Alteration, Dependent, DependentKind, is_shown_as_claim};
 pub use self::instances::{Answer, Instance, Instances};
 pub use self::traffic::Traffic;
+pub use self::transfers::{HeldTransfer, Side, TransferOrder, Transfers};
 pub use self::volumes::{Claim, VolumeChange, Volumes};
 
 /// What a backend can do beside running applications. The node asks for nothing else.
@@ -190,6 +192,11 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
 
     /// How it adopts and releases namespaces, if it has any.
     fn adoption(&self) -> Option<&dyn Adoption> {
+        None
+    }
+
+    /// How it copies volumes to and from other backends, if it can.
+    fn transfers(&self) -> Option<&dyn Transfers> {
         None
     }
 

@@ -84,6 +84,8 @@ mod tests {
             components: vec![component],
             exclusive: None,
             has_started: false,
+            pause_token: None,
+            is_copied: false,
         }
     }
 

@@ -103,6 +103,7 @@ fn problem(sites: Vec<SiteState>) -> Problem {
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
             several: None,
+            data: Default::default(),
             gateway: Default::default(),
         },
         sites,

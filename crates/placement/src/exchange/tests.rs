@@ -93,6 +93,7 @@ pub(crate) fn problem(sites: &[(f64, u64)]) -> Problem {
             detect_after: Duration::from_secs(15),
             failover_mode: FailoverMode::Prompt,
             several: None,
+            data: Default::default(),
             gateway: Default::default(),
         },
         current: Some(sites[0].target.clone()),

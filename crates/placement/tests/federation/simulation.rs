@@ -255,6 +255,7 @@ fn policy(weights: [f64; 3]) -> ResolvedPolicy {
         detect_after: Duration::from_secs(15),
         failover_mode: FailoverMode::Prompt,
         several: None,
+        data: Default::default(),
         gateway: Default::default(),
     }
 }

@@ -293,5 +293,7 @@ fn newcomer(size: &Resources) -> Workload {
         components: vec![pod],
         exclusive: None,
         has_started: false,
+        pause_token: None,
+        is_copied: false,
     }
 }

@@ -212,6 +212,8 @@ impl Agent {
             epoch: Epoch::default(),
             components,
             has_started: false,
+            pause_token: None,
+            is_copied: false,
         });
         if workload.exclusive.is_some() && !backend.driver.capabilities().leases {
             return Err(backend

@@ -473,5 +473,7 @@ pub(super) fn workload_of(assignment: &Assignment) -> Workload {
         components: assignment.manifests.clone(),
         exclusive: None,
         has_started: assignment.cluster.is_some(),
+        pause_token: None,
+        is_copied: false,
     }
 }

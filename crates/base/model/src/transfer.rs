@@ -1,0 +1,275 @@
+//! Transfers: the copying of an application's volumes to another site, for a move or a standby.
+//!
+//! The owner stores each [`Transfer`] in the assignment. Both sites act on its [`Stage`], and
+//! answer with a [`TransferReport`]. All of it is JSON.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Timestamp;
+use crate::decision::Target;
+use crate::several::Variant;
+
+/// The condition about the last move with data. It is true with the reason `Copied`, and false with
+/// [`COPYING`], [`TOO_SLOW`] or [`COPY_FAILED`].
+pub const DATA_MOVED: &str = "DataMoved";
+/// The move is under way.
+pub const COPYING: &str = "Copying";
+/// The application keeps running, because the last pass would exceed `migration.maxDowntime`.
+pub const TOO_SLOW: &str = "DowntimeTooLong";
+/// The move was given up, or cannot begin.
+pub const COPY_FAILED: &str = "CopyFailed";
+/// The condition of an application with `spec.standby`. It becomes false before the standby is
+/// older than `maxLoss`.
+pub const STANDBY_CURRENT: &str = "StandbyCurrent";
+/// The condition of an application that has started from its standby.
+pub const STARTED_FROM_STANDBY: &str = "StartedFromStandby";
+
+/// Whether Krake copies the volumes of an application without a command of its user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum DataMigration {
+    /// A drain, a broken constraint and the way home take the volumes along.
+    Copy,
+    /// The volumes never move, not even when their site leaves the federation.
+    Never,
+}
+
+/// A copy of the volumes at a second site: `spec.standby`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct StandbySpec {
+    /// Time between two refreshes. Default: `5m`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub every: Option<String>,
+    /// How old the standby may be. The status warns earlier, and the application never starts from
+    /// an older one by itself. Default: three times `every`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_loss: Option<String>,
+    /// How long a refresh may pause the pods that write the volumes. A refresh that needs longer
+    /// fails. Default: `5s`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_pause: Option<String>,
+    /// How long the site must be silent before the application starts from the standby by itself.
+    /// This needs `failover.mode: exclusive`. Without this field, the application waits for its
+    /// site or for `krakectl move --use-standby`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failover_after: Option<String>,
+}
+
+/// The copying of an application's volumes to one backend.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Transfer {
+    /// Identifies it, and the volumes at `to`: 16 hexadecimal digits.
+    pub id: String,
+    /// The backend with the data. For a standby, it changes when the application moves.
+    pub from: Target,
+    /// The backend that receives the data.
+    pub to: Target,
+    /// How far it is.
+    pub stage: Stage,
+    /// Why the application is to start at `to`. `None`: it is not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub motive: Option<Motive>,
+    /// How often the application was stopped for it. A last pass counts only for its own stop.
+    #[serde(default)]
+    pub stops: u32,
+    /// The volumes by the names of their claims. Empty until `from` has reported them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, Shape>,
+    /// Set if `to` holds the standby, also while the application moves there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refresh: Option<Refresh>,
+    /// How the manifests at `to` would differ from those in the Application.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variant: Option<Variant>,
+}
+
+impl Transfer {
+    /// The names of its parts, each of which has a mover at both sites.
+    pub fn parts(&self) -> std::collections::BTreeSet<&str> {
+        self.volumes.values().map(|shape| &*shape.part).collect()
+    }
+
+    /// The name under which gateways know the receiver of a part. No Service has such a name.
+    pub fn door(id: &str, part: &str) -> String {
+        format!("_{id}.{part}")
+    }
+}
+
+/// The stages of a transfer. A move has `Precopy`, `Stopping`, `Final` and `Committed`. A start
+/// from the standby has `Fencing`, `Promoting` and `Committed`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Stage {
+    /// The application runs, and the volumes are refreshed at intervals.
+    Standby,
+    /// The application runs, and passes follow each other.
+    Precopy,
+    /// The old copy is being removed. The movers wait.
+    Stopping,
+    /// The old copy is gone. The last pass copies the rest, and verifies it.
+    Final,
+    /// The old copy may still run at a lost site. Refreshes go on if they can.
+    Fencing,
+    /// The receivers bring the volumes to their newest capture, and take nothing more.
+    Promoting,
+    /// The volumes at `to` are complete. That site ends its movers, and keeps the volumes.
+    Committed,
+}
+
+/// Why an application goes where its volumes are copied to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Motive {
+    /// Its user has asked for it, in the pin with this `requestedAt`.
+    Pin(String),
+    /// Its policy calls for it.
+    Policy,
+    /// It did not become ready after a move, and goes back.
+    Return,
+}
+
+/// What the receiving site has to know of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Shape {
+    /// The object among the manifests that its claim comes from, as `Kind/name`.
+    pub source: String,
+    /// The storage that its claim requests, in bytes.
+    pub bytes: u64,
+    /// Volumes that one pod mounts are in the same part. It has the name of its first claim.
+    pub part: String,
+}
+
+/// How a standby is refreshed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Refresh {
+    /// Time between two captures.
+    pub every_millis: u64,
+    /// The longest pause of the pods.
+    pub max_pause_millis: u64,
+}
+
+/// What one of its two sites says about a transfer.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TransferReport {
+    /// The transfer.
+    pub id: String,
+    /// From the sending site: the volumes that the application has now. Empty if they are unknown.
+    pub volumes: BTreeMap<String, Shape>,
+    /// From the sending site: the numbers of all parts together.
+    pub progress: Progress,
+    /// Whether the site has done what the stage asks. In `Precopy`, all checks have passed, and
+    /// more passes would not shorten the last one. In `Final` and `Promoting`, the volumes are
+    /// complete and on disk. In `Committed`, they are kept.
+    pub is_done: bool,
+    /// From the receiving site: the instant that the volumes show, or can be brought to.
+    pub captured_at: Option<Timestamp>,
+    /// What holds the transfer up.
+    pub problem: Option<Problem>,
+}
+
+/// What holds a transfer up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Problem {
+    /// What failed, and what to do.
+    pub message: String,
+    /// Whether waiting cannot help, as with a missing storage class or an unreadable file.
+    pub is_permanent: bool,
+}
+
+/// The numbers of a transfer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Progress {
+    /// The passes that have ended.
+    pub passes: u32,
+    /// The size of all files.
+    pub total_bytes: u64,
+    /// How much of that the present pass has sent, or found unchanged.
+    pub done_bytes: u64,
+    /// The bytes that have crossed the network, in all passes.
+    pub sent_bytes: u64,
+    /// How fast `done_bytes` has grown lately.
+    pub bytes_per_second: u64,
+    /// How long the last pass would take, once that is known. The application is down for this
+    /// time, and for its own restart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_pass_millis: Option<u64>,
+}
+
+impl Progress {
+    /// The seconds until the present pass ends.
+    pub const fn seconds_left(&self) -> Option<u64> {
+        (self.total_bytes.saturating_sub(self.done_bytes)).checked_div(self.bytes_per_second)
+    }
+}
+
+/// The last transfer with which an application has changed its site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Copied {
+    /// Where the data was.
+    pub from: Target,
+    /// Where it went.
+    pub to: Target,
+    /// The instant of the standby, if the application has started from that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub captured_at: Option<Timestamp>,
+    /// The digest of the revision that started there. Its hooks have run at the old site.
+    pub revision: String,
+}
+
+/// A move with data that was given up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Setback {
+    /// Where the application was to go.
+    pub to: Target,
+    /// The generation of its spec.
+    pub generation: i64,
+    /// Why it was given up.
+    pub message: String,
+    /// Whether the application was down for it. This generation then does not try that site again.
+    pub was_stopped: bool,
+}
+
+/// A move with data, or a start from the standby, that is under way: `status.transfer`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct TransferStatus {
+    /// The site with the data.
+    pub from: String,
+    /// The site that receives it.
+    pub to: String,
+    /// How far it is.
+    pub stage: Stage,
+    /// Its numbers.
+    pub progress: Progress,
+    /// What holds it up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+/// The standby of an application: `status.standby`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct StandbyStatus {
+    /// The id of its transfer.
+    pub id: String,
+    /// The site that holds it.
+    pub site: String,
+    /// It has every write before this time. Absent until the first refresh has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub captured_at: Option<Timestamp>,
+    /// How old it may be.
+    pub max_loss_seconds: u64,
+    /// The size of all files.
+    pub bytes: u64,
+}

@@ -1,0 +1,3 @@
+//! The mover: copies the volumes of an application to another site, from a pod at each end.
+
+pub mod control;

@@ -1,5 +1,6 @@
 //! The claims of an application: those that its manifests create, and those that they only name.
 
+pub mod copying;
 pub mod deletion;
 
 use std::collections::BTreeSet;
@@ -35,7 +36,8 @@ pub struct Claims {
 /// What happens to an application when the site that has its data leaves the federation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It runs nowhere until its user abandons the data, or the site joins again.
+    /// Unless its volumes are copied to another site, it runs nowhere until its user abandons the
+    /// data, or the site joins again.
     Waits,
     /// Its spec lets it start at another site with empty volumes.
     StartsEmpty,
@@ -51,12 +53,23 @@ pub fn fate_at(app: &Value, site: &str) -> Option<Fate> {
     let migrates = spec["migration"]["enabled"].as_bool();
     let mode = FailoverMode::deserialize(&spec["failover"]["mode"]).ok();
     let claims = Claims::of(list(&spec["source"], "manifests"));
-    let starts_empty = allows_empty_volumes(migrates, mode) && claims.machines.is_empty();
+    let starts_empty =
+        allows_empty_volumes(migrates, mode) && claims.machines.is_empty() && !guards_data(app);
     Some(if starts_empty {
         Fate::StartsEmpty
     } else {
         Fate::Waits
     })
+}
+
+/// Whether the volumes of an Application follow it by themselves.
+pub fn follows(app: &Value) -> bool {
+    app["spec"]["migration"]["data"] == "copy"
+}
+
+/// [`krake_model::ApplicationSpec::guards_data`] for an Application in JSON.
+pub fn guards_data(app: &Value) -> bool {
+    follows(app) || app["spec"]["standby"].is_object()
 }
 
 /// Whether a spec with this `migration.enabled` and `failover.mode` lets an application leave its
@@ -188,6 +201,18 @@ mod tests {
             (json!({"failover": {"mode": "never"}}), Fate::Waits),
             (json!({"migration": {"enabled": true}}), Fate::StartsEmpty),
             (json!({"failover": {"mode": "prompt"}}), Fate::StartsEmpty),
+            (
+                json!({"failover": {"mode": "exclusive"}}),
+                Fate::StartsEmpty,
+            ),
+            (
+                json!({"failover": {"mode": "exclusive"}, "standby": {}}),
+                Fate::Waits,
+            ),
+            (
+                json!({"failover": {"mode": "exclusive"}, "migration": {"data": "copy"}}),
+                Fate::Waits,
+            ),
         ] {
             let copies = json!([{"site": "oslo", "role": "active"}]);
             let mut app = json!({"spec": spec, "status": {"copies": copies}});

@@ -6,7 +6,7 @@ use krake_model::Resources;
 use krake_model::application::AppKey;
 use serde_json::Value;
 
-use crate::data::Claims;
+use crate::data::{Claims, follows};
 use crate::jobs::is_run_once;
 use crate::machines::{Machine, is_machine};
 use crate::pods::pods_of;
@@ -141,7 +141,7 @@ pub fn has_data(app: &Value) -> bool {
 pub fn stays_at_drained_site(app: &Value) -> bool {
     let allowed = app["spec"]["migration"]["enabled"].as_bool();
     app["spec"]["placement"].get("pin").is_some()
-        || allowed.map_or_else(|| has_data(app), |allowed| !allowed)
+        || allowed.map_or_else(|| has_data(app) && !follows(app), |allowed| !allowed)
 }
 
 /// The `group/version/Kind` of a manifest.

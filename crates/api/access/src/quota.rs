@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::plain::is_custom_group;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
+use krake_workload::data::copying::requested_bytes;
 use krake_workload::pods::pods_of;
 use krake_workload::requests::{CPU, MEMORY, PODS, Requests};
 use krake_workload::scalers::scalers_of;
@@ -16,6 +17,8 @@ pub const APPLICATIONS: &str = "count/applications.krake.dev";
 /// The beginning of the resources that count objects, such as `count/Certificate.cert-manager.io`.
 /// A quota names a custom kind by its plural instead, which manifests lack.
 pub const COUNT: &str = "count/";
+/// The resource that counts the requests of claims.
+pub const STORAGE: &str = "storage";
 /// How many objects that cannot be counted are named.
 const WARNINGS_MAX: usize = 5;
 
@@ -88,7 +91,7 @@ pub fn resource_of(key: &str) -> Option<&str> {
         "count/pods" => Some(PODS),
         _ if counted_kind(key).is_some() => Some(key),
         _ => key.strip_prefix("requests.").filter(|name| {
-            [CPU, MEMORY, "ephemeral-storage"].contains(name)
+            [CPU, MEMORY, STORAGE, "ephemeral-storage"].contains(name)
                 || name.starts_with("hugepages-")
                 || name.contains('/')
         }),
@@ -194,8 +197,22 @@ pub fn demand(application: &Value) -> Demand {
             each.map(|(name, amount)| (name.to_owned(), amount.saturating_mul(copies.sites)));
         combine(&mut demand.amounts, &each.into(), u64::saturating_add);
     }
+    let storage = storage(application).saturating_mul(copies.sites);
+    if storage > 0 {
+        demand.amounts.insert(STORAGE.to_owned(), storage);
+    }
     demand.amounts.insert(APPLICATIONS.to_owned(), 1);
     demand
+}
+
+/// The bytes that the claims of an Application request at one site, together with its standby.
+fn storage(application: &Value) -> u64 {
+    let manifests = list(&application["spec"]["source"], "manifests");
+    let bytes = requested_bytes(manifests, |set| {
+        let scaled = scalers_of(set, manifests).map(|scaler| scaler.most);
+        scaled.fold(set["spec"]["replicas"].as_u64().unwrap_or(1), u64::max)
+    });
+    bytes.saturating_mul(1 + u64::from(application["spec"]["standby"].is_object()))
 }
 
 /// Whether a pod as a whole, or each of its containers, has a request or a limit for a resource.
@@ -451,5 +468,28 @@ mod tests {
                 .contains("must request cpu")
         );
         assert_eq!(why(0, &greedy, &greedy), None);
+    }
+
+    #[test]
+    fn claims_count_for_each_pod_each_site_and_the_standby() {
+        let claim = |size: &str| {
+            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"},
+            "spec": {"resources": {"requests": {"storage": size}}}})
+        };
+        let set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"},
+            "spec": {"replicas": 3, "volumeClaimTemplates": [claim("2Gi")]}});
+        let with = |mut spec: Value| {
+            spec["source"] = json!({"manifests": [claim("1Gi"), set]});
+            demand(&json!({"spec": spec}))
+        };
+        assert_eq!(
+            with(json!({"placement": {"sites": 3}})).amounts[STORAGE],
+            21 << 30
+        );
+        let quota =
+            json!({"metadata": {"name": "team"}, "spec": {"hard": {"requests.storage": "10Gi"}}});
+        let (old, new) = (with(json!({})), with(json!({"standby": {}})));
+        let why = refusal(&limits(&quota), &Amounts::new(), &old, &new).unwrap();
+        assert!(why.contains("requests.storage=14Gi"), "{why}");
     }
 }

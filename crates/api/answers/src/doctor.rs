@@ -6,7 +6,7 @@ use krake_model::application::CONTAINER_TROUBLE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use self::applications::{of_data, of_drained};
+pub use self::applications::{of_data, of_drained, of_transfers};
 use crate::status::{ConsensusPeers, FederationStatus, SiteStatus};
 
 /// The most applications that are named.

@@ -8,5 +8,6 @@ pub mod decisions;
 pub mod doctor;
 pub mod revisions;
 pub mod status;
+pub mod transfers;
 #[cfg(test)]
 mod typescript;

@@ -8,17 +8,19 @@ use krake_model::decision::Target;
 use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::{AppKey, GroupId, Revision, Timestamp};
 use krake_workload::data::deletion::data_of;
+use krake_workload::data::follows;
 use krake_workload::jobs::JOBS_FAILING;
 use krake_workload::needs::stays_at_drained_site;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::event::{self, AppCopy, Encoded, RecentMove};
+use super::event::{self, AppCopy, AppTransfer, Encoded, RecentMove};
 use super::field;
 use super::scope::Scope;
 use super::table::Table;
 use crate::decisions::DecisionSummary;
-use crate::doctor::{APPLICATIONS_MAX, Finding, of_containers, of_data, of_drained};
+use crate::doctor::{APPLICATIONS_MAX, Finding, of_containers, of_data, of_drained, of_transfers};
+use crate::transfers;
 
 /// The most moves that a stream has.
 const MOVES_MAX: usize = 100;
@@ -51,6 +53,7 @@ pub(super) struct App {
     presence: String,
     loss: Option<Finding>,
     trouble: Option<Finding>,
+    copying: Option<Finding>,
 }
 
 #[derive(Default)]
@@ -172,6 +175,20 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
         pin: field(&object["spec"]["placement"]["pin"]["site"]),
         data: data_of(object),
         stays: stays_at_drained_site(object),
+        data_follows: follows(object),
+        transfer: transfers::transfer_of(object).map(|one| AppTransfer {
+            activity: shortened(&transfers::activity(&one)),
+            numbers: transfers::numbers(&one),
+            percent: (one.progress.done_bytes.saturating_mul(100)
+                / one.progress.total_bytes.max(1))
+            .min(100),
+        }),
+        move_trouble: transfers::failure(object)
+            .or_else(|| transfers::too_slow(object))
+            .map(shortened),
+        standby: transfers::standby_of(object),
+        standby_trouble: transfers::standby_trouble(object).map(shortened),
+        data_from: field(&status["dataFrom"]),
         version: version.number().to_string(),
     }
 }
@@ -218,6 +235,7 @@ impl Applications {
             moves: moves(&app, stored.placement.status),
             presence: presence(&app, &object).to_string(),
             loss: of_data(&object),
+            copying: of_transfers(&object).into_iter().next(),
             trouble: of_containers(&object),
         };
         self.table.put(app, new, version);
@@ -247,7 +265,10 @@ impl Applications {
             found.take(APPLICATIONS_MAX).cloned()
         };
         let losses = some(|app| app.loss.as_ref());
-        losses.chain(some(|app| app.trouble.as_ref())).collect()
+        losses
+            .chain(some(|app| app.copying.as_ref()))
+            .chain(some(|app| app.trouble.as_ref()))
+            .collect()
     }
 
     /// The finding for a drained Site at which applications stay.

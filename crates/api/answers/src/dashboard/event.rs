@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 
 use krake_model::member::Location;
 use krake_model::several::RolloutStatus;
+use krake_model::transfer::StandbyStatus;
 use krake_model::{AppKey, Resources, Timestamp};
 use krake_workload::data::deletion::Data;
 use serde::Serialize;
@@ -170,8 +171,28 @@ pub(crate) struct App {
     pub(super) data: Vec<Data>,
     /// Whether a drain leaves it where it is.
     pub(super) stays: bool,
+    /// Whether a drain takes its volumes along.
+    pub(super) data_follows: bool,
+    pub(super) transfer: Option<AppTransfer>,
+    /// Why its move with data has failed, or waits.
+    pub(super) move_trouble: Option<String>,
+    pub(super) standby: Option<StandbyStatus>,
+    /// Why its standby is not current.
+    pub(super) standby_trouble: Option<String>,
+    /// The time of the standby from which it has started.
+    pub(super) data_from: Option<Timestamp>,
     /// Changes whenever its details do.
     pub(super) version: String,
+}
+
+/// A move with data in the row of an application.
+#[derive(Serialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub(crate) struct AppTransfer {
+    pub(super) activity: String,
+    pub(super) numbers: String,
+    /// How far the present pass is.
+    pub(super) percent: u64,
 }
 
 /// A copy in the row of an application.

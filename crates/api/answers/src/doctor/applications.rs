@@ -4,6 +4,7 @@ use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
 use serde_json::Value;
 
 use super::{APPLICATIONS_MAX, Finding};
+use crate::transfers::{failure, standby_trouble, too_slow};
 
 fn items<'a>(app: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     app["status"][field].as_array().into_iter().flatten()
@@ -34,8 +35,38 @@ pub fn of_data(app: &Value) -> Option<Finding> {
     let placed = condition(app, "Placed").filter(|placed| placed["reason"] == WAITS_FOR_DATA)?;
     Some(Finding::new(
         format!("{name} waits for its data: {}", placed["message"].as_str()?),
-        "let that site join again under its name, or abandon the data",
+        match app["status"]["standby"]["capturedAt"].as_str() {
+            Some(at) => format!(
+                "let that site join again under its name, or start with the data from {at}: `krakectl move {name} --use-standby`"
+            ),
+            None => "let that site join again under its name, or abandon the data".to_owned(),
+        },
     ))
+}
+
+/// The findings for an Application whose standby is not current, or whose data does not move.
+pub fn of_transfers(app: &Value) -> Vec<Finding> {
+    let name = name_of(app).unwrap_or_default();
+    let cancel = format!("`krakectl move {name} --cancel`");
+    let old = standby_trouble(app).map(|why| {
+        Finding::new(
+            format!("the standby of {name} is not current: {why}"),
+            "a loss of its site may cost more than standby.maxLoss: see docs/databases.md",
+        )
+    });
+    let failed = failure(app).map(|why| {
+        Finding::new(
+            format!("{name} has not moved with its data: {why}"),
+            format!("fix the cause, then run `krakectl move {name} --to SITE --copy-data`"),
+        )
+    });
+    let slow = too_slow(app).map(|why| {
+        Finding::new(
+            format!("the move of {name} waits: {why}"),
+            format!("raise migration.maxDowntime, lower its load, or run {cancel}"),
+        )
+    });
+    [old, failed, slow].into_iter().flatten().collect()
 }
 
 /// The finding for a drained Site that still runs some of these Applications. An application that

@@ -8,6 +8,7 @@ pub(crate) mod moves;
 pub(crate) mod namespaces;
 pub(crate) mod several;
 pub(crate) mod traffic;
+pub(crate) mod transfers;
 pub(crate) mod warnings;
 
 use std::sync::Arc;

@@ -39,6 +39,7 @@ mod status;
 mod tests;
 mod tls;
 mod tokens;
+mod transfers;
 mod turns;
 mod undo;
 mod users;

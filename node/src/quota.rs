@@ -280,6 +280,13 @@ impl Quotas {
         !self.limits(namespace).is_empty()
     }
 
+    /// Whether a quota limits the storage of a namespace.
+    pub fn limit_storage(&self, namespace: &str) -> bool {
+        self.limits(namespace)
+            .iter()
+            .any(|limit| limit.resource == quota::STORAGE)
+    }
+
     /// Like [`Quotas::refusal`], for a change from a version that need not be the stored one.
     pub fn refusal_of_change(
         &self,

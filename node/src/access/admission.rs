@@ -256,7 +256,7 @@ fn check_quota(object: &Value) -> Result<(), Cause> {
             Some(resource) if quota::amount(resource, quantity).is_some() => continue,
             Some(_) => format!("{quantity} is not a quantity, such as 8, 500m or 64Gi"),
             None => format!(
-                "is not counted by the federation: write requests.cpu, requests.memory, requests.nvidia.com/gpu or the like, pods, {}, or count/PLURAL.GROUP for a custom kind",
+                "is not counted by the federation: write requests.cpu, requests.memory, requests.storage, requests.nvidia.com/gpu or the like, pods, {}, or count/PLURAL.GROUP for a custom kind",
                 quota::APPLICATIONS
             ),
         };

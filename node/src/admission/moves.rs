@@ -6,12 +6,14 @@ use krake_model::application::{
 };
 use krake_model::decision::Target;
 use krake_model::{AppKey, ApplicationSpec, GroupId};
-use krake_workload::data::Claims;
+use krake_workload::data::{Claims, copying, guards_data};
 use krake_workload::machines;
 use serde::Deserialize as _;
 use serde_json::Value;
 
+use super::transfers;
 use crate::federation::Federation;
+use crate::kinds::access::QUOTAS;
 use crate::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, manifests_of, spec_of};
 use crate::level::Feature;
 use crate::{formats, records, volumes};
@@ -41,7 +43,16 @@ pub(crate) fn check_level(
     let field = field.map(|(_, field)| (field[1..].replace('/', "."), Feature::MoveSettings));
     let machine = manifests_of(object).iter().position(machines::is_machine);
     let machine = machine.map(|at| (format!("spec.source.manifests[{at}]"), Feature::Machines));
-    let mut used = field.into_iter().chain(machine);
+    let of_data = match plural {
+        "applications" => transfers::used_field(object),
+        // An older node would not count storage, and so admit too much.
+        QUOTAS => {
+            (object.pointer("/spec/hard/requests.storage")).map(|_| "spec.hard[requests.storage]")
+        }
+        _ => None,
+    };
+    let of_data = of_data.map(|field| (field.to_owned(), Feature::Transfers));
+    let mut used = of_data.into_iter().chain(field).chain(machine);
     match used.find(|(_, feature)| !feature.is_allowed(&federation.catalog)) {
         Some((field, feature)) => Err(Cause::new(field, feature.needs())),
         None => Ok(()),
@@ -90,6 +101,17 @@ pub(crate) fn check(
     {
         return Err(Cause::new("spec.source.manifests", loss));
     }
+    // Only the status knows the claims of custom objects. Plain objects may lack a claim for now.
+    if guards_data(object)
+        && !old.is_some_and(guards_data)
+        && !status.claims.is_empty()
+        && let Some(why) = copying::obstacle(manifests_of(object), &status.claims)
+    {
+        return Err(Cause::new(
+            transfers::used_field(object).unwrap_or("spec"),
+            why,
+        ));
+    }
     let pin_of = |object: &Value| Pin::deserialize(&object["spec"]["placement"]["pin"]).ok();
     let Some(pin) = pin_of(object).filter(|pin| old.and_then(pin_of).as_ref() != Some(pin)) else {
         return Ok(());
@@ -117,10 +139,22 @@ pub(crate) fn check(
         .iter()
         .any(|kept| kept.target.site == *site);
     let lacks_machines = is_refused && !Claims::of(manifests_of(object)).machines.is_empty();
+    // An exported Application still has the pin of its last move, and can be created with it.
+    let moves = old.is_some() && (left.is_some() || active.is_none());
+    if moves && let Some(why) = transfers::refusal(name, &pin, object, &status) {
+        return Err(Cause::new("spec.placement.pin.volumes", why));
+    }
     let message = match (pin.volumes, left) {
-        (None, Some(left)) if is_at_stake => format!(
-            "{name} has data at {left}, and volumes do not move. `krakectl move {name} --to {site} --abandon-data` starts it with empty volumes, and `--use-kept-volumes` with older ones that {site} has kept. Either way, {left} keeps the present ones"
-        ),
+        (None, Some(left)) if is_at_stake => {
+            let command = format!("krakectl move {name} --to {site}");
+            let ways = match transfers::obstacle(object, &status) {
+                Some(why) => format!(", and {why}. `{command} --abandon-data`"),
+                None => format!(". `{command} --copy-data` takes it along. `--abandon-data`"),
+            };
+            format!(
+                "{name} has data at {left}{ways} starts it with empty volumes, and `--use-kept-volumes` with older ones that {site} has kept. In each case, {left} keeps the present ones"
+            )
+        }
         (Some(PinVolumes::Kept), _) if !has_kept && (left.is_some() || active.is_none()) => {
             format!(
                 "{site} keeps no volume of {name} (`krakectl get volumes`); `--abandon-data` starts it with empty ones"
@@ -146,7 +180,9 @@ pub(crate) fn warnings(old: Option<&Value>, object: &Value, sites: &[Target]) ->
     for claim in before.dropped_by(claims) {
         warnings.push(format!("this version no longer has the claim {claim}. Its data is kept: see `krakectl get volumes`"));
     }
-    let found = status_of(old).claims;
+    let status = status_of(old);
+    warnings.extend(transfers::warning(old, object, &status));
+    let found = status.claims;
     if !found.is_empty() {
         for source in before.custom.difference(&claims.custom) {
             warnings.push(format!("this version no longer has {source}. If it has claims, their data is kept: see `krakectl get volumes`"));
@@ -164,7 +200,7 @@ pub(crate) fn warnings(old: Option<&Value>, object: &Value, sites: &[Target]) ->
     }
     if claims.has_data() || !found.is_empty() {
         warnings.extend(empty_restart(&spec_of(object).0).map(|setting| {
-            format!("with {setting}, the application can restart at another site with empty volumes, because volumes do not move. The old ones are kept")
+            format!("with {setting}, the application can restart at another site with empty volumes. The old ones are kept. To take the data along, use spec.migration.data: copy or spec.standby")
         }));
     }
     warnings
@@ -177,6 +213,7 @@ fn empty_restart(spec: &ApplicationSpec) -> Option<&'static str> {
         .as_ref()
         .is_some_and(|migration| migration.enabled == Some(true));
     match spec.failover.as_ref().and_then(|failover| failover.mode) {
+        _ if spec.guards_data() => None,
         _ if migrates => Some("spec.migration.enabled: true"),
         Some(FailoverMode::Prompt) => Some("spec.failover.mode: prompt"),
         Some(FailoverMode::Exclusive) => Some("spec.failover.mode: exclusive"),

@@ -29,7 +29,7 @@ use super::json::{Answer, Path, ProblemJson, body_of, unread};
 use super::{ApiParts, ApiState};
 use crate::access::Caller;
 use crate::admission::warnings::of_effects;
-use crate::admission::{full_names, moves, several};
+use crate::admission::{full_names, moves, several, transfers};
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::federation::Moment;
@@ -300,6 +300,19 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
             &memory,
             &federation.moment(),
             (&chosen, 1),
+        ));
+    }
+    let ends = question
+        .problem
+        .current
+        .as_ref()
+        .zip(decision.chosen.as_ref());
+    if let Some((from, to)) = ends.filter(|(from, to)| from != to) {
+        warnings.extend(transfers::of_move(
+            &question.object,
+            &question.app.status,
+            &from.site,
+            &to.site,
         ));
     }
     let spec = spec_of(&question.object).0;

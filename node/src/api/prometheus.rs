@@ -76,6 +76,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Response {
     let values = shared.parts.reporter.values();
     let mut registry = Registry::with_prefix("krake");
     super::gateways::register(&mut registry, &shared.parts.agent);
+    super::transfers::register(&mut registry, &federation.catalog).await;
     match write(
         registry,
         federation,

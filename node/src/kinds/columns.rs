@@ -68,7 +68,9 @@ fn phase(application: &Value) -> Value {
     let troubles = troubles
         .into_iter()
         .filter(|kind| conditions.iter().any(|one| one["type"] == *kind));
-    Vec::from_iter([phase].into_iter().chain(troubles))
+    let standby =
+        krake_answers::transfers::standby_trouble(application).map(|_| "StandbyNotCurrent");
+    Vec::from_iter([phase].into_iter().chain(troubles).chain(standby))
         .join(",")
         .into()
 }
@@ -90,6 +92,12 @@ pub(super) fn application() -> Vec<Column> {
             ".status.addresses[0]",
             "The first public name of the application.",
         ),
+        Column::new(
+            "Standby",
+            ".status.standby.capturedAt",
+            "The age of the application's standby.",
+        )
+        .date(),
         Column::computed(
             "State",
             "The state of the copy, as its site reports it.",
@@ -100,6 +108,12 @@ pub(super) fn application() -> Vec<Column> {
             "Namespace",
             "The namespace in the site's cluster.",
             |application| running(application, "namespace"),
+        )
+        .wide(),
+        Column::new(
+            "Data-From",
+            ".status.dataFrom",
+            "The time of the standby from which the application has started.",
         )
         .wide(),
         Column::new(

@@ -11,6 +11,7 @@ use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderValue, Method, header};
 use krake_access::audit::Record;
+use krake_access::rbac::Wanted;
 use krake_driver::DependentKind;
 use krake_kube_api::selector::{FieldSelector, LabelSelector};
 use krake_kube_api::service::body::{delete_options_of, parse_body, read_bytes};
@@ -20,6 +21,7 @@ use serde_json::Value;
 
 use super::{Call, parameter, with_warnings};
 use crate::dependents::{FIRST_REVISION, Origin};
+use crate::kinds::access::QUOTAS;
 use crate::site::pods::{Order, require_controller};
 use crate::store::write_error;
 use crate::{formats, volumes};
@@ -320,6 +322,12 @@ impl Call<'_> {
             .map_err(|cause| ApiError::invalid("", self.mirror.of.name(), name, vec![cause]))?;
         let mut claim = claim.clone();
         if size.is_some() {
+            if self.shared.parts.store.quotas.limit_storage(namespace) {
+                let wanted = Wanted::new("update", "", QUOTAS).of(namespace, "");
+                self.admitted.caller.require(&wanted).map_err(|_| ApiError::forbidden(format!(
+                    "a quota limits requests.storage in {namespace}, and would not count the growth of {name:?}: ask a user who may change the quota to grow the claim"
+                )))?;
+            }
             let order = Order {
                 uid: text(&claim, "uid").to_owned(),
                 grace_seconds: None,

@@ -153,6 +153,10 @@ pub enum Command {
     /// without a terminal and without --no-input is not asked.
     Delete(DeleteArgs),
     /// Move an application to a site now, and keep it there
+    ///
+    /// An application with volumes needs a flag that says with which data it starts there.
+    /// --copy-data loses no write. --use-standby is for a lost site, and asks for a confirmation as
+    /// `delete` does.
     Move(MoveArgs),
     /// Accept that an application has started without its data
     ///
@@ -596,8 +600,9 @@ pub enum SiteCommand {
     /// the other one.
     ///
     /// An application stays if it fits nowhere else or must not migrate. One with volumes stays
-    /// too, unless it has spec.migration.enabled: true: it then restarts elsewhere with empty
-    /// volumes. The last line says "drained" only if nothing stays, and otherwise names what does.
+    /// too, unless it has spec.migration.data: copy, which takes them along, or
+    /// spec.migration.enabled: true, which restarts it elsewhere with empty ones. The last line
+    /// says "drained" only if nothing stays, and otherwise names what does.
     ///
     /// `krakectl site uncordon` ends the drain.
     Drain {
@@ -610,9 +615,9 @@ pub enum SiteCommand {
         /// Wait until all that can move has moved, and the other sites have a majority without it
         #[arg(long, num_args = 0..=1, default_value_t = true, default_missing_value = "true", require_equals = true, action = clap::ArgAction::Set, value_name = "true|false")]
         wait: bool,
-        /// Time limit for --wait, such as 90s, 5m or 1h
-        #[arg(long, default_value = "5m", value_parser = duration, alias = "wait-timeout", value_name = "TIME")]
-        timeout: Duration,
+        /// Time limit for --wait, such as 90s, 5m or 1h [default: 5m without progress of a copy]
+        #[arg(long, value_parser = duration, alias = "wait-timeout", value_name = "TIME")]
+        timeout: Option<Duration>,
     },
     /// Let a site take applications again; also cancels a drain, or that the site leaves
     Uncordon {

@@ -32,7 +32,7 @@ fn clock(time: Timestamp, now: Timestamp) -> String {
     }
 }
 
-fn now() -> Timestamp {
+pub(super) fn now() -> Timestamp {
     Timestamp::from_millis(jiff::Timestamp::now().as_millisecond())
 }
 

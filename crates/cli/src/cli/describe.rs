@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use krake_answers::doctor::{of_data, of_transfers};
+use krake_answers::transfers::facts;
 use serde_json::{Map, Value};
 
 use super::args::{Consistency, DescribeArgs};
@@ -184,7 +186,10 @@ pub fn text(object: &Value, events: &[Value]) -> String {
             write_value(&mut out, key, &value, 0);
         }
     }
-    if let Some(finding) = krake_answers::doctor::of_data(object) {
+    for (key, fact) in facts(object, super::decision::now()) {
+        write_value(&mut out, key, &fact.into(), 0);
+    }
+    for finding in of_data(object).into_iter().chain(of_transfers(object)) {
         let text = format!("{}; {}", finding.problem, finding.help);
         write_value(&mut out, "warning", &text.into(), 0);
     }

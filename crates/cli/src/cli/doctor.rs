@@ -4,13 +4,15 @@ use std::fmt::Write as _;
 
 use krake_answers::doctor::{
     APPLICATIONS_MAX, Finding, of_backends, of_containers, of_data, of_drained, of_peers,
-    of_refusal, of_status,
+    of_refusal, of_status, of_transfers,
 };
+use krake_answers::transfers::facts;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::applications::{around, local};
+use super::applications::{around, key_of, local};
 use super::args::TableOutput;
+use super::decision::now;
 use super::exit::Exit;
 use super::report::{Failure, Outcome};
 use super::session::Session;
@@ -30,11 +32,12 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     let status = session.client.status().await?;
     let mut findings = examine(session, &status).await?;
     findings.extend(checks(session).await?);
-    findings.extend(data_and_drains(session).await?);
+    let (about_data, notes) = data_and_drains(session).await?;
+    findings.extend(about_data);
     findings.extend(containers(session).await?);
     let output = &arguments.output;
     session.ui.out(&if output.is_table() {
-        text(&status.served_by, &findings)
+        text(&status.served_by, &notes, &findings)
     } else {
         output.print(&json!({"servedBy": status.served_by, "findings": findings}))
     })?;
@@ -64,8 +67,9 @@ async fn containers(session: &Session) -> Outcome<Vec<Finding>> {
 }
 
 /// Applications that lack their data, and those that stay at drained sites. A user who may not list
-/// all applications learns of those in the current namespace.
-async fn data_and_drains(session: &Session) -> Outcome<Vec<Finding>> {
+/// all applications learns of those in the current namespace. The notes are about standbys and
+/// moves with data, also those that are well.
+async fn data_and_drains(session: &Session) -> Outcome<(Vec<Finding>, Vec<String>)> {
     let mut drained = local(session, SITES).await?;
     drained.retain(|site| site["spec"]["draining"] == true);
     let names = drained
@@ -81,7 +85,15 @@ async fn data_and_drains(session: &Session) -> Outcome<Vec<Finding>> {
     let apps = unless_refused(apps)?;
     let staying = drained.iter().filter_map(|site| of_drained(site, &apps));
     let lacking = apps.iter().filter_map(of_data).take(APPLICATIONS_MAX);
-    Ok(staying.chain(lacking).collect())
+    let copying = apps.iter().flat_map(of_transfers).take(APPLICATIONS_MAX);
+    let notes = apps.iter().flat_map(|app| {
+        let facts = facts(app, now()).into_iter();
+        facts.map(|(heading, fact)| format!("{heading} of {}: {fact}", key_of(app)))
+    });
+    Ok((
+        staying.chain(lacking).chain(copying).collect(),
+        notes.take(APPLICATIONS_MAX).collect(),
+    ))
 }
 
 fn unless_refused(objects: Result<Vec<Value>, ClientError>) -> Outcome<Vec<Value>> {
@@ -115,8 +127,11 @@ pub async fn examine(session: &Session, status: &FederationStatus) -> Outcome<Ve
     Ok(findings)
 }
 
-fn text(asked: &str, findings: &[Finding]) -> String {
+fn text(asked: &str, notes: &[String], findings: &[Finding]) -> String {
     let mut text = format!("as {asked} sees it\n\n");
+    if !notes.is_empty() {
+        let _ = writeln!(text, "{}\n", notes.join("\n"));
+    }
     for Finding { problem, help } in findings {
         let _ = writeln!(text, "! {problem}\n  help: {help}");
     }

@@ -47,7 +47,7 @@ impl Columns {
     fn state(&self, row: &Value) -> Vec<String> {
         let cells = self.headings.iter().zip(self.row(row));
         cells
-            .filter(|(heading, _)| heading.as_str() != "AGE")
+            .filter(|(heading, _)| !matches!(heading.as_str(), "AGE" | "STANDBY"))
             .map(|(_, cell)| cell)
             .collect()
     }

@@ -1,5 +1,7 @@
 //! `move`: pins an application to a site, or lets the federation choose again.
 
+mod data;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -12,7 +14,10 @@ use super::args::duration;
 use super::exit::Exit;
 use super::report::{Outcome, Report};
 use super::session::Session;
-use super::wait::{self, Goal, Target};
+use super::wait::{self, Deadline, Goal, Target};
+
+/// How long `--wait` waits by default, after the last progress of a copy.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Arguments of `move`.
 #[derive(Debug, Args)]
@@ -21,23 +26,32 @@ pub struct MoveArgs {
     #[arg(value_name = "[NS/]APP")]
     app: String,
     /// The site where it runs from now on
-    #[arg(long, value_name = "SITE", required_unless_present = "auto")]
+    #[arg(long, value_name = "SITE", required_unless_present_any = ["auto", "cancel", "use_standby"])]
     to: Option<String>,
     /// Let the federation choose its site again
-    #[arg(long, conflicts_with_all = ["to", "abandon_data", "use_kept_volumes", "wait"])]
+    #[arg(long, group = "way", conflicts_with_all = ["to", "wait"])]
     auto: bool,
+    /// Copy its volumes there while it runs, then stop it, copy the rest, and start it there
+    #[arg(long, group = "way")]
+    copy_data: bool,
+    /// Start from its standby, without the writes since the last refresh; needs no --to
+    #[arg(long, group = "way")]
+    use_standby: bool,
     /// Start there with empty volumes; the present ones are kept
-    #[arg(long, conflicts_with = "use_kept_volumes")]
+    #[arg(long, group = "way")]
     abandon_data: bool,
     /// Start there with the older volumes that the site has kept; the present ones are kept
-    #[arg(long)]
+    #[arg(long, group = "way")]
     use_kept_volumes: bool,
+    /// Call off a move with data, and pin it to the site that it was to leave
+    #[arg(long, group = "way", conflicts_with = "to")]
+    cancel: bool,
     /// Wait until it runs only there (exit code 8 if that site cannot take it now)
     #[arg(long)]
     wait: bool,
-    /// Time limit for --wait, such as 90s, 5m or 1h
-    #[arg(long, default_value = "10m", value_parser = duration, value_name = "TIME")]
-    timeout: Duration,
+    /// Time limit for --wait, such as 90s, 5m or 1h [default: 10m without progress of a copy]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    timeout: Option<Duration>,
 }
 
 /// Why a decision has not chosen a site.
@@ -77,7 +91,19 @@ fn twice(app: &Value, to: &str) -> Option<String> {
 /// When data is at stake without a flag, or the application is not there in time.
 pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
     let target = Target::application(session, &arguments.app);
+    let to = if arguments.cancel {
+        Some(data::origin(
+            &target,
+            &session.client.get(&target.path()).await?,
+        )?)
+    } else if arguments.use_standby {
+        Some(data::confirm_standby(session, &target, arguments.to.as_deref()).await?)
+    } else {
+        arguments.to.clone()
+    };
     let volumes = [
+        (arguments.copy_data, PinVolumes::Copy),
+        (arguments.use_standby, PinVolumes::Standby),
         (arguments.abandon_data, PinVolumes::Empty),
         (arguments.use_kept_volumes, PinVolumes::Kept),
     ];
@@ -85,7 +111,7 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
         .into_iter()
         .find_map(|(is_given, volumes)| is_given.then_some(volumes));
     let requested_at = jiff::Timestamp::now().to_string();
-    let mut pin = json!(arguments.to.clone().map(|site| Pin {
+    let mut pin = json!(to.clone().map(|site| Pin {
         site,
         volumes,
         requested_at
@@ -102,7 +128,7 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
         )
         .await?;
     let (title, name) = (target.title(), &target.name);
-    let Some(site) = &arguments.to else {
+    let Some(site) = &to else {
         return session.ui.out(&format!("{title} is placed automatically"));
     };
     session.ui.out(&format!(
@@ -120,10 +146,15 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
         let is_there = decision.chosen.as_ref().is_some_and(|at| at.site == *site);
         is_there && app["metadata"]["generation"] == decision.generation
     });
+    // A decision says nothing about staying, about a standby, or about a copy that is under way.
+    let is_settled = arguments.cancel
+        || arguments.use_standby
+        || (arguments.copy_data
+            && session.client.get(&target.path()).await?["status"]["transfer"]["to"] == *site);
     let obstacles = why
         .now
         .as_ref()
-        .filter(|_| !has_begun)
+        .filter(|_| !has_begun && !is_settled)
         .map(|now| obstacles(now, site))
         .unwrap_or_default();
     if !obstacles.is_empty() {
@@ -137,13 +168,15 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
         session.ui.note(&format!("warning: {text}; {help}"));
     }
     if arguments.wait {
-        wait::until(
+        wait::before(
             session,
             vec![target],
             &Goal::At(site.clone()),
-            arguments.timeout,
+            &Deadline::new(arguments.timeout, TIMEOUT),
         )
         .await?;
+    } else if arguments.copy_data {
+        session.ui.note(&format!("`krakectl describe app {name}` shows the progress, and `krakectl move {name} --cancel` calls the move off"));
     }
     Ok(())
 }

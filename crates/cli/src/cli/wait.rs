@@ -1,6 +1,7 @@
 //! Waits until objects reach a state, with a watch that continues at another node if its node
 //! fails.
 
+mod deadline;
 mod goal;
 mod status;
 mod summary;
@@ -11,9 +12,11 @@ mod verdict;
 use std::time::Duration;
 
 use futures::StreamExt;
+use krake_answers::transfers::{numbers, transfer_of};
 use serde_json::Value;
 use tokio::time::Instant;
 
+pub use self::deadline::Deadline;
 pub use self::goal::{Goal, Target};
 pub use self::status::condition;
 use self::status::{is_current, text};
@@ -46,10 +49,28 @@ pub async fn until(
     goal: &Goal,
     timeout: Duration,
 ) -> Outcome {
-    let deadline = Instant::now() + timeout;
+    before(
+        session,
+        targets,
+        goal,
+        &Deadline::new(Some(timeout), timeout),
+    )
+    .await
+}
+
+/// Like [`until`], with a time limit that need not be fixed.
+///
+/// # Errors
+/// Those of [`until`].
+pub async fn before(
+    session: &Session,
+    targets: Vec<Target>,
+    goal: &Goal,
+    deadline: &Deadline,
+) -> Outcome {
     let board = Board::new(session.ui);
     let results: Vec<Outcome> = futures::stream::iter(targets)
-        .map(|target| one(session, target, goal, deadline, timeout, &board))
+        .map(|target| one(session, target, goal, deadline, &board))
         .buffer_unordered(CONCURRENT)
         .collect()
         .await;
@@ -67,16 +88,23 @@ async fn one(
     session: &Session,
     target: Target,
     goal: &Goal,
-    deadline: Instant,
-    timeout: Duration,
+    deadline: &Deadline,
     board: &Board,
 ) -> Outcome {
     let mut line = board.line(target.name.clone());
     let mut state = None;
-    let work = follow(session, target.clone(), goal, board, &mut line, &mut state);
-    match tokio::time::timeout_at(deadline, work).await {
-        Ok(done) => done,
-        Err(_) => Err(timed_out(&target, goal, timeout, state.as_ref()).into()),
+    let work = follow(
+        session,
+        target.clone(),
+        goal,
+        deadline,
+        board,
+        &mut line,
+        &mut state,
+    );
+    match deadline.limit(work).await {
+        Some(done) => done,
+        None => Err(timed_out(&target, goal, deadline.timeout, state.as_ref()).into()),
     }
 }
 
@@ -84,6 +112,7 @@ async fn follow(
     session: &Session,
     mut target: Target,
     goal: &Goal,
+    deadline: &Deadline,
     board: &Board,
     line: &mut Line,
     state: &mut Option<Value>,
@@ -101,7 +130,9 @@ async fn follow(
     let mut failed_at = None;
     loop {
         if let Some(object) = &object {
-            board.show(line, &summary(object));
+            let numbers = transfer_of(object).as_ref().map(numbers);
+            board.show_with(line, &summary(object), &numbers.unwrap_or_default());
+            deadline.note(state.as_ref(), object);
             *state = Some(object.clone());
             target.note(goal, object);
         }

@@ -189,7 +189,7 @@ impl Federation {
             .unwrap();
     }
 
-    fn replace(&self, object: Value) {
+    pub fn replace(&self, object: Value) {
         let kind = self
             .service
             .registry

@@ -9,4 +9,5 @@ mod escapes;
 mod failover;
 mod federation;
 mod krake_metrics;
+mod transfers;
 mod undo;

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use krake_answers::transfers::{self, failure, too_slow, transfer_of};
 use krake_model::AppKey;
 use krake_model::decision::Outcome as Decided;
 use krake_workload::needs::stays_at_drained_site;
 use serde_json::Value;
-use tokio::time::Instant;
 
 use crate::cli::applications::key_of;
 use crate::cli::exit::Exit;
@@ -17,9 +17,11 @@ use crate::cli::output::progress::Board;
 use crate::cli::report::{Failure, Outcome, Report};
 use crate::cli::session::Session;
 use crate::cli::status::LOOK_AGAIN;
-use crate::cli::wait::{condition, summary};
+use crate::cli::wait::{Deadline, condition, summary};
 use crate::client::{FederationStatus, GroupStatus, Resource, Watch, WatchEventKind, encode};
 
+/// How long a drain waits by default, after the last progress of a copy.
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// The most applications that the progress line names.
 const NAMED_MAX: usize = 3;
 /// The most applications that the result names or explains.
@@ -39,6 +41,8 @@ fn is_at(app: &Value, site: &str) -> bool {
     let copies = app["status"]["copies"].as_array();
     let mut copies = copies.into_iter().flatten();
     copies.any(|copy| copy["site"] == site && !(has_ended && copy["role"] == "active"))
+        // During the last pass, the site has no copy, but it has the only complete data.
+        || app["status"]["transfer"]["from"] == site
 }
 
 /// Records the current state of an application. Returns whether `rest` changed.
@@ -70,6 +74,20 @@ fn line(rest: &Rest, site: &str) -> String {
     }
 }
 
+/// The progress of the volumes that are copied away from a site.
+fn copying(rest: &Rest, site: &str) -> String {
+    let lines = rest.iter().filter_map(|(key, app)| {
+        let transfer = transfer_of(app).filter(|one| one.from == site)?;
+        Some(format!("{key}: {}", transfers::line(&transfer)))
+    });
+    Vec::from_iter(lines.take(NAMED_MAX)).join("; ")
+}
+
+/// Why the volumes of an application do not follow it.
+fn setback(app: &Value) -> Option<&str> {
+    failure(app).or_else(|| too_slow(app))
+}
+
 /// Whether all applications at the site are meant to stay there.
 fn there_stays(rest: &Rest, site: &str) -> bool {
     let mut there = rest.values().filter(|app| is_at(app, site));
@@ -79,7 +97,9 @@ fn there_stays(rest: &Rest, site: &str) -> bool {
 /// Whether the user has deleted an application, or moved it away from `site`.
 fn is_leaving(app: &Value, site: &str) -> bool {
     let pin = app["spec"]["placement"]["pin"]["site"].as_str();
-    pin.is_some_and(|pin| pin != site) || app["metadata"]["deletionTimestamp"].is_string()
+    pin.is_some_and(|pin| pin != site)
+        || app["metadata"]["deletionTimestamp"].is_string()
+        || app["status"]["transfer"]["from"] == site
 }
 
 /// The names of the applications at a site.
@@ -138,12 +158,19 @@ async fn follow(
     sites: &[String],
     watch: &mut Watch,
     rest: &mut Rest,
+    deadline: &Deadline,
 ) -> Outcome {
     let board = Board::new(session.ui);
     let mut lines: Vec<_> = sites.iter().map(|site| board.line(site.clone())).collect();
+    let mut told = BTreeSet::new();
     loop {
+        for (key, app) in rest.iter() {
+            if let Some(why) = setback(app).filter(|_| told.insert(key.clone())) {
+                session.ui.note(&format!("{key}: {why}"));
+            }
+        }
         for (site, shown) in sites.iter().zip(&mut lines) {
-            board.show(shown, &line(rest, site));
+            board.show_with(shown, &line(rest, site), &copying(rest, site));
         }
         if sites.iter().all(|site| there_stays(rest, site)) {
             break;
@@ -151,6 +178,7 @@ async fn follow(
         loop {
             let event = watch.next().await?;
             let is_there = event.kind != WatchEventKind::Deleted;
+            deadline.note(rest.get(&key_of(&event.item)), &event.item);
             if take(rest, sites, event.item, is_there) {
                 break;
             }
@@ -174,6 +202,12 @@ async fn follow(
 
 /// Why an application is still there: the decision that keeps it, or the progress of its move.
 async fn reason(session: &Session, sites: &[String], key: &AppKey, app: &Value) -> String {
+    if let Some(why) = setback(app) {
+        return why.to_owned();
+    }
+    if let Some(transfer) = transfer_of(app) {
+        return transfers::line(&transfer);
+    }
     let why = tokio::time::timeout(EXPLAINED_WITHIN, session.client.why(key)).await;
     let decision = why
         .ok()
@@ -218,9 +252,9 @@ pub(super) async fn finish(
     resource: &Resource,
     sites: &[String],
     must_be_empty: bool,
-    timeout: Duration,
+    timeout: Option<Duration>,
 ) -> Outcome {
-    let deadline = Instant::now() + timeout;
+    let deadline = Deadline::new(timeout, TIMEOUT);
     let path = Resource::applications().collection(None);
     let (listing, mut watch) = match (session.client.watch(&path, false).await, sites) {
         // A site's operator may see the applications at that site only.
@@ -237,11 +271,11 @@ pub(super) async fn finish(
     let named = rest.keys().take(EXPLAINED_MAX).cloned().collect();
     let work = async {
         tokio::select! {
-            done = follow(session, resource, sites, &mut watch, &mut rest) => done,
+            done = follow(session, resource, sites, &mut watch, &mut rest, &deadline) => done,
             never = tell_what_stays(session, sites, named) => never,
         }
     };
-    if let Ok(done) = tokio::time::timeout_at(deadline, work).await {
+    if let Some(done) = deadline.limit(work).await {
         done?;
     }
     let status = remaining(session, resource).await?;
@@ -256,13 +290,13 @@ pub(super) async fn finish(
             } else {
                 let names = names(&rest, site);
                 session.ui.note(&format!(
-                    "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move APP --to SITE` moves one, and `migration.enabled: true` lets them restart elsewhere, with empty volumes"
+                    "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move APP --to SITE --copy-data` moves one with its volumes, and `migration.data: copy` lets a drain do that"
                 ));
                 staying.push(format!("{title} is not empty; still there: {names}"));
             }
             continue;
         }
-        let time = humantime::format_duration(timeout);
+        let time = humantime::format_duration(deadline.timeout);
         let text = format!("{title} is not drained after {time}");
         let mut report = Report::new(Exit::TimedOut, "timeout", text);
         let named = there.iter().take(EXPLAINED_MAX);

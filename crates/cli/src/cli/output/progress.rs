@@ -1,10 +1,13 @@
 //! Progress on stderr: lines and counters that a terminal redraws.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressFinish, ProgressStyle};
 
 use super::{Ui, escape};
+
+/// How often a log gets another line in which only numbers have changed.
+const NUMBERS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows the progress of the objects that are waited for.
 #[derive(Debug)]
@@ -18,6 +21,8 @@ pub struct Board {
 pub struct Line {
     name: String,
     last: String,
+    /// When numbers were last printed for this state.
+    counted_at: Option<Instant>,
     bar: Option<ProgressBar>,
 }
 
@@ -44,24 +49,34 @@ impl Board {
         Line {
             name,
             last: String::new(),
+            counted_at: None,
             bar,
         }
     }
 
     /// Shows the state of an object, if it has changed.
     pub fn show(&self, line: &mut Line, state: &str) {
-        if line.last == state {
-            return;
-        }
+        self.show_with(line, state, "");
+    }
+
+    /// The same with numbers that change all the time. A terminal redraws them in place.
+    pub fn show_with(&self, line: &mut Line, state: &str, numbers: &str) {
+        let is_new = line.last != state;
         state.clone_into(&mut line.last);
-        let text = format!("{}  {state}", line.name);
-        match (&self.bars, &line.bar) {
-            (Some(bars), Some(bar)) => {
-                let text = escape::text(&text);
-                bar.set_message(text.clone());
+        let gap = if numbers.is_empty() { "" } else { "  " };
+        let text = format!("{}  {state}{gap}{numbers}", line.name);
+        let is_due = line
+            .counted_at
+            .is_none_or(|at| at.elapsed() >= NUMBERS_INTERVAL);
+        if let (Some(bars), Some(bar)) = (&self.bars, &line.bar) {
+            let text = escape::text(&text);
+            bar.set_message(text.clone());
+            if is_new {
                 let _ = bars.println(text);
             }
-            _ => self.ui.note(&text),
+        } else if is_new || (is_due && !numbers.is_empty()) {
+            line.counted_at = (!numbers.is_empty()).then(Instant::now);
+            self.ui.note(&text);
         }
     }
 }

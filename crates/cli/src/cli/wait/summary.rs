@@ -1,5 +1,6 @@
 //! Shows the state of an object while a command waits.
 
+use krake_answers::transfers::{activity, too_slow, transfer_of};
 use krake_model::loss::STARTED_WITHOUT_DATA;
 use serde_json::Value;
 
@@ -57,12 +58,22 @@ pub fn summary(object: &Value) -> String {
         .filter(|wishes| phase == "Running" && wishes["status"] == "False");
     let wishes = wishes.map_or("", |wishes| text(wishes, "/message"));
     let loss = condition(object, STARTED_WITHOUT_DATA).map_or("", |_| "started without its data");
+    let transfer = transfer_of(object)
+        .as_ref()
+        .map(activity)
+        .unwrap_or_default();
+    let slow = too_slow(object).map_or(
+        "",
+        |_| "it keeps running, because the last pass would exceed migration.maxDowntime",
+    );
     // A site that leaves the federation says what it waits for.
     for message in [
         loss,
         address,
         message,
         wishes,
+        &transfer,
+        slow,
         text(object, "/status/leaving"),
     ] {
         if let Some(first) = message.lines().next() {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use krake_answers::transfers::{failure, too_slow};
 use serde_json::Value;
 
 use super::goal::{Goal, Target};
@@ -77,6 +78,9 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
     {
         return Progress::Failed(Box::new(failed_report(target, Some(object)).into()));
     }
+    if let (Goal::At(site), Some(why), false) = (goal, failure(object), reached) {
+        return Progress::Failed(Box::new(not_copied(target, site, why).into()));
+    }
     if *goal == Goal::Running {
         let name = format!("{}/{}", target.namespace, target.name);
         let is_unplaceable = text(object, "/status/phase") == "Unplaceable";
@@ -88,7 +92,7 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
                 message,
                 object,
                 "PolicyMet",
-                "it moves as soon as another site fits, unless it has volumes or `spec.migration.enabled: false`",
+                "it moves as soon as another site fits, unless it has volumes without `spec.migration.data: copy`, or `spec.migration.enabled: false`",
             )));
         }
         if is_unplaceable && is_current(object, &Value::Null) {
@@ -122,6 +126,14 @@ fn no_site(name: &str, message: String, object: &Value, explained: &str, next: &
             "`krakectl why {name}` gives the reason for each site; {next}"
         ))
         .into()
+}
+
+fn not_copied(target: &Target, site: &str, why: &str) -> Report {
+    let name = format!("{}/{}", target.namespace, target.name);
+    let message = format!("{name} has not moved to {site} with its data");
+    Report::new(Exit::Failed, "copy-failed", message).note(why).help(format!(
+        "fix the cause and repeat the command, or withdraw it with `krakectl move {name} --cancel`"
+    ))
 }
 
 fn called_off(target: &Target) -> Report {
@@ -197,6 +209,9 @@ pub(super) fn timed_out(
     );
     if let Some(object) = state {
         report = report.note(format!("last seen: {}", summary(object)));
+        if let Some(why) = too_slow(object) {
+            report = report.note(why);
+        }
         if *goal == Goal::Deleted {
             let finalizers = object.pointer("/metadata/finalizers");
             // A site that leaves the federation already says what it waits for.

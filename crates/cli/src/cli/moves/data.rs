@@ -1,0 +1,80 @@
+//! Finds the sites for `move --cancel` and `move --use-standby`.
+
+use krake_answers::transfers::{span, standby_of, standby_trouble, transfer_of};
+use krake_model::transfer::Stage;
+use krake_workload::list;
+use serde_json::Value;
+
+use crate::cli::decision::now;
+use crate::cli::exit::Exit;
+use crate::cli::report::{Outcome, Report};
+use crate::cli::session::Session;
+use crate::cli::wait::Target;
+
+fn active_site(app: &Value) -> Option<&str> {
+    let mut copies = list(&app["status"], "copies").iter();
+    copies.find(|copy| copy["role"] == "active")?["site"].as_str()
+}
+
+/// The site that an application is to leave with its data. Removing the pin would not do: an
+/// automatic move would go on, and an earlier pin would be lost.
+pub(super) fn origin(target: &Target, app: &Value) -> Outcome<String> {
+    let (name, pin) = (&target.name, &app["spec"]["placement"]["pin"]);
+    let is_asked = pin["volumes"] == "copy" || pin["volumes"] == "standby";
+    let waiting = active_site(app).filter(|site| is_asked && pin["site"] != *site);
+    let (text, back) = match (transfer_of(app), waiting) {
+        (Some(one), _) if one.stage == Stage::Committed => (
+            format!("the data of {name} is at {} already", one.to),
+            one.from,
+        ),
+        (Some(one), _) => return Ok(one.from),
+        (None, Some(site)) => return Ok(site.to_owned()),
+        (None, None) => (
+            format!("{name} has no move with data to call off"),
+            "SITE".to_owned(),
+        ),
+    };
+    let help = format!("`krakectl move {name} --to {back} --copy-data` moves it back");
+    Err(Report::new(Exit::Failed, "no-move", text).help(help).into())
+}
+
+/// Says what a start from the standby loses, and asks a person. Returns the standby's site.
+pub(super) async fn confirm_standby(
+    session: &Session,
+    target: &Target,
+    to: Option<&str>,
+) -> Outcome<String> {
+    let (name, app) = (&target.name, session.client.get(&target.path()).await?);
+    let Some((at, site)) = standby_of(&app).and_then(|one| Some((one.captured_at?, one.site)))
+    else {
+        let text = format!("{name} has no complete standby");
+        let help = standby_trouble(&app).unwrap_or(
+            "`spec.standby` creates one while the application runs: see docs/databases.md",
+        );
+        return Err(Report::new(Exit::Failed, "no-standby", text)
+            .help(help)
+            .into());
+    };
+    if let Some(to) = to.filter(|to| *to != site) {
+        let text = format!("the standby of {name} is at {site}, not at {to}: leave out --to");
+        return Err(Report::new(Exit::Usage, "usage", text).into());
+    }
+    let left = active_site(&app).unwrap_or("its site");
+    let until = match app["spec"]["failover"]["mode"] == "exclusive" {
+        true => "its lease ends",
+        false => "that site is reached again",
+    };
+    session.ui.note(&format!(
+        "warning: if {left} is only cut off, {name} may still write there until {until}. If {left} is well, `--to {site} --copy-data` loses nothing"
+    ));
+    let effect = format!(
+        "{name} starts at {site} with its data from {} ({} ago). Later writes stay in the volumes at {left}",
+        at.to_seconds_string(),
+        span(now().millis_since(at) / 1000)
+    );
+    match session.asks() {
+        true => session.confirm(&effect).await?,
+        false => session.ui.out(&effect)?,
+    }
+    Ok(site)
+}

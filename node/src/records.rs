@@ -341,6 +341,9 @@ pub struct GatewayRecord {
     /// The namespaces that its backend admits. Empty means all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub admitted: Vec<String>,
+    /// Whether its backend takes part in transfers, or why not. `None`: its node has not said so.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfers: Option<Result<(), String>>,
 }
 
 /// An invitation in the meta group.

@@ -422,6 +422,7 @@ async fn compose(
     let trail = Trail::new(federation.catalog.clone());
     let agent = Agent::new(
         federation.clone(),
+        &identity.seed(),
         backends,
         ledger,
         config.capacity_limit()?,

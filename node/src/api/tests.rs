@@ -94,6 +94,7 @@ impl Node {
         let identity = Arc::new(data.identity(rand::random).unwrap());
         let agent = Agent::new(
             federation.clone(),
+            &[1; 32],
             Vec::new(),
             Ledger::open(&data.path().join("site.redb")).unwrap(),
             Resources::ZERO,

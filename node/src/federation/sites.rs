@@ -171,6 +171,7 @@ pub(super) fn site_states(
     let state = |backend: &str| SiteState {
         labels: site.labels_of(backend),
         gateway: traffic::ability(site.gateways.get(backend)),
+        no_transfers: traffic::no_transfers(site.gateways.get(backend)),
         real_names: site.real_names.get(backend).cloned().unwrap_or_default(),
         cordoned: site.cordoned,
         leaving: site.leaving,

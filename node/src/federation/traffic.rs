@@ -63,6 +63,20 @@ pub(super) fn ability(record: Option<&GatewayRecord>) -> expose::Gateway {
     }
 }
 
+/// Why a backend with this gateway can neither send nor receive volumes.
+pub(super) fn no_transfers(record: Option<&GatewayRecord>) -> Option<Arc<str>> {
+    let why = match record {
+        None => "it has no gateway",
+        Some(record) if record.silent => "its gateway does not answer",
+        Some(record) if record.announcement.pods.is_none() => "its gateway has no `gateway.pods`",
+        Some(record) => match &record.transfers {
+            Some(ability) => return ability.as_ref().err().map(|why| why.as_str().into()),
+            None => "it has not checked its cluster yet, or the federation is below level 3",
+        },
+    };
+    Some(format!("{why}; see docs/operate/transfers.md").into())
+}
+
 impl Federation {
     /// The real names of all backends, by the names that their gateways have or would have.
     pub fn real_names(&self) -> BTreeMap<String, Arc<RealNames>> {

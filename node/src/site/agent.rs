@@ -18,6 +18,7 @@ mod released;
 mod removal;
 #[cfg(test)]
 mod tests;
+mod transfers;
 mod usage;
 mod volumes;
 
@@ -25,6 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ed25519_dalek::SigningKey;
 use krake_agent::machine::{Machine, PAUSE_MAX, PAUSE_MIN};
 use krake_consensus::Batch;
 use krake_driver::{Backend, Inventory};
@@ -75,6 +77,7 @@ pub struct SiteBackend {
     pub promising: tokio::sync::Mutex<()>,
     /// Its gateway.
     pub gateway: gateway::GatewayState,
+    transfers: transfers::TransferState,
     /// Tells that the next inventory will end a reservation.
     has_settled: Notify,
     /// How long volumes are kept. `None`: without end.
@@ -97,6 +100,7 @@ impl SiteBackend {
             market: Mutex::default(),
             promising: tokio::sync::Mutex::default(),
             gateway: gateway::GatewayState::default(),
+            transfers: transfers::TransferState::default(),
             has_settled: Notify::new(),
             keep_volumes_for,
             kept: tokio::sync::Mutex::default(),
@@ -112,7 +116,7 @@ impl std::fmt::Debug for SiteBackend {
     }
 }
 
-/// A copy, by application and backend.
+/// A copy, by application and backend. The report of a transfer has its id instead of the backend.
 type CopyKey = (AppUid, String);
 
 /// The agent's state. It is lost with the process, and rebuilt from catalog, ledger and backends.
@@ -151,6 +155,8 @@ pub struct Agent {
 
 struct Inner {
     federation: Federation,
+    /// The node's key, from which the secrets of transfers are derived.
+    key: SigningKey,
     backends: Vec<Arc<SiteBackend>>,
     ledger: Arc<Ledger>,
     limit: Resources,
@@ -176,6 +182,7 @@ impl Agent {
     /// Makes an agent. `local_owner` takes reports for applications that this node owns.
     pub fn new(
         federation: Federation,
+        seed: &[u8; 32],
         backends: Vec<Arc<SiteBackend>>,
         ledger: Ledger,
         limit: Resources,
@@ -185,6 +192,7 @@ impl Agent {
         Self {
             inner: Arc::new(Inner {
                 federation,
+                key: SigningKey::from_bytes(seed),
                 backends,
                 ledger: Arc::new(ledger),
                 limit,
@@ -207,6 +215,10 @@ impl Agent {
         self.inner.work.lock().unheard = unheard.collect();
         tokio::spawn(self.clone().hear_news(groups));
         for backend in &self.inner.backends {
+            tasks.spawn(
+                "agent::follow_transfers",
+                self.clone().follow_transfers(Arc::clone(backend)),
+            );
             tasks.spawn(
                 "agent::follow_backend",
                 self.clone().follow_backend(Arc::clone(backend)),
@@ -491,5 +503,7 @@ impl Agent {
 }
 
 fn listed_in(assign: &Assigned, own: NodeId) -> bool {
+    let mut transfers = assign.transfers.iter();
     assign.copy_at(own).is_some()
+        || transfers.any(|one| [one.from.node, one.to.node].contains(&own))
 }

@@ -8,7 +8,7 @@ use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_model::several::Bundle;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
-use krake_traffic::{App, Duty, Located, Records, Version, gateway_name};
+use krake_traffic::{App, Duty, Located, Records, Version, doors, gateway_name};
 use krake_workload::history::History;
 use krake_workload::hosts;
 use krake_workload::possible::{self, Content};
@@ -108,6 +108,7 @@ pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -
     let (status, mut copies) = (status.unwrap_or_default(), Vec::new());
     let ready = status.last_ready.as_ref().map(|last| &*last.revision);
     app.ruled_earlier.clear();
+    app.doors.clear();
     if metadata.generation > 1 && ready.is_some() {
         let object = serde_json::from_slice(&entry.value).unwrap_or_default();
         for one in possible::earlier(&object, || stored.history().cloned()) {
@@ -117,6 +118,7 @@ pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -
     }
     // The status follows the assignment with a delay, in which new pods need their neighbours.
     for (slot, assigned, _) in catalog.assignments(key).unwrap_or_default() {
+        app.doors.extend(doors::of(&assigned.transfers));
         let phase = Phase::of(&assigned);
         for copy in &assigned.copies {
             let duty = Duty::of(&phase, copy);

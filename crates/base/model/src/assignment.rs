@@ -15,7 +15,7 @@ use crate::cause::Cause;
 use crate::decision::Target;
 use crate::loss::Loss;
 use crate::several::Variant;
-use crate::transfer::{Copied, Setback, Transfer, TransferReport};
+use crate::transfer::{Copied, Setback, Stage, Transfer, TransferReport};
 use crate::{AppKey, AppUid, Epoch, NodeId, Timestamp};
 
 /// One site's copy in an assignment.
@@ -102,7 +102,12 @@ impl Assigned {
     /// All backends that it names: those with a copy, and those that keep room for one.
     pub fn targets(&self) -> impl Iterator<Item = &Target> {
         let copies = self.copies.iter().map(|copy| &copy.target);
-        copies.chain(&self.pending).chain(&self.back)
+        let moves = self
+            .transfers
+            .iter()
+            .filter(|one| one.stage == Stage::Precopy);
+        let next = self.pending.iter().chain(moves.map(|one| &one.to));
+        copies.chain(next).chain(&self.back)
     }
 
     /// The copy at a node, which has one at most.

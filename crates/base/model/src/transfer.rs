@@ -222,8 +222,6 @@ pub struct Copied {
     /// The instant of the standby, if the application has started from that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub captured_at: Option<Timestamp>,
-    /// The digest of the revision that started there. Its hooks have run at the old site.
-    pub revision: String,
 }
 
 /// A move with data that was given up.

@@ -4,6 +4,7 @@
 //! 2. [`machine`] decides the next action for one copy. A site has one machine for each copy.
 //! 3. [`volumes`] decides which volumes are kept, used again, set aside and deleted.
 //! 4. [`reports`] says what the owner is told.
+//! 5. [`transfers`] says which volumes the site sends and receives.
 //!
 //! [`reservations`] keeps the capacity that the site has promised, and [`market`] says what it costs
 //! if copies leave for others.
@@ -18,4 +19,5 @@ pub mod reports;
 pub mod reservations;
 #[cfg(test)]
 mod testing;
+pub mod transfers;
 pub mod volumes;

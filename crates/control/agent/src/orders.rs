@@ -96,6 +96,10 @@ pub struct Run {
     pub lease: Option<Lease>,
     /// Which kept volumes it starts with.
     pub reuse: Reuse,
+    /// Whether it has a standby, for which its pods are paused.
+    pub has_standby: bool,
+    /// Whether it starts again after a transfer has stopped it.
+    pub is_copied: bool,
 }
 
 /// The order to remove a copy.
@@ -263,12 +267,14 @@ impl Records {
             },
             lease: assign.lease,
             reuse: reuse(application, assign, copy),
+            has_standby: application.spec.standby.is_some(),
+            is_copied: ends_transfer(assign, copy),
         }))
     }
 }
 
 /// The manifests of the assigned revision, without the run-once Jobs that have completed elsewhere.
-fn manifests(
+pub(crate) fn manifests(
     application: &Application,
     assign: &Assigned,
     site: &str,
@@ -301,6 +307,15 @@ fn manifests(
     manifests
 }
 
+/// Whether a copy starts on the volumes that a transfer has brought, or was about to take away.
+fn ends_transfer(assign: &Assigned, copy: &AssignedCopy) -> bool {
+    let past = &assign.carry_over;
+    let has_stopped = past.copied.is_some()
+        || !past.setbacks.is_empty()
+        || assign.transfers.iter().any(|one| one.stops > 0);
+    has_stopped && past.data_at.as_ref() == Some(&copy.target)
+}
+
 fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> Reuse {
     let pin = application
         .spec
@@ -327,12 +342,14 @@ fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> R
         return unless_told(Reuse::Undecided);
     }
     let spec = &application.spec;
-    let may_be_empty = allows_empty_volumes(
-        spec.migration.as_ref().and_then(|one| one.enabled),
-        spec.failover.as_ref().and_then(|one| one.mode),
-    );
+    let may_be_empty = !spec.guards_data()
+        && allows_empty_volumes(
+            spec.migration.as_ref().and_then(|one| one.enabled),
+            spec.failover.as_ref().and_then(|one| one.mode),
+        );
     match (&assign.carry_over.data_at, word) {
         (Some(at), Some(PinVolumes::Kept)) if *at == copy.target => Reuse::Any,
+        _ if ends_transfer(assign, copy) => unless_told(Reuse::Required),
         (Some(at), _) if *at == copy.target => Reuse::Last,
         // The site has joined again, maybe with another cluster.
         (Some(at), _) if at.is_same_place(&copy.target) => unless_told(match may_be_empty {

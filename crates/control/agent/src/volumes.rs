@@ -39,8 +39,8 @@ pub enum Reuse {
     Inherited,
     /// Those that it had last, because they have the newest data.
     Last,
-    /// Those that it had last, and it does not start without them. Its site has joined again, and
-    /// its user has not allowed empty volumes.
+    /// Those that it had last, and it does not start without them. A transfer has brought them, or
+    /// its site has joined again and its user has not allowed empty volumes.
     Required,
     /// The newest ones, even if they were set aside, because its user has asked for them.
     Any,
@@ -185,7 +185,7 @@ impl Volumes<'_> {
         }
         if reuse == Reuse::Required && is_new && !has_reused {
             let message = format!(
-                "{site} has joined again without the application's data. Give that site its former cluster, or start with empty volumes: `krakectl move {} --to SITE --abandon-data`, or `spec.failover.mode: prompt` at several sites",
+                "{site} has joined again without the application's data, or has lost it. Give that site its former cluster, or start with empty volumes: `krakectl move {} --to SITE --abandon-data`, or `spec.failover.mode: prompt` at several sites",
                 app.name
             );
             return Err(BackendError::new(Code::Invalid, message));

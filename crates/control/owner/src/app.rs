@@ -84,10 +84,11 @@ impl StoredApp {
             generation: 1,
             outline: Outline::of(&spec.source.manifests),
             overrides: Some(overrides_digest(&spec.overrides)),
-            allows_empty_volumes: allows_empty_volumes(
-                resolved.0.migration_enabled,
-                spec.failover.as_ref().and_then(|failover| failover.mode),
-            ),
+            allows_empty_volumes: !spec.guards_data()
+                && allows_empty_volumes(
+                    resolved.0.migration_enabled,
+                    spec.failover.as_ref().and_then(|failover| failover.mode),
+                ),
             confirmed: Vec::new(),
             policy: resolved.0,
             needs: resolved.1,

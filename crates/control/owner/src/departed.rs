@@ -11,6 +11,7 @@ use krake_model::phase::Phase;
 use krake_placement::decide::{Problem, SiteState};
 
 use crate::roles::assign_role;
+use crate::transfers::shown;
 use crate::volumes::{has_word, newest_data};
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp};
@@ -44,6 +45,9 @@ pub(crate) fn awaited<'a>(app: &'a StoredApp, world: &dyn World) -> Option<&'a T
 pub(crate) fn way_out(app: &StoredApp, site: &str) -> String {
     if app.order.is_some() {
         return "`spec.failover.mode: prompt` gives up that data".to_owned();
+    }
+    if let Some(standby) = shown::way_out(app) {
+        return standby;
     }
     let name = &app.app.name;
     format!("`krakectl move {name} --to {site} --abandon-data` starts it with empty volumes")

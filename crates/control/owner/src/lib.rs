@@ -10,6 +10,7 @@
 //! 2. [`krake_model::phase::Phase`] names the phase of the move from the assignment.
 //! 3. `migration.rs` continues a move, and `running.rs` decides whether one should begin.
 //! 4. `placement.rs` chooses its site, within the limits that `volumes.rs` sets.
+//! 5. `transfers.rs` copies the volumes, for a move or a standby.
 //!
 //! If there are several slots, `slots.rs` first gives each of them an order.
 //!
@@ -38,6 +39,7 @@ pub mod slots;
 pub mod status;
 #[cfg(test)]
 mod testing;
+pub mod transfers;
 mod unplaceable;
 pub mod variant;
 mod volumes;

@@ -18,7 +18,7 @@ use crate::exchange::{Told, is_voluntary};
 use crate::leases::End;
 use crate::slots::SlotMemory;
 use crate::status::has_completed;
-use crate::{Step, StoredApp, revisions};
+use crate::{Step, StoredApp, revisions, transfers};
 
 /// How long a site is avoided after an application failed there. The time doubles with each further
 /// failure.
@@ -53,6 +53,8 @@ pub struct Memory {
     pub(crate) backoff: Backoff,
     /// Its search for a site.
     pub(crate) search: Search,
+    /// What it knows of the copying of volumes.
+    pub(crate) transfers: transfers::Watch,
     /// Its part in exchanges.
     pub trade: Box<Trade>,
     /// What its site knows of it for exchanges.
@@ -287,6 +289,9 @@ impl Memory {
 
     /// Takes a site's report about its copy.
     pub fn report(&mut self, report: CopyReport) {
+        if let Some(transfer) = report.transfer {
+            return self.transfers.report(report.node, report.epoch, *transfer);
+        }
         let is_same = |known: &&mut CopyReport| {
             (known.uid, known.node, &known.backend) == (report.uid, report.node, &report.backend)
         };
@@ -392,7 +397,8 @@ impl Memory {
         reason: String,
         now: Steady,
     ) {
-        if matches!(Phase::of(assign), Phase::Stopping { next, .. } if next == target) {
+        let receives = transfers::moving(assign).is_some_and(|one| one.to == target);
+        if receives || matches!(Phase::of(assign), Phase::Stopping { next, .. } if next == target) {
             self.refuse(target, generation, reason, now);
         } else {
             self.search.next_hold = now.plus_millis(HOLD_AGAIN_MS);

@@ -12,7 +12,7 @@ use crate::classify::{State, classify, has_died, takes_back};
 use crate::roles::{assign_role, set_role};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, departed, leases, losses, revisions, volumes};
+use crate::{Memory, StoredApp, departed, leases, losses, revisions, transfers, volumes};
 
 /// The shortest pause before a move is checked again.
 const CHECK_MS_MIN: i64 = 100;
@@ -74,7 +74,12 @@ pub(crate) fn moved(
     {
         next.replicas.clone_from(&report.replicas);
     }
-    let before = next.back.take().or_else(|| old.clone());
+    let was_copied = next.carry_over.copied.take().is_some();
+    let before = next
+        .back
+        .take()
+        .filter(|_| !was_copied)
+        .or_else(|| old.clone());
     let waits = if app.policy.failover_mode == FailoverMode::Exclusive {
         !next.copies.is_empty()
     } else {
@@ -106,6 +111,10 @@ pub(crate) fn advance(
             || leases::has_left(app, memory, world, copy))
     });
     leases::end_departed(app, world, &mut next);
+    transfers::advance(app, memory, world, &mut next);
+    if transfers::has_stopped(assign) || next.transfers != assign.transfers {
+        return (next != *assign).then_some(next);
+    }
     // The chosen site may not keep its reservation until the old copy is gone.
     next.pending
         .take_if(|at| world.has_left(&at.node) || memory.backoff.refusals.contains_key(at));
@@ -231,7 +240,10 @@ impl Move<'_> {
         let is_up = self.state(&copy.target) == State::Up;
         if is_up || report.is_some_and(|report| report.ready > 0) {
             let carry_over = &mut self.next.carry_over;
-            if (carry_over.data_at.take()).is_some_and(|data| data.is_same_place(&copy.target)) {
+            // Copied volumes are not those that an earlier loss has left here.
+            if (carry_over.data_at.take()).is_some_and(|data| data.is_same_place(&copy.target))
+                && carry_over.copied.is_none()
+            {
                 losses::note_return(self.app, &copy.target, &mut carry_over.losses);
             }
             // A word about volumes that needed no move must not allow a later one.
@@ -410,6 +422,10 @@ impl Move<'_> {
         match self.arrival(new, None) {
             Arrival::Up(_) => self.next.back = None,
             Arrival::Starting => {}
+            Arrival::Failed(why) if self.next.carry_over.copied.is_some() => {
+                let sites = (&new.target, back);
+                transfers::turn_back(self.app, self.world, sites, &why, &mut self.next);
+            }
             Arrival::Failed(why) => {
                 self.fail(&new.target, why);
                 if self.takes_back(back) {
@@ -423,7 +439,8 @@ impl Move<'_> {
     /// Returns to where the application ran, with the data and the revision that it had there.
     fn go_back(&mut self, back: &Target) {
         self.next.back = None;
-        if !self.takes_back(back) {
+        // After a move with data, the volumes there lack what the new copy has written.
+        if !self.takes_back(back) || self.next.carry_over.copied.is_some() {
             return;
         }
         let app = self.app;

@@ -20,7 +20,7 @@ use crate::migration::moved;
 use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
-use crate::{Memory, Step, StoredApp, full_names, leases, revisions, volumes, wishes};
+use crate::{Memory, Step, StoredApp, full_names, leases, revisions, transfers, volumes, wishes};
 
 /// Whether a site counts as lost for an application. The site where it runs (`is_current`) counts
 /// as lost only if the application does not wait for its site.
@@ -110,7 +110,15 @@ fn choose(app: &StoredApp, memory: &mut Memory, world: &dyn World, problem: &Pro
     match memory.search.reserved.take().map(|reserved| *reserved) {
         Some((target, record)) if target == chosen => {
             memory.search.next_hold = now.plus_millis(HOLD_MS);
-            let next = moved(app, memory, world, chosen);
+            let next = match transfers::motive(app, memory, &problem.sites) {
+                Some((motive, from)) => {
+                    let mut next = app.next_assignment();
+                    next.generation = app.generation;
+                    transfers::begin(app, world, (&from.target, &chosen), motive, &mut next);
+                    next
+                }
+                None => moved(app, memory, world, chosen),
+            };
             Step::Assign(Box::new(next), Some(Box::new(record)))
         }
         _ if must_wait(memory, &record, problem.now) => Step::Wait(memory.search.next_decision),
@@ -205,6 +213,18 @@ pub(crate) fn problem_for(
     world: &dyn World,
     trigger: Trigger,
 ) -> Problem {
+    let mut problem = unrestricted(app, memory, world, trigger);
+    volumes::restrict(app, memory, &mut problem);
+    problem
+}
+
+/// The same without the limits that its data and its pin set.
+pub(crate) fn unrestricted(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    trigger: Trigger,
+) -> Problem {
     let current = app.active().map(|copy| copy.target.clone());
     let reported = current
         .as_ref()
@@ -271,7 +291,6 @@ pub(crate) fn problem_for(
         better_since,
     };
     wishes::obey(app, &mut problem);
-    volumes::restrict(app, memory, &mut problem);
     problem
 }
 

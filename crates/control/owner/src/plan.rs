@@ -17,7 +17,7 @@ use crate::restart::liveness_of;
 use crate::restored::recall;
 use crate::running::{needs_decision, plan_running};
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, exchange, leases, losses, revisions, variant};
+use crate::{Memory, StoredApp, exchange, leases, losses, revisions, transfers, variant};
 
 /// How often an application with a copy at a suspect site is checked.
 const SUSPECT_CHECK_MS: i64 = 500;
@@ -56,6 +56,7 @@ pub(crate) fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> S
         None => {
             memory.refresh(app, world.steady());
             let due = note_silence(app, memory, world).min(leases::note_ends(app, memory, world));
+            let due = due.min(transfers::next_check(app, world));
             match step(app, memory, world) {
                 Step::Wait(until) => Step::Wait(until.min(next_verdict(app, world)).min(due)),
                 step => step,
@@ -116,6 +117,9 @@ fn step(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Step {
             memory.decide_now();
         }
         return Step::Assign(Box::new(next), None);
+    }
+    if let Some(transfer) = transfers::moving(assign) {
+        return transfers::plan_move(app, transfer, memory, world);
     }
     match Phase::of(assign) {
         Phase::Running(copy) => plan_running(app, &copy, memory, world),

@@ -71,7 +71,9 @@ pub(crate) fn needs_decision(
     let stays = match app.policy.failover_mode {
         FailoverMode::Prompt => false,
         FailoverMode::Never => (is_away || waits) && !is_sent_away(app),
-        FailoverMode::Exclusive => waits,
+        FailoverMode::Exclusive => {
+            waits || (is_away && app.policy.data.guards() && !is_sent_away(app))
+        }
     };
     match state {
         // It may still run there, and must not run twice.
@@ -112,7 +114,7 @@ pub(crate) fn needs_decision(
     (is_late || is_refused).then(|| give_up(app, target, memory, world))?
 }
 
-fn assign_newest(app: &StoredApp) -> Step {
+pub(crate) fn assign_newest(app: &StoredApp) -> Step {
     let mut next = app.next_assignment();
     next.generation = app.generation;
     Step::Assign(Box::new(next), None)

@@ -27,7 +27,7 @@ use crate::migration::{Handover, handover};
 use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, departed, losses, revisions, wishes};
+use crate::{Memory, StoredApp, departed, losses, revisions, transfers, wishes};
 
 /// The message of a copy whose site would count as lost without the announcement of its node.
 const RESTARTING: &str = "its node is restarting, and has up to 2 minutes to come back";
@@ -82,7 +82,7 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
     conditions.extend(lost.map(|said| condition(app, world.now(), STARTED_WITHOUT_DATA, said)));
     let failing = runs::said(copies.iter().map(|(_, status)| status));
     conditions.extend(failing.map(|said| condition(app, world.now(), JOBS_FAILING, said)));
-    ApplicationStatus {
+    let mut status = ApplicationStatus {
         observed_generation: Some(app.generation),
         phase: Some(phase),
         conditions,
@@ -100,12 +100,10 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         daemon_pods: seen
             .map_or(&app.status.daemon_pods, |report| &report.daemons)
             .clone(),
-        sites: None,
-        rollout: None,
-        transfer: None,
-        standby: None,
-        data_from: None,
-    }
+        ..ApplicationStatus::default()
+    };
+    transfers::shown::add(app, memory, world, &mut status);
+    status
 }
 
 /// The copies. During a move, clients that use the first address never get one that does not serve.
@@ -346,8 +344,14 @@ fn policy(
         )
     } else {
         let broken = broken.join(", ");
-        let stays = if inputs.app.may_move() || unsupported(inputs.app).is_some() {
+        let is_moving = inputs.app.assigned().and_then(transfers::moving).is_some();
+        let stays = if inputs.app.may_move() || is_moving || unsupported(inputs.app).is_some() {
             String::new()
+        } else if inputs.app.policy.data.guards() {
+            format!(
+                "; it stays with its volumes, and `krakectl why {}` has the reason",
+                inputs.app.app.name
+            )
         } else {
             format!("; it stays: {}", way_out(inputs.app, MIGRATES))
         };
@@ -389,7 +393,8 @@ fn volumes(
     let data_at = app
         .carry_over()
         .and_then(|carry_over| carry_over.data_at.as_ref());
-    let uses_kept = |at: &Target| data_at == Some(at);
+    let copied = app.carry_over().and_then(|one| one.copied.as_ref());
+    let uses_kept = |at: &Target| data_at == Some(at) || copied.is_some_and(|one| one.to == *at);
     if copies.any(|copy| copy.role == CopyRole::Outgoing && is_same(copy))
         || placed.is_some_and(|copy| uses_kept(&copy.target))
     {
@@ -449,6 +454,12 @@ fn waiting(app: &StoredApp) -> String {
     }
     match app.policy.failover_mode {
         _ if app.order.as_ref().is_some_and(|order| order.is_pinned) => return String::new(),
+        _ if app.policy.data.guards() => {
+            return format!(
+                "; the application waits for it: {}",
+                departed::way_out(app, "SITE")
+            );
+        }
         FailoverMode::Prompt => return String::new(),
         FailoverMode::Exclusive => {
             return "; another copy starts only when this one has certainly stopped".to_owned();
@@ -583,6 +594,14 @@ fn phase(inputs: Inputs<'_>, copies: &[Shown<'_>], world: &dyn World) -> (AppPha
     }
     let current = status_of(copies, parts.current);
     let previous = status_of(copies, parts.previous);
+    if let Some(transfer) = app.assigned().and_then(transfers::moving) {
+        let doing = transfers::shown::doing(transfer);
+        match current.map(|copy| copy.state) {
+            Some(CopyState::Ready) => return (AppPhase::Moving, doing),
+            None => return (AppPhase::Progressing, doing),
+            Some(_) => {}
+        }
+    }
     match (current, previous, &memory.search.unplaceable, parts.next) {
         (Some(new), Some(old), ..) if old.state == CopyState::Ready => (
             AppPhase::Moving,
@@ -667,7 +686,9 @@ fn phase_of_current(
             } else {
                 format!("the cluster of site {} does not answer", copy.site)
             };
-            let waits = waiting(app);
+            let outlook = transfers::shown::outlook(app, world)
+                .filter(|_| parts.current.is_some_and(|copy| is_lost(app, world, copy)));
+            let waits = waiting(app) + &outlook.unwrap_or_default();
             (AppPhase::Lost, format!("{text}{waits}{next}"))
         }
     }

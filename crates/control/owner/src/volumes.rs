@@ -6,6 +6,7 @@
 use krake_model::application::{CopyRole, Pin, PinVolumes};
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
+use krake_model::transfer::Motive;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{DecisionRecord, Steady};
 use krake_placement::appraisal::best_site;
@@ -14,7 +15,7 @@ use krake_workload::history::is_same;
 
 use crate::classify::classify;
 use crate::world::World;
-use crate::{Memory, StoredApp, departed, full_names, revisions};
+use crate::{Memory, StoredApp, departed, full_names, revisions, transfers};
 
 /// How long the answers of sites about claims are used.
 const CLAIMS_AGE_MS: u64 = 10_000;
@@ -47,12 +48,15 @@ pub(crate) fn inherited(app: &StoredApp) -> Option<&Target> {
         .map(|kept| &kept.target)
 }
 
-/// What the user has said about volumes, unless a move has used that already.
+/// The user's word that leaves the newest data behind, unless a move has used that already.
 fn word(app: &StoredApp, pin: &Pin) -> Option<PinVolumes> {
     let used = app
         .carry_over()
         .and_then(|carry_over| carry_over.pinned.as_ref());
-    pin.volumes.filter(|_| used != Some(&pin.requested_at))
+    let word = pin
+        .volumes
+        .filter(|word| matches!(word, PinVolumes::Empty | PinVolumes::Kept));
+    word.filter(|_| used != Some(&pin.requested_at))
 }
 
 /// Whether the user has said with which volumes the next copy starts.
@@ -164,7 +168,7 @@ pub(crate) fn note_move(
 }
 
 /// Adds the reason that `rule` has against each site.
-fn refuse(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
+pub(crate) fn refuse(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
     for site in &mut problem.sites {
         let reason = rule(site);
         site.refusals.extend(reason);
@@ -172,7 +176,7 @@ fn refuse(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
 }
 
 /// The same, unless no site would be left.
-fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
+pub(crate) fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
     let before = problem.sites.clone();
     refuse(problem, rule);
     if best_site(problem).is_none() {
@@ -187,19 +191,34 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     let is_other = |site: &SiteState| current.as_ref() != Some(&site.target);
     let name = &app.app.name;
     let has_older = |site: &SiteState| is_other(site) && !uses_kept(app, &site.target);
-    if app.needs.has_data || !app.kept.is_empty() {
+    let copying = transfers::motive(app, memory, &problem.sites);
+    let copying = copying.map(|(motive, from)| (motive, from.clone()));
+    if let Some((_, from)) = &copying {
+        refuse(problem, |site| {
+            transfers::refusal(app, memory, from, site).filter(|_| is_other(site))
+        });
+    } else if app.needs.has_data || !app.kept.is_empty() {
         refuse(problem, |site| {
             in_the_way(app, &site.target).filter(|_| has_older(site))
         });
     }
     let machines = machines_at(app, memory);
-    if let Some(data) = machines.or(departed::leaving_with_data(app, memory, problem)) {
+    let guarded = newest_data(app, memory).filter(|_| transfers::is_guarded(app));
+    let leaving = departed::leaving_with_data(app, memory, problem);
+    if let Some(data) = machines
+        .or(leaving)
+        .or(guarded)
+        .filter(|_| copying.is_none())
+    {
         let is_asked = |site: &SiteState| {
             has_word(app) && pin(app).is_some_and(|pin| pin.site == site.target.site)
         };
         let why = |site: &str| match machines {
             Some(_) => format!(
                 "the disks of its machines are at {data}; `krakectl move {name} --to {site} --abandon-data` starts new ones"
+            ),
+            None if leaving.is_none() => format!(
+                "its volumes are at {data}; `krakectl move {name} --to {site} --copy-data` takes them along"
             ),
             None => format!("{HELD} {data}; {}", departed::way_out(app, site)),
         };
@@ -208,7 +227,11 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
                 .then(|| why(&site.target.site))
         });
     }
-    if !bind(app, memory, problem) && current.is_some() && !revisions::has_been_ready(app, memory) {
+    let is_asked = matches!(copying, Some((Motive::Pin(_), _)));
+    if !bind(app, memory, problem, is_asked)
+        && current.is_some()
+        && !revisions::has_been_ready(app, memory)
+    {
         prefer(problem, |site| is_other(site).then(|| UNPROVEN.to_owned()));
     }
     if current
@@ -236,7 +259,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
             is_cut_off.then(|| format!("no gateway would connect it there with {}", tie.neighbour))
         });
     }
-    if namesakes(app).next().is_some() {
+    if copying.is_none() && namesakes(app).next().is_some() {
         prefer(problem, |site| {
             let is_there = namesakes(app).any(|kept| kept.target == site.target);
             (is_there && has_older(site))
@@ -247,7 +270,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
 }
 
 /// Why a copy with empty volumes cannot start at `target`.
-fn in_the_way(app: &StoredApp, target: &Target) -> Option<String> {
+pub(crate) fn in_the_way(app: &StoredApp, target: &Target) -> Option<String> {
     let mut copies = app.copies();
     if copies.any(|copy| copy.role == CopyRole::Deleting && copy.target == *target) {
         return Some("its old copy here, with older data, is still being removed".to_owned());
@@ -266,7 +289,8 @@ fn in_the_way(app: &StoredApp, target: &Target) -> Option<String> {
 }
 
 /// Applies the first rule that says where the application has to run. Returns whether there is one.
-fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem) -> bool {
+/// `copies`: the pin asks for a copy of the volumes, and that can begin.
+fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem, copies: bool) -> bool {
     let name = &app.app.name;
     let current = problem.current.clone();
     let is_current = |site: &SiteState| current.as_ref() == Some(&site.target);
@@ -279,7 +303,8 @@ fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem) -> bool {
             && !found.targets.is_empty()
             && !stays_with_data(app, memory)
     });
-    if let Some(pin) = pin(app).filter(is_usable) {
+    let copied_to = app.policy.pin.as_deref().filter(|_| copies);
+    if let Some(pin) = copied_to.or(pin(app).filter(is_usable)) {
         let rule = |site: &SiteState| {
             (site.target.site != pin.site).then(|| format!("{name} is pinned to {}", pin.site))
         };
@@ -338,7 +363,10 @@ pub fn explain(app: &StoredApp, record: &mut DecisionRecord) {
             "{chosen} stays: it has volumes there, and waits for them when that site has left; {}",
             departed::way_out(app, "SITE")
         );
-    } else if pin(app).is_some_and(|pin| pin.site == chosen.site) {
+    } else if pin(app)
+        .or(transfers::asked(app, PinVolumes::Copy))
+        .is_some_and(|pin| pin.site == chosen.site)
+    {
         record.reason = format!("it is pinned to {chosen}, until `krakectl move {name} --auto`");
     } else if inherited(app) == Some(chosen) {
         record.reason = format!(

@@ -58,6 +58,11 @@ pub trait World {
     fn knows_lost_data(&self, _node: &NodeId) -> bool {
         false
     }
+    /// Why a backend can neither send nor receive volumes.
+    fn transfer_refusal(&self, target: &Target) -> Option<String> {
+        let site = self.sites().iter().find(|site| site.target == *target)?;
+        site.no_transfers.as_deref().map(str::to_owned)
+    }
     /// Whether this node hears too few members to judge the others.
     fn isolated(&self) -> bool;
     /// Whether all members take part in exchanges of applications.

@@ -13,6 +13,7 @@ use krake_spec::expose::{Entrance, entrances_anywhere};
 use krake_workload::hosts;
 use krake_workload::possible::Content;
 
+use crate::doors::Door;
 use crate::duty::Duty;
 use crate::offering::{Offering, Version};
 use crate::routes::{Announcement, CALLS_FORMAT, Destination, Several};
@@ -96,6 +97,8 @@ pub struct App {
     ruled: BTreeSet<String>,
     /// Those of the earlier revisions that a failover or a rollback can start.
     pub ruled_earlier: BTreeSet<String>,
+    /// The ways to the receivers of its volumes.
+    pub doors: Vec<Door>,
     /// Its constraints on labels, if it is exposed.
     pub(crate) require: Vec<Constraint>,
     /// The backends of all its copies, by the names that their gateways have or would have.
@@ -138,6 +141,7 @@ impl App {
             overridden,
             ruled: hosts::anywhere(&Content::of_spec(spec)),
             ruled_earlier: BTreeSet::new(),
+            doors: Vec::new(),
             require: require
                 .filter(|one| matches!(one, Constraint::Label { .. }))
                 .collect(),

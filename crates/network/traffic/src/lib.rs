@@ -8,6 +8,7 @@ pub mod arrivals;
 mod calls;
 pub mod claims;
 mod directory;
+pub mod doors;
 mod duty;
 mod hosts;
 mod namespace;

@@ -257,6 +257,7 @@ impl Directory {
                 }
             }
         }
+        self.add_doors(wiring, &mut routes, &mut local);
         if let Some(wiring) = wiring.filter(|_| !routes.mirrored.is_empty()) {
             self.add_callers(wiring, &mut local);
         }

@@ -3,6 +3,7 @@
 use krake_model::decision::{Filter, Outcome, Rejection, Target, Trigger};
 use krake_model::several::Strict;
 use krake_model::time::Timestamp;
+use krake_model::transfer::DataMigration;
 use krake_spec::constraint::Constraint;
 
 use super::filters::filter_of;
@@ -78,7 +79,10 @@ pub(super) fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
             None,
         );
     }
-    if let Some(reason) = held_by_data(problem, current, own) {
+    // The owner copies the volumes then. A better score is not worth that downtime.
+    let is_urged = || own.is_some_and(|own| is_sent_away(problem, own)) || is_drawn(best, own);
+    let follows = problem.policy.data.migration == Some(DataMigration::Copy) && is_urged();
+    if let Some(reason) = held_by_data(problem, current, own).filter(|_| !follows) {
         return stay(reason, None);
     }
     let leaves = own.is_some_and(|own| own.site.leaving);
@@ -128,8 +132,14 @@ fn held_by_data(problem: &Problem, current: &Target, own: Option<&Judged<'_>>) -
         Some(why) => format!(" although {why}"),
         None => " although its site no longer has this backend".to_owned(),
     };
+    let advice = match problem.policy.data.guards() {
+        true => "and a better score never moves data",
+        false => {
+            "which `krakectl move --copy-data` takes along; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`"
+        }
+    };
     Some(format!(
-        "{current} stays{although}: it has volumes, whose data cannot move with it; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`"
+        "{current} stays{although}: it has volumes, {advice}"
     ))
 }
 
@@ -153,6 +163,18 @@ fn is_driven_out(problem: &Problem, own: &Judged<'_>) -> bool {
         Filter::Metric => problem.policy.require.iter().any(breaks),
         Filter::Cordoned | Filter::Label | Filter::Capacity | Filter::Refused => true,
     })
+}
+
+/// Whether the application's site is drained, or breaks a constraint.
+fn is_sent_away(problem: &Problem, own: &Judged<'_>) -> bool {
+    let mut rejections = own.candidate.rejections.iter();
+    is_driven_out(problem, own)
+        && rejections.any(|one| {
+            matches!(
+                one.filter,
+                Filter::Cordoned | Filter::Label | Filter::Metric
+            )
+        })
 }
 
 /// Decides whether to move to a better site now or to wait.

@@ -51,6 +51,8 @@ pub struct SiteState {
     pub real_names: Arc<RealNames>,
     /// The backend's gateway.
     pub gateway: Gateway,
+    /// Why the backend can neither send nor receive volumes.
+    pub no_transfers: Option<Arc<str>>,
     /// Why the cluster cannot be used now. `None` if it can.
     pub unhealthy: Option<String>,
     /// The site has no backend at all, so nothing of the application is left there.
@@ -93,6 +95,7 @@ impl SiteState {
             kinds: Arc::default(),
             real_names: Arc::default(),
             gateway: Gateway::None,
+            no_transfers: Some("it has not reported yet".into()),
             unhealthy: None,
             runs_nothing: false,
             cordoned: false,

@@ -31,7 +31,11 @@ impl Agent {
 
     /// Notes the state of a copy for its owner. Returns whether it has changed.
     pub(super) fn note(&self, report: CopyReport) -> bool {
-        let key = (report.uid, report.backend.clone());
+        let subject = report
+            .transfer
+            .as_ref()
+            .map_or(&report.backend, |one| &one.id);
+        let key = (report.uid, subject.clone());
         let ready = self
             .backend(&report.backend)
             .filter(|_| report.state == ReportedState::Ready);

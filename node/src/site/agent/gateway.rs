@@ -44,7 +44,7 @@ pub struct GatewayState {
     /// Its last poll, and when that came.
     heard: Mutex<Option<(Arc<Poll>, Instant)>>,
     /// Tells that its announcement is new.
-    announced: Notify,
+    pub(super) announced: Notify,
     /// Tells that its ports are new, or the pods that it knows to be unready.
     has_ports: Notify,
     /// The version and the JSON of its routes.
@@ -66,6 +66,11 @@ impl GatewayState {
         heard
             .filter(|(_, at)| at.elapsed() < HEARD_TIME)
             .map(|(poll, _)| poll)
+    }
+
+    /// Its last poll. A gateway that restarts opens the same ports again.
+    pub(super) fn last_poll(&self) -> Option<Arc<Poll>> {
+        self.heard.lock().clone().map(|(poll, _)| poll)
     }
 
     /// The JSON of its routes.
@@ -190,6 +195,8 @@ impl Agent {
                 announcement,
                 silent,
                 admitted: backend.driver.admitted(),
+                transfers: (backend.transfers.ability.lock().clone())
+                    .or_else(|| known.clone()?.transfers),
             });
             let Some(record) = record.filter(|record| Some(record) != known.as_ref()) else {
                 continue;
@@ -238,10 +245,7 @@ impl Agent {
             let gateway = directory
                 .as_ref()
                 .and_then(|directory| directory.gateways.get(&own));
-            let (poll, mut again) = (
-                state.heard.lock().clone().map(|(poll, _)| poll),
-                RESYNC_INTERVAL,
-            );
+            let (poll, mut again) = (state.last_poll(), RESYNC_INTERVAL);
             if let (Some(directory), Some(gateway)) = (&directory, gateway) {
                 let begun = Instant::now();
                 let wiring = timeout(RETRY_PAUSE, backend.driver.wiring())

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use krake_agent::machine::{Action, Answer, PAUSE_MIN, State};
 use krake_agent::orders::{Application, Held, LAST, Order, Records, Removal, Run};
+use krake_agent::transfers::Duty;
 use krake_agent::volumes::Disposal;
 use krake_driver::{BackendError, Code, Observed, Workload};
 use krake_model::application::Assignment;
@@ -39,7 +40,7 @@ impl Agent {
         if self.is_being_released(app) {
             return Some(RELEASE_PAUSE);
         }
-        let orders = match orders {
+        let (orders, duties) = match orders {
             Ok(orders) => orders,
             Err(error) => {
                 debug!(%app, %error, "the catalog cannot be read; this copy stays as it is");
@@ -48,8 +49,13 @@ impl Agent {
             }
         };
         let mut pauses = Vec::new();
+        for duty in duties.iter().filter(|duty| duty.keeps()) {
+            pauses.extend(self.serve(duty).await);
+        }
+        let awaits_volumes = !pauses.is_empty();
         for (uid, order) in orders {
             match order {
+                Order::Run(_) if awaits_volumes => {}
                 Order::Run(run) => pauses.extend(self.run_with_lease(*run).await),
                 Order::Remove(removal) => pauses.extend(self.remove(app, uid, removal).await),
                 Order::Report => pauses.extend(self.tell(app, uid).await),
@@ -60,6 +66,10 @@ impl Agent {
         }
         if pauses.is_empty() {
             self.inner.work.lock().pauses.remove(app);
+        }
+        pauses.extend(self.end_transfers(app, &duties).await);
+        for duty in duties.iter().filter(|duty| !duty.keeps()) {
+            pauses.extend(self.serve(duty).await);
         }
         pauses.into_iter().min()
     }
@@ -97,7 +107,7 @@ impl Agent {
     }
 
     /// What to do about each application that has, or had, this name.
-    async fn orders(&self, app: &AppKey) -> Result<Vec<(AppUid, Order)>, String> {
+    async fn orders(&self, app: &AppKey) -> Result<(Vec<(AppUid, Order)>, Vec<Duty>), String> {
         let (ledger, catalog) = (&self.inner.ledger, &self.inner.federation.catalog);
         let held = self.held(app);
         let mut records = self.records(app)?;
@@ -110,12 +120,15 @@ impl Agent {
                 .map_err(|error| error.to_string())?;
             records = self.records(app)?;
         }
-        Ok(records.orders(&held, |uid| ledger.get(uid)))
+        Ok((
+            records.orders(&held, |uid| ledger.get(uid)),
+            records.duties(),
+        ))
     }
 
     /// Reads the records of an application. The tombstone comes last, because the owner writes it
     /// when it deletes the others.
-    fn records(&self, app: &AppKey) -> Result<Records, String> {
+    pub(super) fn records(&self, app: &AppKey) -> Result<Records, String> {
         let federation = &self.inner.federation;
         let (catalog, group) = (&federation.catalog, federation.catalog.group_of(app));
         // Read first, so that the assignment that ends the waiting is not missed.
@@ -392,6 +405,8 @@ impl Agent {
                 .driver
                 .apply(&Workload {
                     exclusive,
+                    pause_token: run.has_standby.then(|| self.pause_token(uid)),
+                    is_copied: run.is_copied,
                     ..workload_of(assignment)
                 })
                 .await

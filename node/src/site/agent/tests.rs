@@ -137,6 +137,7 @@ fn agent(
     let (owner, reports) = mpsc::channel(100);
     let agent = Agent::new(
         federation.clone(),
+        &[1; 32],
         vec![Arc::new(backend)],
         Ledger::open(&directory.join("site.redb")).unwrap(),
         limit,

@@ -155,5 +155,6 @@ pub fn status_events(before: &ApplicationStatus, after: &ApplicationStatus) -> V
         super::runs::event,
     ]
     .map(|event| event(before, after));
-    events.into_iter().flatten().collect()
+    let of_data = crate::transfers::shown::events(before, after);
+    events.into_iter().flatten().chain(of_data).collect()
 }

@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 
 use crate::exchanges::CPU_MILLIS;
 use crate::slots::PODS;
+use crate::transfers::MAX_LOSS;
 use crate::{Mistake, Simulation};
 
 pub(crate) const DETECT_AFTER: Duration = Duration::from_secs(15);
@@ -73,6 +74,26 @@ impl App {
         ];
         let app =
             |((name, has_claim, spec), number)| Self::new(name, has_claim, spec, number, mistake);
+        policies.into_iter().zip(1..).map(app).collect()
+    }
+
+    /// One application of each way to copy volumes.
+    pub(crate) fn databases(mistake: Option<Mistake>) -> Vec<Self> {
+        let (every, loss) = match mistake {
+            Some(Mistake::NoMaxLoss) => ("60s", "1h".to_owned()),
+            _ => ("10s", format!("{}s", MAX_LOSS.as_secs())),
+        };
+        let standby = json!({"every": every, "maxLoss": loss, "failoverAfter": "20s"});
+        let policies = [
+            ("files", json!({})),
+            ("mail", json!({"migration": {"data": "copy"}})),
+            ("wiki", json!({"standby": {"every": "30s"}})),
+            (
+                "db",
+                json!({"migration": {"data": "copy"}, "failover": {"mode": "exclusive"}, "standby": standby}),
+            ),
+        ];
+        let app = |((name, spec), number)| Self::new(name, true, spec, number, mistake);
         policies.into_iter().zip(1..).map(app).collect()
     }
 
@@ -166,6 +187,11 @@ impl App {
     /// Derives what the owner reads of the history and the volumes.
     fn derive(&mut self) {
         let stored = &mut self.stored;
+        if let Some((assign, _)) = &mut stored.assign
+            && self.mistake == Some(Mistake::NoCopyBack)
+        {
+            assign.carry_over.copied = None;
+        }
         let ready = stored
             .status
             .last_ready

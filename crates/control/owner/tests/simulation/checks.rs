@@ -10,6 +10,7 @@ use krake_model::{AppUid, DecisionRecord, Epoch, Steady};
 
 use crate::catalog::{App, DETECT_AFTER};
 use crate::faults::Weather;
+use crate::transfers::Writes;
 use crate::{Simulation, wall};
 
 /// A volume, by site and id.
@@ -32,6 +33,18 @@ pub(crate) enum Seen {
     Exchange,
     /// An application gives back the room that it has asked for in an exchange.
     ExchangeCalledOff,
+    /// Volumes are copied at their user's word.
+    CopyByPin,
+    /// They are copied because their site is emptied.
+    CopyByPolicy,
+    /// They are copied back, because the new copy has failed.
+    CopyBack,
+    /// An application starts again at its old site, because the last pass broke off.
+    BrokenLastPass,
+    /// It starts from its standby at its user's word.
+    StandbyByPin,
+    /// It does so by itself.
+    StandbyByPolicy,
 }
 
 /// What the checks remember.
@@ -45,6 +58,7 @@ pub(crate) struct Checks {
     /// claim, and all volumes with which it has.
     newest: BTreeMap<String, VolumeId>,
     proven: BTreeSet<VolumeId>,
+    pub(crate) writes: BTreeMap<usize, Writes>,
     pub(crate) seen: BTreeSet<Seen>,
 }
 
@@ -67,6 +81,10 @@ impl Simulation {
             }
             if self.app(app).wishes.is_some() {
                 self.check_slots(self.app(app))?;
+                continue;
+            }
+            if self.has_movers {
+                self.check_writes(app)?;
                 continue;
             }
             self.check_data(app)?;
@@ -258,6 +276,7 @@ impl Simulation {
         if stage < 3 {
             return Ok(());
         }
+        self.check_transfers_ended()?;
         for last in self.catalog.iter().filter_map(|versions| versions.last()) {
             let App { stored, end, .. } = last;
             let copies: Vec<_> = self

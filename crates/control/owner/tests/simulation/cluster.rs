@@ -11,6 +11,7 @@ use krake_workload::data::Claims;
 use serde_json::Value;
 
 use crate::catalog::GRACE;
+use crate::transfers::Mover;
 
 /// How long after a pod is ready its Service answers.
 const NETWORK_TIME: Duration = Duration::from_secs(1);
@@ -56,7 +57,9 @@ impl Copy {
 pub(crate) struct Volume {
     pub(crate) id: String,
     pub(crate) uid: AppUid,
-    name: String,
+    pub(crate) name: String,
+    /// The time of its last write.
+    pub(crate) version: Steady,
     pub(crate) keeping: Option<Keeping>,
 }
 
@@ -64,6 +67,8 @@ pub(crate) struct Volume {
 pub(crate) struct Cluster {
     pub(crate) copies: BTreeMap<AppUid, Copy>,
     pub(crate) volumes: Vec<Volume>,
+    /// The movers, by the id of their transfer.
+    pub(crate) movers: BTreeMap<String, Mover>,
     /// The volumes that were deleted since the last check.
     pub(crate) deleted: Vec<Volume>,
     pub(crate) fate: Fate,
@@ -129,6 +134,7 @@ impl Cluster {
                     id,
                     uid,
                     name,
+                    version: Steady::default(),
                     keeping: None,
                 });
             }

@@ -47,6 +47,9 @@ impl Weather {
 
 impl Simulation {
     pub(crate) fn disturb(&mut self) {
+        if self.has_movers {
+            self.disturb_transfers();
+        }
         if !self.random.random_bool(0.05) {
             return;
         }
@@ -87,7 +90,7 @@ impl Simulation {
                 trace(now, || format!("sites: {sites}"));
                 self.commit(app, |app| app.set_sites(sites));
             }
-            10 => self.pin(app, site),
+            10 if !self.has_movers => self.pin(app, site),
             11 => self.commit(app, |app| {
                 app.volumes
                     .iter_mut()
@@ -157,7 +160,8 @@ impl Simulation {
         let image = format!("{quality}-{}", stored.generation);
         let claim = stored.outline.claims.declared.first().cloned();
         // The claim changes between two names.
-        let renames = matches!(self.weather, Weather::Storm | Weather::Turnover)
+        let renames = !self.has_movers
+            && matches!(self.weather, Weather::Storm | Weather::Turnover)
             && self.random.random_bool(0.2);
         let claim = claim.map(|name| match name.strip_suffix("-2") {
             _ if !renames => name,

@@ -20,6 +20,7 @@ mod members;
 mod owner;
 mod site;
 mod slots;
+mod transfers;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -68,12 +69,22 @@ enum Mistake {
     NoMissingMembers,
     /// The owner does not learn that a site has left.
     NoDeparture,
+    /// Movers take a pass of the precopy for the last one.
+    NoLastPass,
+    /// A site reports that a copy is gone while its pods still write.
+    EarlyGone,
+    /// The owner forgets the commit of a move with data, and goes back to the old volumes.
+    NoCopyBack,
+    /// The owner starts from a standby of any age.
+    NoMaxLoss,
 }
 
 /// The whole federation.
 struct Simulation {
     random: StdRng,
     weather: Weather,
+    /// Whether the sites can copy volumes.
+    has_movers: bool,
     mistake: Option<Mistake>,
     now: Steady,
     /// The committed state of each application, after those that replicas may still have.
@@ -104,6 +115,7 @@ fn run(
     let mut simulation = Simulation {
         random: StdRng::seed_from_u64(seed),
         weather,
+        has_movers: apps.iter().any(|app| app.spec.guards_data()),
         mistake,
         now: Steady::default(),
         owner: Owner::new(0, 1, apps.len()),
@@ -121,6 +133,7 @@ fn run(
             }
             simulation.change_members();
             simulation.run_sites()?;
+            simulation.run_movers();
             simulation.run_owner()?;
             if simulation.is_crowded() {
                 simulation.run_exchanges()?;
@@ -182,6 +195,41 @@ fn the_invariants_hold_while_members_come_and_go() {
 fn the_invariants_hold_during_exchanges() {
     let expected = [Seen::Exchange, Seen::ExchangeCalledOff];
     run_seeds(6, |_| Weather::Crowded, App::crowd, &expected);
+}
+
+#[test]
+fn no_write_is_lost_while_volumes_are_copied() {
+    let expected = [
+        Seen::CopyByPin,
+        Seen::CopyByPolicy,
+        Seen::CopyBack,
+        Seen::BrokenLastPass,
+        Seen::StandbyByPin,
+        Seen::StandbyByPolicy,
+    ];
+    let weather = |seed| [Weather::Storm, Weather::Changes, Weather::Turnover][seed as usize % 3];
+    run_seeds(30, weather, || App::databases(None), &expected);
+}
+
+#[test]
+fn planted_mistakes_that_lose_a_write_are_found() {
+    for mistake in [
+        Mistake::NoLastPass,
+        Mistake::EarlyGone,
+        Mistake::NoCopyBack,
+        Mistake::NoMaxLoss,
+    ] {
+        let finds = |seed| {
+            run(
+                seed,
+                Weather::Storm,
+                App::databases(Some(mistake)),
+                Some(mistake),
+            )
+            .is_err_and(|why| why.starts_with("lost write"))
+        };
+        assert!((0..150).any(finds), "{mistake:?} loses no write");
+    }
 }
 
 #[test]

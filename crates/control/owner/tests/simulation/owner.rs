@@ -182,6 +182,7 @@ impl Simulation {
                 free,
                 prices: Arc::new(prices),
                 leaving: site.away.is_some(),
+                no_transfers: (!self.has_movers).then(|| "no mover".into()),
                 kinds: Arc::new(
                     ["apps/v1/Deployment", "v1/PersistentVolumeClaim"]
                         .map(str::to_owned)

@@ -33,6 +33,8 @@ pub(crate) struct Process {
     orders: BTreeMap<usize, (usize, Vec<(AppUid, Order)>)>,
     /// The last report about each application, with the term of the owner that has it.
     sent: BTreeMap<usize, (u64, CopyReport)>,
+    /// The same for each transfer.
+    pub(crate) told: BTreeMap<String, (u64, CopyReport)>,
 }
 
 pub(crate) struct Site {
@@ -42,6 +44,8 @@ pub(crate) struct Site {
     /// When its node is down, and when it is down or cut off.
     pub(crate) down: Range<Steady>,
     pub(crate) silent: Range<Steady>,
+    /// When its gateway is down.
+    pub(crate) jammed: Range<Steady>,
     /// When its node is down after it has announced that.
     pub(crate) announced: Range<Steady>,
     /// When it is no member. It is drained until then.
@@ -72,6 +76,7 @@ impl Site {
             draining: false,
             down: Range::default(),
             silent: Range::default(),
+            jammed: Range::default(),
             announced: Range::default(),
             away: None,
             market: Market::default(),
@@ -90,11 +95,22 @@ impl Site {
         (self.silent, self.down, self.process) = (time.clone(), time, Process::default());
     }
 
+    /// Whether its movers reach no other site. They do not need its node.
+    pub(crate) fn is_jammed(&self, now: Steady) -> bool {
+        let is_cut_off =
+            self.silent.contains(&now) && (self.away.is_some() || !self.down.contains(&now));
+        is_cut_off || self.jammed.contains(&now)
+    }
+
+    pub(crate) fn has_obeyed_newer(&self, assignment: &Assignment) -> bool {
+        let known = self.ledger.get(&assignment.uid);
+        known.is_some_and(|known| known.epoch > assignment.epoch)
+    }
+
     /// Stores an assignment unless the site has obeyed a newer one.
     fn offer(&mut self, assignment: &Assignment, mistake: Option<Mistake>) -> bool {
         let known = self.ledger.get(&assignment.uid);
-        let is_stale = known.is_some_and(|known| known.epoch > assignment.epoch)
-            && mistake != Some(Mistake::NoFencing);
+        let is_stale = self.has_obeyed_newer(assignment) && mistake != Some(Mistake::NoFencing);
         if !is_stale && known != Some(assignment) {
             self.ledger.insert(assignment.uid, assignment.clone());
         }
@@ -140,6 +156,7 @@ impl Site {
         let report = match machine.step(node, &run, state, true, now) {
             Action::Report(report) | Action::Retry(report) => Some(report),
             Action::AwaitCatalog | Action::Pause(_) => None,
+            Action::Apply { .. } if self.cluster.receives(&assignment.app.name) => None,
             Action::Apply { manifests, .. } => {
                 let (before, wanted) = (self.cluster.observe(uid, now), Claims::of(&manifests));
                 let reuse = if mistake == Some(Mistake::ReusesVolumes) {
@@ -188,7 +205,7 @@ impl Site {
             })
             .ok()?;
         }
-        let is_gone = self.cluster.delete(uid, now);
+        let is_gone = self.cluster.delete(uid, now) || mistake == Some(Mistake::EarlyGone);
         self.process.machines.remove(&uid);
         self.process.tenants.remove(&uid);
         let state = if is_gone {
@@ -221,6 +238,7 @@ impl Simulation {
                         .insert(app, self.catalog[app].len() - 1);
                 }
                 self.keep_lease(site, app, is_connected);
+                self.serve_transfers(site, app, is_connected);
                 let report = self.reconcile(site, app);
                 if is_connected {
                     self.tend_volumes(site, app);

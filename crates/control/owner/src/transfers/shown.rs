@@ -1,0 +1,295 @@
+//! What the status says about a move with data, and about the standby.
+
+use std::time::Duration;
+
+use krake_model::application::{ApplicationStatus, PinVolumes};
+use krake_model::transfer::{
+    COPY_FAILED, COPYING, Copied, DATA_MOVED, Motive, STANDBY_CURRENT, STARTED_FROM_STANDBY, Stage,
+    StandbyStatus, TOO_SLOW, Transfer, TransferStatus,
+};
+
+use super::moves::{CALLED_OFF, progress, too_slow};
+use super::standby::{self, captured_at, is_within_loss, warning_age};
+use super::{asked, is_alive, moving};
+use crate::status::{EventDraft, condition};
+use crate::world::World;
+use crate::{Memory, StoredApp};
+
+/// The status, reason and message of a condition.
+type Said = (bool, &'static str, String);
+
+/// The reason of `StandbyCurrent` until the first refresh has ended.
+const FIRST_COPY: &str = "FirstCopy";
+
+/// Adds the fields and conditions about transfers.
+pub(crate) fn add(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    status: &mut ApplicationStatus,
+) {
+    let Some(assign) = app.assigned().filter(|_| !app.deleting) else {
+        return;
+    };
+    status.transfer = moving(assign).map(|transfer| {
+        Box::new(TransferStatus {
+            from: transfer.from.site.clone(),
+            to: transfer.to.site.clone(),
+            stage: transfer.stage,
+            progress: progress(app, memory, transfer),
+            message: delay(app, memory, world, transfer),
+        })
+    });
+    let standby = standby::newest(app, memory).zip(app.policy.data.standby.as_ref());
+    status.standby = standby.map(|(transfer, policy)| {
+        let shown = app.status.standby.as_ref().map(|shown| shown.bytes);
+        let bytes = Some(progress(app, memory, transfer).total_bytes).filter(|bytes| *bytes > 0);
+        Box::new(StandbyStatus {
+            id: transfer.id.clone(),
+            site: transfer.to.site.clone(),
+            captured_at: captured_at(app, memory, transfer),
+            max_loss_seconds: policy.max_loss.as_secs(),
+            bytes: bytes.or(shown).unwrap_or_default(),
+        })
+    });
+    let copied = assign.carry_over.copied.as_deref();
+    status.data_from = copied.and_then(|copied| copied.captured_at);
+    for (kind, said) in [
+        (DATA_MOVED, moved(app, memory, world)),
+        (STANDBY_CURRENT, current(app, memory, world)),
+        (STARTED_FROM_STANDBY, copied.and_then(started)),
+    ] {
+        let said = said.map(|said| condition(app, world.now(), kind, said));
+        status.conditions.extend(said);
+    }
+}
+
+/// What holds a transfer up.
+fn delay(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    transfer: &Transfer,
+) -> Option<String> {
+    let needs_sender = !matches!(transfer.stage, Stage::Fencing | Stage::Promoting);
+    let mut sites = [&transfer.to]
+        .into_iter()
+        .chain(needs_sender.then_some(&transfer.from));
+    let silent = sites.find(|at| !is_alive(app, world, at));
+    let refusal = memory.backoff.refusals.get(&transfer.to);
+    let refusal = refusal.filter(|_| transfer.stage == Stage::Precopy);
+    silent
+        .map(|at| format!("{at} does not answer"))
+        .or_else(|| Some(memory.transfers.problem(app, transfer)?.message))
+        .or_else(|| Some(format!("{}: {}", transfer.to, refusal?.reason)))
+}
+
+/// What a transfer that changes the application's site is doing.
+pub(crate) fn doing(
+    Transfer {
+        from, to, stage, ..
+    }: &Transfer,
+) -> String {
+    match stage {
+        Stage::Standby | Stage::Precopy => {
+            format!("its volumes are being copied from {from} to {to}")
+        }
+        Stage::Stopping => format!("stops at {from}, so that the rest can be copied to {to}"),
+        Stage::Final => format!("is stopped while the rest is copied from {from} to {to}"),
+        Stage::Fencing => {
+            format!("starts from its standby at {to} when its copy at {from} counts as stopped")
+        }
+        Stage::Promoting | Stage::Committed => format!("its standby at {to} is being prepared"),
+    }
+}
+
+fn moved(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
+    let assign = app.assigned()?;
+    let past = &assign.carry_over;
+    let setback = past
+        .setbacks
+        .last()
+        .filter(|one| one.generation == app.generation && one.message != CALLED_OFF);
+    let failed = setback.map(|one| format!("the move to {} was given up: {}", one.to, one.message));
+    if let Some(transfer) = moving(assign) {
+        let report = memory.transfers.newest(transfer, &transfer.from);
+        let has_settled = transfer.stage == Stage::Precopy && report.is_some_and(|one| one.is_done);
+        let doing = doing(transfer);
+        return Some(match (failed, too_slow(app, memory, transfer)) {
+            (Some(why), _) if transfer.motive == Some(Motive::Return) => {
+                (false, COPY_FAILED, format!("{why}; {doing}"))
+            }
+            (_, Some([time, limit])) if has_settled => (
+                false,
+                TOO_SLOW,
+                format!(
+                    "it keeps running at {}: the last pass would take {time:.1?}, and `migration.maxDowntime` is {limit:?}. The copying goes on; raise the limit, or run `krakectl move {} --cancel`",
+                    transfer.from, app.app.name
+                ),
+            ),
+            _ => match delay(app, memory, world, transfer) {
+                Some(why) => (false, COPYING, format!("{doing}: {why}")),
+                None => (false, COPYING, doing),
+            },
+        });
+    }
+    let pin = asked(app, PinVolumes::Copy).or(asked(app, PinVolumes::Standby));
+    if let Some(pin) = pin.filter(|pin| {
+        app.needs.has_data && app.active().is_none_or(|at| at.target.site != pin.site)
+    }) {
+        let decision = app
+            .decision
+            .iter()
+            .filter(|one| one.generation == app.generation);
+        let mut candidates = decision.flat_map(|one| &one.candidates);
+        let site = candidates
+            .find(|one| one.target.site == pin.site && pin.volumes == Some(PinVolumes::Copy));
+        let why = site.and_then(|one| one.rejections.first());
+        let why = why.map_or_else(String::new, |one| format!(": {}", one.message));
+        return Some((
+            false,
+            COPYING,
+            format!("the move to {} has not begun{why}", pin.site),
+        ));
+    }
+    let copied = past.copied.as_ref().filter(|one| one.captured_at.is_none());
+    // A later move has succeeded if its decision is still the one that is shown.
+    let is_superseded = copied.zip(setback).is_some_and(|(copied, setback)| {
+        let decision = app.decision.as_ref();
+        copied.from != setback.to
+            && copied.to != setback.to
+            && decision.is_some_and(|one| one.previous.as_ref() == Some(&copied.from))
+    });
+    match failed.filter(|_| !is_superseded) {
+        Some(why) => Some((false, COPY_FAILED, why)),
+        None => copied.map(|one| {
+            (
+                true,
+                "Copied",
+                format!("its volumes were copied from {} to {}", one.from, one.to),
+            )
+        }),
+    }
+}
+
+fn started(
+    Copied {
+        from,
+        to,
+        captured_at,
+    }: &Copied,
+) -> Option<Said> {
+    let time = (*captured_at)?.to_seconds_string();
+    let message = format!(
+        "it has started from its standby at {to}, with the data of {time}. Later writes are only in the volumes at {from}, which that site keeps"
+    );
+    Some((true, "StandbyUsed", message))
+}
+
+fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
+    let policy = app.policy.data.standby.as_ref()?;
+    let Some(standby) = standby::newest(app, memory) else {
+        let chosen = app
+            .active()
+            .map(|copy| standby::choose(app, memory, world, &copy.target));
+        return Some(match chosen {
+            Some(Err(why)) => (false, "NoStandby", format!("it has no standby: {why}")),
+            _ => (
+                false,
+                FIRST_COPY,
+                "it gets a standby when it runs with its volumes".to_owned(),
+            ),
+        });
+    };
+    let (to, delay) = (&standby.to, delay(app, memory, world, standby));
+    let why = delay
+        .as_ref()
+        .map_or_else(String::new, |why| format!("; {why}"));
+    let Some(time) = captured_at(app, memory, standby) else {
+        return Some((
+            false,
+            FIRST_COPY,
+            format!("the first copy to {to} has not ended{why}"),
+        ));
+    };
+    let age = Duration::from_millis(world.now().millis_since(time));
+    let has = format!(
+        "its standby at {to} has the data of {}",
+        time.to_seconds_string()
+    );
+    Some(if age > policy.max_loss {
+        (
+            false,
+            "TooOld",
+            format!("{has}, which is older than `standby.maxLoss`{why}"),
+        )
+    } else if age > warning_age(policy) {
+        (
+            false,
+            "Aging",
+            format!("{has}, and will soon be older than `standby.maxLoss`{why}"),
+        )
+    } else if delay.is_some() {
+        (
+            false,
+            "RefreshFailed",
+            format!("{has}, and is not being refreshed{why}"),
+        )
+    } else {
+        (true, "Refreshed", has)
+    })
+}
+
+/// How an application whose site is lost starts from its standby. `None` if it has none.
+pub(crate) fn way_out(app: &StoredApp) -> Option<String> {
+    let standby = app.status.standby.as_ref()?;
+    Some(format!(
+        "`krakectl move {} --use-standby` starts it at {} with the data of {}",
+        app.app.name,
+        standby.site,
+        standby.captured_at?.to_seconds_string()
+    ))
+}
+
+/// Whether `standby.failoverAfter` will start an application whose site is lost.
+pub(crate) fn outlook(app: &StoredApp, world: &dyn World) -> Option<String> {
+    let after = app.policy.data.standby.as_ref()?.failover_after?;
+    let (from, time) = (
+        &app.active()?.target,
+        app.status.standby.as_ref()?.captured_at?,
+    );
+    Some(match is_within_loss(app, world, from, time) {
+        true => format!(
+            ". That happens by itself after {} s of silence",
+            after.as_secs()
+        ),
+        false => {
+            ". That does not happen by itself, because more than `standby.maxLoss` may be lost"
+                .to_owned()
+        }
+    })
+}
+
+/// The events for the conditions about transfers that have a new reason.
+pub(crate) fn events(before: &ApplicationStatus, after: &ApplicationStatus) -> Vec<EventDraft> {
+    let told = [
+        (DATA_MOVED, COPYING, "Normal"),
+        (DATA_MOVED, "Copied", "Normal"),
+        (DATA_MOVED, COPY_FAILED, "Warning"),
+        (STANDBY_CURRENT, "TooOld", "Warning"),
+        (STARTED_FROM_STANDBY, "StandbyUsed", "Warning"),
+    ];
+    let events = told.into_iter().filter_map(|(of, reason, kind)| {
+        let [old, new] = [before, after].map(|status| {
+            let mut all = status.conditions.iter();
+            all.find(|one| one.kind == of && one.reason == reason)
+        });
+        let message = new.filter(|_| old.is_none())?.message.clone();
+        Some(EventDraft {
+            kind,
+            reason,
+            message,
+        })
+    });
+    events.collect()
+}

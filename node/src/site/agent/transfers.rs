@@ -1,0 +1,301 @@
+//! Carries out the duties of [`krake_agent::transfers`], and reports on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ed25519_dalek::{SigningKey, VerifyingKey};
+use krake_agent::transfers::Duty;
+use krake_driver::{BackendError, Code, HeldTransfer, Side, TransferOrder, Workload};
+use krake_model::transfer::{Problem, Stage, Transfer, TransferReport};
+use krake_model::volume::{Keeping, KeptReason};
+use krake_model::{AppKey, AppUid, NodeId};
+use krake_traffic::doors;
+use parking_lot::Mutex;
+use tracing::{debug, info};
+
+use super::reconcile::workload_of;
+use super::{Agent, SiteBackend};
+use crate::catalog::PATIENCE;
+use crate::clock::now;
+use crate::level::Feature;
+use crate::records::{CopyReport, ReportedState};
+
+/// How often the movers are asked while the application is down.
+const STOPPED_PAUSE: Duration = Duration::from_millis(150);
+/// The same during a precopy.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The same for a standby.
+const STANDBY_PAUSE: Duration = Duration::from_secs(2);
+/// How often a backend is asked whether it can take part in transfers.
+const ABILITY_INTERVAL: Duration = Duration::from_secs(3);
+/// At every so many of these times, it is also asked for what is left of transfers.
+const SEARCH_ROUNDS: u32 = 20;
+
+/// What a node knows of the transfers at one of its backends.
+#[derive(Debug, Default)]
+pub(super) struct TransferState {
+    /// The transfers of which the backend has something, by id.
+    held: Mutex<BTreeMap<String, HeldTransfer>>,
+    /// Those whose received volumes this process has kept.
+    kept: Mutex<BTreeSet<String>>,
+    /// Whether the backend takes part in transfers, or why not. `None`: that is not known.
+    pub(super) ability: Mutex<Option<Result<(), String>>>,
+}
+
+/// A secret that only two nodes can compute, each from its own key and the id of the other. No key
+/// of a transfer has to be in the catalog, which every member reads.
+fn shared_secret(own: &SigningKey, other: &NodeId, id: &str) -> Option<[u8; 32]> {
+    let other = VerifyingKey::from_bytes(other.as_bytes()).ok();
+    let point = other.filter(|key| !key.is_weak())?.to_montgomery();
+    let shared = point.mul_clamped(own.to_scalar_bytes());
+    let material = [shared.as_bytes(), id.as_bytes()].concat();
+    Some(blake3::derive_key("krake transfer 1", &material))
+}
+
+/// The ports of the gateway that lead to the receivers.
+fn doors_of(backend: &SiteBackend, duty: &Duty) -> Option<BTreeMap<String, SocketAddr>> {
+    let poll = backend.gateway.last_poll()?;
+    let (address, transfer) = (poll.announcement.pods?, &duty.transfer);
+    let open = transfer.parts().into_iter().filter_map(|part| {
+        let key = doors::port_key(
+            &duty.assignment.app.namespace,
+            &Transfer::door(&transfer.id, part),
+        );
+        Some((
+            part.to_owned(),
+            SocketAddr::new(address, *poll.ports.get(&key)?),
+        ))
+    });
+    Some(open.collect())
+}
+
+impl Agent {
+    /// The token with which this site's movers pause the pods of an application.
+    pub(super) fn pause_token(&self, uid: AppUid) -> String {
+        let material = [self.inner.key.as_bytes(), &uid.as_uuid().as_bytes()[..]].concat();
+        blake3::Hash::from(blake3::derive_key("krake pause 1", &material)).to_string()
+    }
+
+    /// Works on a transfer. Returns the pause before the next look, if one is needed.
+    pub(super) async fn serve(&self, duty: &Duty) -> Option<Duration> {
+        let Duty {
+            transfer,
+            assignment,
+            ..
+        } = duty;
+        let key = (assignment.uid, transfer.id.clone());
+        let mut report = self.drive(duty).await.unwrap_or_else(|error| {
+            let work = self.inner.work.lock();
+            let last = work.reports.get(&key).and_then(|one| one.transfer.as_ref());
+            TransferReport {
+                progress: last.map(|last| last.progress).unwrap_or_default(),
+                problem: Some(Problem {
+                    is_permanent: !error.code.is_temporary() && error.code != Code::Outdated,
+                    message: error.message,
+                }),
+                ..TransferReport::default()
+            }
+        });
+        report.id = key.1;
+        let (is_done, has_problem) = (report.is_done, report.problem.is_some());
+        self.note(CopyReport {
+            transfer: Some(Box::new(report)),
+            ..self
+                .reports(assignment)
+                .state(ReportedState::Progressing, None)
+        });
+        match transfer.stage {
+            Stage::Committed => (!is_done).then_some(STOPPED_PAUSE),
+            Stage::Standby => Some(STANDBY_PAUSE),
+            Stage::Stopping | Stage::Final | Stage::Promoting if !has_problem => {
+                Some(STOPPED_PAUSE)
+            }
+            _ => Some(PAUSE),
+        }
+    }
+
+    async fn drive(&self, duty: &Duty) -> Result<TransferReport, BackendError> {
+        let Duty {
+            transfer,
+            side,
+            assignment,
+        } = duty;
+        let refused = |why: String| BackendError::new(Code::Forbidden, why);
+        let backend = self.backend(&assignment.backend);
+        let backend = backend
+            .ok_or_else(|| refused(format!("it has no backend `{}`", assignment.backend)))?;
+        let driver = backend.driver.transfers();
+        let driver = driver.ok_or_else(|| backend.driver.lacks("transfers"))?;
+        let (id, state) = (&transfer.id, &backend.transfers);
+        let known = state.held.lock().get(id).map(|held| held.epoch);
+        let obeyed = self.inner.ledger.get(&assignment.uid).map(|one| one.epoch);
+        if known.max(obeyed) > Some(assignment.epoch) || self.waits_for_news(&assignment.app) {
+            return Err(BackendError::new(Code::Outdated, "its node is catching up"));
+        }
+        let mut workload = workload_of(assignment);
+        // Unlike a move, a standby has no reservation that has checked the site's policy.
+        if known.is_none() && *side == Side::Receives && transfer.stage == Stage::Standby {
+            backend.driver.admit(&workload).await?;
+        }
+        let held = HeldTransfer {
+            id: id.clone(),
+            app: assignment.app.clone(),
+            uid: assignment.uid,
+            epoch: assignment.epoch,
+        };
+        state.held.lock().insert(id.clone(), held);
+        if duty.keeps() {
+            if !state.kept.lock().contains(id) {
+                let mut kept = backend.kept.lock().await;
+                *kept = None;
+                driver.end(id, Some(&keeping(backend, &workload))).await?;
+                state.kept.lock().insert(id.clone());
+                self.inner.volumes.notify_one();
+                info!(app = %assignment.app, from = %transfer.from, "its volumes have arrived");
+            }
+            return Ok(TransferReport {
+                is_done: true,
+                ..TransferReport::default()
+            });
+        }
+        let other = match side {
+            Side::Sends => &transfer.to,
+            Side::Receives => &transfer.from,
+        };
+        let secret = shared_secret(&self.inner.key, &other.node, id);
+        workload.pause_token = transfer.refresh.map(|_| self.pause_token(assignment.uid));
+        let order = TransferOrder {
+            transfer: transfer.clone(),
+            side: *side,
+            workload,
+            secret: secret.ok_or_else(|| refused(format!("the key of {other} is invalid")))?,
+            doors: doors_of(backend, duty).unwrap_or_default(),
+        };
+        driver.transfer(&order).await
+    }
+
+    /// Removes what is left of the transfers of an application that are not among `duties`.
+    pub(super) async fn end_transfers(&self, app: &AppKey, duties: &[Duty]) -> Option<Duration> {
+        let mut again = None;
+        for backend in &self.inner.backends {
+            let is_over = |held: &&HeldTransfer| {
+                held.app == *app && duties.iter().all(|duty| duty.transfer.id != held.id)
+            };
+            let over: Vec<HeldTransfer> = backend
+                .transfers
+                .held
+                .lock()
+                .values()
+                .filter(is_over)
+                .cloned()
+                .collect();
+            for held in over {
+                if let Err(error) = self.end_transfer(backend, &held).await {
+                    debug!(%app, error, "a transfer is ended later");
+                    again = Some(PAUSE);
+                }
+            }
+        }
+        again
+    }
+
+    async fn end_transfer(&self, backend: &SiteBackend, held: &HeldTransfer) -> Result<(), String> {
+        let catalog = &self.inner.federation.catalog;
+        let read = catalog
+            .host
+            .read_barrier(&[catalog.group_of(&held.app)], PATIENCE)
+            .await;
+        read.map_err(|error| error.to_string())?;
+        let records = self.records(&held.app)?;
+        let is_duty = records
+            .duties()
+            .iter()
+            .any(|duty| duty.transfer.id == held.id);
+        let Some(driver) = backend
+            .driver
+            .transfers()
+            .filter(|_| !is_duty && records.discards(held))
+        else {
+            return Ok(());
+        };
+        driver
+            .end(&held.id, None)
+            .await
+            .map_err(|error| error.message)?;
+        backend.transfers.held.lock().remove(&held.id);
+        backend.transfers.kept.lock().remove(&held.id);
+        let (mut work, key) = (self.inner.work.lock(), (held.uid, held.id.clone()));
+        work.reports.remove(&key);
+        work.unsent.remove(&key);
+        Ok(())
+    }
+
+    /// Learns whether a backend can take part in transfers, and what it has left of earlier ones.
+    pub(super) async fn follow_transfers(self, backend: Arc<SiteBackend>) {
+        let (state, mut until_search) = (&backend.transfers, 0);
+        let mut rounds = tokio::time::interval(ABILITY_INTERVAL);
+        rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            rounds.tick().await;
+            if !Feature::Transfers.is_allowed(&self.inner.federation.catalog) {
+                continue;
+            }
+            let Some(driver) = backend.driver.transfers() else {
+                *state.ability.lock() = Some(Err(backend.driver.lacks("transfers").message));
+                continue;
+            };
+            if backend.gateway.running().is_some()
+                && let Ok(refusal) = driver.refusal().await
+            {
+                let ability = refusal.map_or(Ok(()), Err);
+                if state.ability.lock().replace(ability.clone()) != Some(ability) {
+                    backend.gateway.announced.notify_one();
+                }
+            }
+            if until_search > 0 {
+                until_search -= 1;
+            } else if let Ok(all) = driver.held().await {
+                until_search = SEARCH_ROUNDS;
+                for held in all {
+                    let app = held.app.clone();
+                    state.held.lock().entry(held.id.clone()).or_insert(held);
+                    self.look_at([app]);
+                }
+            }
+        }
+    }
+}
+
+/// The note for the volumes that a backend has received.
+fn keeping(backend: &SiteBackend, workload: &Workload) -> Keeping {
+    let since = now();
+    let time = backend.keep_volumes_for;
+    Keeping {
+        app: workload.app.clone(),
+        uid: workload.uid,
+        epoch: workload.epoch,
+        claim: String::new(),
+        source: String::new(),
+        reason: KeptReason::Moved,
+        since,
+        until: time.map(|time| since.plus_millis(time.as_millis() as i64)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_two_nodes_of_a_transfer_compute_its_secret() {
+        let [a, b, c] = [1, 2, 3].map(|seed| SigningKey::from_bytes(&[seed; 32]));
+        let id = |key: &SigningKey| NodeId::from_bytes(key.verifying_key().to_bytes());
+        let secret = shared_secret(&a, &id(&b), "one").unwrap();
+        assert_eq!(shared_secret(&b, &id(&a), "one"), Some(secret));
+        assert_ne!(shared_secret(&b, &id(&a), "two"), Some(secret));
+        assert_ne!(shared_secret(&c, &id(&a), "one"), Some(secret));
+        assert_eq!(shared_secret(&a, &NodeId::from_bytes([0; 32]), "one"), None);
+    }
+}

@@ -80,7 +80,11 @@ impl App {
             Some(format!(
                 "Application {name} is being deleted: wait until it is gone"
             ))
-        } else if !runs_here || self.has_old_copy(assign) {
+        } else if !self.object["spec"]["standby"].is_null() {
+            Some(format!(
+                "Application {name} has a standby: remove its spec.standby"
+            ))
+        } else if !runs_here || self.has_old_copy(assign) || !assign.transfers.is_empty() {
             Some(format!(
                 "Application {name} is moving: wait until the move has ended"
             ))

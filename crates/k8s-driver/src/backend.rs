@@ -1,6 +1,7 @@
 //! [`KubernetesBackend`]: a cluster behind the driver interface.
 //!
-//! `copies`, `volumes`, `instances` and `traffic` each implement the trait of that name.
+//! `copies`, `volumes`, `instances`, `traffic` and `transfers` each implement the trait of that
+//! name.
 
 mod abandoned;
 mod adoption;
@@ -39,6 +40,7 @@ mod removal;
 mod rewriting;
 mod roles;
 mod traffic;
+mod transfers;
 mod volumes;
 mod waves;
 
@@ -65,6 +67,8 @@ pub(crate) use self::connection::client_of;
 use self::demand::Promised;
 use self::fingerprint::Fingerprint;
 use self::refusals::Podless;
+pub(crate) use self::transfers::TransferPolicy;
+pub(crate) use self::volumes::KEEPING_ANNOTATION;
 use crate::cache::{Cache, Noticed};
 use crate::capacity::{Capacity, Changed, Used};
 use crate::cluster::{Cluster, call, call_unless};
@@ -223,6 +227,7 @@ struct Inner {
     changes: broadcast::Sender<AppUid>,
     mirroring: tokio::sync::Mutex<mirrors::Mirroring>,
     diversions: Mutex<mirrors::Diversions>,
+    moving: Mutex<transfers::Moving>,
     /// See [`krake_driver::Traffic::wiring_changed`].
     rewired: Arc<Notify>,
 }
@@ -528,6 +533,10 @@ impl Backend for KubernetesBackend {
     }
 
     fn adoption(&self) -> Option<&dyn krake_driver::Adoption> {
+        Some(self)
+    }
+
+    fn transfers(&self) -> Option<&dyn krake_driver::Transfers> {
         Some(self)
     }
 

@@ -32,6 +32,7 @@ pub use self::amounts::shown;
 pub use self::cluster::{ClusterState, Machine, Placed, Shared};
 pub use self::exchange::Snapshot;
 pub use self::growth::Growth;
+pub(crate) use self::growth::quantity;
 pub use self::pods::Pods;
 pub use self::summary::{Summary, summary};
 pub use self::workload::{Demand, Reach, Volumes, uses};

@@ -30,7 +30,12 @@ const AT_ONCE: usize = 8;
 const SET_PODS_MAX: u64 = 1000;
 /// The name of the Lease in `kube-system` that shows that the guard works.
 const GUARD: &str = "krake-guard";
-/// How often the guard renews it.
+/// The annotation of that Lease with the namespace of the guard's pod. Only guards whose image has
+/// the mover write it.
+const GUARD_PLACE: &str = "krake.dev/namespace";
+/// The file in which a pod finds its namespace.
+const OWN_NAMESPACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount/namespace";
+/// How often the guard renews its Lease.
 pub(crate) const BEAT_INTERVAL: Duration = Duration::from_secs(20);
 /// When the Lease is this old, the guard counts as dead. The clocks of the two may differ.
 const GUARD_SILENCE: Duration = Duration::from_secs(90);
@@ -367,7 +372,10 @@ pub(crate) async fn renew(
 
 /// Notes in the cluster that its guard works.
 pub(crate) async fn beat(cluster: &Cluster) -> Result<(), BackendError> {
-    let (api, lease) = (guard_api(cluster).await?, guard_lease());
+    let (api, mut lease) = (guard_api(cluster).await?, guard_lease());
+    if let Ok(namespace) = tokio::fs::read_to_string(OWN_NAMESPACE).await {
+        lease["metadata"]["annotations"] = json!({GUARD_PLACE: namespace.trim()});
+    }
     let params = PatchParams::apply(MANAGER).force();
     let patch = Patch::Apply(&lease);
     call(
@@ -394,6 +402,21 @@ async fn guard_api(cluster: &Cluster) -> Result<Api<DynamicObject>, BackendError
     let (resource, _) = cluster.resource("coordination.k8s.io/v1", "Lease").await?;
     let client = cluster.client.clone();
     Ok(Api::namespaced_with(client, "kube-system", &resource))
+}
+
+/// The image of the guard, if it has the mover. The Lease says which Deployment is the guard's,
+/// because any user of the cluster can create one of that name.
+pub(crate) async fn guard_image(cluster: &Cluster) -> Result<Option<String>, BackendError> {
+    let what = "looking for the guard's image";
+    let lease = json!(call(what, guard_api(cluster).await?.get_opt(GUARD)).await?);
+    let Some(place) = lease["metadata"]["annotations"][GUARD_PLACE].as_str() else {
+        return Ok(None);
+    };
+    let (resource, _) = cluster.resource("apps/v1", "Deployment").await?;
+    let api = Api::<DynamicObject>::namespaced_with(cluster.client.clone(), place, &resource);
+    let guard = json!(call(what, api.get_opt(GUARD)).await?);
+    let image = spec_in(&guard).and_then(|(_, pod)| pod["containers"][0]["image"].as_str());
+    Ok(image.map(str::to_owned))
 }
 
 /// Checks that a guard watches the cluster. Without one, nothing stops the pods of an exclusive

@@ -85,6 +85,9 @@ pub(crate) struct Release {
     pub(crate) is_applied: bool,
     /// All hooks of the version.
     pub(crate) hooks: Vec<ObjectRef>,
+    /// Whether its Jobs and Pods have run on this data already, so only other hooks are created.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_resumed: bool,
 }
 
 /// The state of the next step of a [`Release`].

@@ -6,13 +6,17 @@ use krake_driver::BackendError;
 use krake_model::FederationId;
 use krake_model::ids::is_dns_label;
 use krake_model::real_names::RealNames;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
+use crate::backend::TransferPolicy;
 use crate::naming::{PLACEHOLDER, real_names};
 use crate::{
     Config, Growth, Images, KindName, KubernetesBackend, PodRights, PodSecurity, Right,
     RightsPolicy,
 };
+
+/// The lowest limit of transfers, in bytes per second. A lower one lacks its unit, or has `m`.
+const RATE_MIN: u64 = 1024;
 
 /// How a site uses a cluster.
 #[derive(Clone, Debug, Deserialize)]
@@ -64,6 +68,24 @@ pub struct Settings {
     /// use. A cluster with KubeVirt runs machines only if there are some.
     #[serde(default)]
     pub images: Images,
+    /// Whether the backend sends and receives the volumes of applications, for moves and standbys.
+    #[serde(default = "default_transfers")]
+    pub transfers: bool,
+    /// The bytes per second of all transfers together, such as `50Mi`. By default there is no
+    /// limit.
+    #[serde(default, deserialize_with = "some_quantity")]
+    pub transfer_rate: Option<u64>,
+    /// The image of `krake-node` for the pods that copy volumes. By default that of the guard.
+    #[serde(default)]
+    pub mover_image: Option<String>,
+}
+
+const fn default_transfers() -> bool {
+    true
+}
+
+fn some_quantity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    Ok(Some(crate::fit::quantity(deserializer)?.div_ceil(1000)))
 }
 
 fn default_namespace_template() -> String {
@@ -98,13 +120,27 @@ impl Settings {
         if self.grows_to.as_ref().is_some_and(Growth::is_too_small) {
             return Err("grows_to has less cpu or memory than one new machine".to_owned());
         }
+        if self.transfer_rate.is_some_and(|rate| rate < RATE_MIN) {
+            return Err(
+                "transfer_rate is in bytes per second and must be at least 1Ki, such as \"50Mi\""
+                    .to_owned(),
+            );
+        }
+        let is_no_image =
+            |name: &String| name.is_empty() || name.contains("://") || name.contains(' ');
+        if self.mover_image.as_ref().is_some_and(is_no_image) {
+            return Err(
+                "mover_image must be an image, such as registry.example.org/krake-node:0.6.0"
+                    .to_owned(),
+            );
+        }
         for (name, reference) in &self.images {
             if !name.split('.').all(is_dns_label) {
                 return Err(format!(
                     "images: `{name}` must have only lower-case letters, digits, `-` and `.`"
                 ));
             }
-            if reference.is_empty() || reference.contains("://") || reference.contains(' ') {
+            if is_no_image(reference) {
                 return Err(format!(
                     "images.{name} must be a container disk, such as quay.io/containerdisks/debian:12"
                 ));
@@ -152,6 +188,11 @@ impl Settings {
                 level: self.pod_rights,
                 rights: self.allowed_rights.clone(),
                 cluster_roles: self.allowed_cluster_roles.clone(),
+            })
+            .transferring(TransferPolicy {
+                is_refused: !self.transfers,
+                bytes_per_second: self.transfer_rate,
+                image: self.mover_image.clone(),
             })
             .growing_to(self.grows_to.clone())
             .offering(self.images.clone()))

@@ -4,10 +4,11 @@ use serde_json::Value;
 
 const PREFIX: &str = "krake.dev/";
 /// The keys, without their prefix.
-const RESERVED: [&str; 22] = [
+const RESERVED: [&str; 26] = [
     "app",
     "app-uid",
     "build",
+    "captured",
     "data-of",
     "elsewhere",
     "exclusive",
@@ -19,14 +20,17 @@ const RESERVED: [&str; 22] = [
     "ledger",
     "machine",
     "mirror",
+    "mover",
     "namespace",
     "object",
+    "received",
     "refused",
     "reused",
     "selector",
     "site",
     "source",
     "stopped",
+    "transfer",
 ];
 
 /// Whether only Krake may write a label or an annotation.

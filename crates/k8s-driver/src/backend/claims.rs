@@ -20,6 +20,7 @@ use super::volumes::{KEPT_LABEL, REUSED_ANNOTATION};
 use crate::cluster::{call, call_unless};
 use crate::kubevirt::DATA_ANNOTATION;
 use crate::ledger::{Ledger, ObjectRef};
+use crate::movers::TRANSFER;
 
 pub(super) const STATEFUL_SET: &str = "StatefulSet";
 /// How long observations share the lists of a namespace whose bound claims stay the same.
@@ -40,7 +41,7 @@ enum Relation {
     Mounted,
 }
 
-/// The claims of a namespace that are not kept, and the pods that mount claims.
+/// The claims of a namespace that are neither kept nor incomplete, and the pods that mount claims.
 #[derive(Default)]
 struct Lists {
     claims: Vec<DynamicObject>,
@@ -185,6 +186,7 @@ impl Inner {
                     .labels()
                     .get(KEPT_LABEL)
                     .is_some_and(|reason| reason == "Moved")
+                    || claim.labels().contains_key(TRANSFER)
             }) {
                 return Ok(false);
             }
@@ -253,7 +255,7 @@ impl Inner {
         with_pods: bool,
     ) -> Result<Lists, BackendError> {
         let api = self.core(CLAIM, Some(namespace)).await?;
-        let params = ListParams::default().labels(&format!("!{KEPT_LABEL}"));
+        let params = ListParams::default().labels(&format!("!{KEPT_LABEL},!{TRANSFER}"));
         let claims = call("reading the claims", api.list(&params)).await?.items;
         let mut lists = Lists {
             claims,

@@ -110,6 +110,7 @@ impl Inner {
             changes,
             mirroring: tokio::sync::Mutex::default(),
             diversions: parking_lot::Mutex::default(),
+            moving: parking_lot::Mutex::default(),
             rewired: Arc::default(),
         });
         tokio::spawn(notice_trouble(Arc::downgrade(&inner), pods));
@@ -120,6 +121,7 @@ impl Inner {
     /// Opens a new connection with the current kubeconfig, and checks that the cluster answers.
     async fn begin_anew(&self) -> Result<Arc<Self>, BackendError> {
         let next = Self::connect(&self.config, self.context.clone(), self.changes.clone()).await?;
+        next.moving.lock().policy = self.moving.lock().policy.clone();
         next.goes_on().await?;
         Ok(next)
     }

@@ -97,6 +97,7 @@ impl Copies for KubernetesBackend {
         inner.load().await?;
         let workload = &*self.rendered(workload)?;
         inner.find_place_of(workload).await?;
+        inner.require_complete(workload).await?;
         // Whether a new copy may lack rights was decided when it was admitted.
         let withheld = self.admit_roles(inner, workload, true).await?;
         inner.withheld.lock().insert(workload.uid, withheld);

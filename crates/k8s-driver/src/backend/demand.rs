@@ -15,6 +15,7 @@ use crate::capacity::Capacity;
 use crate::cluster::call;
 use crate::fit::{Demand, Reach, Volumes, uses};
 use crate::ledger::ObjectRef;
+use crate::movers::sidecar;
 
 /// How many volumes of one workload are looked up. Pods with others count as able to run anywhere.
 const VOLUMES_MAX: usize = 32;
@@ -127,10 +128,17 @@ impl Inner {
     /// The same objects, with their pods as the cluster's admission would change them.
     pub(super) fn admitted(&self, workload: &Workload) -> Vec<Value> {
         let (namespace, manifests) = (self.place_of(workload), self.to_run(workload));
-        let probed = self.probed.lock();
         manifests
             .iter()
-            .map(|manifest| probed.admitted(&namespace, manifest))
+            .map(|manifest| {
+                let admitted = self.probed.lock().admitted(&namespace, manifest);
+                match self.counts_sidecar(workload, manifest, &namespace) {
+                    true => {
+                        sidecar::added(&admitted, sidecar::outline(manifest)).unwrap_or(admitted)
+                    }
+                    false => admitted,
+                }
+            })
             .collect()
     }
 

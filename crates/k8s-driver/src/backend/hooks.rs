@@ -42,10 +42,19 @@ pub(super) fn release(before: Option<&Known>, workload: &Workload) -> Option<Rel
     }
     let version = version_of(&workload.components);
     if let Some(same) = last.filter(|last| last.version == version) {
-        return Some(same.clone());
+        let mut same = same.clone();
+        // A removal that is called off may have deleted hooks that the pods need, such as Secrets.
+        if same.progress == Progress::Done
+            && before.is_some_and(|known| known.deleting_since.is_some())
+        {
+            (same.event, same.step, same.progress) = (Event::Install, 0, Progress::Next);
+            (same.is_applied, same.is_resumed) = (false, true);
+        }
+        return Some(same);
     }
     let event = match last {
         None if before.is_none() => Event::Install,
+        Some(last) if last.is_resumed => Event::Upgrade,
         Some(last) if last.event == Event::Install && !last.is_applied => Event::Install,
         Some(last) if last.event != Event::Upgrade && last.progress != Progress::Done => {
             Event::Completion
@@ -59,6 +68,7 @@ pub(super) fn release(before: Option<&Known>, workload: &Workload) -> Option<Rel
         number: last.map_or(1, |last| last.number + 1),
         version,
         event,
+        is_resumed: workload.is_copied && before.is_none(),
         is_applied: has_run,
         step: if has_run { chart.steps(event).len() } else { 0 },
         progress: if has_run {
@@ -89,6 +99,7 @@ pub(super) fn pending<'a>(release: Option<&Release>, chart: &Chart<'a>) -> Vec<&
     for step in steps {
         if let Step::Run(_, hook) = step
             && !hooks.contains(&hook)
+            && !release.is_some_and(|release| release.skips(hook))
         {
             hooks.push(hook);
         }
@@ -97,6 +108,11 @@ pub(super) fn pending<'a>(release: Option<&Release>, chart: &Chart<'a>) -> Vec<&
 }
 
 impl Release {
+    fn skips(&self, hook: &Value) -> bool {
+        self.is_resumed
+            && ObjectRef::of(hook).is_some_and(|one| runs_once(&one.api_version, &one.kind))
+    }
+
     fn run(&self) -> String {
         format!("{}/{}", self.number, self.step)
     }
@@ -196,6 +212,9 @@ impl Inner {
         ledger: &mut Ledger,
     ) -> Result<Progress, BackendError> {
         let object = reference(hook)?;
+        if release.skips(hook) {
+            return finish(ledger, hook).map(|()| Progress::Next);
+        }
         // An installation that a corrected version continues does not repeat what has succeeded.
         let is_once = is_run_once(hook)
             || (matches!(

@@ -20,14 +20,12 @@ use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::kubevirt::{INSTANCE, console_of};
 use crate::ledger::UID_LABEL;
+use crate::movers::sidecar::{DEFAULT_CONTAINER, sole_neighbour};
 
 /// The most owners above a pod, as in operator's object, Deployment, ReplicaSet.
 const OWNERS_MAX: usize = 4;
 /// The most owners whose application is remembered.
 const REMEMBERED_MAX: usize = 10_000;
-
-/// The annotation of a pod that tells clients which container to show.
-const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 
 /// An application, and its object as `Kind/name`.
 type Root = (AppUid, String);
@@ -167,9 +165,10 @@ impl Inner {
             _ => {
                 let query = head.uri.query().unwrap_or_default();
                 let is_named = query.split('&').any(|pair| pair.starts_with("container="));
-                let console =
-                    console_of(&instance.pod["spec"]).filter(|_| part == "log" && !is_named);
+                let console = console_of(&instance.pod["spec"]).filter(|_| part == "log");
                 let console = console
+                    .or(sole_neighbour(&instance.pod).filter(|_| part != "portforward"))
+                    .filter(|_| !is_named)
                     .map(|name| format!("container={name}&"))
                     .unwrap_or_default();
                 format!("{base}/pods/{}/{part}?{console}{query}", text("name"))

@@ -16,6 +16,7 @@ use crate::ledger::{
     EXCLUSIVE_LABEL, FEDERATION_LABEL, LEDGER_LABEL, NAMESPACE_LABEL, ObjectRef, SITE_LABEL,
     UID_LABEL,
 };
+use crate::movers::{CAPTURED, MOVER_LABEL, RECEIVED, TRANSFER};
 
 /// The marks of any object. Those of rendered machines are removed before they are rendered.
 const OF_OBJECTS: &[&str] = &[
@@ -33,14 +34,21 @@ const OF_OBJECTS: &[&str] = &[
     REUSED_ANNOTATION,
     SELECTOR,
     STOPPED,
+    TRANSFER,
+    MOVER_LABEL,
+    RECEIVED,
+    CAPTURED,
 ];
-const OF_PODS: &[&str] = &[UID_LABEL, NOWHERE, MACHINE_LABEL];
+const OF_PODS: &[&str] = &[UID_LABEL, NOWHERE, MACHINE_LABEL, TRANSFER, MOVER_LABEL];
 const OF_CLAIMS: &[&str] = &[
     UID_LABEL,
     KEPT_LABEL,
     KEEPING_ANNOTATION,
     REUSED_ANNOTATION,
     DATA_ANNOTATION,
+    TRANSFER,
+    RECEIVED,
+    CAPTURED,
 ];
 
 /// A mark in a manifest: the JSON pointer of its labels or annotations, and its key.

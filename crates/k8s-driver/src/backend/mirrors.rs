@@ -194,7 +194,7 @@ impl Inner {
         labels.is_some_and(|labels| labels.contains_key(MIRROR_LABEL)) && self.is_own(labels)
     }
 
-    async fn api_of(
+    pub(super) async fn api_of(
         &self,
         (version, kind): (&str, &str),
         namespace: Option<&str>,
@@ -671,6 +671,10 @@ impl Inner {
                 let until = written.diverted_at.take().unwrap_or_else(Instant::now) + time;
                 known.called_until = known.called_until.max(mirror.is_elsewhere.then_some(until));
             }
+        }
+        // No other copy serves yet, so clients gain nothing from a wait.
+        if self.moving.lock().awaits_removal(ledger.uid) {
+            return Ok(true);
         }
         let known = self.known.lock();
         let called_until = known.get(&ledger.uid).and_then(|known| known.called_until);

@@ -202,7 +202,7 @@ impl Inner {
     }
 
     fn is_used(&self, namespace: &str) -> bool {
-        if self.is_callee(namespace) {
+        if self.is_callee(namespace) || self.moving.lock().places().contains_key(namespace) {
             return true;
         }
         let known = self.known.lock();

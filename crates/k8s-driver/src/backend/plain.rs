@@ -27,6 +27,7 @@ use super::{AT_ONCE, Inner, Known};
 use crate::cluster::call;
 use crate::leases;
 use crate::ledger::{Ledger, ObjectRef};
+use crate::movers::sidecar;
 
 /// The pause after the first failure of an object. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -277,6 +278,7 @@ impl Inner {
                 && applied.is_some_and(|applied| applied.uid == uid(found))
                 && !known.has_changed(object, found)
                 && (known.rewirings == 0 || !is_service(object))
+                && !sidecar::is_outdated(manifest, workload.pause_token.as_deref(), found)
         });
         let last = setback_of(before, object);
         let waits = last.filter(|last| last.digest == *digest && Instant::now() < last.due);

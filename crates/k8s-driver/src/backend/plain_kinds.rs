@@ -54,13 +54,16 @@ impl Inner {
         known.entry(key).or_insert(answer).clone()
     }
 
-    /// Whether the cluster says that the node lacks a right. Without an answer, the apply finds out.
     async fn is_denied(&self, verb: &str, resource: &ApiResource) -> bool {
+        let wanted = json!({"verb": verb, "group": resource.group, "resource": resource.plural});
+        self.lacks_right(wanted).await
+    }
+
+    /// Whether the cluster says that the node lacks a right. Without an answer, its use finds out.
+    pub(super) async fn lacks_right(&self, wanted: Value) -> bool {
         let (version, kind) = ("authorization.k8s.io/v1", "SelfSubjectAccessReview");
         let ask = async {
             let (reviews, _) = self.cluster.known(version, kind)?;
-            let wanted =
-                json!({"verb": verb, "group": resource.group, "resource": resource.plural});
             let question = json!({"apiVersion": version, "kind": kind, "metadata": {},
                 "spec": {"resourceAttributes": wanted}});
             let question = serde_json::from_value(question).ok()?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::ByteString;
 use krake_driver::{BackendError, Workload};
+use krake_workload::data::CLAIM;
 use krake_workload::scalers::scalers_of;
 use krake_workload::{ignored, list};
 use kube::api::{Api, DynamicObject};
@@ -17,6 +18,7 @@ use super::objects::reference;
 use crate::cluster::call;
 use crate::leases::number_pods;
 use crate::ledger::{APP_ANNOTATION, ObjectRef, UID_LABEL};
+use crate::movers::claims::keep_received;
 use crate::openshift;
 
 impl Inner {
@@ -51,6 +53,16 @@ impl Inner {
         encode_texts(&object, &mut manifest);
         keep_ignored(api, &object, &mut manifest).await?;
         number_pods(&mut manifest, workload.exclusive);
+        if let Some(changed) = self
+            .with_sidecar(workload, &manifest, api, namespace)
+            .await?
+        {
+            manifest = changed;
+        }
+        if object.kind == CLAIM {
+            let live = call(&object.to_string(), api.get_opt(&object.name)).await?;
+            keep_received(&mut manifest, &json!(live));
+        }
         rename_accounts(&mut manifest, &workload.app.namespace, namespace);
         mark(&mut manifest, workload, namespaced.then_some(namespace));
         self.divert(&object, namespace, &mut manifest);

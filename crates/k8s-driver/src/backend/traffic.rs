@@ -1,12 +1,14 @@
 //! What the backend's gateway may dial, and which pods may call it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use krake_driver::{BackendError, Code, Traffic, admit_namespace};
 use krake_model::AppUid;
 use krake_model::traffic::{Mirrors, Source, Wiring};
+use krake_mover::control::DATA_PORT;
 
 use super::mirrors::{is_service, selector_of};
 use super::{Inner, KubernetesBackend};
@@ -19,7 +21,8 @@ impl Inner {
         let unread =
             || BackendError::new(Code::Busy, "the pods and Services have not been read yet");
         let moving: BTreeSet<AppUid> = self.diversions.lock().elsewhere.clone();
-        let (mut services, mut namespaces) = (Vec::new(), BTreeMap::new());
+        let (mut services, mut namespaces) = (Vec::new(), self.moving.lock().places());
+        let receivers = self.moving.lock().receivers();
         let mut owners = Vec::<(AppUid, String, ObjectRef)>::new();
         for known in self.known.lock().values() {
             let (ledger, uid) = (&known.ledger, known.ledger.uid);
@@ -59,6 +62,13 @@ impl Inner {
                     let addresses = wiring.endpoints.entry((*uid, pod, port)).or_default();
                     addresses.push(address);
                 }
+            }
+            for (uid, door, pod) in receivers {
+                let address = addressed.get(&pod).and_then(|pod| pod.addresses.first());
+                let address = address.map(|address| SocketAddr::new(*address, DATA_PORT));
+                wiring
+                    .endpoints
+                    .insert((uid, door, 0), Vec::from_iter(address));
             }
             for (key, pod) in addressed {
                 let (namespace, name) = key.split_once('/').unwrap_or_default();

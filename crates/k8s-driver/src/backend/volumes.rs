@@ -21,11 +21,12 @@ use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::kubevirt::DATA_ANNOTATION;
 use crate::ledger::{FEDERATION_LABEL, ObjectRef, SITE_LABEL, UID_LABEL};
+use crate::movers::{CAPTURED, TRANSFER, busy};
 
 /// The label of kept claims. Its value is the reason.
 pub(super) const KEPT_LABEL: &str = "krake.dev/kept";
 /// The annotation of a kept claim, with the JSON of a [`Keeping`].
-pub(super) const KEEPING_ANNOTATION: &str = "krake.dev/keeping";
+pub(crate) const KEEPING_ANNOTATION: &str = "krake.dev/keeping";
 /// The annotation of a claim that was kept, with the UID of its application and its source.
 pub(super) const REUSED_ANNOTATION: &str = "krake.dev/reused";
 /// The kind of the volumes behind claims.
@@ -57,10 +58,6 @@ fn kept(claim: &DynamicObject) -> Option<KeptVolume> {
         bound: volume_of(claim).is_some(),
         can_set_aside: false,
     })
-}
-
-fn busy(message: String) -> BackendError {
-    BackendError::new(Code::Busy, message)
 }
 
 async fn merge(api: &Api<DynamicObject>, name: &str, patch: &Value) -> Result<(), BackendError> {
@@ -109,7 +106,7 @@ impl Inner {
         Ok(claims)
     }
 
-    async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
+    pub(super) async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
         let mut volumes = Vec::new();
         for (claim, mut volume) in self.kept_claims(None).await? {
             volume.can_set_aside = self.may_rebind(volume_of(&claim)).await?;
@@ -178,7 +175,7 @@ impl Inner {
         Ok((api, claim.filter(is_it)))
     }
 
-    async fn keep(&self, location: &str, keeping: &Keeping) -> Result<(), BackendError> {
+    pub(super) async fn keep(&self, location: &str, keeping: &Keeping) -> Result<(), BackendError> {
         let (namespace, name) = location.split_once('/').unwrap_or_default();
         let owner = self
             .read_namespace(namespace)
@@ -186,8 +183,9 @@ impl Inner {
             .and_then(|found| found.uid());
         let owner = owner.ok_or_else(|| busy(format!("namespace `{namespace}` was not found")))?;
         let mut metadata = json!({
-            "labels": {UID_LABEL: null, KEPT_LABEL: keeping.reason},
-            "annotations": {KEEPING_ANNOTATION: json!(keeping).to_string(), REUSED_ANNOTATION: null},
+            "labels": {UID_LABEL: null, TRANSFER: null, KEPT_LABEL: keeping.reason},
+            "annotations": {KEEPING_ANNOTATION: json!(keeping).to_string(), REUSED_ANNOTATION: null,
+                TRANSFER: null, CAPTURED: null},
             "ownerReferences": [{"apiVersion": "v1", "kind": "Namespace", "name": namespace, "uid": owner}],
         });
         for (key, own) in self.marks() {
@@ -228,7 +226,7 @@ impl Inner {
         merge(&api, name, &json!({"metadata": metadata})).await
     }
 
-    async fn set_aside(&self, volume: &KeptVolume) -> Result<(), BackendError> {
+    pub(super) async fn set_aside(&self, volume: &KeptVolume) -> Result<(), BackendError> {
         let (api, Some(claim)) = self.claim_of(volume).await? else {
             return Ok(());
         };
@@ -319,7 +317,7 @@ impl Inner {
         }
     }
 
-    async fn delete_volume(&self, volume: &KeptVolume) -> Result<(), BackendError> {
+    pub(super) async fn delete_volume(&self, volume: &KeptVolume) -> Result<(), BackendError> {
         let (api, Some(claim)) = self.claim_of(volume).await? else {
             return Ok(());
         };

@@ -75,7 +75,7 @@ fn others<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Amounts, D::Erro
 }
 
 /// Reads a quantity in thousandths.
-fn quantity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+pub(crate) fn quantity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let value = Value::deserialize(deserializer)?;
     let text = value
         .as_str()

@@ -1,0 +1,193 @@
+//! The volumes of an application at the sending site, and the pods that mount them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_driver::{BackendError, TransferOrder};
+use krake_model::transfer::Shape;
+use krake_model::volume::Keeping;
+use krake_workload::data::{CLAIM, Claims, is_numbered, mounted_by, templates_of};
+use krake_workload::pods::spec_in;
+use krake_workload::requests::amounts;
+use krake_workload::{list, title};
+use serde_json::Value;
+
+use super::pods::{has_ended, is_mover};
+use super::{is_deleted, name_of, noted, refused, transfer_of};
+use crate::backend::KEEPING_ANNOTATION;
+use crate::ledger::UID_LABEL;
+
+/// The manifest that a claim comes from, and the claim or its template in that manifest.
+pub(crate) fn source_of<'a>(manifests: &'a [Value], claim: &str) -> Option<(&'a Value, &'a Value)> {
+    let mut all = manifests.iter();
+    let declared = all.find(|one| one["kind"] == CLAIM && name_of(one) == claim);
+    declared.map(|one| (one, one)).or_else(|| {
+        let mut sets = manifests
+            .iter()
+            .filter(|one| one["apiVersion"] == "apps/v1");
+        sets.find_map(|set| {
+            let mut templates = templates_of(set).zip(list(&set["spec"], "volumeClaimTemplates"));
+            Some((set, templates.find(|(name, _)| is_numbered(claim, name))?.1))
+        })
+    })
+}
+
+/// The storage that a claim requests, in bytes.
+pub(crate) fn bytes_of(claim: &Value) -> u64 {
+    let requests = amounts(claim.pointer("/spec/resources/requests"));
+    requests.get("storage").copied().unwrap_or(0)
+}
+
+fn has_mode(claim: &Value, mode: &str) -> bool {
+    list(&claim["spec"], "accessModes").contains(&mode.into())
+}
+
+/// Whether pods on several machines can mount a claim.
+fn is_shared(claim: &Value) -> bool {
+    has_mode(claim, "ReadWriteMany") || !has_mode(claim, "ReadWriteOnce")
+}
+
+/// Refuses a claim that a mover cannot mount beside the application.
+pub(crate) fn check_mountable(claim: &Value) -> Result<(), BackendError> {
+    let why = if claim["spec"]["volumeMode"] == "Block" {
+        "is a block volume, and Krake copies only file systems"
+    } else if has_mode(claim, "ReadWriteOncePod") {
+        "is ReadWriteOncePod, so Krake can neither check nor copy it while the application runs; use ReadWriteOnce"
+    } else {
+        return Ok(());
+    };
+    Err(refused(format!("claim `{}` {why}", name_of(claim))))
+}
+
+/// The refusal of a claim that an operator has created.
+pub(crate) fn of_custom_kind(claim: &str) -> BackendError {
+    refused(format!(
+        "claim `{claim}` belongs to an object of a custom kind, which Krake cannot start on a copy; use the replication or the backups of its operator"
+    ))
+}
+
+/// The volumes of the application among the claims of its namespace. The answer stays the same
+/// while its pods end and its claims become kept volumes.
+pub(crate) fn shapes(
+    order: &TransferOrder,
+    claims: &[Value],
+) -> Result<BTreeMap<String, Shape>, BackendError> {
+    let (workload, manifests) = (&order.workload, &order.workload.components);
+    let wanted = Claims::of(manifests);
+    if let Some(machine) = wanted.machines.first() {
+        return Err(refused(format!(
+            "{machine} has its data on a disk, and Krake does not copy the disks of machines"
+        )));
+    }
+    if let Some(claim) = wanted.named.first() {
+        return Err(refused(format!(
+            "the manifests mount claim `{claim}` but do not create it, so Krake cannot create it at another site; add the claim to the manifests"
+        )));
+    }
+    let keeping = |claim| noted::<Keeping>(claim, KEEPING_ANNOTATION);
+    let own = claims
+        .iter()
+        .filter_map(keeping)
+        .filter(|one| one.uid == workload.uid);
+    let last = own.map(|one| one.epoch).max();
+    let (mut shapes, mut local) = (BTreeMap::new(), BTreeSet::new());
+    for claim in claims {
+        if is_deleted(claim) || transfer_of(claim).is_some() || claim["status"]["phase"] != "Bound"
+        {
+            continue;
+        }
+        let (name, kept) = (name_of(claim), keeping(claim));
+        let is_own = match (&kept, claim["metadata"]["labels"][UID_LABEL].as_str()) {
+            (Some(kept), _) => {
+                (kept.uid, &*kept.claim) == (workload.uid, name)
+                    && (Some(kept.epoch) == last || order.transfer.volumes.contains_key(name))
+            }
+            (None, Some(uid)) => uid == workload.uid.to_string(),
+            (None, None) => !wanted.declared.contains(name),
+        };
+        if is_own && kept.is_some_and(|kept| wanted.custom.contains(&kept.source)) {
+            return Err(of_custom_kind(name));
+        }
+        if let Some((source, _)) = source_of(manifests, name).filter(|_| is_own) {
+            check_mountable(claim)?;
+            let shape = Shape {
+                source: title(source),
+                bytes: bytes_of(claim),
+                part: name.to_owned(),
+            };
+            shapes.insert(name.to_owned(), shape);
+            // A shared claim would join volumes that are on different machines.
+            local.extend((!is_shared(claim)).then_some(name));
+        }
+    }
+    for group in manifests.iter().flat_map(|one| together(one, &local)) {
+        let parts = BTreeSet::from_iter(group.iter().map(|name| shapes[*name].part.clone()));
+        for shape in shapes.values_mut().filter(|one| parts.contains(&one.part)) {
+            shape.part = parts.first().cloned().unwrap_or_default();
+        }
+    }
+    Ok(shapes)
+}
+
+/// For each pod of a manifest, those of `claims` that it mounts.
+pub(crate) fn together<'a>(manifest: &Value, claims: &BTreeSet<&'a str>) -> Vec<Vec<&'a str>> {
+    let mounted = spec_in(manifest)
+        .into_iter()
+        .flat_map(|(_, pod)| mounted_by(pod));
+    let common = Vec::from_iter(mounted.filter_map(|name| claims.get(name).copied()));
+    let mut pods = BTreeMap::from([("", common.clone())]);
+    for template in templates_of(manifest) {
+        for claim in claims.iter().filter(|one| is_numbered(one, &template)) {
+            let number = &claim[template.len()..];
+            pods.entry(number)
+                .or_insert_with(|| common.clone())
+                .push(claim);
+        }
+    }
+    pods.into_values().filter(|one| !one.is_empty()).collect()
+}
+
+/// The pods that mount one of these claims and have not ended, without movers.
+pub(crate) fn users(pods: &[Value], is_meant: impl Fn(&str) -> bool) -> Vec<&Value> {
+    let others = pods.iter().filter(|pod| !has_ended(pod) && !is_mover(pod));
+    others
+        .filter(|pod| mounted_by(&pod["spec"]).any(&is_meant))
+        .collect()
+}
+
+/// The containers of a pod's spec that mount a claim writable. `templates` are the claim templates
+/// of its StatefulSet.
+pub(crate) fn writers<'a>(spec: &'a Value, templates: &[Value]) -> Vec<&'a Value> {
+    let volumes = list(spec, "volumes").iter().filter(|volume| {
+        let claim = &volume["persistentVolumeClaim"];
+        claim.is_object() && claim["readOnly"] != true
+    });
+    let templates = templates.iter().map(|template| &template["metadata"]);
+    let names = Vec::from_iter(volumes.chain(templates).map(|one| &one["name"]));
+    let writes = |mount: &Value| mount["readOnly"] != true && names.contains(&&mount["name"]);
+    let all = list(spec, "containers")
+        .iter()
+        .chain(list(spec, "initContainers"));
+    all.filter(|one| list(one, "volumeMounts").iter().any(writes))
+        .collect()
+}
+
+/// The pod beside which the sender of these claims has to run. It is the newest one, because that
+/// waits for the volume while a sender holds it on another machine.
+pub(crate) fn neighbour<'a>(pods: &'a [Value], claims: &[&Value]) -> Option<&'a Value> {
+    let is_local = |name: &str| {
+        claims
+            .iter()
+            .any(|one| name_of(one) == name && !is_shared(one))
+    };
+    let placed = users(pods, is_local).into_iter();
+    let placed = placed.filter(|pod| pod["spec"]["nodeName"].is_string());
+    placed.max_by_key(|pod| {
+        // A pod that runs and stays holds the volume itself.
+        let runs = pod["status"]["phase"] == "Running";
+        (
+            !is_deleted(pod),
+            runs,
+            pod["metadata"]["creationTimestamp"].as_str(),
+        )
+    })
+}

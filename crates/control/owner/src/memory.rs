@@ -54,7 +54,7 @@ pub struct Memory {
     /// Its search for a site.
     pub(crate) search: Search,
     /// What it knows of the copying of volumes.
-    pub(crate) transfers: transfers::Watch,
+    pub(crate) transfers: Box<transfers::Watch>,
     /// Its part in exchanges.
     pub trade: Box<Trade>,
     /// What its site knows of it for exchanges.

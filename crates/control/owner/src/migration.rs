@@ -111,16 +111,18 @@ pub(crate) fn advance(
             || leases::has_left(app, memory, world, copy))
     });
     leases::end_departed(app, world, &mut next);
-    transfers::advance(app, memory, world, &mut next);
-    if transfers::has_stopped(assign) || next.transfers != assign.transfers {
-        return (next != *assign).then_some(next);
-    }
+    let is_stopped = transfers::has_stopped(assign);
     // The chosen site may not keep its reservation until the old copy is gone.
-    next.pending
-        .take_if(|at| world.has_left(&at.node) || memory.backoff.refusals.contains_key(at));
+    next.pending.take_if(|at| {
+        !is_stopped && (world.has_left(&at.node) || memory.backoff.refusals.contains_key(at))
+    });
     departed::follow(app, memory, world, &mut next);
     let losses = &mut next.carry_over.losses;
     losses.retain(|loss| !app.confirmed.contains(&loss.id));
+    transfers::advance(app, memory, world, &mut next);
+    if is_stopped || next.transfers != assign.transfers {
+        return (next != *assign).then_some(next);
+    }
     let mut step = Move {
         app,
         memory,

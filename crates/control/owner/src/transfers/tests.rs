@@ -17,6 +17,7 @@ fn database(mut spec: Value) -> Play {
     for (site, operator) in play.world.sites.iter_mut().zip(["a", "a", "b"]) {
         site.no_transfers = None;
         site.labels.insert("operator".into(), operator.into());
+        site.labels.insert("zone".into(), "fair".into());
     }
     play.settle();
     play.runs_at(1);
@@ -25,7 +26,9 @@ fn database(mut spec: Value) -> Play {
 
 impl Play {
     fn runs_at(&mut self, site: u8) {
-        self.report(site, ReportedState::Ready).claims = ["data".to_owned()].into();
+        let report = self.report(site, ReportedState::Ready);
+        report.namespace = Some("shop".to_owned());
+        report.claims = ["data".to_owned()].into();
         self.show();
     }
 

@@ -113,7 +113,8 @@ rules:
 ---
 # With these, users read the logs of their pods, open shells and forward ports through any node.
 # Leave the second rule out if you allow no shells. The node itself needs only `get` and `create`.
-# It passes the other verbs on to Roles such as that of Jenkins.
+# It passes the other verbs on to Roles such as that of Jenkins. Without `pods/portforward`, the
+# site copies no volumes: see docs/operate/transfers.md.
 #   kubectl create clusterrolebinding krake-pods --clusterrole krake-pods --user NAME
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -1,5 +1,6 @@
 # The guard stops applications with `failover.mode: exclusive` when their site's node is silent, so
-# that another site can start them. Each cluster needs one.
+# that another site can start them. Each cluster needs one. The pods that copy volumes use its
+# image: see docs/operate/transfers.md.
 #
 # Its image is target/dist/krake-image-*.tar of packaging/build.sh. Load that into the cluster, or
 # push it to your registry and name it below. The Helm chart has the guard already.

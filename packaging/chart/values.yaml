@@ -42,7 +42,8 @@ gateway:
   resources:
     requests: {cpu: 50m, memory: 64Mi}
 guard:
-  # Without a guard, the site takes no exclusive applications.
+  # Without a guard, the site takes no exclusive applications. It then copies volumes only with
+  # backend.mover_image.
   enabled: true
 
 # The keys of [[backends]] for this cluster, such as pod_security or namespaces. If strangers run

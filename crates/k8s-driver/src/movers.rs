@@ -10,6 +10,8 @@ pub(crate) mod policies;
 pub(crate) mod report;
 pub(crate) mod security;
 pub(crate) mod sidecar;
+#[cfg(test)]
+pub(crate) mod tests;
 pub(crate) mod volumes;
 
 use krake_driver::{BackendError, Code, TransferOrder};

@@ -296,3 +296,71 @@ fn finish(ledger: &mut Ledger, hook: &Value) -> Result<(), BackendError> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use krake_workload::title;
+
+    use super::*;
+    use crate::movers::tests::order;
+    use crate::testing::noted;
+
+    fn chart() -> Workload {
+        let hook = |version: &str, kind: &str, events: &str| {
+            json!({"apiVersion": version, "kind": kind,
+            "metadata": {"name": events, "annotations": {"helm.sh/hook": events}}})
+        };
+        order(vec![
+            hook("v1", "Secret", "pre-install"),
+            hook("batch/v1", "Job", "pre-install"),
+            hook("batch/v1", "Job", "pre-upgrade"),
+        ])
+        .workload
+    }
+
+    fn known(release: Option<Release>) -> Known {
+        Known::at_cluster(Ledger {
+            release,
+            ..Ledger::from_config_map(&noted(&[]).1).unwrap()
+        })
+    }
+
+    fn to_run(before: Option<&Known>, workload: &Workload) -> Vec<String> {
+        let hooks = pending(
+            release(before, workload).as_ref(),
+            &Chart::of(&workload.components),
+        );
+        hooks.into_iter().map(title).collect()
+    }
+
+    #[test]
+    fn no_job_runs_on_copied_data_before_the_next_revision() {
+        let mut workload = chart();
+        assert_eq!(
+            to_run(None, &workload),
+            ["Secret/pre-install", "Job/pre-install"]
+        );
+        workload.is_copied = true;
+        assert_eq!(to_run(None, &workload), ["Secret/pre-install"]);
+        let stored = known(release(None, &workload)).ledger.to_config_map();
+        let begun = Known::at_cluster(Ledger::from_config_map(&stored).unwrap());
+        workload.is_copied = false;
+        assert_eq!(to_run(Some(&begun), &workload), ["Secret/pre-install"]);
+        workload.components[0]["data"] = json!({});
+        assert_eq!(to_run(Some(&begun), &workload), ["Job/pre-upgrade"]);
+    }
+
+    #[test]
+    fn a_removal_that_is_called_off_brings_back_the_hooks_that_are_no_jobs() {
+        let workload = chart();
+        let done = |one| Release {
+            step: 3,
+            progress: Progress::Done,
+            ..one
+        };
+        let mut known = known(release(None, &workload).map(done));
+        assert!(to_run(Some(&known), &workload).is_empty());
+        known.deleting_since = Some(Instant::now());
+        assert_eq!(to_run(Some(&known), &workload), ["Secret/pre-install"]);
+    }
+}

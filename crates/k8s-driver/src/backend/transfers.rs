@@ -256,3 +256,68 @@ impl Transfers for KubernetesBackend {
         self.inner().end_transfer(id, keep).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::movers::MANUAL;
+    use crate::movers::tests::database;
+    use crate::testing::{Objects, config, uid};
+
+    async fn backend(policy: TransferPolicy) -> KubernetesBackend {
+        let scratch = tempfile::tempdir().unwrap();
+        let address = Arc::<Objects>::default().serve().await;
+        let backend = KubernetesBackend::new(config(scratch.path(), &address)).await;
+        backend.unwrap().transferring(policy)
+    }
+
+    #[tokio::test]
+    async fn a_site_refuses_without_an_image_or_the_operators_consent() {
+        let refusal = async |is_refused, image: Option<&str>| {
+            let image = image.map(str::to_owned);
+            backend(TransferPolicy {
+                is_refused,
+                image,
+                bytes_per_second: None,
+            })
+            .await
+            .refusal()
+            .await
+            .unwrap()
+        };
+        assert_eq!(refusal(false, Some("node")).await, None);
+        for (is_refused, key) in [(false, "mover_image"), (true, "transfers = false")] {
+            let why = refusal(is_refused, None).await.unwrap();
+            assert!(why.contains(key) && why.ends_with(MANUAL), "{why}");
+        }
+    }
+
+    #[tokio::test]
+    async fn transfers_share_the_rate_and_hold_their_namespace_until_they_end() {
+        let backend = backend(TransferPolicy {
+            bytes_per_second: Some(4000),
+            ..TransferPolicy::default()
+        })
+        .await;
+        let (inner, sends, mut receives) = (backend.inner(), database(), database());
+        (receives.side, receives.transfer.id) = (Side::Receives, "other".to_owned());
+        inner.take_order(&receives).await.unwrap();
+        assert!(!inner.moving.lock().awaits_removal(uid()));
+        inner.take_order(&sends).await.unwrap();
+        assert!(inner.moving.lock().awaits_removal(uid()));
+        assert_eq!(inner.moving.lock().rate(), Some(1000));
+        assert_eq!(inner.moving.lock().places()["krake-default"], "default");
+        let doors = || Vec::from_iter(inner.moving.lock().receivers().into_iter().map(|one| one.1));
+        assert_eq!(doors(), ["_other.data-db-0", "_other.data-db-1"]);
+        receives.transfer.stage = Stage::Promoting;
+        inner.take_order(&receives).await.unwrap();
+        assert!(doors().is_empty());
+        backend.end("unknown", None).await.unwrap();
+        for held in backend.held().await.unwrap() {
+            backend.end(&held.id, None).await.unwrap();
+        }
+        assert!(inner.moving.lock().places().is_empty());
+    }
+}

@@ -91,8 +91,9 @@ pub(crate) fn shapes(
     let last = own.map(|one| one.epoch).max();
     let (mut shapes, mut local) = (BTreeMap::new(), BTreeSet::new());
     for claim in claims {
-        if is_deleted(claim) || transfer_of(claim).is_some() || claim["status"]["phase"] != "Bound"
-        {
+        // A claim that has lost its volume still counts, or the standby would drop the only copy.
+        let was_bound = matches!(claim["status"]["phase"].as_str(), Some("Bound" | "Lost"));
+        if is_deleted(claim) || transfer_of(claim).is_some() || !was_bound {
             continue;
         }
         let (name, kept) = (name_of(claim), keeping(claim));

@@ -698,6 +698,8 @@ mod tests {
                 "[{grows_to = {cpu = 8, memory = \"1600Gi\", machine = {cpu = 16, memory = \"64Gi\"}}}]",
                 "`default`: grows_to has less cpu or memory than one new machine",
             ),
+            ("backends", "[{transfer_rate = \"50m\"}]", "at least 1Ki"),
+            ("backends", "[{mover_image = \"\"}]", "must be an image"),
         ] {
             let text = error(&[("site.name", "a"), (key, value)]);
             assert!(

@@ -47,7 +47,7 @@ impl Round<'_> {
         let usable = Vec::from_iter(
             self.claims
                 .iter()
-                .filter(|one| volumes.contains_key(name_of(one))),
+                .filter(|one| volumes.contains_key(name_of(one)) && !is_deleted(one)),
         );
         let parts = self.run_movers(&usable).await.unwrap_or_else(|error| {
             obstacle = Some(error);
@@ -92,7 +92,7 @@ impl Round<'_> {
 
     async fn survey(&self) -> Result<Survey, BackendError> {
         let (workload, stage) = (&self.order.workload, self.order.transfer.stage);
-        let volumes = shapes(self.order, &self.claims)?;
+        let mut volumes = shapes(self.order, &self.claims)?;
         let mut obstacle = volumes
             .is_empty()
             .then(|| busy("the application has no bound claim at this site"));
@@ -111,6 +111,9 @@ impl Round<'_> {
             .map(name_of)
         {
             if is_created(claim) && !users(&self.pods, |one| one == claim).is_empty() {
+                // The receiver must not drop a volume that the application still writes.
+                let shape = self.order.transfer.volumes.get(claim);
+                volumes.extend(shape.map(|shape| (claim.to_owned(), shape.clone())));
                 obstacle = Some(busy(format!(
                     "claim `{claim}` is in use but being deleted, so no mover can mount it"
                 )));

@@ -37,12 +37,13 @@ impl Inner {
             // The containers of a Pod cannot change.
             return Ok(present.and_then(|present| sidecar::added(manifest, present.clone())));
         }
+        let proven = self.moving.lock().proven_image(place);
         let image = match present {
             Some(present) => present["image"].as_str().map(str::to_owned),
-            None if live.is_null() || is_deleted(&live) => {
+            None if proven.is_none() && (live.is_null() || is_deleted(&live)) => {
                 self.mover_image().await.ok().and_then(Result::ok)
             }
-            None => self.moving.lock().proven_image(place),
+            None => proven,
         };
         let Some((image, token)) = image.zip(workload.pause_token.as_ref()) else {
             return Ok(None);

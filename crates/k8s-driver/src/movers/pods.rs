@@ -21,7 +21,7 @@ const BUILD: &str = "krake.dev/build";
 /// What root needs to read all files.
 const TO_READ: &[&str] = &["DAC_OVERRIDE", "FOWNER"];
 /// What root needs to create files as they were. The level `baseline` allows all of these.
-const TO_WRITE: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
+const TO_WRITE: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID"];
 
 const fn verb(side: Side) -> &'static str {
     match side {

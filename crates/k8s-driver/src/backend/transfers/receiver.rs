@@ -19,6 +19,9 @@ use crate::movers::{
     CAPTURED, MANUAL, RECEIVED, TRANSFER, busy, is_deleted, name_of, named, refused, transfer_of,
 };
 
+/// The task with which a receiver takes nothing more, and touches nothing.
+const FENCE: Task = Task::Promote(Timestamp::from_millis(0));
+
 impl Inner {
     /// Fails while a workload would use a claim that is still being received.
     pub(in crate::backend) async fn require_complete(
@@ -71,9 +74,15 @@ impl Round<'_> {
         let promoted_to = self
             .remembered(|one| one.promoted_to)
             .filter(|at| captured_at == Some(*at));
-        let task = promoted_to.map_or(report::task(transfer, false), Task::Promote);
+        let task = match transfer.stage {
+            Stage::Promoting => promoted_to.map_or(FENCE, Task::Promote),
+            _ => report::task(transfer, false),
+        };
         let answers = self.tell(&parts, task, intact).await;
-        if let Some(all) = self.statuses(&answers).filter(|_| promoted_to.is_none()) {
+        if let Some(all) = self.statuses(&answers).filter(|_| promoted_to.is_none())
+// A capture is chosen only when no receiver can commit another one.
+&& (task != FENCE || all.iter().all(|one| one.is_done))
+        {
             let is_lost = |at: &Timestamp| {
                 intact.is_none() && noted.as_ref().is_some_and(|one| *at <= one.at)
             };
@@ -82,7 +91,7 @@ impl Round<'_> {
                 self.note_capture(at, &all, &own).await?;
             }
             match captured_at {
-                _ if transfer.stage != Stage::Promoting => {}
+                _ if task != FENCE => {}
                 Some(at) => drop(self.remembered(|one| one.promoted_to.replace(at))),
                 None => {
                     obstacle = Some(refused(
@@ -92,7 +101,7 @@ impl Round<'_> {
             }
         }
         let mut report = report::sum(&transfer.id, &answers, obstacle);
-        report.is_done &= transfer.stage != Stage::Promoting || promoted_to.is_some();
+        report.is_done &= task != FENCE;
         report.captured_at = captured_at;
         Ok(report)
     }
@@ -103,18 +112,13 @@ impl Round<'_> {
         task: Task,
         captured: Option<&Captured>,
     ) -> Vec<Answer> {
-        let mut order = self.order_for(task);
-        if self.order.transfer.stage == Stage::Promoting {
-            // This locks the senders out, so the captures stay as they are while one is chosen.
-            order.secret = blake3::derive_key("krake promotion", &order.secret);
-        }
         let order_of = |part: &str| {
             let claims = claims_in(self.order, part);
             let own =
                 captured.filter(|one| claims.iter().any(|name| one.claims.contains_key(*name)));
             Order {
                 captured_at: own.map(|one| one.at),
-                ..order.clone()
+                ..self.order_for(task)
             }
         };
         self.ask_all(parts, order_of).await

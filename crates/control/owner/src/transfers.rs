@@ -30,6 +30,7 @@ pub use self::choice::handover;
 pub(crate) use self::choice::{is_guarded, motive, refusal};
 pub(crate) use self::moves::{plan_move, turn_back};
 pub(crate) use self::standby::next_check;
+use crate::classify::{State, classify};
 use crate::variant::variant_at;
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp};
@@ -211,7 +212,12 @@ impl Step<'_> {
             let report = self.memory.transfers.current(app, transfer, &transfer.from);
             let runs = app.active().is_some_and(|at| at.target == transfer.from);
             if let Some(report) = report.filter(|report| runs && !report.volumes.is_empty()) {
-                transfer.volumes.clone_from(&report.volumes);
+                // The application may be down because it has lost a volume that its standby has.
+                let is_up = classify(app, self.memory, self.world, &transfer.from) == State::Up;
+                if is_up || transfer.refresh.is_none() {
+                    transfer.volumes.clear();
+                }
+                transfer.volumes.extend(report.volumes.clone());
                 transfer.variant = variant_at(app, self.world, &transfer.to);
             }
         }

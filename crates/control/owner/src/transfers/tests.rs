@@ -293,6 +293,16 @@ fn a_standby_starts_by_itself_only_after_its_time_and_within_its_loss() {
 }
 
 #[test]
+fn a_standby_keeps_a_volume_until_the_application_is_up_without_it() {
+    let mut play = database(json!({"standby": {}}));
+    play.movers(|report| drop(report.volumes.insert("wal".into(), Shape::default())));
+    play.movers(|_| ());
+    assert_eq!(play.transfers()[0].volumes.len(), 2);
+    play.runs_at(1);
+    assert_eq!(play.transfers()[0].volumes.len(), 1);
+}
+
+#[test]
 fn a_standby_outlasts_the_removal_of_its_applications_site() {
     let mut play = database(json!({"standby": {}}));
     play.movers(|_| ());

@@ -372,9 +372,11 @@ impl Simulation {
             ..
         } in movers.map(|mover| &mover.duty)
         {
-            require(transfer.stage == Stage::Standby, || {
-                format!("I5: {} still has {transfer:?}", assignment.app)
-            })?;
+            // A move is tried again and again if its user has deleted the volumes.
+            require(
+                transfer.stage == Stage::Standby || transfer.volumes.is_empty(),
+                || format!("I5: {} still has {transfer:?}", assignment.app),
+            )?;
         }
         Ok(())
     }

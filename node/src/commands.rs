@@ -8,6 +8,7 @@ pub mod backup;
 pub mod gateway;
 pub mod guard;
 pub mod leave;
+pub mod mover;
 pub mod rejoin;
 pub mod restore;
 pub mod setup;

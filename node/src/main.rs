@@ -18,7 +18,7 @@ use krake_node::commands::guard::guard;
 use krake_node::commands::leave::{Ask, Left, leave};
 use krake_node::commands::restore::{Restored, restore};
 use krake_node::commands::setup::ThisNode;
-use krake_node::commands::{admin_token, backup, gateway, rejoin, site_metrics};
+use krake_node::commands::{admin_token, backup, gateway, mover, rejoin, site_metrics};
 use krake_node::datadir::DataDir;
 use krake_node::membership::joining::{self, token_of};
 use krake_setup::{SetupArguments, setup};
@@ -203,6 +203,12 @@ enum Command {
         #[arg(long, value_name = "IP:PORT")]
         listen: Option<std::net::SocketAddr>,
     },
+    /// Copy volumes between sites, from the pods that Krake starts for this
+    ///
+    /// Krake runs these commands itself, for a move with data and for a standby. They read no
+    /// configuration.
+    #[command(subcommand)]
+    Mover(mover::MoverCommand),
     /// Carry the traffic of applications at one backend, until SIGTERM or SIGINT
     ///
     /// Run it on a machine that reaches the backend's pods. It reads `[gateway]` of the
@@ -660,6 +666,7 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
             start_log(&Config::default());
             runtime.block_on(guard(kubeconfig.as_deref(), context, listen))?;
         }
+        Command::Mover(command) => runtime.block_on(mover::run(command))?,
         Command::Gateway { remove, flags } => {
             runtime.block_on(run_gateway(arguments.config, &flags, remove))?
         }

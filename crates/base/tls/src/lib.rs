@@ -2,6 +2,8 @@
 //! TLS library refuses them by itself: client certificates of X.509 version 1, which `openssl x509
 //! -req` makes by default, and the self-signed certificate of a server that is its own CA.
 
+pub mod raw;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 

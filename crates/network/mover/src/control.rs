@@ -72,6 +72,10 @@ pub enum Task {
     Promote(Timestamp),
 }
 
+/// For a receiver: take nothing more, and touch nothing. Once this is done at all receivers, their
+/// [`common_capture`] no longer changes.
+pub const FENCE: Task = Task::Promote(Timestamp::from_millis(0));
+
 /// The state of a mover.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

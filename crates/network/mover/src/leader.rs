@@ -1,0 +1,354 @@
+//! Decides which steps the senders take, and when.
+//!
+//! The volumes of a standby must show one instant, so its first sender leads the others in every
+//! task. In a plain move, each sender leads only itself.
+
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use anyhow::{Result, ensure};
+use krake_model::Timestamp;
+use krake_model::transfer::{Problem, Refresh};
+
+use crate::control::{Order, Task};
+use crate::link::{Link, Purpose};
+use crate::pause::{self, Missed, Pause};
+use crate::problem::{self, Judged};
+use crate::sender::{Outcome, Sender, Step};
+use crate::shared::{Shared, TICK};
+
+/// The wait after a lost connection. It may be downtime.
+const RETRY_TIME: Duration = Duration::from_millis(250);
+/// The shortest wait after a problem that only a person can solve.
+const STUCK_TIME: Duration = Duration::from_secs(5);
+/// The shortest rest between passes once the precopy is done.
+const REST: Duration = Duration::from_secs(2);
+/// The same for a standby, whose journal grows with each pass.
+const STANDBY_REST: Duration = Duration::from_secs(10);
+/// The most passes before a pause. They go on while each takes half as long as the one before.
+const MAX_LIVE_PASSES: u32 = 5;
+/// How long a pod may still write after its sidecar has ended: twice the default grace period.
+const ENDING_TIME: Duration = Duration::from_secs(60);
+/// The time between captures meanwhile.
+const ENDING_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The work of a sending mover, until it stops.
+pub(crate) fn run(sender: Sender) {
+    let shared = Arc::clone(&sender.shared);
+    let own = Arc::clone(&shared);
+    thread::spawn(move || watch_sidecars(&own));
+    let mut leader = Leader {
+        shared: Arc::clone(&shared),
+        sender,
+        followers: Vec::new(),
+        next_pass: Instant::now(),
+        last_capture: None,
+        misses: 0,
+    };
+    while let Some((order, epoch)) = shared.next() {
+        if order.refresh.is_some() && order.followers.is_none() {
+            if let Some(mut link) = shared.accept(epoch) {
+                let _ = follow(&mut leader.sender, &mut link);
+                shared.lock().is_ready = false;
+            }
+            continue;
+        }
+        let began = Instant::now();
+        let rest = leader.round(&order).unwrap_or_else(|error| {
+            let problem = problem::of(&error);
+            let rest = if problem.is_permanent {
+                STUCK_TIME.max(4 * began.elapsed())
+            } else {
+                RETRY_TIME
+            };
+            shared.lock().fail(problem);
+            rest
+        });
+        shared.wait(rest, |state| state.epoch != epoch);
+    }
+}
+
+fn follow(sender: &mut Sender, leader: &mut Link) -> Result<()> {
+    loop {
+        let step = leader.receive()?;
+        let outcome = sender.take(step).map_err(|error| problem::of(&error));
+        match &outcome {
+            Ok(outcome) => note_success(&sender.shared, step, outcome.is_cut),
+            Err(problem) => sender.shared.lock().fail(problem.clone()),
+        }
+        leader.send(&outcome)?;
+    }
+}
+
+/// Withdraws the problem that a step has disproved.
+fn note_success(shared: &Shared, step: Step, is_cut: bool) {
+    match step {
+        Step::Open => shared.lock().reconnected(),
+        Step::Pass(_) if !is_cut => shared.lock().problem = None,
+        _ => {}
+    }
+}
+
+/// Notices pods that end while the node is down. Their last writes should reach the standby.
+fn watch_sidecars(shared: &Shared) {
+    let mut silent = BTreeSet::new();
+    while let Some((order, _)) = shared.next() {
+        let is_silent = |at: &SocketAddr| TcpStream::connect_timeout(at, TICK).is_err();
+        let now: BTreeSet<_> = order.sidecars.into_iter().filter(is_silent).collect();
+        if now.is_empty() {
+            shared.lock().sidecar_lost = None;
+        } else if !now.is_subset(&silent) {
+            shared.lock().sidecar_lost = Some(Instant::now());
+        }
+        silent = now;
+        shared.wait(TICK, |_| false);
+    }
+}
+
+fn now() -> Timestamp {
+    Timestamp::from_millis(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64)
+}
+
+fn is_cut(outcomes: &[Outcome]) -> bool {
+    outcomes.iter().any(|one| one.is_cut)
+}
+
+struct Leader {
+    shared: Arc<Shared>,
+    sender: Sender,
+    followers: Vec<(SocketAddr, Link)>,
+    next_pass: Instant,
+    /// When the last attempt began and ended, and whether it has paused the pods in vain.
+    last_capture: Option<(Instant, Instant, bool)>,
+    /// The attempts that have failed in a row.
+    misses: u32,
+}
+
+impl Leader {
+    /// Has all senders take a step at the same time.
+    fn all(&mut self, step: Step) -> Result<Vec<Outcome>> {
+        for (_, link) in &mut self.followers {
+            // A link that cannot send cannot receive either.
+            let _ = link.send(&step);
+        }
+        let mut outcomes = vec![self.sender.take(step)];
+        for (_, link) in &mut self.followers {
+            let answer = link.receive::<Result<Outcome, Problem>>();
+            outcomes.push(answer.and_then(|answer| Ok(answer.map_err(Judged)?)));
+        }
+        let outcomes = outcomes.into_iter().collect::<Result<Vec<_>>>()?;
+        note_success(&self.shared, step, is_cut(&outcomes));
+        Ok(outcomes)
+    }
+
+    fn call_followers(&mut self, order: &Order) -> Result<()> {
+        let wanted = order
+            .refresh
+            .and(order.followers.as_deref())
+            .unwrap_or_default();
+        self.followers
+            .retain(|(at, link)| wanted.contains(at) && !link.sockets().is_closed());
+        for at in wanted {
+            if !self.followers.iter().any(|(known, _)| known == at) {
+                let link = Link::dial(*at, &order.secret, Purpose::Lead, &Arc::default())?;
+                self.shared.watch(&link, order);
+                self.followers.push((*at, link));
+            }
+        }
+        Ok(())
+    }
+
+    /// Does what is due, and returns how long to rest.
+    fn round(&mut self, order: &Order) -> Result<Duration> {
+        self.call_followers(order)?;
+        let parts = self.all(Step::Open)?;
+        let committed = parts
+            .iter()
+            .filter_map(|part| part.holdings.committed)
+            .max();
+        let mut rest = TICK;
+        if let Task::Final(stop) = order.task {
+            let finished = parts
+                .iter()
+                .filter(|part| part.holdings.finished == Some(stop))
+                .count();
+            if finished < parts.len() {
+                self.finish(order, stop, committed, finished > 0)?;
+                rest = Duration::ZERO;
+            }
+        }
+        if let (Task::Refresh | Task::Precopy, Some(refresh)) = (order.task, order.refresh) {
+            let lacks_capture = parts.iter().any(|part| part.holdings.committed.is_none());
+            rest = rest.min(self.time_to_capture(refresh, lacks_capture));
+            if rest.is_zero() {
+                self.refresh(order, refresh, committed)?;
+            }
+        }
+        let is_ready = parts.iter().all(|part| part.is_ready);
+        if order.task == Task::Precopy
+            && !rest.is_zero()
+            && (!is_ready || self.next_pass <= Instant::now())
+        {
+            self.all(Step::Begin(committed))?;
+            let began = Instant::now();
+            self.all(Step::Pass(order.task))?;
+            let least = order.refresh.map_or(REST, |_| STANDBY_REST);
+            self.next_pass = Instant::now() + least.max(began.elapsed());
+            rest = Duration::ZERO;
+        }
+        Ok(rest)
+    }
+
+    /// The last pass. For a standby it is a capture, since the sending site may be lost meanwhile.
+    fn finish(
+        &mut self,
+        order: &Order,
+        stop: u32,
+        committed: Option<Timestamp>,
+        is_captured: bool,
+    ) -> Result<()> {
+        self.all(Step::Begin(committed))?;
+        let at = match committed {
+            Some(at) if is_captured => at,
+            Some(at) => now().max(at.plus_millis(1)),
+            None => now(),
+        };
+        if is_cut(&self.all(Step::Pass(order.task))?) {
+            return Ok(());
+        }
+        if order.refresh.is_some() {
+            self.all(Step::Prepare(at))?;
+            self.all(Step::Commit(at))?;
+        }
+        self.all(Step::Finish(stop)).map(drop)
+    }
+
+    fn time_to_capture(&self, refresh: Refresh, lacks_capture: bool) -> Duration {
+        let Some((began, ended, has_paused)) = self.last_capture else {
+            return Duration::ZERO;
+        };
+        let every = Duration::from_millis(refresh.every_millis);
+        let pause = Duration::from_millis(refresh.max_pause_millis);
+        let factor = 1 << self.misses.min(16);
+        let wait = match self.misses {
+            0 if lacks_capture => Duration::ZERO,
+            0 => every.saturating_sub(ended - began).max(every / 4),
+            // In the end, futile pauses take at most a tenth of the application's time.
+            _ if has_paused => pause
+                .max(RETRY_TIME)
+                .saturating_mul(factor)
+                .min(every.max(pause * 10)),
+            _ => (RETRY_TIME * factor).min(every),
+        };
+        let wait = match self.shared.lock().sidecar_lost {
+            Some(lost) if lost > began => Duration::ZERO,
+            Some(lost) if began < lost + ENDING_TIME => wait.min(ENDING_INTERVAL),
+            _ => wait,
+        };
+        wait.saturating_sub(ended.elapsed())
+    }
+
+    /// Tries a capture, and keeps the score.
+    fn refresh(
+        &mut self,
+        order: &Order,
+        refresh: Refresh,
+        committed: Option<Timestamp>,
+    ) -> Result<()> {
+        let (began, mut has_paused) = (Instant::now(), false);
+        let result = self.capture(order, refresh, committed, &mut has_paused);
+        let mut state = self.shared.lock();
+        match result {
+            Ok(false) => return Ok(()),
+            Ok(true) => (self.misses, state.missed) = (0, None),
+            Err(_) if state.task() != order.task => return Ok(()),
+            Err(error) => {
+                let problem = problem::of(&error);
+                if !error.is::<Missed>() {
+                    if !problem.is_permanent && !has_paused {
+                        return Err(error);
+                    }
+                    state.fail(problem.clone());
+                }
+                self.misses += 1;
+                state.missed = Some(problem);
+            }
+        }
+        self.last_capture = Some((began, Instant::now(), has_paused));
+        Ok(())
+    }
+
+    /// Returns false if a new task has interrupted it.
+    fn capture(
+        &mut self,
+        order: &Order,
+        refresh: Refresh,
+        committed: Option<Timestamp>,
+        has_paused: &mut bool,
+    ) -> Result<bool> {
+        self.all(Step::Begin(committed))?;
+        let (mut quiet, mut before) = (None, Duration::MAX);
+        for _ in 0..MAX_LIVE_PASSES {
+            let (at, began) = (now(), Instant::now());
+            let parts = self.all(Step::Pass(order.task))?;
+            if is_cut(&parts) {
+                return Ok(false);
+            }
+            // Each file was the same at one time before `at` and at one time after it.
+            quiet = Some(at).filter(|_| !parts.iter().any(|part| part.is_changed));
+            if quiet.is_some() || began.elapsed() > before / 2 {
+                break;
+            }
+            before = began.elapsed();
+        }
+        // Pods and volumes may have come and gone during the passes.
+        let holds = |new: &Order| new.task == order.task && new.followers == order.followers;
+        let Some(order) = self.shared.order().filter(holds) else {
+            return Ok(false);
+        };
+        let at = match quiet {
+            Some(at) => at,
+            None => {
+                let pause = Pause::connect(&order.sidecars)?;
+                *has_paused = true;
+                self.capture_paused(
+                    pause,
+                    &order,
+                    Duration::from_millis(refresh.max_pause_millis),
+                )?
+            }
+        };
+        ensure!(
+            Some(at) > committed,
+            Missed(format!(
+                "the standby is newer than this site's time, {at}; check the clocks"
+            ))
+        );
+        self.all(Step::Prepare(at))?;
+        self.all(Step::Commit(at))?;
+        Ok(true)
+    }
+
+    fn capture_paused(
+        &mut self,
+        mut pause: Pause,
+        order: &Order,
+        limit: Duration,
+    ) -> Result<Timestamp> {
+        let (at, began) = (now(), Instant::now());
+        pause.begin(order.pause_token.as_deref().unwrap_or_default(), limit)?;
+        let spooled = self.all(Step::Spool(limit.saturating_sub(began.elapsed())))?;
+        ensure!(!is_cut(&spooled), pause::too_long(limit));
+        let checked = self.all(Step::Check)?;
+        ensure!(began.elapsed() < limit, pause::too_long(limit));
+        pause.end()?;
+        if let Some(path) = checked.into_iter().find_map(|part| part.written) {
+            return Err(Missed(format!("{path} was written while the application's pods were paused; stop what else writes the volume")).into());
+        }
+        self.all(Step::Unspool)?;
+        Ok(at)
+    }
+}

@@ -1,0 +1,449 @@
+//! The sender of one part: takes the steps that its leader asks for.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Seek as _};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use krake_model::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::change::Change;
+use crate::control::Task;
+use crate::files::{self, Tree};
+use crate::index::{self, Builder, Hash, Index, Item};
+use crate::link::{Link, Purpose};
+use crate::problem::Judged;
+use crate::receiver::MAX_REMAINS;
+use crate::scan::{self, Findings, Sink};
+use crate::shared::{Shared, TICK};
+use crate::wire::{self, Holdings, Reply, Request};
+
+/// A pass this short is not worth shortening.
+const SHORT_PASS: Duration = Duration::from_secs(1);
+/// The passes with changes after which a journal without a capture is begun anew.
+pub(crate) const MAX_JOURNAL_PASSES: usize = 12;
+/// The same happens when its later passes have so many bytes more than its first one.
+const JOURNAL_SLACK: u64 = 32 << 20;
+const CANNOT_SPOOL: &str = "cannot write the changes to the mover's scratch directory";
+
+/// What a leader asks of all senders at once.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Step {
+    /// Connects to the receiver if necessary. No other step does, so a round has one connection.
+    Open,
+    /// Gets ready for passes. This is the newest capture that any part has committed.
+    Begin(Option<Timestamp>),
+    /// Sends the changes, if this is the sender's task too.
+    Pass(Task),
+    /// Writes the changes to the scratch directory, within this time.
+    Spool(Duration),
+    /// Looks for writes since `Spool`.
+    Check,
+    /// Sends what `Spool` has written.
+    Unspool,
+    Prepare(Timestamp),
+    Commit(Timestamp),
+    Finish(u32),
+}
+
+/// How a step went.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Outcome {
+    pub holdings: Holdings,
+    /// Whether it has ended early, for another task or for lack of time.
+    pub is_cut: bool,
+    pub is_changed: bool,
+    /// A path that `Check` has found written.
+    pub written: Option<String>,
+    /// Whether more passes would gain little.
+    pub is_ready: bool,
+}
+
+pub(crate) struct Sender {
+    pub shared: Arc<Shared>,
+    tree: Tree,
+    /// What the receiver has once it has taken all that was sent.
+    index: Index,
+    session: Option<Session>,
+    is_measured: bool,
+}
+
+struct Session {
+    link: Link,
+    holdings: Holdings,
+    is_listed: bool,
+    remains: BTreeSet<Hash>,
+    spooled: Option<(File, Index, Findings)>,
+    /// The bytes of data in the present pass.
+    bytes: u64,
+    /// The same for each pass in the receiver's journal.
+    journal: Vec<u64>,
+    growth: Vec<u64>,
+    last_pass: Option<Duration>,
+}
+
+impl Session {
+    fn reply(&mut self) -> Result<Reply> {
+        match self.link.receive()? {
+            Reply::Failed(problem) => Err(Judged(problem).into()),
+            reply => Ok(reply),
+        }
+    }
+
+    fn ask(&mut self, request: &Request) -> Result<()> {
+        self.link.send(request)?;
+        let Reply::Done(holdings) = self.reply()? else {
+            bail!("the receiver's reply is out of order")
+        };
+        if holdings.committed != self.holdings.committed {
+            self.journal.clear();
+            self.growth.fill(0);
+        }
+        self.holdings = holdings;
+        Ok(())
+    }
+
+    fn send(&mut self, change: Change) -> Result<()> {
+        if self.link.has_input() {
+            self.reply()?;
+        }
+        if let Change::Write { offset, data } = &change {
+            self.bytes += data.len() as u64;
+            if !self.remains.is_empty()
+                && let Some(&hash) = self.remains.get(&index::hash(data))
+            {
+                return wire::write(
+                    &mut self.link,
+                    &Request::Again {
+                        offset: *offset,
+                        hash,
+                    },
+                );
+            }
+        }
+        wire::write(&mut self.link, &Request::Change(change))
+    }
+
+    fn end_pass(&mut self, findings: &Findings) -> Result<()> {
+        self.remains.clear();
+        let bytes = std::mem::take(&mut self.bytes);
+        if findings.is_changed && self.holdings.committed.is_some() {
+            self.journal.push(bytes);
+            self.growth
+                .iter_mut()
+                .zip(&findings.growth)
+                .for_each(|(sum, more)| *sum += more);
+        }
+        // The next pass flushes one that was cut, and it may be in a hurry.
+        if findings.is_cut {
+            Ok(())
+        } else {
+            self.ask(&Request::End)
+        }
+    }
+
+    fn has_long_journal(&self) -> bool {
+        self.journal.split_first().is_some_and(|(first, later)| {
+            later.len() >= MAX_JOURNAL_PASSES || later.iter().sum::<u64>() > first + JOURNAL_SLACK
+        })
+    }
+}
+
+impl Sender {
+    pub fn new(shared: Arc<Shared>, tree: Tree, index: Index) -> Self {
+        Self {
+            shared,
+            tree,
+            index,
+            session: None,
+            is_measured: false,
+        }
+    }
+
+    /// An error ends the connection, because what the receiver has is then unknown.
+    pub fn take(&mut self, step: Step) -> Result<Outcome> {
+        let mut session = match self.session.take() {
+            Some(session) if !session.link.sockets().is_closed() => session,
+            _ if step == Step::Open => self.connect()?,
+            _ => bail!("the connection to the receiving mover is lost; the movers keep trying"),
+        };
+        let task = self.shared.lock().task();
+        let is_finished = session.holdings.finished.map(Task::Final) == Some(task);
+        let mut outcome = Outcome::default();
+        match step {
+            Step::Open => {
+                session.spooled = None;
+                let is_standby = self
+                    .shared
+                    .order()
+                    .is_some_and(|order| order.refresh.is_some());
+                session.ask(&Request::Hello {
+                    volumes: self.tree.volumes.clone(),
+                    is_standby,
+                })?;
+            }
+            Step::Pass(wanted) if is_finished => outcome.is_cut = wanted != task,
+            _ if is_finished => {}
+            Step::Begin(committed) => {
+                session.ask(&Request::Settle(committed))?;
+                if !session.is_listed
+                    || (session.has_long_journal() && !matches!(task, Task::Final(_)))
+                {
+                    self.list(&mut session)?;
+                }
+            }
+            Step::Pass(task) => outcome = self.pass(&mut session, task)?,
+            Step::Spool(time) => {
+                session.spooled = self.spool(time)?;
+                outcome.is_cut = session.spooled.is_none();
+            }
+            Step::Check => {
+                let (_, index, _) = session.spooled.as_ref().context("nothing is spooled")?;
+                outcome.written = scan::written_since(&self.tree, index)?;
+            }
+            Step::Unspool => {
+                let (mut file, index, findings) =
+                    session.spooled.take().context("nothing is spooled")?;
+                file.rewind()?;
+                let mut changes = BufReader::new(file);
+                while let Some(change) = wire::read(&mut changes)? {
+                    session.send(change)?;
+                }
+                self.index = index;
+                session.end_pass(&findings)?;
+            }
+            Step::Prepare(at) => session.ask(&Request::Prepare {
+                at,
+                growth: session.growth.clone(),
+            })?,
+            Step::Commit(at) => {
+                session.ask(&Request::Settle(Some(at)))?;
+                session.ask(&Request::Verify(self.index.digest))?;
+                let mut state = self.shared.lock();
+                state.is_ready |= state.task() == Task::Refresh;
+            }
+            Step::Finish(stop) => self.finish(&mut session, stop)?,
+        }
+        let mut state = self.shared.lock();
+        // An order for another receiver closes the link under this lock.
+        session.link.sockets().check()?;
+        state.done = session.holdings.finished.map(Task::Final);
+        (outcome.holdings, outcome.is_ready) = (session.holdings, state.is_ready);
+        self.session = Some(session);
+        Ok(outcome)
+    }
+
+    fn connect(&mut self) -> Result<Session> {
+        self.shared.lock().is_ready = false;
+        if !self.is_measured {
+            let total = scan::measure(&self.tree)?;
+            self.shared.lock().progress.total_bytes = total;
+            self.is_measured = true;
+        }
+        let order = self.shared.order().unwrap_or_default();
+        let to = order
+            .receiver
+            .context("the gateway has no way to the receiving mover yet")?;
+        let link = Link::dial(to, &order.secret, Purpose::Data, &self.shared.meter)?;
+        self.shared.watch(&link, &order);
+        Ok(Session {
+            link,
+            holdings: Holdings::default(),
+            is_listed: false,
+            remains: BTreeSet::new(),
+            spooled: None,
+            bytes: 0,
+            journal: Vec::new(),
+            growth: vec![0; self.tree.volumes.len()],
+            last_pass: None,
+        })
+    }
+
+    /// Takes the receiver's index. Files that the old one shows as equal need not be read again.
+    fn list(&mut self, session: &mut Session) -> Result<()> {
+        session.link.send(&Request::List)?;
+        let (mut new, mut known) = (Builder::new(&self.index.scratch)?, self.index.entries()?);
+        loop {
+            match session.reply()? {
+                Reply::Has(hash) if session.remains.len() < MAX_REMAINS => {
+                    session.remains.insert(hash);
+                }
+                Reply::Has(_) => {}
+                Reply::Item(Item::Entry(mut entry)) => {
+                    while known.next_if(|path| *path < *entry.path)?.is_some() {}
+                    let own = known.next_if(|path| path == entry.path)?;
+                    let own = own.filter(|own| scan::is_same(Some(own), &entry));
+                    (entry.stamp, entry.is_settled) = own
+                        .map(|own| (own.stamp, own.is_settled))
+                        .unwrap_or_default();
+                    new.import(Item::Entry(entry))?;
+                }
+                Reply::Item(hashes) => new.import(hashes)?,
+                Reply::Done(_) | Reply::Failed(_) => break,
+            }
+        }
+        self.index = new.finish()?;
+        (session.is_listed, session.last_pass) = (true, None);
+        session.journal.clear();
+        session.growth.fill(0);
+        Ok(())
+    }
+
+    fn pass(&mut self, session: &mut Session, task: Task) -> Result<Outcome> {
+        let cut = Outcome {
+            is_cut: true,
+            ..Outcome::default()
+        };
+        // A follower may get its order after its leader.
+        if !self.shared.wait(TICK, |state| state.task() == task) {
+            return Ok(cut);
+        }
+        let horizon = scan::horizon().filter(|_| !matches!(task, Task::Final(_)));
+        if horizon.is_some() {
+            self.index.compact()?;
+            self.tree.sync()?;
+        }
+        let began = Instant::now();
+        let mut sink = Live {
+            shared: &self.shared,
+            session,
+            task,
+            done: 0,
+            mark: (began, 0),
+        };
+        let (index, findings) = scan::scan(&self.tree, &self.index, horizon, &mut sink)?;
+        let total = sink.done;
+        self.index = index;
+        session.end_pass(&findings)?;
+        let mut state = self.shared.lock();
+        if findings.is_cut || state.task() != task {
+            return Ok(cut);
+        }
+        let progress = &mut state.progress;
+        progress.passes += 1;
+        (progress.total_bytes, progress.done_bytes) = (total, total);
+        progress.bytes_per_second = rate(total, began.elapsed());
+        let is_standby = state
+            .order
+            .as_ref()
+            .is_some_and(|order| order.refresh.is_some());
+        drop(state);
+        let took = if is_standby {
+            // Applying and verifying the journal takes about as long again.
+            2 * began.elapsed()
+        } else {
+            session.ask(&Request::Verify(self.index.digest))?;
+            began.elapsed()
+        };
+        if let Some(before) = session.last_pass.replace(took) {
+            let mut state = self.shared.lock();
+            state.progress.last_pass_millis = Some(took.as_millis() as u64);
+            state.is_ready |= task == Task::Precopy
+                && state.task() == task
+                && (took < SHORT_PASS || took > before * 3 / 4);
+        }
+        Ok(Outcome {
+            is_changed: findings.is_changed,
+            ..Outcome::default()
+        })
+    }
+
+    /// `None`: the time has run out, or there is a new task.
+    fn spool(&self, time: Duration) -> Result<Option<(File, Index, Findings)>> {
+        let epoch = self.shared.lock().epoch;
+        let file = BufWriter::with_capacity(128 << 10, files::temporary(&self.index.scratch)?);
+        let mut sink = Spool {
+            shared: &self.shared,
+            epoch,
+            began: Instant::now(),
+            time,
+            file,
+        };
+        let (index, findings) = match scan::scan(&self.tree, &self.index, None, &mut sink) {
+            Err(error) if error.is::<Interrupted>() => return Ok(None),
+            scanned => scanned?,
+        };
+        let file = sink.file.into_inner().map_err(|error| error.into_error());
+        Ok(Some((file.context(CANNOT_SPOOL)?, index, findings)))
+    }
+
+    fn finish(&self, session: &mut Session, stop: u32) -> Result<()> {
+        if let Some(path) = scan::written_since(&self.tree, &self.index)? {
+            bail!(
+                "{path} was written after the application had stopped; stop what else uses the volume"
+            );
+        }
+        while session.holdings.finished != Some(stop)
+            && self.shared.lock().task() == Task::Final(stop)
+        {
+            session.ask(&Request::Finish(stop))?;
+        }
+        Ok(())
+    }
+}
+
+fn rate(bytes: u64, time: Duration) -> u64 {
+    (bytes as f64 / time.as_secs_f64().max(0.001)) as u64
+}
+
+/// Sends changes as they are found.
+struct Live<'a> {
+    shared: &'a Shared,
+    session: &'a mut Session,
+    task: Task,
+    done: u64,
+    /// When the rate was last computed, and `done` at that time.
+    mark: (Instant, u64),
+}
+
+impl Sink for Live<'_> {
+    fn take(&mut self, change: Change) -> Result<()> {
+        self.session.send(change)
+    }
+
+    fn advance(&mut self, bytes: u64) -> Result<()> {
+        self.done += bytes;
+        let progress = &mut self.shared.lock().progress;
+        progress.done_bytes = self.done;
+        progress.total_bytes = progress.total_bytes.max(self.done);
+        let time = self.mark.0.elapsed();
+        if time >= TICK {
+            progress.bytes_per_second = rate(self.done - self.mark.1, time);
+            self.mark = (Instant::now(), self.done);
+        }
+        Ok(self.session.link.sockets().check()?)
+    }
+
+    fn has_enough(&self) -> bool {
+        self.shared.lock().task() != self.task
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the pause has ended")]
+struct Interrupted;
+
+/// Keeps changes on the local disk, so that the network does not prolong a pause.
+struct Spool<'a> {
+    shared: &'a Shared,
+    epoch: u64,
+    began: Instant,
+    time: Duration,
+    file: BufWriter<File>,
+}
+
+impl Sink for Spool<'_> {
+    fn take(&mut self, change: Change) -> Result<()> {
+        wire::write(&mut self.file, &change).context(CANNOT_SPOOL)
+    }
+
+    fn advance(&mut self, _: u64) -> Result<()> {
+        if self.began.elapsed() > self.time || self.shared.lock().epoch != self.epoch {
+            bail!(Interrupted);
+        }
+        Ok(())
+    }
+}

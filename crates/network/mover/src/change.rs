@@ -8,7 +8,7 @@ use crate::files::{Meta, is_copied, is_reserved};
 use crate::index::{CHUNK, SEPARATOR};
 
 /// The deepest directory. Each level takes a file descriptor and some stack.
-pub(crate) const MAX_DEPTH: usize = 400;
+pub(crate) const MAX_DEPTH: usize = 256;
 /// The largest file in bytes, which is that of ext4.
 pub(crate) const MAX_SIZE: u64 = 1 << 44;
 /// The longest name in bytes that Linux allows.

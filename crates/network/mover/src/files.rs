@@ -225,7 +225,8 @@ impl Meta {
 }
 
 fn attribute_names(file: &File) -> Result<Vec<Bytes>, Errno> {
-    if let Ok(0) | Err(Errno::NOTSUP) = fs::flistxattr(file, &mut [0_u8; 0][..]) {
+    // Most files have none, and need no large buffer.
+    if let Ok(0) | Err(Errno::NOTSUP) = fs::flistxattr(file, &mut [0_u8; 1][..]) {
         return Ok(Vec::new());
     }
     let mut list = vec![0_u8; MAX_ATTRIBUTE];

@@ -121,7 +121,7 @@ struct Leader {
     sender: Sender,
     followers: Vec<(SocketAddr, Link)>,
     next_pass: Instant,
-    /// When the last attempt began and ended, and whether it has paused the pods in vain.
+    /// When the last attempt began and ended, and whether its pause has failed.
     last_capture: Option<(Instant, Instant, bool)>,
     /// The attempts that have failed in a row.
     misses: u32,
@@ -272,6 +272,7 @@ impl Leader {
                         return Err(error);
                     }
                     state.fail(problem.clone());
+                    has_paused = false;
                 }
                 self.misses += 1;
                 state.missed = Some(problem);

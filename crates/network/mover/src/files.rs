@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 /// The directory at the root of a standby's volume with its state and journal.
 pub(crate) const RECORDS: &str = ".krake-standby";
+const ACL: &[u8] = b"system.posix_acl_access";
 /// The longest list of attribute names, and the longest value, that Linux allows.
 const MAX_ATTRIBUTE: usize = 64 << 10;
 
@@ -24,9 +26,7 @@ pub(crate) fn is_reserved(name: &[u8]) -> bool {
 
 /// Whether an extended attribute is copied. The others belong to the machine, or give privileges.
 pub(crate) fn is_copied(attribute: &[u8]) -> bool {
-    attribute.starts_with(b"user.")
-        || attribute == b"system.posix_acl_access"
-        || attribute == b"system.posix_acl_default"
+    attribute.starts_with(b"user.") || attribute == ACL || attribute == b"system.posix_acl_default"
 }
 
 /// The volumes of a mover.
@@ -188,6 +188,23 @@ impl Meta {
                     .attributes
                     .push((name, Bytes::copy_from_slice(&value[..length?]))),
             }
+        }
+        Ok(meta)
+    }
+
+    /// Opening a fifo would wake its writers, so its ACL is read by its path.
+    pub fn of_fifo(parent: &File, name: &[u8], stat: &Stat) -> Result<Self, Errno> {
+        let path = [
+            format!("/proc/self/fd/{}/", parent.as_raw_fd()).as_bytes(),
+            name,
+        ]
+        .concat();
+        let (mut meta, mut value) = (Self::of(stat), vec![0; MAX_ATTRIBUTE]);
+        match fs::lgetxattr(path, ACL, &mut value[..]) {
+            Err(Errno::NODATA | Errno::NOTSUP | Errno::NOENT) => {}
+            length => meta
+                .attributes
+                .push((ACL.into(), Bytes::copy_from_slice(&value[..length?]))),
         }
         Ok(meta)
     }

@@ -292,7 +292,8 @@ impl Scan<'_> {
                 Some(self.special(entry, false, Change::Symlink { name, target, meta })?)
             }
             (FileType::Fifo, _) => {
-                entry.kind = Kind::Fifo;
+                let meta = Meta::of_fifo(parent, &name, &stat).with_context(unreadable(&path))?;
+                (entry.kind, entry.meta) = (Kind::Fifo, meta.clone());
                 Some(self.special(entry, false, Change::Fifo { name, meta })?)
             }
             _ => {

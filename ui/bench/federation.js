@@ -42,6 +42,7 @@ export const applications = range(10_000, (index) => ({
     { site: `site-${index % 100}`, role: 'active', state: 'Ready', ready: '2/2', since: ago(HOUR) },
   ],
   addresses: [`app-${index}.example.org`],
+  data: [],
   version: '1',
 }));
 

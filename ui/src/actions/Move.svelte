@@ -10,10 +10,12 @@
   let { app, onclose }: { app: AppKey; onclose: () => void } = $props();
   const AUTOMATIC = '*';
   let site = $state('');
+  const hasData = $derived(!!live.appByKey.get(keyOf(app))?.data.length);
+  const flags = $derived(`--to ${site || 'SITE'}${hasData ? ' --copy-data' : ''}`);
 
   function patch() {
     // A merge patch would keep the `volumes` of an earlier request.
-    const pin = { site, requestedAt: new Date().toISOString(), volumes: null };
+    const pin = { site, requestedAt: new Date().toISOString(), volumes: hasData ? 'copy' : null };
     return { spec: { placement: { pin: site === AUTOMATIC ? null : pin } } };
   }
   const plan = $derived(site ? planPatch(app, patch()) : undefined);
@@ -25,7 +27,7 @@
   {plan}
   {onclose}
   run={() => merge(appPath(app), patch())}
-  command="krakectl move {keyOf(app)} {site === AUTOMATIC ? '--auto' : `--to ${site || 'SITE'}`}"
+  command="krakectl move {keyOf(app)} {site === AUTOMATIC ? '--auto' : flags}"
 >
   {#snippet form()}
     <label>

@@ -63,7 +63,9 @@
               <li>
                 <b>{keyOf(app)}</b>
                 {#if app.stays}stays: it has data, is pinned, or must not migrate
-                {:else}{fates.get(keyOf(app)) ?? 'moves if another site fits'}{#if app.data.length}. <b>
+                {:else}{fates.get(keyOf(app)) ??
+                    'moves if another site fits'}{#if app.data.length && app.dataFollows}. Its
+                    volumes are copied first.{:else if app.data.length}. <b>
                       Its data does not move: elsewhere it starts with empty volumes.
                     </b>{/if}{/if}
               </li>

@@ -17,11 +17,17 @@ export interface App {
   copies: AppCopy[];
   createdAt: string;
   data: Data[];
+  /** Whether a drain takes its volumes along. */
+  dataFollows: boolean;
+  /** The time of the standby from which it has started. */
+  dataFrom: Timestamp | null;
   labels: Record<string, string>;
   /** Why it lacks its data, until its user has confirmed that. */
   loss: string | null;
   /** Why it is not ready. */
   message: string;
+  /** Why its move with data has failed, or waits. */
+  moveTrouble: string | null;
   name: string;
   namespace: string;
   phase: string;
@@ -33,8 +39,12 @@ export interface App {
   several: boolean;
   /** The sites of its active copies. */
   sites: string[];
+  standby: StandbyStatus | null;
+  /** Why its standby is not current. */
+  standbyTrouble: string | null;
   /** Whether a drain leaves it where it is. */
   stays: boolean;
+  transfer: AppTransfer | null;
   /** Changes whenever its details do. */
   version: string;
   /** The wishes that are not met. */
@@ -55,6 +65,14 @@ export interface AppKey {
   name: string;
   /** The namespace in the federation. */
   namespace: string;
+}
+
+/** A move with data in the row of an application. */
+export interface AppTransfer {
+  activity: string;
+  numbers: string;
+  /** How far the present pass is. */
+  percent: number;
 }
 
 /**
@@ -609,6 +627,20 @@ export interface SiteHistory {
   times: Timestamp[];
   until: Timestamp;
   watts: Watts;
+}
+
+/** The standby of an application: `status.standby`. */
+export interface StandbyStatus {
+  /** The size of all files. */
+  bytes: number;
+  /** It has every write before this time. Absent until the first refresh has ended. */
+  capturedAt?: Timestamp;
+  /** The id of its transfer. */
+  id: string;
+  /** How old it may be. */
+  maxLossSeconds: number;
+  /** The site that holds it. */
+  site: string;
 }
 
 /** The time of an application at one place. */

@@ -9,6 +9,7 @@
   import Prose from '../parts/Prose.svelte';
   import State from '../parts/State.svelte';
   import Title from '../parts/Title.svelte';
+  import Data from './application/Data.svelte';
   import Events from './application/Events.svelte';
   import History from './application/History.svelte';
   import Placement from './application/Placement.svelte';
@@ -44,6 +45,7 @@
   {/if}
   {#if app.message}<p class="note">{name}: <Prose text={app.message} /></p>{/if}
   {#if app.wishes}<p class="note">Wishes not met: <Prose text={app.wishes} /></p>{/if}
+  <Data {app} />
   <Placement {app}><Revisions {app} /></Placement>
   <History {app} />
   <div class="columns">

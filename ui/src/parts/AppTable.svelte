@@ -22,6 +22,8 @@
         <Column heading="Application" {row}>
           <AppLink app={row} />
           {#if row.loss !== null}<p class="small">It has started without its data.</p>{/if}
+          {#if row.standbyTrouble}<p class="small">Its standby is not current.</p>{/if}
+          {#if row.transfer}<p class="small muted">{row.transfer.activity}</p>{/if}
           {#if row.message}<p class="small muted">{row.message}</p>{/if}
         </Column>
         <Column heading="State" {row}><State state={row.phase} /></Column>
@@ -29,6 +31,9 @@
           {const site = $derived(siteOf(row))}
           <AppSites app={row} most={3} />
           {#if row.pin}<span class="chip">pinned</span>{/if}
+          {#if row.standby?.capturedAt}<p class="small muted">
+              standby at {row.standby.site}, {ago(row.standby.capturedAt)}
+            </p>{/if}
           {#if site && isCutOff(site)}<p class="small">{lastHeard(site)}</p>{/if}
         </Column>
         <Column heading="Ready" class="wide-only" {row}>{row.ready ?? '–'}</Column>

@@ -76,6 +76,13 @@ const MOVE: &str = "move db --to dresden --copy-data --wait";
 #[test]
 fn a_move_shows_its_progress_until_it_fails_or_arrives() {
     let scene = Scene::new();
+    scene.set(&unmet("DataMoved", "Copying"));
+    assert!(
+        scene
+            .run("rollout status db --watch=false")
+            .stdout
+            .contains("the cause")
+    );
     scene.set(&copying("Precopy"));
     assert!(scene.run("describe app db").ok().stdout.contains(NUMBERS));
     let (code, said) = scene.run_until(MOVE, NUMBERS, &unmet("DataMoved", "CopyFailed"));

@@ -2,6 +2,7 @@
 
 use krake_answers::transfers::{activity, too_slow, transfer_of};
 use krake_model::loss::STARTED_WITHOUT_DATA;
+use krake_model::transfer::{COPYING, DATA_MOVED, Stage};
 use serde_json::Value;
 
 use super::status::{condition, is_current, text};
@@ -58,10 +59,18 @@ pub fn summary(object: &Value) -> String {
         .filter(|wishes| phase == "Running" && wishes["status"] == "False");
     let wishes = wishes.map_or("", |wishes| text(wishes, "/message"));
     let loss = condition(object, STARTED_WITHOUT_DATA).map_or("", |_| "started without its data");
-    let transfer = transfer_of(object)
-        .as_ref()
-        .map(activity)
-        .unwrap_or_default();
+    let copying = condition(object, DATA_MOVED).filter(|moved| moved["reason"] == COPYING);
+    let (message, transfer) = match transfer_of(object) {
+        Some(one) if one.stage == Stage::Precopy => (message, activity(&one)),
+        // The transfer is the reason why the application is not ready.
+        Some(one) => ("", activity(&one)),
+        None => (
+            message,
+            copying
+                .map_or("", |waits| text(waits, "/message"))
+                .to_owned(),
+        ),
+    };
     let slow = too_slow(object).map_or(
         "",
         |_| "it keeps running, because the last pass would exceed migration.maxDowntime",

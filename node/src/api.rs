@@ -39,7 +39,7 @@ mod status;
 mod tests;
 mod tls;
 mod tokens;
-mod transfers;
+pub(crate) mod transfers;
 mod turns;
 mod undo;
 mod users;
@@ -252,6 +252,7 @@ fn guarded_routes(way: Way) -> Routes {
     ];
     if way == Way::Socket {
         routes.extend([
+            (transfers::HANDOVER, get(transfers::handovers)),
             (admin_token::PATH, post(admin_token::replace)),
             (
                 adoptions::PATH,

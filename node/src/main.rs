@@ -88,8 +88,8 @@ enum Command {
     /// Remove this site from its federation, and stop its node
     ///
     /// The node must be running. First its applications move to other sites, then its votes; the
-    /// command shows what remains. It first names the applications that have data here. They stay
-    /// behind and wait, unless their spec lets them restart elsewhere with empty volumes.
+    /// command shows what remains. It first lists which volumes are copied to which site, and asks.
+    /// An application whose volumes cannot be copied keeps running, and the site waits for it.
     ///
     /// The site continues to leave if this command is interrupted or the node restarts. `krakectl
     /// site uncordon NAME` cancels it; moves that have begun are completed.
@@ -239,14 +239,14 @@ enum Command {
 #[derive(Debug, Args)]
 struct LeaveArguments {
     /// Leave without waiting for the applications. Those that have not moved yet keep running here,
-    /// outside the federation, which also starts them elsewhere
+    /// outside the federation, which starts them elsewhere or lets them wait for their data
     #[arg(long)]
     force: bool,
     /// Return at once, and let the site leave in the background
     #[arg(long)]
     no_wait: bool,
-    /// Skip the confirmation prompt, which appears if applications would lose the data in their
-    /// volumes
+    /// Skip the confirmation prompt, which appears if the site has volumes or standbys of
+    /// applications
     #[arg(long, short, env = "KRAKE_YES", hide_env_values = true, action = ArgAction::SetTrue, value_parser = FalseyValueParser::new())]
     yes: bool,
     /// Any configuration key, as --KEY VALUE

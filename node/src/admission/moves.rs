@@ -65,6 +65,13 @@ fn status_of(application: Option<&Value>) -> ApplicationStatus {
     status.unwrap_or_default()
 }
 
+fn is_refused(status: &ApplicationStatus) -> bool {
+    status
+        .copies
+        .iter()
+        .any(|copy| copy.state == CopyState::Failed)
+}
+
 /// Refuses a change that would lose data, or that no site can carry out.
 pub(crate) fn check(
     federation: &Federation,
@@ -91,17 +98,13 @@ pub(crate) fn check(
     // The site refuses such a change too, which covers a machine that is just starting. The user
     // must then be able to take it back.
     let status = status_of(old);
-    let is_refused = status
-        .copies
-        .iter()
-        .any(|copy| copy.state == CopyState::Failed);
-    let has_disks = old.filter(|_| !status.claims.is_empty() && !is_refused);
+    let has_disks = old.filter(|_| !status.claims.is_empty() && !is_refused(&status));
     if let Some(loss) =
         has_disks.and_then(|old| machines::loss(manifests_of(old), manifests_of(object)))
     {
         return Err(Cause::new("spec.source.manifests", loss));
     }
-    // Only the status knows the claims of custom objects. Plain objects may lack a claim for now.
+    // Only the status knows the claims of custom objects.
     if guards_data(object)
         && !old.is_some_and(guards_data)
         && !status.claims.is_empty()
@@ -112,6 +115,17 @@ pub(crate) fn check(
             why,
         ));
     }
+    check_pin(federation, app, old, object, &status)
+}
+
+/// Refuses a new pin whose site or whose word about volumes cannot be used.
+fn check_pin(
+    federation: &Federation,
+    app: &AppKey,
+    old: Option<&Value>,
+    object: &Value,
+    status: &ApplicationStatus,
+) -> Result<(), Cause> {
     let pin_of = |object: &Value| Pin::deserialize(&object["spec"]["placement"]["pin"]).ok();
     let Some(pin) = pin_of(object).filter(|pin| old.and_then(pin_of).as_ref() != Some(pin)) else {
         return Ok(());
@@ -138,22 +152,33 @@ pub(crate) fn check(
     let has_kept = volumes::usable(catalog, app)
         .iter()
         .any(|kept| kept.target.site == *site);
-    let lacks_machines = is_refused && !Claims::of(manifests_of(object)).machines.is_empty();
+    let lacks_machines =
+        is_refused(status) && !Claims::of(manifests_of(object)).machines.is_empty();
     // An exported Application still has the pin of its last move, and can be created with it.
     let moves = old.is_some() && (left.is_some() || active.is_none());
-    if moves && let Some(why) = transfers::refusal(name, &pin, object, &status) {
+    if moves && let Some(why) = transfers::refusal(name, &pin, object, status) {
         return Err(Cause::new("spec.placement.pin.volumes", why));
     }
     let message = match (pin.volumes, left) {
         (None, Some(left)) if is_at_stake => {
             let command = format!("krakectl move {name} --to {site}");
-            let ways = match transfers::obstacle(object, &status) {
+            let ways = match transfers::obstacle(object, status) {
                 Some(why) => format!(", and {why}. `{command} --abandon-data`"),
                 None => format!(". `{command} --copy-data` takes it along. `--abandon-data`"),
             };
             format!(
                 "{name} has data at {left}{ways} starts it with empty volumes, and `--use-kept-volumes` with older ones that {site} has kept. In each case, {left} keeps the present ones"
             )
+        }
+        (Some(PinVolumes::Copy), Some(left)) if is_at_stake => {
+            let moment = federation.moment();
+            match [left, site]
+                .iter()
+                .find_map(|end| transfers::refusal_at(&moment, end))
+            {
+                Some(why) => why,
+                None => return Ok(()),
+            }
         }
         (Some(PinVolumes::Kept), _) if !has_kept && (left.is_some() || active.is_none()) => {
             format!(

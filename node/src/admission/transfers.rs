@@ -2,6 +2,7 @@
 
 use krake_answers::transfers::size;
 use krake_model::application::{ApplicationStatus, Pin, PinVolumes};
+use krake_owner::world::World;
 use krake_workload::data::{Claims, copying, follows};
 use serde_json::Value;
 
@@ -32,7 +33,7 @@ pub(super) fn used_field(object: &Value) -> Option<&'static str> {
 }
 
 /// Why the volumes of an Application cannot be copied to any site.
-pub(super) fn obstacle(object: &Value, status: &ApplicationStatus) -> Option<String> {
+pub(crate) fn obstacle(object: &Value, status: &ApplicationStatus) -> Option<String> {
     if object["spec"]["migration"]["data"] == "never" {
         return Some("`spec.migration.data: never` forbids copying its volumes".to_owned());
     }
@@ -71,6 +72,18 @@ pub(super) fn refusal(
         ),
         _ => return None,
     })
+}
+
+/// Why no backend of a site takes part in transfers.
+pub(super) fn refusal_at(world: &dyn World, site: &str) -> Option<String> {
+    let backends = world.sites().iter().filter(|one| one.target.site == site);
+    let refusals: Option<Vec<String>> = backends
+        .map(|one| world.transfer_refusal(&one.target))
+        .collect();
+    Some(format!(
+        "{site} cannot copy volumes: {}",
+        refusals?.first()?
+    ))
 }
 
 /// How large the volumes of an Application are.

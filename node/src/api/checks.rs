@@ -89,7 +89,8 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     );
     let told = crate::shares::findings(&federation.catalog)
         .into_iter()
-        .chain(gateways);
+        .chain(gateways)
+        .chain(super::transfers::findings(federation));
     findings.extend(told.map(|(problem, help)| Finding { problem, help }));
     findings.extend(backends);
     findings.extend(issuers.into_iter().map(|(issuer, why)| Finding {

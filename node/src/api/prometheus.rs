@@ -553,7 +553,10 @@ mod tests {
     use crate::catalog::PATIENCE;
     use crate::datadir::DataDir;
     use crate::testing::{NOON, alone};
+    use krake_consensus::{Command, Expect};
     use krake_metric_sources::ask::Measured;
+    use krake_model::AppKey;
+    use serde_json::json;
 
     /// The manual's page about alerts.
     const ALERTS: &str = include_str!("../../../docs/alerts.md");
@@ -621,8 +624,18 @@ mod tests {
             ("price".to_owned(), Err("no answer".to_owned())),
         ];
         values.take("file", answers.into());
+        let standby = json!({"id": "1", "site": "lund", "capturedAt": at.plus_millis(-600_000), "maxLossSeconds": 900, "bytes": 1});
+        let db = json!({"status": {"standby": standby, "conditions": [{"type": "StandbyCurrent", "status": "True"}]}});
+        let group = federation.catalog.group_of(&AppKey::new("a", "db"));
+        let db = crate::catalog::put("applications/a/db", db.to_string().into(), Expect::Any);
+        host.propose(group, Command::new(vec![db]), PATIENCE)
+            .await
+            .unwrap();
+        host.read_barrier(&[group], PATIENCE).await.unwrap();
+        let mut registry = Registry::with_prefix("krake");
+        crate::api::transfers::register(&mut registry, &federation.catalog).await;
         let text = write(
-            Registry::with_prefix("krake"),
+            registry,
             &federation,
             &values,
             0,
@@ -676,6 +689,8 @@ mod tests {
         assert_eq!(value("krake_metric_source_up{source=\"file\"}"), 0.0);
         let age = "krake_metric_age_seconds{metric=\"carbon\",source=\"file\"}";
         assert!(value(age) < 60.0);
+        let age = r#"krake_standby_age_seconds{namespace="a",application="db"}"#;
+        assert!((600.0..660.0).contains(&value(age)));
         host.stop().await;
     }
 }

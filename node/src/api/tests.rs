@@ -7,6 +7,7 @@ mod plain;
 mod requests;
 mod rights;
 mod shares;
+mod transfers;
 mod undo;
 
 use std::collections::BTreeMap;
@@ -459,7 +460,16 @@ async fn who_takes_a_site_out_is_asked_where_data_would_be_lost() {
     run("web", "ConfigMap").await;
     refuses(false, Some(disagree), last).await;
     run("db", "PersistentVolumeClaim").await;
-    refuses(false, Some(disagree), "(default/db)").await;
+    node.set_level(2).await;
+    refuses(false, Some(disagree), "without this data (default/db)").await;
+    node.set_level(3).await;
+    refuses(
+        false,
+        Some(disagree),
+        "--force (default/db)\n  default/db: ",
+    )
+    .await;
+    refuses(true, Some(disagree), "without this data (default/db)").await;
     refuses(false, Some(agree), last).await;
     refuses(false, None, last).await;
     let key = records::object_key("sites", "", "oslo");

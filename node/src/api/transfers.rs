@@ -1,19 +1,39 @@
 //! Moves with data and standbys, for `/metrics`, `krakectl doctor` and `krake-node leave`.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 
-use krake_model::application::ApplicationStatus;
+use axum::Json;
+use axum::extract::State;
+use krake_answers::doctor::APPLICATIONS_MAX;
+use krake_answers::transfers::standby_of;
+use krake_model::application::CopyRole;
 use krake_model::transfer::STANDBY_CURRENT;
 use krake_model::{AppKey, GroupId, Timestamp};
+use krake_owner::transfers::handover;
+use krake_owner::world::World as _;
+use krake_workload::data::{fate_at, follows};
 use krake_workload::list;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
+use super::ApiState;
+use super::json::Answer;
+use crate::admission::transfers::{obstacle, volume_size};
 use crate::catalog::{self, Catalog};
 use crate::clock::now;
+use crate::federation::Federation;
+use crate::level::Feature;
+use crate::records::{self, Assigned};
+
+/// Where the site's operator asks for the [`Handovers`].
+pub(crate) const HANDOVER: &str = "/v1/handover";
+
+/// Where the volumes of each application would go if this site left, or why nowhere.
+pub(crate) type Handovers = BTreeMap<String, Result<String, String>>;
 
 /// The Applications in these groups whose JSON contains `text`. Parsing all would take too long.
 fn containing(
@@ -32,6 +52,51 @@ fn containing(
         let (namespace, name) = key.strip_prefix(PREFIX)?.split_once('/')?;
         Some((AppKey::new(namespace, name), catalog::parse(&key, &entry)?))
     })
+}
+
+/// Answers with null while the federation's level allows no transfers.
+pub(super) async fn handovers(State(shared): State<ApiState>) -> Answer {
+    let (federation, defaults) = (&shared.parts.federation, &shared.parts.defaults);
+    let (catalog, site) = (&federation.catalog, &federation.site);
+    if !Feature::Transfers.is_allowed(catalog) {
+        return Ok(Json(Value::Null));
+    }
+    let (moment, here) = (federation.moment(), format!(r#""site":"{site}""#));
+    let all = containing(catalog, catalog.shard_groups(), &here).filter_map(|(key, object)| {
+        fate_at(&object, site)?;
+        let (app, ..) = crate::owner::stored(federation, defaults, &key)?;
+        let to = obstacle(&object, &app.status).map_or_else(|| handover(&app, &moment), Err);
+        let way = to.map(|to| format!("to {} ({})", to.site, volume_size(&object, &app.status)));
+        Some((key.to_string(), way))
+    });
+    Ok(Json(json!(Handovers::from_iter(all))))
+}
+
+/// The problem and the help for each application whose data is to follow it, and whose site cannot
+/// send that. A standby has a condition for this.
+pub(super) fn findings(federation: &Federation) -> Vec<(String, String)> {
+    let (catalog, moment) = (&federation.catalog, federation.moment());
+    let apps = containing(catalog, catalog.shard_groups(), r#""data":"copy""#);
+    let stuck = apps
+        .filter(|(_, object)| follows(object))
+        .filter_map(|(app, _)| {
+            let (assign, _) =
+                catalog.read::<Assigned>(catalog.group_of(&app), &records::assign_key(&app))?;
+            let at = &assign
+                .copies
+                .iter()
+                .find(|copy| copy.role == CopyRole::Active)?
+                .target;
+            let why = moment.transfer_refusal(at)?;
+            Some((
+                format!(
+                    "{app} has migration.data: copy, but its volumes cannot leave {}",
+                    at.site
+                ),
+                why,
+            ))
+        });
+    stuck.take(APPLICATIONS_MAX).collect()
 }
 
 /// The names and helps of the values of [`samples`].
@@ -57,13 +122,14 @@ const METRICS: [(&str, &str); 4] = [
 fn samples(app: &Value, now: Timestamp) -> Option<[Option<f64>; 4]> {
     let mut conditions = list(&app["status"], "conditions").iter();
     let current = conditions.find(|one| one["type"] == STANDBY_CURRENT)?;
-    let status = ApplicationStatus::deserialize(&app["status"]).ok()?;
-    let captured_at = status.standby.as_ref().and_then(|one| one.captured_at);
+    let standby = standby_of(app);
+    let data_from = Timestamp::deserialize(&app["status"]["dataFrom"]).ok();
+    let captured_at = standby.as_ref().and_then(|one| one.captured_at);
     Some([
         Some(f64::from(current["status"] == "True")),
         Some(captured_at.map_or(f64::INFINITY, |at| now.millis_since(at) as f64 / 1000.0)),
-        status.standby.map(|one| one.max_loss_seconds as f64),
-        status.data_from.map(|at| at.as_millis() as f64 / 1000.0),
+        standby.map(|one| one.max_loss_seconds as f64),
+        data_from.map(|at| at.as_millis() as f64 / 1000.0),
     ])
 }
 

@@ -1,15 +1,20 @@
 //! `krake-node leave`: takes this site out of the federation.
 
+mod stakes;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use itertools::Itertools as _;
+use krake_answers::transfers::{failure, line, too_slow, transfer_of};
 use krake_config::Config;
+use krake_kube_api::error::escaped;
 use krake_model::{AppKey, Timestamp};
 use krake_workload::data::{Fate, fate_at};
 use serde_json::{Value, json};
 
+use self::stakes::Stake;
 use super::ANSWER_TIME;
+use crate::api::transfers::{HANDOVER, Handovers};
 use crate::datadir::{DataDir, DataDirError};
 use crate::kinds::{FORCED, GROUP, VERSION};
 
@@ -17,8 +22,11 @@ use crate::kinds::{FORCED, GROUP, VERSION};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long the node may not answer. It may restart, or stop because it has left.
 const STALL: Duration = Duration::from_secs(60);
-/// How long the site waits for the same before the applications that keep it are explained.
+/// How long the site waits for the same before the applications that keep it are explained. Their
+/// progress is then read at this interval.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
+/// The pause after an explanation is at least this many times as long as reading it took.
+const DUTY: u32 = 5;
 /// Applications in one page of a list. Each may have 512 KiB.
 const PAGE: usize = 200;
 /// Applications that the question to the operator names.
@@ -41,7 +49,7 @@ pub enum Left {
 /// First the site's applications move to other sites, then its votes. With `force`, the site does
 /// not wait for its applications: those that are still here keep running, outside the federation.
 ///
-/// `ask` is called first with the applications that have data here, because that does not move.
+/// `ask` is called first with the applications that have data here, and with what happens to it.
 /// Without `ask`, `say` gets them. Neither happens when the site is leaving in the same way
 /// already. `say` also gets what the site waits for, whenever that changes. If the waiting is
 /// cancelled, the site still leaves.
@@ -89,7 +97,7 @@ pub async fn leave(
     // A repeated command only shows what the site waits for.
     let decides = !is_leaving || (force && !is_forced);
     if decides {
-        match (effect(&http, site, is_leaving).await, ask) {
+        match (effect(&http, site, is_leaving, force).await, ask) {
             (Ok(None), _) => {}
             (Ok(Some(effect)), Some(ask)) => ask(&effect)?,
             (Ok(Some(effect)), None) => say(&effect),
@@ -109,8 +117,19 @@ pub async fn leave(
     if !wait {
         return Ok(Left::Begun);
     }
-    let mut told = String::new();
-    let mut explain_at = Some(Instant::now() + EXPLAIN_AFTER);
+    follow(config, &http, &url, say).await
+}
+
+/// Says what the Site at `url` waits for, until it has left.
+async fn follow(
+    config: &Config,
+    http: &reqwest::Client,
+    url: &str,
+    mut say: impl FnMut(&str),
+) -> anyhow::Result<Left> {
+    let site = &config.site.name;
+    let (mut told, mut explained) = (String::new(), Vec::new());
+    let mut explain_at = Instant::now() + EXPLAIN_AFTER;
     let mut answered_at = Instant::now();
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -118,7 +137,7 @@ pub async fn leave(
             stopped(config).await?;
             return Ok(Left::Gone(left_at));
         }
-        let object: Option<Value> = match http.get(&url).send().await {
+        let object: Option<Value> = match http.get(url).send().await {
             Ok(answer) if answer.status().is_success() => answer.json().await.ok(),
             // The site may have just left, or the node has no majority to read from.
             _ => None,
@@ -142,13 +161,18 @@ pub async fn leave(
         if let Some(waits) = waits.filter(|waits| *waits != told) {
             waits.clone_into(&mut told);
             say(waits);
-            explain_at = Some(Instant::now() + EXPLAIN_AFTER);
+            explain_at = Instant::now() + EXPLAIN_AFTER;
         }
-        if explain_at.is_some_and(|at| at <= Instant::now()) {
-            explain_at = None;
-            for line in held_by(&http, site).await.unwrap_or_default() {
-                say(&line);
+        if explain_at <= Instant::now() {
+            let begun = Instant::now();
+            if let Ok(lines) = held_by(http, site).await {
+                lines
+                    .iter()
+                    .filter(|line| !explained.contains(*line))
+                    .for_each(|line| say(line));
+                explained = lines;
             }
+            explain_at = Instant::now() + EXPLAIN_AFTER.max(begun.elapsed() * DUTY);
         }
     }
 }
@@ -169,29 +193,78 @@ fn key_of(app: &Value) -> AppKey {
     AppKey::new(text("namespace"), text("name"))
 }
 
-/// The application's name, if `site` waits until it runs elsewhere.
-fn running_at(app: &Value, site: &str) -> Option<AppKey> {
+/// A line about an application. Its user controls parts of the text.
+fn indented(app: &impl std::fmt::Display, text: &str) -> String {
+    format!("  {app}: {}", escaped(text))
+}
+
+/// Where the volumes of this site would go. `None` if it neither copies them nor waits for them.
+async fn handovers(http: &reqwest::Client) -> anyhow::Result<Option<Handovers>> {
+    let answer = http.get(format!("http://node{HANDOVER}")).send().await?;
+    // The node that runs may be older than this program.
+    if answer.status() == reqwest::StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    Ok(serde_json::from_value(body_of(answer).await?)?)
+}
+
+/// Why the site waits for an application.
+enum Hold {
+    /// Its volumes are being copied, with this progress.
+    Copying(String),
+    /// Its volumes do not move, for this reason.
+    Data(String),
+    /// Its owner's decision has the reason.
+    Placement,
+}
+
+fn hold_of(app: &Value, site: &str, handovers: Option<&Handovers>) -> Option<Hold> {
+    if let Some(transfer) = transfer_of(app).filter(|one| one.from == site) {
+        let slow = too_slow(app).map(|why| Hold::Data(why.to_owned()));
+        return slow.or_else(|| Some(Hold::Copying(line(&transfer))));
+    }
+    if app["status"]["standby"]["site"] == site {
+        return Some(Hold::Copying(
+            "its standby is replaced, if another site fits".to_owned(),
+        ));
+    }
     let mut copies = app["status"]["copies"].as_array()?.iter();
     copies.find(|copy| copy["site"] == site && copy["role"] == "active")?;
-    (fate_at(app, site) != Some(Fate::Waits)).then(|| key_of(app))
+    if handovers.is_none() && fate_at(app, site) == Some(Fate::Waits) {
+        return None;
+    }
+    let why = failure(app).map(str::to_owned);
+    let why = why.or_else(|| Stake::of(app, site, handovers)?.obstacle());
+    Some(why.map_or(Hold::Placement, Hold::Data))
 }
 
 /// Why applications are still at `site`, and what the operator can do. Empty if none is.
 async fn held_by(http: &reqwest::Client, site: &str) -> anyhow::Result<Vec<String>> {
-    let held = apps(http, |app| running_at(app, site)).await?;
+    let handovers = handovers(http).await?;
+    let held = apps(http, |app| {
+        Some((key_of(app), hold_of(app, site, handovers.as_ref())?))
+    })
+    .await?;
     let mut lines = Vec::new();
-    for key in held.iter().take(NAMED_MAX) {
+    for (key, hold) in held.iter().take(NAMED_MAX) {
+        if let Hold::Copying(text) | Hold::Data(text) = hold {
+            lines.push(indented(key, text));
+            continue;
+        }
         let url = format!("http://node/v1/why/{}/{}", key.namespace, key.name);
         let why = body_of(http.get(url).send().await?).await?;
         let reason = why.pointer("/decision/reason").and_then(Value::as_str);
-        lines.push(format!("  {key}: {}", reason.unwrap_or("no decision yet")));
+        lines.push(indented(key, reason.unwrap_or("no decision yet")));
     }
     if held.len() > NAMED_MAX {
         lines.push(format!("  and {} more", held.len() - NAMED_MAX));
     }
-    if !lines.is_empty() {
+    if held
+        .iter()
+        .any(|(_, hold)| !matches!(hold, Hold::Copying(_)))
+    {
         lines.push(format!(
-            "the site waits until these can run elsewhere. Make room at another site, change or delete them, or let them keep running here outside the federation (krake-node leave --force). krakectl site uncordon {site} cancels the leaving"
+            "the site waits until these can run elsewhere. Make room at another site, move, change or delete them, or let them keep running here outside the federation (krake-node leave --force). krakectl site uncordon {site} cancels the leaving"
         ));
     }
     Ok(lines)
@@ -221,33 +294,16 @@ async fn effect(
     http: &reqwest::Client,
     site: &str,
     is_leaving: bool,
+    force: bool,
 ) -> anyhow::Result<Option<String>> {
-    let apps = apps(http, |app| Some((key_of(app), fate_at(app, site)?))).await?;
+    let handovers = if force { None } else { handovers(http).await? };
+    let stakes = apps(http, |app| Stake::of(app, site, handovers.as_ref())).await?;
     let what = if is_leaving {
         format!("{site} is leaving already, and will no longer wait for its applications")
     } else {
         format!("this removes {site} from the federation permanently")
     };
-    let told = |fate: Fate, text: &str| {
-        let meant = apps.iter().filter(|(_, own)| *own == fate);
-        let named = meant.clone().take(NAMED_MAX).map(|(key, _)| key).join(", ");
-        let more = match meant.count().saturating_sub(NAMED_MAX) {
-            0 => String::new(),
-            more => format!(", and {more} more"),
-        };
-        (!named.is_empty()).then(|| format!("{text} ({named}{more})"))
-    };
-    let fates = [
-        told(
-            Fate::Waits,
-            "Applications with data stay behind in this cluster, and wait until the site joins again or their users abandon the data",
-        ),
-        told(
-            Fate::StartsEmpty,
-            "Applications whose spec allows it restart elsewhere with empty volumes",
-        ),
-    ];
-    Ok((!apps.is_empty()).then(|| [Some(what)].into_iter().chain(fates).flatten().join(". ")))
+    Ok((!stakes.is_empty()).then(|| format!("{what}.\n{}", stakes::text(&stakes))))
 }
 
 /// Waits until the node has stopped and released its data directory.

@@ -3,8 +3,8 @@
 //! A site is leaving once its object is deleted:
 //!
 //! 1. Its applications move to other sites, and its node hands over the groups that it leads.
-//! 2. When no application is left, its votes go to other members. It does not wait for
-//!    applications that stay with their data.
+//! 2. When no application is left, its votes go to other members. Below the level of transfers, it
+//!    does not wait for applications that stay with their data.
 //! 3. When it has no vote, one command removes it from the members and records its departure.
 //!
 //! Until then it stays a member, because the others must be able to speak with it.
@@ -26,6 +26,7 @@ use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
 use crate::federation::Federation;
 use crate::kinds::{FORCED, MEMBER_FINALIZER};
+use crate::level::Feature;
 use crate::records::{self, Assigned, Departure, Leaving, Tombstone};
 use crate::rpc::client::ask;
 use crate::rpc::{Reply, Request};
@@ -403,6 +404,7 @@ fn stays_with_data(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
 
 /// The copies at a member. `silent` are backends that do not answer.
 fn copies_at(catalog: &Catalog, node: &NodeId, silent: &[Target]) -> Copies {
+    let hands_over = Feature::Transfers.is_allowed(catalog);
     let mut found = Copies::default();
     let mut take = |app: &AppKey, target: &Target, is_going: bool| {
         if target.node == *node {
@@ -419,10 +421,21 @@ fn copies_at(catalog: &Catalog, node: &NodeId, silent: &[Target]) -> Copies {
         for (_, assign, _) in catalog.read_all::<Assigned>(group, records::ASSIGN) {
             for copy in &assign.copies {
                 let is_own = copy.target.node == *node && copy.role == CopyRole::Active;
-                if is_own && stays_with_data(catalog, &assign.app, &copy.target.site) {
+                if is_own && !hands_over && stays_with_data(catalog, &assign.app, &copy.target.site)
+                {
                     continue;
                 }
                 take(&assign.app, &copy.target, copy.role == CopyRole::Deleting);
+            }
+            // During the last pass, the old site has no copy, but the only complete data.
+            for transfer in assign.transfers.iter().filter(|one| one.motive.is_some()) {
+                take(&assign.app, &transfer.from, false);
+                take(&assign.app, &transfer.to, false);
+            }
+            // A standby stays until the one that replaces it is complete.
+            let standbys = assign.transfers.iter().filter(|one| one.refresh.is_some());
+            if standbys.clone().count() > 1 {
+                standbys.for_each(|one| take(&assign.app, &one.to, true));
             }
             if let Some(target) = &assign.pending {
                 take(&assign.app, target, false);
@@ -590,10 +603,16 @@ mod tests {
                 vec![copy(own, CopyRole::Deleting), copy(other, CopyRole::Active)],
             ),
             ("wiki", vec![copy(other, CopyRole::Active)]),
+            ("copied", Vec::new()),
         ] {
+            let last_pass = json!({"id": "1", "from": target(own), "to": target(other), "stage": "Final", "motive": "policy"});
+            let last_pass = copies
+                .is_empty()
+                .then(|| serde_json::from_value(last_pass).unwrap());
             let uid = AppUid::new(uuid::Uuid::from_u128(7));
             let assign = Assigned {
                 copies,
+                transfers: Vec::from_iter(last_pass),
                 ..Assigned::empty(uid, AppKey::new("default", name), 1)
             };
             let (key, group) = (
@@ -608,7 +627,7 @@ mod tests {
         }
         for (silent, is_silent) in [(own, true), (other, false)] {
             let expected = Copies {
-                staying: named(&["db"]),
+                staying: named(&["copied", "db"]),
                 going: named(&["shop"]),
                 silent: is_silent,
             };

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use krake_tests::apps::ctl;
-use krake_tests::{Site, Testnet, succeeded, wait_for};
-use serde_json::Value;
+use krake_tests::apps::{app, ctl, ctl_with};
+use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
+use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -99,4 +99,18 @@ fn a_restored_directory_has_the_level_of_the_backup_before_its_node_starts() {
         succeeded(&paris.node(&["restore", file], SOON));
         assert_eq!(stored_level(paris), level);
     }
+}
+
+#[test]
+fn a_federation_of_0_5_0_copies_no_volumes_before_its_level_rises() {
+    let net = stored("0.5.0");
+    let mut db = app("guarded", "10m", "carbon");
+    db["spec"]["standby"] = json!({"every": "5m"});
+    refused(&ctl_with(&net, "apply", &db), &["needs level 3"]);
+    refused(
+        &ctl(&net, "move web --to paris --copy-data"),
+        &["needs level 3"],
+    );
+    succeeded(&ctl(&net, "upgrade finish"));
+    succeeded(&ctl_with(&net, "apply", &db));
 }

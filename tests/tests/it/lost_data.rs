@@ -89,9 +89,22 @@ fn applications_wait_for_a_site_that_has_left_and_continue_when_it_joins_again()
     let stockholm = net.site("stockholm");
     let listed = ["default/db", "empty volumes (default/cache)"];
     refused(&stockholm.node(&["leave"], SOON), &listed);
-    let said = succeeded(&stockholm.node(&["leave", "--yes"], SOON));
+    let said = succeeded(&stockholm.node(&["leave", "--yes", "--no-wait"], SOON));
     assert!(listed.iter().all(|text| said.contains(text)), "{said}");
     assert!(has_lost(&runs_only_at(&net, "cache", "paris")));
+    // These clusters run no movers, so the volumes cannot be handed over.
+    wait_for(
+        "the site waits for the applications with data",
+        SOON,
+        || {
+            let site = stockholm.get(&["sites", "stockholm"])?;
+            site["status"]["leaving"]
+                .as_str()?
+                .contains("default/db")
+                .then_some(())
+        },
+    );
+    succeeded(&stockholm.node(&["leave", "--yes", "--force"], SOON));
     for name in ["db", "old", "objects", "all", "two"] {
         says(&net, name, "WaitsForData");
     }

@@ -68,7 +68,7 @@ fn a_claim_that_a_version_lacks_is_kept_and_comes_back(net: &Testnet) {
 }
 
 fn a_move_with_data_needs_the_word_of_its_user(net: &Testnet) {
-    let flags = ["--abandon-data", "--use-kept-volumes"];
+    let flags = ["--copy-data", "--abandon-data", "--use-kept-volumes"];
     let pages = uid_at(net, "stockholm", "pages");
     refused(&ctl(net, "move wiki --to paris"), &flags);
     refused(

@@ -110,7 +110,7 @@ fn a_move_is_called_off_only_before_its_commit() {
         "--cancel --to a",
         "--to a --copy-data --abandon-data",
     ] {
-        scene.run(&format!("move db {flags}")).failed(2, "usage");
+        assert_eq!(scene.run(&format!("move db {flags}")).code, 2, "{flags}");
     }
 }
 

@@ -1,6 +1,7 @@
 //! The command line, a thin layer over [`krake_testnet::Testnet`].
 
 mod arguments;
+mod demo;
 mod logs;
 mod output;
 mod status;

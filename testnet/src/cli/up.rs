@@ -10,10 +10,11 @@ use krake_testnet::containers::{IMAGE, WEB_SERVER};
 use krake_testnet::day::{Table, WINTER};
 use krake_testnet::state::{Directory, KubeKind, State, Technology, Wish};
 use krake_testnet::{DEMO, GatewayAddresses, Testnet, UpOptions, demo_host};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::arguments::UpArguments;
+use super::demo::{because, move_with_data};
 use super::output::{self, Output, notice, print, print_json};
 use super::status::{View, plain_table, site_table};
 
@@ -23,7 +24,7 @@ const LOOK: Duration = Duration::from_millis(300);
 /// Exit code after Ctrl-C during the start, as in shells (128 + SIGINT).
 const INTERRUPTED: u8 = 130;
 /// The most sites whose addresses are listed.
-const LISTED_MAX: usize = 10;
+pub(super) const LISTED_MAX: usize = 10;
 
 struct Signals {
     interrupt: Signal,
@@ -285,6 +286,9 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
         runs_at.as_deref(),
         url.as_deref(),
     ));
+    if demo {
+        lines.extend(move_with_data(testnet, state, &words.krakectl).await);
+    }
     lines.push(String::new());
     lines.push(if detach {
         format!(
@@ -308,63 +312,6 @@ async fn dashboard(testnet: &Testnet, runs_at: Option<&str>) -> Option<String> {
     let client = testnet.client(&site.name).ok()?;
     let ticket = client.post("/v1/session/tickets", &json!({})).await.ok()?;
     Some(format!("{}{}", site.api, ticket["path"].as_str()?))
-}
-
-/// Explains with the scores of all sites why the demo application runs where it runs.
-fn because(why: &Value) -> Vec<String> {
-    let decision = &why["decision"];
-    let Some(site) = decision["chosen"]["site"].as_str() else {
-        return vec![
-            "The app shop runs; the reason for its site cannot be read right now.".to_owned(),
-        ];
-    };
-    let mut lines = vec![format!(
-        "The app shop runs at {site}: {}",
-        decision["reason"].as_str().unwrap_or_default()
-    )];
-    for candidate in decision["candidates"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .take(LISTED_MAX)
-    {
-        let name = candidate["target"]["site"].as_str().unwrap_or_default();
-        let line = match candidate["score"].as_f64() {
-            Some(score) => {
-                let terms = candidate["terms"].as_array().into_iter().flatten();
-                let terms = terms.filter_map(|term| {
-                    Some(format!(
-                        "{} {}",
-                        term["metric"].as_str()?,
-                        short_number(&term["raw"])?
-                    ))
-                });
-                format!(
-                    "  {name:<14} {score:.3}  {}",
-                    terms.collect::<Vec<_>>().join(", ")
-                )
-            }
-            None => {
-                let reasons = candidate["rejections"].as_array().into_iter().flatten();
-                let reasons = reasons.filter_map(|reason| reason["message"].as_str());
-                format!(
-                    "  {name:<14} out    {}",
-                    reasons.collect::<Vec<_>>().join("; ")
-                )
-            }
-        };
-        lines.push(line);
-    }
-    lines
-}
-
-fn short_number(value: &Value) -> Option<String> {
-    let number = value.as_f64()?;
-    Some(if number.fract() == 0.0 {
-        format!("{number:.0}")
-    } else {
-        format!("{number:.3}").trim_end_matches('0').to_owned()
-    })
 }
 
 fn reach(directory: &Directory, state: &State, words: &Words) -> Vec<String> {
@@ -498,21 +445,4 @@ fn try_next(
             "      {testnet} chaos restart {site} brings the site back, and its old copy is removed."
         ),
     ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_reason_is_told_with_its_numbers() {
-        let why = json!({"decision": {"chosen": {"site": "oslo"}, "reason": "it has the best score",
-            "candidates": [
-                {"target": {"site": "oslo"}, "score": 0.91, "terms": [{"metric": "carbon", "raw": 28.0}]},
-                {"target": {"site": "bonn"}, "score": null, "rejections": [{"message": "it is lost"}]}]}});
-        let lines = because(&why);
-        assert_eq!(lines[0], "The app shop runs at oslo: it has the best score");
-        assert!(lines[1].contains("0.910  carbon 28"), "{}", lines[1]);
-        assert!(lines[2].contains("it is lost"), "{}", lines[2]);
-    }
 }

@@ -14,6 +14,8 @@ use crate::process::{self, LOOK, ProcessId};
 
 /// Time limit for a cluster to become ready, also beside others that start.
 const READY_WITHIN: Duration = Duration::from_secs(300);
+/// The image that `examples/guard.yaml` names.
+const NODE_IMAGE: &str = concat!("localhost/krake-node:", env!("CARGO_PKG_VERSION"));
 /// The `PATH` in a cluster's mounts, which `mounts.sh` creates.
 const PATH: &str = "/run/bin:/run/kubernetes/usr/bin:/run/runtime/usr/bin:/run/runtime/usr/sbin:\
                     /run/runtime/bin:/run/runtime/sbin:/usr/local/bin:/usr/bin:/usr/sbin:/bin:/sbin";
@@ -35,7 +37,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the cluster, with its data if it ran before. `node` is the program `krake-node`,
-    /// which the guard's pod runs. Returns the first process; killing it ends all others.
+    /// for the guard's image. Returns the first process; killing it ends all others.
     ///
     /// # Errors
     /// When its files cannot be written, or its namespaces cannot be created.
@@ -54,6 +56,7 @@ impl Cluster {
             .arg(node.parent().context("krake-node is in no directory")?)
             .env_clear()
             .envs([("PATH", PATH), ("SITE", &self.name), ("IMAGE", IMAGE)])
+            .env("NODE_IMAGE", NODE_IMAGE)
             .env("HOLDER", self.host.holder.pid.to_string())
             .env("ADDRESS", self.host.address().to_string())
             .env("HAS_GUARD", self.has_guard.to_string())

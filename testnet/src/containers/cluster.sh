@@ -67,27 +67,46 @@ load-balancer() {
   done
 }
 
-# One image serves as workload and as pause container.
-if [ ! -e image.tar ]; then
-  rm -rf image
-  mkdir -p image/root/{bin,etc,tmp}
-  chmod 1777 image/root/tmp
-  cp "$(command -v busybox)" image/root/bin/
-  for applet in $(busybox --list); do
-    [ "$applet" = busybox ] || ln -s busybox "image/root/bin/$applet"
-  done
-  tar -C image/root -cf image/layer.tar .
+# Prints the archive of an image with the files in image/root, and removes them. The arguments are
+# its name and its configuration.
+pack() {
+  tar -C image/root --dereference --mode=go+rX -cf image/layer.tar .
   cat >image/config.json <<END
 {"architecture": "$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')", "os": "linux",
- "config": {"Env": ["PATH=/bin"], "Cmd": ["sleep", "inf"]},
+ "config": $2,
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$(sha256sum <image/layer.tar | cut -c-64)"]}}
 END
   cat >image/manifest.json <<END
-[{"Config": "config.json", "RepoTags": ["$IMAGE"], "Layers": ["layer.tar"]}]
+[{"Config": "config.json", "RepoTags": ["$1"], "Layers": ["layer.tar"]}]
 END
-  tar -C image -cf image/all.tar manifest.json config.json layer.tar
-  mv image/all.tar image.tar
+  tar -C image -cf - manifest.json config.json layer.tar
   rm -r image
+}
+# The guard and the movers run the current build of krake-node. Like the released image, this one
+# has no shell, and its user is not root.
+import_node() {
+  local program=/run/krake/krake-node build library
+  build=$(stat --dereference --format '%s %y' $program)
+  [ "$build" != "$(cat imported 2>/dev/null)" ] || return 0
+  mkdir -p image/root/usr/bin
+  ln -s $program image/root/usr/bin/
+  for library in $(LD_LIBRARY_PATH='' ldd $program | grep -o '/[^ ]*'); do
+    cp --parents --symbolic-link "$library" image/root
+  done
+  pack "$NODE_IMAGE" '{"User": "65532:65532", "Env": ["PATH=/usr/bin"], "Entrypoint": ["krake-node"]}' |
+    ctr --namespace k8s.io images import -
+  echo "$build" >imported
+}
+
+# One image serves as workload and as pause container.
+rm -rf image
+if [ ! -e image.tar ]; then
+  mkdir -p image/root/{bin,etc,tmp}
+  chmod 1777 image/root/tmp
+  cp "$(command -v busybox)" image/root/bin/
+  busybox --list | grep -vx busybox | xargs -I{} ln image/root/bin/busybox image/root/bin/{}
+  pack "$IMAGE" '{"Env": ["PATH=/bin"], "Cmd": ["sleep", "inf"]}' >image.new
+  mv image.new image.tar
 fi
 
 etcd=http://127.0.0.1:2379
@@ -101,6 +120,7 @@ start kube-apiserver --etcd-servers $etcd --advertise-address "$ADDRESS" --secur
   --kubelet-client-certificate admin.crt --kubelet-client-key admin.key \
   --kubelet-preferred-address-types InternalIP
 await ctr --namespace k8s.io images import image.tar
+! "$HAS_GUARD" || import_node
 await kubectl get --raw /readyz
 
 # Volumes are directories in tmp/hostpath_pv.
@@ -119,7 +139,8 @@ start load-balancer
 await kubectl apply --server-side --force-conflicts --filename objects.json
 await busybox nslookup -type=a kubernetes.default.svc.cluster.local "$ADDRESS"
 # After a restart the API still has the old state of the pod, so ask the guard's container itself.
-! "$HAS_GUARD" || await kubectl exec --namespace krake-guard deployment/krake-guard -- true
+! "$HAS_GUARD" ||
+  await kubectl exec --namespace krake-guard deployment/krake-guard -- krake-node --version
 await kubectl get serviceaccount default
 touch ready
 

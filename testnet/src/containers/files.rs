@@ -135,37 +135,7 @@ fn dns(cluster: &Cluster) -> String {
 fn objects(cluster: &Cluster) -> anyhow::Result<Value> {
     let mut items = vec![crate::kube::storage_class()];
     if cluster.has_guard {
-        items.extend(guard()?);
+        items.extend(serde_saphyr::from_multiple::<Value>(GUARD)?);
     }
     Ok(json!({"apiVersion": "v1", "kind": "List", "items": items}))
-}
-
-/// The guard as operators install it. Its pod gets the program and its libraries from the machine,
-/// so that it always runs the current build.
-fn guard() -> anyhow::Result<Vec<Value>> {
-    let mounts = [
-        ("program", "/run/krake", "/krake"),
-        ("lib", "/lib", "/lib"),
-        ("lib64", "/lib64", "/lib64"),
-        ("usr", "/usr", "/usr"),
-    ];
-    let mounts = mounts
-        .iter()
-        .filter(|(name, from, _)| *name == "program" || std::path::Path::new(from).exists());
-    let mut items: Vec<Value> = serde_saphyr::from_multiple(GUARD)?;
-    let pod = items
-        .iter_mut()
-        .find_map(|item| item.pointer_mut("/spec/template/spec"))
-        .context("the guard's manifests have no pod")?;
-    pod["volumes"] = mounts
-        .clone()
-        .map(|(name, from, _)| json!({"name": name, "hostPath": {"path": from}}))
-        .collect();
-    let container = &mut pod["containers"][0];
-    container["image"] = IMAGE.into();
-    container["command"][0] = "/krake/krake-node".into();
-    container["volumeMounts"] = mounts
-        .map(|(name, _, to)| json!({"name": name, "mountPath": to, "readOnly": true}))
-        .collect();
-    Ok(items)
 }

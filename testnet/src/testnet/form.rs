@@ -9,14 +9,15 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
 use super::{CONTEXT, DEMO, Testnet, UpOptions, is_ready};
+use crate::client::NodeClient;
 use crate::day::Day;
 use crate::process::{LOOK, look_among, spawn_detached};
 use crate::progress::Step;
 use crate::site::READY_PER_SITE;
 use crate::state::{KubeKind, SiteState, State};
 
-/// API path of the demo application.
-const DEMO_PATH: &str = "/apis/krake.dev/v1/namespaces/default/applications/shop";
+/// The demo application with a volume.
+const DIARY: &str = include_str!("../../../examples/diary.yaml");
 /// Time limit for the federation to become complete.
 const FORM_WITHIN: Duration = Duration::from_secs(180);
 /// Time limit for the demo application to become ready.
@@ -284,7 +285,6 @@ impl Testnet {
     }
 
     async fn deploy_demo(&self, is_exposed: bool, has_companions: bool) -> anyhow::Result<()> {
-        let step = self.progress.step("demo app `shop`", 1);
         let state = self.directory.require()?;
         let founder = state.sites.first().context("no sites")?;
         let client = self.client(&founder.profile.name)?;
@@ -295,18 +295,29 @@ impl Testnet {
         if is_exposed {
             demo["spec"]["expose"] = json!([{"service": "shop", "port": 80}]);
         }
-        client
-            .apply(DEMO_PATH, &demo.to_string())
-            .await
-            .context("the demo app was not accepted")?;
-        // Sites with real containers do not have their image.
+        self.deploy(&client, "shop", &demo).await?;
+        // Sites with real containers do not have the image of the companions.
         if has_companions && state.kube != KubeKind::Containers {
             super::companions::deploy(&client).await?;
         }
+        // Only real containers have data, and it moves only through gateways.
+        if is_exposed && state.kube == KubeKind::Containers {
+            self.deploy(&client, "diary", &serde_saphyr::from_str(DIARY)?)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Applies an application, and waits until it is ready.
+    async fn deploy(&self, client: &NodeClient, name: &str, app: &Value) -> anyhow::Result<()> {
+        let step = self.progress.step(&format!("demo app `{name}`"), 1);
+        let path = format!("/apis/krake.dev/v1/namespaces/default/applications/{name}");
+        let applied = client.apply(&path, &app.to_string()).await;
+        applied.with_context(|| format!("the demo app `{name}` was not accepted"))?;
         let end = tokio::time::Instant::now() + DEMO_WITHIN;
         let mut last = Value::Null;
         while tokio::time::Instant::now() < end {
-            if let Ok(app) = client.get(DEMO_PATH).await {
+            if let Ok(app) = client.get(&path).await {
                 if is_ready(&app) {
                     step.advance();
                     return Ok(());
@@ -317,7 +328,7 @@ impl Testnet {
             tokio::time::sleep(LOOK).await;
         }
         bail!(
-            "the demo app is not ready after {} s; its status is {last}",
+            "the demo app `{name}` is not ready after {} s; its status is {last}",
             DEMO_WITHIN.as_secs()
         )
     }

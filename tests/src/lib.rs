@@ -16,6 +16,7 @@ mod kubectl;
 pub mod lab;
 pub mod npm;
 pub mod openid;
+pub mod postgres;
 pub mod terminal;
 pub mod testnet;
 

@@ -2,40 +2,19 @@
 //! another namespace, and moves.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use krake_testnet::packages::{debian, once, output_of};
-use krake_testnet::progress::Progress;
 use krake_tests::apps::{ctl, node};
 use krake_tests::helm::Helm;
+use krake_tests::postgres::images;
 use krake_tests::{Testnet, curl, run_within, succeeded, wait_for, while_asking};
 use serde_json::{Value, json};
 
 use crate::traffic::SOON;
 
 const CHART: &str = "tests/system/containers/stack/chart";
-const BUILD: &str = include_str!("stack/images.sh");
 /// The site of the databases, and the first one of the front.
 const HOME: &str = "stockholm";
-
-/// The directory with the archives of the images.
-fn images() -> PathBuf {
-    let progress = &Progress::default();
-    let build = |out: &Path| {
-        let packages = ["busybox-static", "postgresql", "redis-server"];
-        let packages = debian("databases", &packages, progress)?;
-        let mut bash = Command::new("bash");
-        output_of(
-            bash.args(["-c", BUILD, "images.sh"])
-                .arg(packages.0)
-                .arg(out),
-        )
-        .map(drop)
-    };
-    once("database-images", &[BUILD], progress, build).unwrap()
-}
 
 /// Installs the chart in a namespace whose plain objects start at [`HOME`].
 fn install(net: &Testnet, namespace: &str, expose: &Value, values: &str) {

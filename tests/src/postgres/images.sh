@@ -40,7 +40,7 @@ image() {
   tar -C "$root" --owner=0 --group=0 --mode=go+rX -cf "$out/layer.tar" .
   cat >"$out/config.json" <<END
 {"architecture": "$(dpkg --print-architecture)", "os": "linux",
- "config": {"Env": ["PATH=$postgres/bin:/usr/bin:/bin"]},
+ "config": {"Env": ["PATH=$postgres/bin:/usr/bin:/bin"], "StopSignal": "${stop:-SIGTERM}"},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$(sha256sum <"$out/layer.tar" | cut -c-64)"]}}
 END
   echo "[{\"Config\": \"config.json\", \"RepoTags\": [\"localhost/$name:1\"],
@@ -51,8 +51,9 @@ END
 
 postgres=$(locate '/usr/lib/postgresql/*/bin/initdb')
 postgres=${postgres%/bin/initdb}
-image postgres "$postgres"/bin/{postgres,initdb,pg_isready,psql} \
-  "$postgres"/lib/{plpgsql,dict_snowball}.so \
+# After SIGTERM, PostgreSQL would wait for its clients. Its official image also uses SIGINT.
+stop=SIGINT image postgres "$postgres"/bin/{postgres,initdb,pg_isready,psql} \
+  "$postgres"/lib/{amcheck,plpgsql,dict_snowball}.so \
   "/usr/share/postgresql/${postgres##*/}"
 image redis /usr/bin/redis-{server,cli}
 image clients "$postgres/bin/psql" /usr/bin/redis-cli

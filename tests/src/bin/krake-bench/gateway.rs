@@ -2,9 +2,9 @@
 
 mod federation;
 mod memory;
-mod network;
-mod proxies;
-mod server;
+pub mod network;
+pub mod proxies;
+pub mod server;
 pub mod several;
 mod speed;
 

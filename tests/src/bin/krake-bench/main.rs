@@ -19,6 +19,7 @@ mod gateway;
 mod kwok;
 mod machine;
 mod measure;
+mod mover;
 mod rest;
 mod scale;
 mod sources;
@@ -547,6 +548,8 @@ struct Arguments {
     /// gateway: measure only this part [default: both]
     #[arg(long, value_name = "PART")]
     only: Option<gateway::Part>,
+    #[command(flatten)]
+    mover: mover::Flags,
     #[command(subcommand)]
     comparison: Option<Comparison>,
 }
@@ -573,6 +576,12 @@ enum Comparison {
     Proxies {
         /// The path of krake-node
         node: PathBuf,
+    },
+    /// The parts of the scenario `mover` that run in their own network namespace
+    #[command(hide = true)]
+    Copies {
+        /// Programs and flags, as JSON
+        setup: String,
     },
 }
 
@@ -607,6 +616,8 @@ enum Scenario {
     Users,
     /// Requests during moves and failovers; speed and memory of gateways, in turn with HAProxy.
     Gateway,
+    /// Copies of volumes, in turn with rsync, and the downtime of a PostgreSQL that moves.
+    Mover,
     /// An application at several sites: its start at all of 20, and requests when one is lost.
     Sites,
     /// CPU and memory of idle nodes.
@@ -657,6 +668,7 @@ async fn main() {
             shards,
         }) => return catalog::puts(&clients, &against, rounds, shards).await,
         Some(Comparison::Proxies { node }) => return gateway::in_namespace(&node).await,
+        Some(Comparison::Copies { setup }) => return mover::in_namespace(&setup).await,
         None => {}
     }
     let mut shared = None;
@@ -684,6 +696,7 @@ async fn main() {
             Scenario::Sources => sources::run().await,
             Scenario::Users => users::run().await,
             Scenario::Gateway => gateway::run(arguments.only).await,
+            Scenario::Mover => mover::run(&arguments.mover).await,
             Scenario::Sites => gateway::several::run().await,
             Scenario::Idle => five(&mut shared).await.idle().await,
             Scenario::Latency => five(&mut shared).await.latency(100).await,

@@ -94,6 +94,11 @@ pub fn private(pid: u32) -> f64 {
     memory(pid, "RssAnon:")
 }
 
+/// The most resident memory that a process has had, in MiB.
+pub fn peak(pid: u32) -> f64 {
+    memory(pid, "VmHWM:")
+}
+
 fn memory(pid: u32, field: &str) -> f64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(field));

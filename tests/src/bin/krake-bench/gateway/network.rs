@@ -1,8 +1,9 @@
 //! The network namespace of the proxies, with a near and a far address of itself.
 
+use std::ffi::OsString;
 use std::process::Command;
 
-use krake_testnet::packages::{debian, output_of};
+use krake_testnet::packages::{Prefix, debian, output_of};
 use krake_testnet::progress::Progress;
 use krake_tests::program;
 
@@ -13,26 +14,34 @@ pub const FAR: &str = "10.78.0.2";
 /// The round-trip time to [`FAR`].
 pub const ROUND_TRIP_MS: u32 = 50;
 const DEVICE: &str = "far";
-/// After this time, all processes in the namespace are killed.
+/// After this time, all processes in the namespace of the proxies are killed.
 const LIMIT: &str = "600s";
 
-/// Runs this program again in new namespaces. All processes in them end when it does.
 pub fn run_proxies() {
     let packages = ["haproxy", "wrk", "iproute2"];
     let tools = debian("haproxy", &packages, &Progress::default()).unwrap();
+    run_inside(
+        &tools,
+        LIMIT,
+        &["proxies".into(), program("krake-node").into()],
+    );
+}
+
+/// Runs this program again in new namespaces. All processes in them end when it does, or after the
+/// time `limit`.
+pub fn run_inside(tools: &Prefix, limit: &str, arguments: &[OsString]) {
     let status = Command::new("timeout")
-        .args(["--foreground", "--signal=KILL", LIMIT])
+        .args(["--foreground", "--signal=KILL", limit])
         .args(["unshare", "--map-root-user", "--net"])
         .args(["--pid", "--mount-proc", "--kill-child"])
         // The first process of a PID namespace would ignore Ctrl-C, unless it handles the signal.
-        .args(["timeout", "--foreground", LIMIT])
+        .args(["timeout", "--foreground", limit])
         .arg(std::env::current_exe().unwrap())
-        .arg("proxies")
-        .arg(program("krake-node"))
+        .args(arguments)
         .envs(tools.environment())
         .status()
         .unwrap();
-    assert!(status.success(), "the proxies were not measured: {status}");
+    assert!(status.success(), "the measurement failed: {status}");
 }
 
 /// Sets up both addresses. [`FAR`] works until the returned process is dropped.

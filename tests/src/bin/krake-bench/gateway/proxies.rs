@@ -50,6 +50,11 @@ impl Pair {
     /// Starts two gateways that dial each other at the address `between`. They have no node, so
     /// they serve their stored routes.
     pub async fn gateways(node: &Path, between: &str) -> Self {
+        Self::gateways_to(node, between, &[]).await
+    }
+
+    /// The same, and the ports after [`Self::tcp`] lead to the `others`.
+    pub async fn gateways_to(node: &Path, between: &str, others: &[&str]) -> Self {
         let mut pair = Self::new(8080, 8081);
         let (files, http, tcp) = (pair.files.path().to_owned(), pair.http, pair.tcp);
         let state = |name: &str| files.join(name).join("gateways/default");
@@ -61,9 +66,10 @@ impl Pair {
             };
             (name.to_owned(), announcement)
         });
-        let public = format!("http = ['{NEAR}:{http}']\ntcp = '{NEAR}:{tcp}-{tcp}'\n");
+        let last = tcp + others.len() as u16;
+        let public = format!("http = ['{NEAR}:{http}']\ntcp = '{NEAR}:{tcp}-{last}'\n");
         for ((name, link), public) in GATEWAYS.into_iter().zip([&public, ""]) {
-            let routes = routes(name, announced.clone().into(), tcp);
+            let routes = routes(name, announced.clone().into(), tcp, others);
             let stored = json!({"routes": routes, "ports": {}}).to_string();
             std::fs::write(state(name).join("routes.json"), stored).unwrap();
             let data = files.join(name).display().to_string();
@@ -169,7 +175,12 @@ impl Drop for Pair {
 }
 
 /// The routes of the gateway `own`. The only copy is at the second gateway.
-fn routes(own: &str, gateways: BTreeMap<String, Announcement>, tcp: u16) -> Routes {
+fn routes(
+    own: &str,
+    gateways: BTreeMap<String, Announcement>,
+    tcp: u16,
+    others: &[&str],
+) -> Routes {
     let [_, (second, _)] = GATEWAYS;
     let destination = Destination {
         namespace: "default".to_owned(),
@@ -182,16 +193,33 @@ fn routes(own: &str, gateways: BTreeMap<String, Announcement>, tcp: u16) -> Rout
         port,
         to: DESTINATION.to_owned(),
     });
-    let mut local = Local::default();
-    if own == second {
-        let pods = vec![server::ADDRESS.parse().unwrap()];
-        local.endpoints.insert(DESTINATION.to_owned(), pods);
+    let (mut ways, mut pods) = (
+        Vec::from(ways),
+        vec![(DESTINATION.to_owned(), server::ADDRESS)],
+    );
+    for (port, address) in (tcp + 1..).zip(others) {
+        let to = format!("default/shop/shop:{port}");
+        pods.push((to.clone(), address));
+        ways.push(Way {
+            protocol: Protocol::Tcp,
+            port: Some(port),
+            to,
+        });
     }
+    let mut local = Local::default();
+    for (name, address) in pods.iter().filter(|_| own == second) {
+        local
+            .endpoints
+            .insert(name.clone(), vec![address.parse().unwrap()]);
+    }
+    let destinations = pods
+        .into_iter()
+        .map(|(name, _)| (name, destination.clone()));
     Routes {
         own: own.to_owned(),
         gateways,
-        destinations: [(DESTINATION.to_owned(), destination)].into(),
-        hosts: [(HOST.to_owned(), ways.into())].into(),
+        destinations: destinations.collect(),
+        hosts: [(HOST.to_owned(), ways)].into(),
         local: Some(local),
         ..Routes::default()
     }

@@ -24,6 +24,8 @@ use crate::shared::{Shared, TICK};
 const RETRY_TIME: Duration = Duration::from_millis(250);
 /// The shortest wait after a problem that only a person can solve.
 const STUCK_TIME: Duration = Duration::from_secs(5);
+/// The longest one, after an attempt that took long.
+const MAX_STUCK_TIME: Duration = Duration::from_secs(300);
 /// The shortest rest between passes once the precopy is done.
 const REST: Duration = Duration::from_secs(2);
 /// The same for a standby, whose journal grows with each pass.
@@ -60,7 +62,7 @@ pub(crate) fn run(sender: Sender) {
         let rest = leader.round(&order).unwrap_or_else(|error| {
             let problem = problem::of(&error);
             let rest = if problem.is_permanent {
-                STUCK_TIME.max(4 * began.elapsed())
+                (4 * began.elapsed()).clamp(STUCK_TIME, MAX_STUCK_TIME)
             } else {
                 RETRY_TIME
             };

@@ -123,7 +123,7 @@ impl Reflector {
     /// Takes the objects out of a report. The owner does not need them.
     fn take_report(&self, report: &mut CopyReport) {
         let namespace = report.app.namespace.clone();
-        if report.app.name != plain::APP || !self.leads(&namespace) {
+        if report.app.name != plain::APP || report.transfer.is_some() || !self.leads(&namespace) {
             return;
         }
         let objects = std::mem::take(&mut report.objects);

@@ -415,8 +415,7 @@ async fn compose(
     let (owner_sender, owner_reports) = mpsc::channel(4096);
     let id = federation.genesis.federation_id()?.to_string();
     let access = Access::start(federation.catalog.clone(), &id);
-    let closed = without_shells(config);
-    let site = Arc::clone(&federation.site);
+    let (site, closed) = (Arc::clone(&federation.site), without_shells(config));
     let own_pods = SitePods::new(site, backends.clone(), closed, access.clone());
     let dependents = Arc::new(Dependents::new(federation.clone(), own_pods.clone()));
     let trail = Trail::new(federation.catalog.clone());

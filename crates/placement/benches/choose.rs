@@ -69,6 +69,7 @@ fn site(index: u64) -> SiteState {
         unhealthy: None,
         runs_nothing: false,
         gateway: Default::default(),
+        no_transfers: None,
         cordoned: false,
         read_only: false,
         leaving: false,

@@ -180,6 +180,13 @@ fn check_pin(
                 None => return Ok(()),
             }
         }
+        (Some(PinVolumes::Kept), _)
+            if status.standby.as_ref().is_some_and(|one| one.site == *site) =>
+        {
+            format!(
+                "the standby of {name} has the names of its claims at {site}. To start on the kept volumes there, first remove `spec.standby`"
+            )
+        }
         (Some(PinVolumes::Kept), _) if !has_kept && (left.is_some() || active.is_none()) => {
             format!(
                 "{site} keeps no volume of {name} (`krakectl get volumes`); `--abandon-data` starts it with empty ones"

@@ -357,11 +357,11 @@ async fn unaware_of(federation: &Federation, node: &NodeId) -> Vec<String> {
 
 /// What a member still has. The caller fills in the fields about time and votes.
 async fn rest(federation: &Federation, leaver: &Leaver) -> anyhow::Result<Rest> {
-    let (catalog, node) = (federation.catalog.clone(), leaver.member.node);
+    let (own, node) = (federation.clone(), leaver.member.node);
     let moment = federation.moment();
     let silent = moment.sites().iter().filter(|site| site.is_silent());
     let silent: Vec<Target> = silent.map(|site| site.target.clone()).collect();
-    let looking = tokio::task::spawn_blocking(move || copies_at(&catalog, &node, &silent));
+    let looking = tokio::task::spawn_blocking(move || copies_at(&own, &node, &silent));
     let copies = looking.await?;
     let replica = leaver.member.replica;
     let status = federation.catalog.host.status().borrow().clone();
@@ -403,7 +403,8 @@ fn stays_with_data(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
 }
 
 /// The copies at a member. `silent` are backends that do not answer.
-fn copies_at(catalog: &Catalog, node: &NodeId, silent: &[Target]) -> Copies {
+fn copies_at(federation: &Federation, node: &NodeId, silent: &[Target]) -> Copies {
+    let catalog = &federation.catalog;
     let hands_over = Feature::Transfers.is_allowed(catalog);
     let mut found = Copies::default();
     let mut take = |app: &AppKey, target: &Target, is_going: bool| {
@@ -432,9 +433,19 @@ fn copies_at(catalog: &Catalog, node: &NodeId, silent: &[Target]) -> Copies {
                 take(&assign.app, &transfer.from, false);
                 take(&assign.app, &transfer.to, false);
             }
-            // A standby stays until the one that replaces it is complete.
+            // The data is copied back if the new copy does not become ready.
+            if let Some((back, _)) = assign.back.as_ref().zip(assign.carry_over.copied.as_ref()) {
+                take(&assign.app, back, true);
+            }
+            // A standby stays until the one that replaces it is complete, and while it may have the
+            // only data.
             let standbys = assign.transfers.iter().filter(|one| one.refresh.is_some());
-            if standbys.clone().count() > 1 {
+            let is_lost = || {
+                assign
+                    .copy(CopyRole::Active)
+                    .is_none_or(|copy| federation.is_unheard(&copy.target.node))
+            };
+            if standbys.clone().count() > 1 || (standbys.clone().count() == 1 && is_lost()) {
                 standbys.for_each(|one| take(&assign.app, &one.to, true));
             }
             if let Some(target) = &assign.pending {
@@ -631,7 +642,7 @@ mod tests {
                 going: named(&["shop"]),
                 silent: is_silent,
             };
-            assert_eq!(copies_at(catalog, &own, &[target(silent)]), expected);
+            assert_eq!(copies_at(&federation, &own, &[target(silent)]), expected);
         }
     }
 

@@ -54,6 +54,7 @@ fn site(key: &str, value: &[u8]) -> SiteState {
         unhealthy: None,
         runs_nothing: false,
         gateway: Default::default(),
+        no_transfers: None,
         cordoned: number.is_multiple_of(5),
         read_only: false,
         leaving: false,

@@ -136,6 +136,9 @@ pub enum Motive {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Shape {
+    /// Identifies the volume at the sending site. A new claim of the same name has another id.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub id: String,
     /// The object among the manifests that its claim comes from, as `Kind/name`.
     pub source: String,
     /// The storage that its claim requests, in bytes.
@@ -162,7 +165,7 @@ pub struct TransferReport {
     pub id: String,
     /// From the sending site: the volumes that the application has now. Empty if they are unknown.
     pub volumes: BTreeMap<String, Shape>,
-    /// From the sending site: the numbers of all parts together.
+    /// The numbers of all parts together. The status shows those of the sending site.
     pub progress: Progress,
     /// Whether the site has done what the stage asks. In `Precopy`, all checks have passed, and
     /// more passes would not shorten the last one. In `Final` and `Promoting`, the volumes are

@@ -11,7 +11,7 @@ use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
 use krake_placement::wishes::Neighbours;
 use krake_spec::{ResolvedPolicy, failover_mode};
 use krake_traffic::Reach;
-use krake_workload::data::allows_empty_volumes;
+use krake_workload::data::{allows_empty_volumes, copying};
 use krake_workload::history::{name_of, overrides_digest};
 use krake_workload::needs::Needs;
 use krake_workload::outline::Outline;
@@ -40,6 +40,8 @@ pub struct StoredApp {
     pub(crate) mode_with_data: FailoverMode,
     /// Whether its spec lets it leave its data behind.
     pub(crate) allows_empty_volumes: bool,
+    /// Why its manifests rule out a copy of its volumes.
+    pub(crate) uncopyable: Option<String>,
     /// The ids of the losses of data that its user has confirmed.
     pub confirmed: Vec<String>,
     /// Whether it is being deleted.
@@ -89,6 +91,11 @@ impl StoredApp {
                     resolved.0.migration_enabled,
                     spec.failover.as_ref().and_then(|failover| failover.mode),
                 ),
+            uncopyable: resolved
+                .1
+                .has_data
+                .then(|| copying::obstacle(&spec.source.manifests, []))
+                .flatten(),
             confirmed: Vec::new(),
             policy: resolved.0,
             needs: resolved.1,

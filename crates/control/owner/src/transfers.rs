@@ -21,7 +21,7 @@ use std::collections::BTreeMap;
 use krake_model::application::{Pin, PinVolumes};
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
-use krake_model::transfer::{Motive, Problem, Stage, Transfer, TransferReport};
+use krake_model::transfer::{Motive, Problem, Shape, Stage, Transfer, TransferReport};
 use krake_model::{Epoch, NodeId, Steady};
 use krake_workload::digest;
 use serde_json::json;
@@ -168,6 +168,7 @@ pub(crate) fn advance(
     for take in [
         Step::follow_volumes,
         Step::fail_over,
+        Step::drop_request,
         Step::continue_move,
         Step::finish,
         Step::keep_standby,
@@ -212,12 +213,16 @@ impl Step<'_> {
             let report = self.memory.transfers.current(app, transfer, &transfer.from);
             let runs = app.active().is_some_and(|at| at.target == transfer.from);
             if let Some(report) = report.filter(|report| runs && !report.volumes.is_empty()) {
-                // The application may be down because it has lost a volume that its standby has.
+                let has_data = standby::captured_at(app, self.memory, transfer).is_some();
                 let is_up = classify(app, self.memory, self.world, &transfer.from) == State::Up;
-                if is_up || transfer.refresh.is_none() {
-                    transfer.volumes.clear();
-                }
-                transfer.volumes.extend(report.volumes.clone());
+                let mut lost = std::mem::replace(&mut transfer.volumes, report.volumes.clone());
+                // The sender does not refresh a standby that has a volume which its own site may
+                // have lost.
+                lost.retain(|name, old| {
+                    let is_replaced = |new: &Shape| !old.id.is_empty() && new.id != old.id;
+                    has_data && report.volumes.get(name).map_or(!is_up, is_replaced)
+                });
+                transfer.volumes.extend(lost);
                 transfer.variant = variant_at(app, self.world, &transfer.to);
             }
         }

@@ -111,6 +111,10 @@ pub(crate) fn shapes(
         if let Some((source, _)) = source_of(manifests, name).filter(|_| is_own) {
             check_mountable(claim)?;
             let shape = Shape {
+                id: claim["metadata"]["uid"]
+                    .as_str()
+                    .unwrap_or_default()
+                    .to_owned(),
                 source: title(source),
                 bytes: bytes_of(claim),
                 part: name.to_owned(),

@@ -83,7 +83,7 @@ pub struct Status {
     /// Whether the task of the order that this answers is done. [`Task::Precopy`] is done while the
     /// other mover is connected, all can be read and written, and more passes would gain little.
     pub is_done: bool,
-    /// The numbers of a sender.
+    /// The numbers of a sender. A receiver only counts the bytes that it has compared.
     pub progress: Progress,
     /// What a receiver has of each volume, by the name of its claim.
     pub captures: BTreeMap<String, Captures>,

@@ -54,7 +54,11 @@ struct Session {
     remains: BTreeMap<Hash, (Arc<File>, u64, usize)>,
 }
 
-impl Sink for Arc<Sockets> {
+/// Counts the bytes that a scan compares. The sender's numbers stand still in that time, which is
+/// long for a large volume.
+struct Counter<'a>(&'a Shared, Arc<Sockets>);
+
+impl Sink for Counter<'_> {
     fn ignores_changes(&self) -> bool {
         true
     }
@@ -63,8 +67,9 @@ impl Sink for Arc<Sockets> {
         Ok(())
     }
 
-    fn advance(&mut self, _: u64) -> Result<()> {
-        Ok(self.check()?)
+    fn advance(&mut self, bytes: u64) -> Result<()> {
+        self.0.lock().progress.done_bytes += bytes;
+        Ok(self.1.check()?)
     }
 }
 
@@ -282,7 +287,7 @@ impl Receiver {
             &self.tree,
             &self.index,
             scan::horizon(),
-            &mut link.sockets(),
+            &mut Counter(&self.shared, link.sockets()),
         )?
         .0;
         Ok(())

@@ -55,6 +55,7 @@ fn site(name: &str, carbon: f64) -> SiteState {
         unhealthy: None,
         runs_nothing: false,
         gateway: Default::default(),
+        no_transfers: None,
         cordoned: false,
         read_only: false,
         leaving: false,

@@ -44,6 +44,7 @@ fn site(index: u8, carbon: f64, free: u64) -> SiteState {
         unhealthy: None,
         runs_nothing: false,
         gateway: Default::default(),
+        no_transfers: None,
         cordoned: false,
         read_only: false,
         leaving: false,

@@ -222,6 +222,7 @@ fn unseen(site: usize) -> SiteState {
         unhealthy: None,
         runs_nothing: false,
         gateway: Default::default(),
+        no_transfers: None,
         cordoned: false,
         read_only: false,
         leaving: false,

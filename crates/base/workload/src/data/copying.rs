@@ -55,13 +55,22 @@ pub fn obstacle<'a>(
 ) -> Option<String> {
     let claims = Claims::of(manifests);
     let written = |manifest| obstacle_in(manifest).or_else(|| only_named_in(manifest, &claims));
-    manifests.iter().find_map(written).or_else(|| {
-        claims.custom.first()?;
-        let claim = found.into_iter().find(|claim| !claims.creates(claim, ""))?;
-        Some(format!(
-            "the claim {claim} cannot be copied: it belongs to an object of a custom kind, whose operator would not take it over at another site"
-        ))
-    })
+    manifests
+        .iter()
+        .find_map(written)
+        .or_else(|| of_custom_kind(&claims, found))
+}
+
+/// The same, if an operator has created one of the claims that were `found`.
+pub fn of_custom_kind<'a>(
+    claims: &Claims,
+    found: impl IntoIterator<Item = &'a String>,
+) -> Option<String> {
+    claims.custom.first()?;
+    let claim = found.into_iter().find(|claim| !claims.creates(claim, ""))?;
+    Some(format!(
+        "the claim {claim} cannot be copied: it belongs to an object of a custom kind, whose operator would not take it over at another site"
+    ))
 }
 
 /// The storage that a claim requests. A cluster refuses a claim in which that cannot be read.

@@ -27,6 +27,14 @@ pub(super) fn origin(target: &Target, app: &Value) -> Outcome<String> {
             format!("the data of {name} is at {} already", one.to),
             one.from,
         ),
+        (Some(one), _)
+            if matches!(one.stage, Stage::Fencing | Stage::Promoting)
+                && pin["volumes"] != "standby" =>
+        {
+            let text = format!("{name} starts from its standby by itself, which no pin prevents");
+            let help = "remove `spec.standby.failoverAfter` to make it wait for its site";
+            return Err(Report::new(Exit::Failed, "no-move", text).help(help).into());
+        }
         (Some(one), _) => return Ok(one.from),
         (None, Some(site)) => return Ok(site.to_owned()),
         (None, None) => (

@@ -7,6 +7,7 @@ use krake_model::transfer::{DataMigration, Motive, Stage};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_spec::constraint::Constraint;
+use krake_workload::data::copying;
 
 use super::{asked, moving};
 use crate::classify::is_up;
@@ -49,12 +50,10 @@ pub(super) fn obstacle(app: &StoredApp, memory: &Memory, from: &SiteState) -> Op
     let is_empty = report.is_some_and(|one| is_up(one) && one.claims.is_empty());
     if has_several_sites(app) {
         Some("it runs at several sites".to_owned())
-    } else if app.keeps_machines() {
-        Some("the disks of machines cannot be copied".to_owned())
-    } else if let Some(claim) = app.outline.claims.named.first() {
-        Some(format!(
-            "its manifests only name claim `{claim}`, and do not create it"
-        ))
+    } else if app.uncopyable.is_some() {
+        app.uncopyable.clone()
+    } else if let Some(why) = copying::of_custom_kind(&app.outline.claims, &app.status.claims) {
+        Some(why)
     } else if let Some(why) = &from.no_transfers {
         Some(format!("{} cannot send volumes: {why}", from.target))
     } else {
@@ -86,11 +85,30 @@ pub(crate) fn motive<'a>(
     if let Some(pin) = asked(app, PinVolumes::Copy).filter(|pin| pin.site != data.site) {
         return Some((Motive::Pin(pin.requested_at.clone()), from));
     }
-    let receives = |site: &SiteState| site.target.node != data.node && site.no_transfers.is_none();
-    let is_handed_over =
-        || from.leaving && obstacle(app, memory, from).is_none() && sites.iter().any(receives);
-    let follows = app.policy.data.migration == Some(DataMigration::Copy) || is_handed_over();
-    (follows && prohibition(app).is_none()).then_some((Motive::Policy, from))
+    let receives = |site: &SiteState| {
+        site.target.node != data.node
+            && site.no_transfers.is_none()
+            && broken_label(app, site).is_none()
+    };
+    // A handover that has failed must not turn into a start with empty volumes.
+    let was_tried = app
+        .carry_over()
+        .is_some_and(|past| !past.setbacks.is_empty());
+    let is_possible =
+        || was_tried || (obstacle(app, memory, from).is_none() && sites.iter().any(receives));
+    follows(app, from.leaving && is_possible()).then_some((Motive::Policy, from))
+}
+
+/// Whether the volumes follow the application without a command.
+pub(super) fn follows(app: &StoredApp, is_handed_over: bool) -> bool {
+    (is_handed_over || app.policy.data.migration == Some(DataMigration::Copy))
+        && prohibition(app).is_none()
+}
+
+fn broken_label(app: &StoredApp, site: &SiteState) -> Option<String> {
+    let require = app.policy.require.iter();
+    let mut labels = require.filter(|one| matches!(one, Constraint::Label { .. }));
+    labels.find_map(|one| one.check(&site.labels, &site.metrics).err())
 }
 
 /// Why the volumes at `from` cannot be copied to a site.
@@ -147,10 +165,7 @@ pub(super) fn objection(app: &StoredApp, world: &dyn World, to: &Target) -> Opti
     if site.leaving || site.draining {
         return Some(format!("{to} is being emptied"));
     }
-    let require = app.policy.require.iter();
-    let mut labels = require.filter(|one| matches!(one, Constraint::Label { .. }));
-    let why = labels.find_map(|one| one.check(&site.labels, &site.metrics).err())?;
-    Some(format!("{to}: {why}"))
+    Some(format!("{to}: {}", broken_label(app, site)?))
 }
 
 /// The best site of a problem beside `from`, or the first reasons against the others.

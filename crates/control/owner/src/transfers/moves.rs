@@ -9,7 +9,7 @@ use krake_model::transfer::{Copied, Motive, Progress, Setback, Stage, Transfer};
 use krake_model::{Steady, Timestamp};
 use krake_placement::appraisal::may_stay;
 
-use super::choice::{motive, objection};
+use super::choice::{follows, objection};
 use super::{Step, asked, begin, is_alive, moving};
 use crate::classify::{State, classify};
 use crate::placement::unrestricted;
@@ -37,10 +37,10 @@ pub(super) const CALLED_OFF: &str = "the move was called off";
 /// How one stage of a move gets on, as this owner has seen it.
 #[derive(Clone, Debug)]
 pub(super) struct Pace {
-    of: (String, Stage, u32),
+    of: (String, Stage, u32, i64),
     begun: Steady,
-    /// The passes and bytes that were done at the last look, and when they last changed.
-    done: (u32, u64),
+    /// The passes, and the bytes that each end had done at the last look.
+    done: (u32, u64, Option<u64>),
     changed: Steady,
     /// When the old site is asked again to keep the room of the stopped application.
     next_hold: Steady,
@@ -99,7 +99,7 @@ pub(crate) fn plan_move(
     }
 }
 
-fn note_setback(
+pub(super) fn note_setback(
     app: &StoredApp,
     next: &mut Assigned,
     to: &Target,
@@ -156,7 +156,10 @@ impl Step<'_> {
             let has_choice = is_move && transfer.motive != Some(Motive::Return);
             has_choice || self.world.has_left(&transfer.to.node)
         });
-        let permanent = problem.clone().filter(|one| one.is_permanent);
+        // A refresh that has failed says nothing against the capture before it.
+        let permanent = problem
+            .clone()
+            .filter(|one| one.is_permanent && transfer.stage != Stage::Fencing);
         if !self.is_wanted(transfer) {
             self.call_off(transfer);
         } else if let Some(why) = objection.or(permanent.map(|one| one.message)) {
@@ -245,8 +248,18 @@ impl Step<'_> {
             self.world.steady(),
             progress(self.app, self.memory, transfer),
         );
-        let of = (transfer.id.clone(), transfer.stage, transfer.stops);
-        let done = (progress.passes, progress.done_bytes);
+        let of = (
+            transfer.id.clone(),
+            transfer.stage,
+            transfer.stops,
+            self.next.generation,
+        );
+        let verified = self.memory.transfers.newest(transfer, &transfer.to);
+        let done = (
+            progress.passes,
+            progress.done_bytes,
+            verified.map(|one| one.progress.done_bytes),
+        );
         let is_refused = self.memory.backoff.refusals.contains_key(&transfer.to);
         let pace = &mut self.memory.transfers.pace;
         pace.take_if(|pace| pace.of != of);
@@ -307,7 +320,11 @@ impl Step<'_> {
                     && self.state(from) != State::Up
             }
             // Its own volumes have more data than the standby.
-            _ if is_failover => !is_alive(app, self.world, from),
+            _ if is_failover => {
+                let policy = app.policy.data.standby.as_ref();
+                policy.is_some_and(|one| one.failover_after.is_some())
+                    && !is_alive(app, self.world, from)
+            }
             _ if *stage != Stage::Precopy => pin.is_none(),
             _ => pin.is_none() && self.is_urged(transfer),
         }
@@ -325,7 +342,12 @@ impl Step<'_> {
         };
         let is_unknown = !is_alive(app, world, from) || self.state(from) == State::Unknown;
         let is_sent = !may_stay(&problem) || home(to) < home(from);
-        is_unknown || (is_sent && motive(app, self.memory, &problem.sites).is_some())
+        let is_leaving = problem
+            .sites
+            .iter()
+            .any(|site| site.target == *from && site.leaving);
+        let follows = follows(app, is_leaving);
+        is_unknown || (is_sent && follows)
     }
 
     /// Whether everything that can be known speaks for stopping the application now.
@@ -337,12 +359,24 @@ impl Step<'_> {
         let is_restarting = transfer.stops > 0
             && self.next.carry_over.data_at.is_some()
             && transfer.motive != Some(Motive::Return);
+        // A rollout ends first. Otherwise the earlier revision would start on data that the newer
+        // one may have converted.
+        let waited = memory
+            .transfers
+            .pace
+            .as_ref()
+            .map(|pace| self.world.steady() - pace.begun);
+        let is_rolling_out = !revisions::has_been_ready(app, memory)
+            && waited <= Some(app.policy.ready_timeout)
+            && transfer.motive != Some(Motive::Return);
         self.is_done(transfer, from)
             && is_alive(app, self.world, from)
             && !transfer.volumes.is_empty()
-            && has_room
+            // A site that is being emptied reserves nothing, but the application has run there.
+            && (has_room || transfer.motive == Some(Motive::Return))
             && app.is_newest()
             && !is_restarting
+            && !is_rolling_out
             && self.next.copy_at(to.node).is_none()
             && too_slow(app, memory, transfer).is_none()
     }
@@ -404,6 +438,7 @@ impl Step<'_> {
             .filter(|one| one.stage == Stage::Standby)
         {
             standby.from = to.clone();
+            standby.volumes.values_mut().for_each(|one| one.id.clear());
         }
         let carry_over = &mut self.next.carry_over;
         carry_over

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use krake_model::application::{CopyRole, PinVolumes};
+use krake_model::application::{CopyRole, MigrationStrategy, PinVolumes};
 use krake_model::decision::{Target, Trigger};
 use krake_model::phase::Phase;
 use krake_model::transfer::{Motive, Refresh, Stage, Transfer};
@@ -11,6 +11,7 @@ use krake_placement::decide::SiteState;
 use krake_spec::data::Standby;
 
 use super::choice::{barrier, best_beside, costly_setback, objection, obstacle};
+use super::moves::note_setback;
 use super::{Step, asked, draft, has_stopped, is_alive, moving};
 use crate::classify::{State, classify};
 use crate::placement::unrestricted;
@@ -80,7 +81,10 @@ pub(super) fn choose(
     if let Some(why) = own.and_then(|own| obstacle(app, memory, own)) {
         return Err(why);
     }
-    let mut problem = unrestricted(app, memory, world, Trigger::Timer);
+    // A standby runs nothing, so it need not wait for an old copy at a lost site to end.
+    let mut beside = app.clone();
+    beside.policy.migration_strategy = MigrationStrategy::Surge;
+    let mut problem = unrestricted(&beside, memory, world, Trigger::Timer);
     let transfers = app.assigned().map_or(&[][..], |assign| &assign.transfers);
     refuse(&mut problem, |site| {
         let is_taken = transfers.iter().any(|one| one.to == site.target);
@@ -141,6 +145,29 @@ impl Step<'_> {
         self.change(standby, |one| one.motive = Some(motive));
     }
 
+    /// Ends a request for the standby that has not begun, once the application is up on its own
+    /// volumes. Much later, it would discard writes that its user did not know of.
+    pub(super) fn drop_request(&mut self) {
+        let app = self.app;
+        if let Some((pin, copy)) = asked(app, PinVolumes::Standby).zip(app.active())
+            && pin.site != copy.target.site
+            && classify(app, self.memory, self.world, &copy.target) == State::Up
+            && is_alive(app, self.world, &copy.target)
+        {
+            self.next.carry_over.pinned = Some(pin.requested_at.clone());
+            if let Some(site) = self
+                .world
+                .sites()
+                .iter()
+                .find(|site| site.target.site == pin.site)
+            {
+                let why =
+                    "the standby was not available, and the application runs on its own volumes";
+                note_setback(app, self.next, &site.target, why.to_owned(), false);
+            }
+        }
+    }
+
     fn is_due(&self, standby: &Transfer, captured_at: Timestamp) -> bool {
         let (app, world) = (self.app, self.world);
         let policy = app.policy.data.standby.as_ref();
@@ -171,20 +198,20 @@ impl Step<'_> {
             .map(|copy| copy.target.clone());
         for standby in standbys() {
             match &active {
-                _ if refresh.is_none() => self.end(standby),
-                None => {}
-                Some(at) if at.is_same_place(&standby.from) => {
+                Some(at) if refresh.is_none() && is_alive(app, self.world, at) => self.end(standby),
+                None if refresh.is_some() => {}
+                Some(at) if refresh.is_some() && at.is_same_place(&standby.from) => {
                     self.change(standby, |one| {
                         (one.from, one.refresh) = (at.clone(), refresh)
                     });
                 }
-                // The application has left this data at its user's word, so it is kept.
-                Some(_) if captured_at(app, self.memory, standby).is_some() => {
+                // The application has left this data, or no other site may have it. So it is kept.
+                _ if captured_at(app, self.memory, standby).is_some() => {
                     self.change(standby, |one| {
                         (one.stage, one.refresh) = (Stage::Promoting, None)
                     });
                 }
-                Some(_) => self.end(standby),
+                _ => self.end(standby),
             }
         }
         let (Some(policy), Phase::Running(copy)) = (policy, Phase::of(self.next)) else {

@@ -303,6 +303,60 @@ fn a_standby_keeps_a_volume_until_the_application_is_up_without_it() {
 }
 
 #[test]
+fn a_standby_is_not_given_a_volume_that_has_replaced_its_source() {
+    let mut play = database(json!({"standby": {}}));
+    for id in ["old", "new"] {
+        play.movers(|report| report.volumes.get_mut("data").unwrap().id = id.into());
+        play.runs_at(1);
+        assert_eq!(play.transfers()[0].volumes["data"].id, "old");
+    }
+}
+
+#[test]
+fn a_failed_refresh_does_not_end_a_start_from_the_standby() {
+    let mut play = database(json!({"failover": {"mode": "exclusive"}, "standby": {}}));
+    play.movers(|_| ());
+    play.world.lost.insert(node(1));
+    play.ask("site3", "standby");
+    play.movers(|report| {
+        report.problem = Some(Problem {
+            message: "full".into(),
+            is_permanent: true,
+        })
+    });
+    assert_eq!(play.stage(), Some(Stage::Fencing));
+}
+
+#[test]
+fn a_request_for_a_silent_standby_ends_when_the_application_is_up() {
+    let mut play = database(json!({"standby": {}}));
+    play.movers(|_| ());
+    play.world.suspect.insert(node(3));
+    play.ask("site3", "standby");
+    play.runs_at(1);
+    play.world.suspect.clear();
+    play.runs_at(1);
+    assert_eq!(play.copies(), "site1:active");
+    assert!(play.says("DataMoved").starts_with("False CopyFailed"));
+}
+
+#[test]
+fn a_handover_outlasts_a_silent_gateway_and_waits_for_a_rollout() {
+    let mut play = database(json!({"failover": {"mode": "exclusive"}}));
+    play.world.sites[0].leaving = true;
+    play.pass(1);
+    play.show();
+    play.world.sites[0].no_transfers = Some("silent".into());
+    (play.app.generation, play.app.outline.digest) = (2, "newer".into());
+    for _ in 0..3 {
+        play.movers(|_| ());
+    }
+    assert_eq!(play.stage(), Some(Stage::Precopy));
+    play.runs_at(1);
+    assert_eq!(play.stage(), Some(Stage::Stopping));
+}
+
+#[test]
 fn a_standby_outlasts_the_removal_of_its_applications_site() {
     let mut play = database(json!({"standby": {}}));
     play.movers(|_| ());

@@ -3,7 +3,7 @@
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::Timestamp;
 use krake_model::transfer::{Stage, TransferReport};
-use krake_mover::control::{Order, Status, Task, common_capture};
+use krake_mover::control::{FENCE, Order, Status, Task, common_capture};
 use krake_workload::data::Claims;
 use kube::api::ListParams;
 use serde_json::{Value, json};
@@ -18,9 +18,6 @@ use crate::movers::volumes::{bytes_of, source_of, users};
 use crate::movers::{
     CAPTURED, MANUAL, RECEIVED, TRANSFER, busy, is_deleted, name_of, named, refused, transfer_of,
 };
-
-/// The task with which a receiver takes nothing more, and touches nothing.
-const FENCE: Task = Task::Promote(Timestamp::from_millis(0));
 
 impl Inner {
     /// Fails while a workload would use a claim that is still being received.

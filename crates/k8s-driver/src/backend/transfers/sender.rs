@@ -40,6 +40,19 @@ impl Round<'_> {
         if task == Task::Refresh && !volumes.keys().eq(transfer.volumes.keys()) {
             task = Task::Wait;
         }
+        // A new claim is empty, and the standby may have the only data.
+        let replaced = transfer.volumes.iter().find(|(name, old)| {
+            transfer.refresh.is_some()
+                && !old.id.is_empty()
+                && volumes.get(*name).is_some_and(|new| new.id != old.id)
+        });
+        if let Some((claim, _)) = replaced {
+            task = Task::Wait;
+            obstacle = Some(busy(format!(
+                "a new volume has replaced that of claim `{claim}`. `krakectl move {} --use-standby` goes back to the old data; to give that up, remove `spec.standby` and add it again",
+                order.workload.app.name
+            )));
+        }
         pods.retain(|pod| transfer.refresh.is_some() && !writers(&pod["spec"], &[]).is_empty());
         if !transfer.volumes.is_empty() {
             self.open_network(&pods).await;

@@ -131,8 +131,9 @@ fn no_site(name: &str, message: String, object: &Value, explained: &str, next: &
 fn not_copied(target: &Target, site: &str, why: &str) -> Report {
     let name = format!("{}/{}", target.namespace, target.name);
     let message = format!("{name} has not moved to {site} with its data");
+    // `--cancel` would call off the copy back, and keep the application where it has failed.
     Report::new(Exit::Failed, "copy-failed", message).note(why).help(format!(
-        "fix the cause and repeat the command, or withdraw it with `krakectl move {name} --cancel`"
+        "fix the cause and repeat the command, or withdraw it with `krakectl move {name} --auto`"
     ))
 }
 

@@ -4,7 +4,7 @@
 //! at each end. Frames take the lanes in turn, because the window of one connection limits its rate
 //! over a long distance. An idle lane carries empty frames, so silence means that the link is dead.
 
-use std::io::{self, Cursor, Read, Write};
+use std::io::{self, BufReader, Cursor, IoSlice, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -159,6 +159,35 @@ fn lost() -> io::Error {
     io::Error::other("the connection between the movers is lost; they keep trying")
 }
 
+/// A socket for rustls, which would otherwise make a system call for every 4 KiB that it reads.
+struct Buffered(BufReader<TcpStream>);
+
+impl Buffered {
+    fn over(socket: &TcpStream) -> io::Result<Self> {
+        Ok(Self(BufReader::with_capacity(FRAME, socket.try_clone()?)))
+    }
+}
+
+impl Read for Buffered {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.0.read(into)
+    }
+}
+
+impl Write for Buffered {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.get_mut().write(bytes)
+    }
+
+    fn write_vectored(&mut self, records: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.0.get_mut().write_vectored(records)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
@@ -180,7 +209,7 @@ impl Lobby {
         let keys = Keys::derive(secret, purpose)?;
         let mut tls = ServerConnection::new(Arc::clone(&keys.server))?;
         keys.shake_hands(&mut tls, &socket)?;
-        let mut stream = StreamOwned::new(tls, socket.try_clone()?);
+        let mut stream = StreamOwned::new(tls, Buffered::over(&socket)?);
         let (id, number) = wire::read(&mut stream)?.ok_or_else(lost)?;
         let mut waiting = self.0.lock();
         if waiting.len() == MAX_WAITING {
@@ -223,7 +252,7 @@ impl Link {
             socket.set_nodelay(true)?;
             let mut tls = ClientConnection::new(Arc::clone(&keys.client), to.ip().into())?;
             keys.shake_hands(&mut tls, &socket)?;
-            let mut stream = StreamOwned::new(tls, socket.try_clone()?);
+            let mut stream = StreamOwned::new(tls, Buffered::over(&socket)?);
             wire::write(&mut stream, &(id, number))?;
             stream.flush()?;
             Ok((socket, Box::new(stream)))

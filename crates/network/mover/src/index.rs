@@ -87,6 +87,11 @@ impl Entry {
     }
 }
 
+/// Whether a copy of the one is a copy of the other.
+pub(crate) fn is_same(old: Option<&Entry>, new: &Entry) -> bool {
+    old.is_some_and(|old| old.kind == new.kind && old.meta == new.meta)
+}
+
 /// An index as a stream.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Item {

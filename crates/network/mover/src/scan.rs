@@ -14,6 +14,7 @@ use crate::change::{Change, MAX_DEPTH, MAX_SIZE, shown};
 use crate::files::{self, Meta, Tree, type_of};
 use crate::index::{
     self, BLOCK, Builder, CHUNK, Entries, Entry, Hash, Index, Kind, SEPARATOR, Stamp, ZEROS,
+    is_same,
 };
 use crate::problem::permanent;
 
@@ -494,9 +495,4 @@ impl Scan<'_> {
         }
         Ok(())
     }
-}
-
-/// Whether a copy of the one is a copy of the other.
-pub(crate) fn is_same(old: Option<&Entry>, new: &Entry) -> bool {
-    old.is_some_and(|old| old.kind == new.kind && old.meta == new.meta)
 }

@@ -275,7 +275,7 @@ impl Sender {
                 Reply::Item(Item::Entry(mut entry)) => {
                     while known.next_if(|path| *path < *entry.path)?.is_some() {}
                     let own = known.next_if(|path| path == entry.path)?;
-                    let own = own.filter(|own| scan::is_same(Some(own), &entry));
+                    let own = own.filter(|own| index::is_same(Some(own), &entry));
                     (entry.stamp, entry.is_settled) = own
                         .map(|own| (own.stamp, own.is_settled))
                         .unwrap_or_default();

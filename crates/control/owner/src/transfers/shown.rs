@@ -243,9 +243,11 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
 /// How an application whose site is lost starts from its standby. `None` if it has none.
 pub(crate) fn way_out(app: &StoredApp) -> Option<String> {
     let standby = app.status.standby.as_ref()?;
+    // Every namespace may have an application `objects`, and this command loses writes.
+    let name = app.app.to_string();
     Some(format!(
         "`krakectl move {} --use-standby` starts it at {} with the data of {}",
-        app.app.name,
+        name.trim_start_matches("default/"),
         standby.site,
         standby.captured_at?.to_seconds_string()
     ))

@@ -50,7 +50,7 @@ impl Round<'_> {
             task = Task::Wait;
             obstacle = Some(busy(format!(
                 "a new volume has replaced that of claim `{claim}`. `krakectl move {} --use-standby` goes back to the old data; to give that up, remove `spec.standby` and add it again",
-                order.workload.app.name
+                order.workload.app
             )));
         }
         pods.retain(|pod| transfer.refresh.is_some() && !writers(&pod["spec"], &[]).is_empty());

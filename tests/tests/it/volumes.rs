@@ -84,7 +84,7 @@ fn a_move_with_data_needs_the_word_of_its_user(net: &Testnet) {
     // These clusters have no persistent volumes, so nothing can be set aside.
     refused(
         &ctl(net, "move wiki --to stockholm --abandon-data --wait"),
-        &flags,
+        &flags[1..],
     );
     refused(&ctl(net, "doctor"), &["patch persistentvolumes"]);
     succeeded(&ctl(

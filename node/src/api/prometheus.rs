@@ -620,7 +620,15 @@ mod tests {
         values.configure(BTreeMap::new(), &[toml::from_str(source).unwrap()], NOON);
         let (value, at, warning) = (5.0, clock::now(), None);
         let answers = [
-            ("carbon".to_owned(), Ok(Measured { value, at, warning })),
+            (
+                "carbon".to_owned(),
+                Ok(Measured {
+                    value,
+                    at,
+                    warning,
+                    future: Vec::new(),
+                }),
+            ),
             ("price".to_owned(), Err("no answer".to_owned())),
         ];
         values.take("file", answers.into());

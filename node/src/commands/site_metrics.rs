@@ -100,7 +100,12 @@ pub async fn test(config: &Config) -> Tested {
         let row = row(
             &metric,
             "configuration",
-            Ok(Measured { value, at, warning }),
+            Ok(Measured {
+                value,
+                at,
+                warning,
+                future: Vec::new(),
+            }),
         );
         Row { age: None, ..row }
     });

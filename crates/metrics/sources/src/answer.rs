@@ -9,6 +9,9 @@ pub struct Sample {
     pub time: Option<f64>,
     /// What the source says about the value's quality. It does not make the value wrong.
     pub warning: Option<String>,
+    /// The later entries of a list, sorted: the Unix seconds from which a value holds, and the
+    /// value.
+    pub future: Vec<(f64, f64)>,
 }
 
 impl Sample {
@@ -18,6 +21,7 @@ impl Sample {
             value,
             time,
             warning: None,
+            future: Vec::new(),
         }
     }
 }

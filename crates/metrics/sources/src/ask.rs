@@ -37,6 +37,11 @@ pub(crate) const CLOCK_OFF_MS: i64 = 120_000;
 const OLD_INTERVALS: u32 = 10;
 /// It is not too old before this time. Many sources are asked far more often than they measure.
 const OLD_MIN: Duration = Duration::from_secs(25 * 3600);
+/// How far ahead the future of a metric is kept, in milliseconds. Markets and forecasts rarely
+/// reach further.
+const FUTURE_MS: i64 = 48 * 3_600_000;
+/// The most steps in the future of a metric: 48 hours in steps of 5 minutes.
+pub const STEPS_MAX: usize = 576;
 
 /// A value in the unit of its metric.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,6 +52,9 @@ pub struct Measured {
     pub at: Timestamp,
     /// What the source says about the value's quality.
     pub warning: Option<String>,
+    /// The values after this one, sorted, each with the time from which it holds. They reach at
+    /// most 48 hours ahead, in at most [`STEPS_MAX`] steps.
+    pub future: Vec<(Timestamp, f64)>,
 }
 
 /// The values of a source's metrics, or why there are none.
@@ -212,7 +220,8 @@ fn find_all(
     found.collect()
 }
 
-/// Converts a value to the metric's unit. Refuses a forecast, whose time is after `latest`.
+/// Converts a value and its future to the metric's unit. Refuses a value whose own time is after
+/// `latest`.
 fn convert(
     sample: Sample,
     wanted: &MetricQuery,
@@ -226,19 +235,23 @@ fn convert(
             sample.value
         ));
     }
-    let own = sample
-        .time
-        .map(|time| Timestamp::from_millis((time * 1000.0) as i64));
+    let timestamp = |seconds: f64| Timestamp::from_millis((seconds * 1000.0).round() as i64);
+    let own = sample.time.map(timestamp);
     if let Some(own) = own.filter(|own| *own > latest.plus_millis(CLOCK_OFF_MS)) {
         return Err(format!(
             "its time is in the future ({}): select the value that holds now, and check the time zone",
             own.to_seconds_string()
         ));
     }
+    let future = sample.future.into_iter();
+    let future = future
+        .map(|(from, value)| (timestamp(from), value * wanted.factor))
+        .take_while(|(from, value)| *from <= latest.plus_millis(FUTURE_MS) && value.is_finite());
     Ok(Measured {
         value,
         at: own.unwrap_or(at).min(latest),
         warning: sample.warning,
+        future: future.take(STEPS_MAX).collect(),
     })
 }
 

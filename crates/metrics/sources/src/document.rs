@@ -102,6 +102,7 @@ fn time_of(found: &Value) -> Result<f64, String> {
 }
 
 /// The value with the latest time that is not after `now`, or else that with the earliest one.
+/// The entries after it are its future.
 fn current(json: &Value, values: &str, times: &str, now: f64) -> Result<Sample, String> {
     let (found, at) = (select(json, values)?, select(json, times)?);
     if found.len() != at.len() {
@@ -123,18 +124,21 @@ fn current(json: &Value, values: &str, times: &str, now: f64) -> Result<Sample, 
     let (time, value) = *entries
         .get(begun.saturating_sub(1))
         .ok_or_else(|| format!("all values at {values} are null"))?;
-    match entries.iter().filter(|(other, _)| *other == time).count() {
-        // It holds until the next one begins, however long that is.
-        1 => Ok(Sample::at(
-            value_of(value)?,
-            Some(if (1..entries.len()).contains(&begun) {
-                now
-            } else {
-                time
-            }),
-        )),
-        count => Err(several(count, values)),
+    let count = entries.iter().filter(|(other, _)| *other == time).count();
+    if count > 1 {
+        return Err(several(count, values));
     }
+    // An entry holds until the next one begins, however long that is.
+    let has_next = (1..entries.len()).contains(&begun);
+    let mut sample = Sample::at(value_of(value)?, Some(if has_next { now } else { time }));
+    // A flaw in the future ends it there, and does not cost the site its present value.
+    let later = entries[begun.max(1)..].chunk_by(|one, other| one.0 == other.0);
+    let steps = later.map_while(|same_time| match same_time {
+        [(from, value)] => Some((*from, value_of(value).ok()?)),
+        _ => None,
+    });
+    sample.future = steps.collect();
+    Ok(sample)
 }
 
 /// A path with all entries of a list in place of its last index.
@@ -254,6 +258,25 @@ mod tests {
         }
         let uneven = find(r#"{"v":[1,2],"t":[5]}"#, "v", Some("t")).unwrap_err();
         assert!(uneven.contains("one time for each value"), "{uneven}");
+    }
+
+    #[test]
+    fn a_list_keeps_its_future_up_to_the_first_flaw() {
+        let future = |values: &str, offsets: [f64; 5]| {
+            let list = format!(r#"{{"v":{values},"t":{:?}}}"#, offsets.map(|at| NOW + at));
+            let document = Document::read(list.as_bytes()).unwrap();
+            let sample = document.find(&query("v", Some("t")), NOW).unwrap();
+            let steps = sample.future.into_iter();
+            Vec::from_iter(steps.map(|(from, value)| (from - NOW, value)))
+        };
+        let unsorted = [900.0, -1.0, 0.25, 0.5, 1800.0];
+        assert_eq!(
+            future("[4,1,2,null,5]", unsorted),
+            [(0.25, 2.0), (900.0, 4.0), (1800.0, 5.0)]
+        );
+        assert_eq!(future(r#"[4,1,2,"-",5]"#, unsorted), [(0.25, 2.0)]);
+        let twice = [0.0, 1.0, 2.0, 2.0, 3.0];
+        assert_eq!(future("[1,2,3,4,5]", twice), [(1.0, 2.0)]);
     }
 
     #[test]

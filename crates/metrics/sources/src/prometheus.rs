@@ -37,6 +37,7 @@ pub fn read(body: &[u8]) -> Result<Sample, String> {
     // Such as a part of a Thanos cluster that did not answer. `infos` are only hints about style.
     let warning = answer["warnings"][0].as_str();
     Ok(Sample {
+        future: Vec::new(),
         value: number(value)?,
         time: pair[0].as_f64(),
         warning: warning.map(str::to_owned),

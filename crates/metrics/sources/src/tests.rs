@@ -14,7 +14,7 @@ use http_body_util::BodyExt as _;
 use krake_model::Timestamp;
 use serde_json::json;
 
-use super::ask::{Answers, Asker};
+use super::ask::{Answers, Asker, STEPS_MAX};
 use super::client::ANSWER_BYTES_MAX;
 use crate::now;
 
@@ -161,6 +161,22 @@ async fn an_old_value_has_a_warning_and_a_forecast_is_refused() {
             .ends_with("too old: it was measured 40 days ago")
     );
     assert!(value(&answers, "b").unwrap_err().contains("in the future"));
+}
+
+#[tokio::test]
+async fn a_future_has_the_metrics_unit_and_limits() {
+    let start = now().as_millis() - 1000;
+    for (step, count) in [(1_800_000, 96), (60_250, STEPS_MAX)] {
+        let times = Vec::from_iter((0..1000).map(|number| start + number * step));
+        let body = json!({"v": vec![250; 1000], "t": times}).to_string();
+        let url = serve(move |_| std::future::ready(body.clone().into_response())).await;
+        let text = format!(
+            "type = 'http'\nurl = '{url}'\nmetrics.a = {{query = 'v', time = 't', factor = 0.001}}"
+        );
+        let future = source(&text).ask().await["a"].clone().unwrap().future;
+        assert_eq!(future[0], (Timestamp::from_millis(start + step), 0.25));
+        assert_eq!(future.len(), count);
+    }
 }
 
 /// The answers have the shapes that the services document, with values that are made up.

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use krake_model::MetricDefinition;
 use krake_model::metric::MetricSpec;
 
+use crate::ask::Measured;
+
 /// Units that are mistaken for others: the end of the right one, that of the other, and the factor
 /// that converts the other one.
 const MISTAKEN: [(&str, &str, f64); 5] = [
@@ -105,6 +107,32 @@ pub fn check_allowed(
     }
 }
 
+/// Applies [`believe`] and [`check_allowed`] to the value of a source and to its future. The future
+/// ends before the first step that is refused.
+///
+/// # Errors
+/// When the value itself is refused.
+pub fn accept(
+    name: &str,
+    mut measured: Measured,
+    definitions: &BTreeMap<String, MetricDefinition>,
+    specs: &BTreeMap<String, MetricSpec>,
+    believed: &mut BTreeSet<String>,
+) -> Result<Measured, String> {
+    let counted = |value, believed: &mut BTreeSet<String>| {
+        let value = believe(name, value, definitions, believed)?;
+        check_allowed(name, value, specs).map(|()| value)
+    };
+    measured.value = counted(measured.value, believed)?;
+    // One of many steps may be in range by chance, so no step proves the unit.
+    let proven: BTreeSet<String> = believed.get(name).cloned().into_iter().collect();
+    let steps = measured.future.into_iter();
+    measured.future = steps
+        .map_while(|(from, value)| Some((from, counted(value, &mut proven.clone()).ok()?)))
+        .collect();
+    Ok(measured)
+}
+
 #[cfg(test)]
 mod tests {
     use krake_model::metric::default_definitions;
@@ -117,6 +145,32 @@ mod tests {
         let mut price = |value| believe("price", value, &definitions, &mut believed).ok();
         let counted = [74.0, 0.074, 1.85, -3.0].map(&mut price);
         assert_eq!(counted, [None, Some(0.074), Some(1.85), Some(0.0)]);
+    }
+
+    #[test]
+    fn a_future_is_checked_like_its_value() {
+        let (definitions, specs) = (default_definitions(), BTreeMap::new());
+        let at = krake_model::Timestamp::default();
+        let future = |value| {
+            let future = [0.2, 74.0, -3.0].map(|value| (at, value)).to_vec();
+            let measured = Measured {
+                value,
+                at,
+                warning: None,
+                future,
+            };
+            let accepted = accept(
+                "price",
+                measured,
+                &definitions,
+                &specs,
+                &mut BTreeSet::new(),
+            );
+            Vec::from_iter(accepted.unwrap().future.into_iter().map(|(_, value)| value))
+        };
+        assert_eq!(future(0.1), [0.2, 74.0, 0.0]);
+        // A value of zero does not prove the unit.
+        assert_eq!(future(0.0), [0.2]);
     }
 
     #[test]

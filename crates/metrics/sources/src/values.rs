@@ -36,6 +36,8 @@ struct Entry {
     origin: Origin,
     /// Why the source delivers no value at present.
     problem: String,
+    /// The later values that the source gave with this one.
+    future: Vec<(Timestamp, f64)>,
 }
 
 /// How a source answered last.
@@ -120,6 +122,7 @@ impl Values {
                     measured_at: None,
                     origin: Origin::Configured,
                     problem: String::new(),
+                    future: Vec::new(),
                 };
                 self.entries.insert(name.clone(), entry);
             }
@@ -136,6 +139,7 @@ impl Values {
                         .and_then(|entry| entry.measured_at.or(entry.value.map(|_| now))),
                     origin,
                     problem: String::new(),
+                    future: Vec::new(),
                 },
             };
             self.entries.insert(name.clone(), entry);
@@ -166,13 +170,15 @@ impl Values {
                 measured_at: Some(now),
                 origin: Origin::Pushed,
                 problem: String::new(),
+                future: Vec::new(),
             };
             self.entries.insert(name, entry);
         }
         Ok(())
     }
 
-    /// Takes the answers of a source. A failed one leaves the last value with its time.
+    /// Takes the answers of a source. A failed one leaves the last value with its time and its
+    /// future.
     pub fn take(&mut self, source: &str, answers: Answers) -> News {
         let mut news = News::default();
         // A request may end just after another configuration has removed its source.
@@ -186,7 +192,12 @@ impl Values {
                 continue;
             };
             match answer {
-                Ok(Measured { value, at, warning }) => {
+                Ok(Measured {
+                    value,
+                    at,
+                    warning,
+                    future,
+                }) => {
                     // What the operator has sent later is newer than this.
                     if entry.origin == Origin::Pushed && entry.measured_at > Some(at) {
                         continue;
@@ -194,7 +205,9 @@ impl Values {
                     let problem = warning
                         .filter(|text| text.starts_with(TOO_OLD))
                         .unwrap_or_default();
-                    news.is_urgent |= entry.value != Some(value) || entry.problem != problem;
+                    news.is_urgent |= entry.value != Some(value)
+                        || entry.problem != problem
+                        || entry.future != future;
                     if !problem.is_empty() {
                         problems.insert(name, problem.clone());
                     }
@@ -203,6 +216,7 @@ impl Values {
                         measured_at: Some(at),
                         origin: Origin::Source(source.to_owned()),
                         problem,
+                        future,
                     };
                 }
                 Err(problem) => {
@@ -228,6 +242,16 @@ impl Values {
         let entries = self.entries.iter();
         entries
             .filter_map(|(name, entry)| Some((name.clone(), entry.value?)))
+            .collect()
+    }
+
+    /// The futures of the metrics that have one, by the names of [`Self::metrics`]. They are as of
+    /// the source's last answer, so their first steps may have begun since.
+    pub fn futures(&self) -> BTreeMap<String, Vec<(Timestamp, f64)>> {
+        let entries = self.entries.iter();
+        entries
+            .filter(|(_, entry)| !entry.future.is_empty())
+            .map(|(name, entry)| (name.clone(), entry.future.clone()))
             .collect()
     }
 
@@ -293,8 +317,12 @@ mod tests {
     }
 
     fn measured(name: &str, value: f64, at: Timestamp) -> Answers {
-        let warning = None;
-        let answer = Ok(Measured { value, at, warning });
+        let answer = Ok(Measured {
+            value,
+            at,
+            warning: None,
+            future: Vec::new(),
+        });
         Answers::from([(name.to_owned(), answer)])
     }
 
@@ -345,6 +373,27 @@ mod tests {
             values.readings()["carbon"],
             reading(Some(after(91)), "grid", "")
         );
+    }
+
+    #[test]
+    fn a_future_outlasts_a_failure_but_not_a_sent_value() {
+        let mut values = Values::default();
+        let sources = [source("grid", &["carbon"])];
+        values.configure(configured(&[("pue", 1.2)]), &sources, NOON);
+        for (later, is_urgent) in [(200.0, true), (200.0, false), (100.0, true)] {
+            let mut answers = measured("carbon", 300.0, NOON);
+            for measured in answers.values_mut().flatten() {
+                measured.future = vec![(after(900), later)];
+            }
+            assert_eq!(values.take("grid", answers).is_urgent, is_urgent);
+        }
+        values.take("grid", failed("carbon", "no answer"));
+        let kept = BTreeMap::from([("carbon".to_owned(), vec![(after(900), 100.0)])]);
+        assert_eq!(values.futures(), kept);
+        values
+            .push(configured(&[("carbon", 5.0)]), after(1))
+            .unwrap();
+        assert_eq!(values.futures(), BTreeMap::new());
     }
 
     #[test]

@@ -220,6 +220,22 @@ const DELIBERATE: &[Deliberate] = &[
         },
     },
     Deliberate {
+        what: "a merge patch keeps a null inside a list, as RFC 7386 says",
+        reason: "in an override it removes a field, and `kubectl apply` sends merge patches",
+        is: |request, real, own| {
+            let has_null = |answer: &Answer| {
+                let spec = answer.body.pointer("/rows/0/object/spec");
+                spec.unwrap_or(&answer.body["spec"])
+                    .to_string()
+                    .contains(":null")
+            };
+            request.content_type == "application/merge-patch+json"
+                && real.code == own.code
+                && has_null(own)
+                && !has_null(real)
+        },
+    },
+    Deliberate {
         what: "a patch of the status with another kind or version is refused",
         reason: "it is meant for another object; the real one looks at the status alone",
         is: |request, real, own| {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use krake_access::rbac::{self, Role};
 use krake_access::roles;
 use krake_consensus::{Command, Expect, Operation};
-use krake_model::metric::built_in;
+use krake_model::metric::{PlacementDefaultsSpec, built_in};
 use krake_model::{Genesis, GroupId};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -65,15 +65,18 @@ pub async fn keep(federation: Federation) {
 
 fn missing(federation: &Federation) -> Vec<Operation> {
     let host = &federation.catalog.host;
-    let objects = objects(&federation.genesis).into_iter();
+    let defaults = founded_defaults(&federation.catalog, &federation.genesis);
+    let objects = objects(&federation.genesis, &defaults).into_iter();
     let missing = objects.filter(|(key, _)| host.get(GroupId::META, key).is_none());
     let puts = missing.map(|(key, object)| put(key, records::write(&object), Expect::Absent));
     puts.collect()
 }
 
-/// Writes the objects in which a new federation differs from what its founding record says.
+/// Writes the records in which a new federation differs from what its founding record says.
 pub fn at_founding(genesis: &Genesis) -> impl Iterator<Item = Operation> {
-    objects(genesis)
+    let defaults = PlacementDefaultsSpec::founding();
+    let key = records::FOUNDING_DEFAULTS.to_owned();
+    objects(genesis, &defaults)
         .into_iter()
         .filter_map(|(key, mut object)| {
             matches!(
@@ -85,6 +88,7 @@ pub fn at_founding(genesis: &Genesis) -> impl Iterator<Item = Operation> {
                 put(key, records::write(&object), Expect::Absent)
             })
         })
+        .chain([put(key, records::write(&defaults), Expect::Absent)])
 }
 
 fn metadata(name: &str) -> Value {
@@ -128,7 +132,7 @@ fn roles(federation: &Federation) -> Vec<Operation> {
 }
 
 /// The built-in objects of a federation with their keys.
-fn objects(genesis: &Genesis) -> Vec<(String, Value)> {
+fn objects(genesis: &Genesis, defaults: &PlacementDefaultsSpec) -> Vec<(String, Value)> {
     let object = |plural: &str, kind: &str, name: &str, spec: &dyn Fn() -> Value| {
         let metadata = metadata(name);
         let version = format!("{GROUP}/{VERSION}");
@@ -143,7 +147,7 @@ fn objects(genesis: &Genesis) -> Vec<(String, Value)> {
         PLACEMENT_DEFAULTS,
         "PlacementDefaults",
         DEFAULTS_NAME,
-        &|| as_json(&founded_defaults(genesis)),
+        &|| as_json(defaults),
     );
     metrics.chain([defaults]).collect()
 }

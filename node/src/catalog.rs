@@ -49,6 +49,11 @@ impl Catalog {
         records::group_of(app, self.shards)
     }
 
+    /// The group that holds the accounts of a site.
+    pub fn group_of_site(&self, site: &str) -> GroupId {
+        self.group_of(&AppKey::new("", site))
+    }
+
     /// Reads a record from this node's replica. A damaged record is logged, and counts as absent.
     pub fn read<T: DeserializeOwned>(&self, group: GroupId, key: &str) -> Option<(T, Entry)> {
         let entry = self.host.get(group, key)?;

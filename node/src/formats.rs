@@ -32,6 +32,8 @@ pub const ACCESS: &str = krake_model::kinds::FORMAT_ACCESS;
 pub const MORE_METRICS: &str = "report/66-metrics";
 /// Site reports that say how long a backend has been silent.
 pub const REPORT_7: &str = "report/7";
+/// Site reports with forecasts.
+pub const REPORT_8: &str = "report/8";
 /// Kept volumes, and the question which site has a claim. Nodes that read this know level 2.
 pub const VOLUMES: &str = "volumes";
 /// The history of energy, carbon and cost. Nodes that read this remove its old records.
@@ -41,7 +43,7 @@ pub const DELETE_PODS: &str = "pods/delete";
 /// Applications that wait for the data of a site that has left, or have started without theirs.
 pub const LOST_DATA: &str = "lost-data";
 /// The formats that this version reads.
-pub const READS: [&str; 14] = [
+pub const READS: [&str; 15] = [
     DELETE_PODS,
     LOST_DATA,
     SAVINGS,
@@ -56,6 +58,7 @@ pub const READS: [&str; 14] = [
     ACCESS,
     MORE_METRICS,
     REPORT_7,
+    REPORT_8,
 ];
 
 /// The nodes that read a format, by the Node objects in the catalog.

@@ -51,6 +51,8 @@ macro_rules! features {
 features! {
     /// Namespaces that a site's operator adopts or releases.
     Adoption = 3,
+    /// Defaults for applications that look ahead, and have a minimum gain for each metric.
+    Forecasts = 3,
     /// Gateways between sites.
     Gateways = 2,
     /// The earlier revisions of applications.

@@ -11,6 +11,7 @@
 //! - `frozen/NAMESPACE`: an adoption or a release that is under way.
 //! - `customresourcedefinitions/PLURAL.GROUP`, in the meta group: the custom kinds of plain objects.
 //! - `revisions/…`: the earlier manifests and overrides of an application.
+//! - `founding-defaults`, in the meta group: the defaults for applications that a deletion restores.
 //! - `level`, in the meta group: the level of the federation.
 //! - `tombs/UID`: copies of a deleted application at sites that are away.
 //! - `restored`: the revisions that a restore from a backup has lost.
@@ -66,6 +67,8 @@ pub fn write<T: Serialize>(value: &T) -> bytes::Bytes {
 
 /// The meta group's key of the genesis record.
 pub const GENESIS: &str = "genesis";
+/// The meta group's key of the first defaults for applications. Older federations lack it.
+pub const FOUNDING_DEFAULTS: &str = "founding-defaults";
 /// The meta group's key of the next replica id.
 pub const NEXT_REPLICA: &str = "next-replica";
 /// The replica id of a member that has none. After a restore from a backup, the files of the other
@@ -668,6 +671,7 @@ mod tests {
             stickiness: 0.0,
             home: None,
             terms: vec![Term {
+                expected: None,
                 metric: "carbon".to_owned(),
                 raw: Some(21.5),
                 normalized: 0.5,
@@ -698,6 +702,7 @@ mod tests {
             reason: "lost".to_owned(),
             weights: BTreeMap::from([("carbon".to_owned(), 0.25)]),
             stickiness: 0.125,
+            min_gains: [].into(),
             needs: resources,
             required_kinds: vec!["apps/v1/Deployment".to_owned()],
             candidates: vec![candidate],

@@ -436,9 +436,7 @@ async fn compose(
         agent.clone(),
         Arc::clone(identity),
         boot,
-        config.limits.report_interval,
-        config.all_metrics(),
-        config.testnet.fault_injection,
+        config,
     );
     let service = service(&federation, &store, &agent, &defaults);
     let adoptions = Adoptions::new(&federation, &agent, &service, &store);

@@ -4,6 +4,7 @@
 //! metrics that `sources.rs` reads from other systems.
 
 pub mod agent;
+mod forecasts;
 pub mod ledger;
 pub mod pods;
 mod proven;

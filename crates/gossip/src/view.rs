@@ -111,6 +111,7 @@ mod tests {
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
             silences: BTreeMap::new(),
+            forecasts: BTreeMap::new(),
         };
         let signed = SignedReport {
             payload: vec![0; 100],

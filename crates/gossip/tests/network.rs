@@ -136,6 +136,7 @@ fn report(member: &Member, sequence: u64) -> SignedReport {
         prices: BTreeMap::new(),
         readings: BTreeMap::new(),
         silences: BTreeMap::new(),
+        forecasts: BTreeMap::new(),
     };
     SignedReport::sign(&report, &FEDERATION, |bytes| {
         member.key.sign(bytes).to_bytes()

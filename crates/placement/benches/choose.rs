@@ -54,6 +54,7 @@ fn site(index: u64) -> SiteState {
         metrics: metrics.map(|(name, value)| (name.to_owned(), value)).into(),
         old_metrics: BTreeMap::new(),
         readings: std::sync::Arc::default(),
+        outlook: Arc::default(),
         site_cpu_millis: 64_000,
         free: Resources {
             cpu_millis: 8_000,
@@ -113,6 +114,7 @@ fn problem(sites: u64) -> Problem {
             strategy: ScoreStrategy::Weighted,
             weights: default_weights(),
             stickiness: 0.1,
+            uses_min_gains: false,
             max_metric_age: Duration::from_secs(60),
             reschedule_interval: Duration::from_secs(60),
             hold_for: Duration::from_secs(600),

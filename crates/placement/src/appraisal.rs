@@ -11,7 +11,9 @@ use krake_model::decision::Filter;
 use krake_model::metric::MetricDefinition;
 
 use crate::decide::preference::{home, rank};
-use crate::decide::{Problem, SiteState, bonus, depends_on_load, expected_metrics, filter, tie};
+use crate::decide::{
+    Problem, SiteState, bonus, depends_on_load, expected_metrics, filter, gains, normalized, tie,
+};
 
 /// Whether an application can go to a site.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +44,7 @@ pub fn appraise(problem: &Problem) -> Vec<Appraisal<'_>> {
         let metrics = scale.metrics(problem, site);
         Appraisal {
             site,
-            value: scale.mean(scale.sum(&metrics)),
+            value: scale.mean(scale.sum(site, &metrics)),
             entry: entry(problem, site, &metrics),
         }
     });
@@ -58,13 +60,23 @@ pub fn appraise(problem: &Problem) -> Vec<Appraisal<'_>> {
 pub fn best_site(problem: &Problem) -> Option<&SiteState> {
     let scale = Scale::new(problem);
     let mut best: Option<((u32, usize), f64, &SiteState)> = None;
-    for site in &problem.sites {
+    let is_current = |site: &&SiteState| problem.current.as_ref() == Some(&site.target);
+    // The current site comes last, because its bonus may depend on the best other one.
+    let others = problem.sites.iter().filter(|site| !is_current(site));
+    for site in others.chain(problem.sites.iter().find(is_current)) {
         let metrics = scale.metrics(problem, site);
-        let sum = scale.sum(&metrics);
-        let bonus = if problem.current.as_ref() == Some(&site.target) {
-            bonus(&problem.policy, sum, scale.weight_sum)
-        } else {
-            0.0
+        let sum = scale.sum(site, &metrics);
+        let bonus = match best {
+            _ if !is_current(&site) => 0.0,
+            Some((.., rival)) if problem.policy.uses_min_gains => {
+                let there = scale.metrics(problem, rival);
+                gains::bonus(
+                    problem,
+                    scale.values(site, &metrics),
+                    scale.values(rival, &there),
+                )
+            }
+            _ => bonus(&problem.policy, sum, scale.weight_sum),
         };
         let score = scale.mean(sum) + bonus;
         let home = (rank(home(problem, site)), site.wishes.len());
@@ -135,26 +147,29 @@ impl<'a> Scale<'a> {
         }
     }
 
-    /// The weighted sum, in the order in which `decide` adds it up.
-    fn sum(&self, metrics: &BTreeMap<String, f64>) -> f64 {
+    /// The normalised values of a site, in the order of the weights.
+    fn values(
+        &self,
+        site: &SiteState,
+        metrics: &BTreeMap<String, f64>,
+    ) -> impl Iterator<Item = f64> {
         // Weights and metrics have the same order, so one walk finds all. Most names differ in
         // length, and are told apart without reading them.
         let mut reported = metrics.iter();
-        let mut sum = 0.0;
-        for (metric, weight, definition) in &self.terms {
-            let next = reported.find(|(name, _)| name == metric);
-            let raw = match next {
+        self.terms.iter().map(move |(metric, _, definition)| {
+            let raw = match reported.find(|(name, _)| name == metric) {
                 Some((_, raw)) => Some(raw),
                 // The site does not report this metric, and the walk has passed the others.
                 None => metrics.get(*metric),
             };
-            let normalized = match (raw, definition) {
-                (Some(raw), Some(definition)) => definition.normalize(*raw),
-                _ => 0.0,
-            };
-            sum += weight * normalized;
-        }
-        sum
+            normalized(site, metric, raw.copied(), *definition)
+        })
+    }
+
+    /// The weighted sum, in the order in which `decide` adds it up.
+    fn sum(&self, site: &SiteState, metrics: &BTreeMap<String, f64>) -> f64 {
+        let terms = self.terms.iter().zip(self.values(site, metrics));
+        terms.fold(0.0, |sum, ((_, weight, _), value)| sum + weight * value)
     }
 
     fn mean(&self, sum: f64) -> f64 {

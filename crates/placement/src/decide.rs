@@ -2,6 +2,7 @@
 
 mod choice;
 mod filters;
+pub(crate) mod gains;
 pub(crate) mod preference;
 mod problem;
 mod record;
@@ -19,7 +20,7 @@ pub(crate) use self::filters::filter;
 pub use self::problem::{Problem, SiteState};
 pub(crate) use self::record::record_of;
 pub(crate) use self::scores::{
-    Judged, bonus, depends_on_load, expected_metrics, judge, order, tie,
+    Judged, bonus, depends_on_load, expected_metrics, judge_all, normalized, order, tie,
 };
 
 /// A decision, and what the next one needs to know about it.
@@ -40,19 +41,16 @@ pub struct Decision {
 
 /// Decides where an application runs.
 ///
-/// A site's score is the weighted mean of its normalised metrics (0 worst, 1 best). A metric that
-/// the site does not report counts as worst. The current site gets the stickiness on top; with
-/// the strategy `Krake`, the stickiness counts as one more metric instead. Ties are broken by a
-/// rendezvous hash of application and node (Thaler and Ravishankar 1998).
+/// A site's score is the weighted mean of its normalised metrics (0 worst, 1 best), over the coming
+/// hours where they have forecasts. A metric that the site does not report counts as worst. The
+/// current site gets the stickiness on top, or else what the minimum gains of the metrics give it;
+/// with the strategy `Krake`, the stickiness counts as one more metric instead. Ties are broken by
+/// a rendezvous hash of application and node (Thaler and Ravishankar 1998).
 ///
 /// Sites that the policy calls home come before all others, whatever their scores. Sites that
 /// break fewer wishes come next.
 pub fn decide(problem: &Problem) -> Decision {
-    let mut judged: Vec<Judged<'_>> = problem
-        .sites
-        .iter()
-        .map(|site| judge(problem, site))
-        .collect();
+    let mut judged = judge_all(problem);
     judged.sort_by(order);
     let choice = choose(problem, &judged);
     for entry in &mut judged {

@@ -10,7 +10,8 @@
 //! 3. [`decide::decide`] filters and scores the sites, chooses one, and records why.
 //!
 //! [`near`] is about the latency from where users are. For several sites, [`wishes`] judges each
-//! site by the others, and [`shares`] divides pods between them.
+//! site by the others, and [`shares`] divides pods between them. [`window`] chooses the hour of a
+//! Job that may wait.
 //!
 //! Five more modules make the federation as a whole better than its single decisions:
 //!
@@ -29,4 +30,5 @@ pub mod price;
 pub mod shares;
 pub mod swap;
 pub mod trade;
+pub mod window;
 pub mod wishes;

@@ -147,7 +147,7 @@ pub fn set_latency(
                 site.metrics.remove(LATENCY);
             }
         }
-        definitions.derive_from_latency(&mut site.metrics);
+        definitions.derive_all(&mut site.metrics);
     }
 }
 

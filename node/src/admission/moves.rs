@@ -52,11 +52,29 @@ pub(crate) fn check_level(
         _ => None,
     };
     let of_data = of_data.map(|field| (field.to_owned(), Feature::Transfers));
-    let mut used = of_data.into_iter().chain(field).chain(machine);
+    let of_defaults = (plural == PLACEMENT_DEFAULTS).then(|| forecast_field(&object["spec"]));
+    let of_defaults = (of_defaults.flatten()).map(|field| (field.to_owned(), Feature::Forecasts));
+    let mut used = of_data
+        .into_iter()
+        .chain(field)
+        .chain(machine)
+        .chain(of_defaults);
     match used.find(|(_, feature)| !feature.is_allowed(&federation.catalog)) {
         Some((field, feature)) => Err(Cause::new(field, feature.needs())),
         None => Ok(()),
     }
+}
+
+/// The field of the defaults for which an older node would ignore all of them.
+fn forecast_field(spec: &Value) -> Option<&'static str> {
+    let has = |field: &str| !spec[field].is_null();
+    [
+        (has("minGain"), "spec.minGain"),
+        (has("lookAheadHours"), "spec.lookAheadHours"),
+        (!has("stickiness"), "spec.stickiness"),
+    ]
+    .into_iter()
+    .find_map(|(is_new, field)| is_new.then_some(field))
 }
 
 fn status_of(application: Option<&Value>) -> ApplicationStatus {

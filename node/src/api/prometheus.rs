@@ -593,6 +593,7 @@ mod tests {
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
             silences: BTreeMap::new(),
+            forecasts: BTreeMap::new(),
         };
         let id = federation.genesis.federation_id().unwrap();
         let signed = SignedReport::sign(&report, &id, |bytes| identity.sign(bytes));

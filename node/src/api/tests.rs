@@ -10,7 +10,6 @@ mod shares;
 mod transfers;
 mod undo;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -118,15 +117,7 @@ impl Node {
             owner: Owner::new(federation.clone(), defaults.clone(), agent.clone()),
             agent: agent.clone(),
             identity: Arc::clone(&identity),
-            reporter: Reporter::new(
-                federation.clone(),
-                agent,
-                identity,
-                2,
-                Duration::from_secs(1),
-                BTreeMap::new(),
-                false,
-            ),
+            reporter: Reporter::new(federation.clone(), agent, identity, 2, &Config::default()),
             federation,
             defaults,
         };

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_gossip::{Seen, View};
-use krake_model::metric::{DEFAULT_STICKINESS, MetricSpec, PlacementDefaultsSpec, built_in};
+use krake_model::metric::{MetricSpec, PlacementDefaultsSpec, built_in};
 use krake_model::report::{Reading, SiteReport};
 use krake_model::{Genesis, GroupId, NodeId};
 use krake_spec::definitions::{Definitions, Values};
+use krake_spec::outlook::Outlook;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -18,11 +19,10 @@ use crate::kinds::{DEFAULTS_NAME, METRICS, PLACEMENT_DEFAULTS};
 use crate::records;
 
 /// The defaults for applications of a federation whose operators have not changed them.
-pub fn founded_defaults(genesis: &Genesis) -> PlacementDefaultsSpec {
-    PlacementDefaultsSpec {
-        weights: genesis.weights.clone(),
-        stickiness: DEFAULT_STICKINESS,
-        exchanges: None,
+pub fn founded_defaults(catalog: &Catalog, genesis: &Genesis) -> PlacementDefaultsSpec {
+    match catalog.read(GroupId::META, records::FOUNDING_DEFAULTS) {
+        Some((defaults, _)) => defaults,
+        None => PlacementDefaultsSpec::without_forecasts(genesis.weights.clone()),
     }
 }
 
@@ -39,7 +39,7 @@ pub(super) fn definitions(catalog: &Catalog, genesis: &Genesis) -> Definitions {
     let key = records::object_key(PLACEMENT_DEFAULTS, "", DEFAULTS_NAME);
     let object = catalog.read::<Value>(GroupId::META, &key);
     let defaults = object.and_then(|(object, _)| spec_of(&object));
-    let defaults = defaults.unwrap_or_else(|| founded_defaults(genesis));
+    let defaults = defaults.unwrap_or_else(|| founded_defaults(catalog, genesis));
     Definitions::new(specs, defaults)
 }
 
@@ -73,6 +73,7 @@ struct JudgedReport {
 pub(super) struct Measured {
     pub(super) values: Values,
     pub(super) readings: Arc<BTreeMap<String, Reading>>,
+    pub(super) outlook: Arc<Outlook>,
 }
 
 /// Round-trip times that are kept: those between 150 sites. Others are estimated.
@@ -176,8 +177,17 @@ fn measure(
         let measured_at = readings.get(metric)?.measured_at?;
         Some(since + Duration::from_millis(report.observed_at.millis_since(measured_at)))
     };
+    let values = definitions.judge(of_backend(&report.metrics, backend), age);
+    let mut forecasts = of_backend(&report.forecasts, backend);
+    let has_own = |metric: &str| {
+        report
+            .forecasts
+            .contains_key(&format!("{backend}/{metric}"))
+    };
+    forecasts.retain(|metric, _| !is_own(metric) || has_own(metric));
     Measured {
-        values: definitions.judge(of_backend(&report.metrics, backend), age),
+        outlook: Arc::new(Outlook::new(forecasts, &values.current, definitions)),
+        values,
         readings: Arc::new(readings),
     }
 }
@@ -213,6 +223,7 @@ mod tests {
             prices: BTreeMap::new(),
             readings: measured.iter().map(reading).collect(),
             silences: BTreeMap::new(),
+            forecasts: BTreeMap::new(),
             rtts_micros: BTreeMap::new(),
             unreachable: BTreeMap::new(),
             version: String::new(),

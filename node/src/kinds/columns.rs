@@ -350,18 +350,32 @@ pub(super) fn metric() -> Vec<Column> {
     ]
 }
 
+/// Numbers by metric, as `carbon=1,price=2`.
+fn pairs(numbers: &Value) -> Value {
+    let pairs = numbers.as_object().into_iter().flatten();
+    let pairs = pairs.map(|(metric, number)| format!("{metric}={number}"));
+    pairs.collect::<Vec<_>>().join(",").into()
+}
+
 pub(super) fn placement_defaults() -> Vec<Column> {
     vec![
         Column::computed("Weights", "The weight of each metric.", |defaults| {
-            let weights = defaults.pointer("/spec/weights").and_then(Value::as_object);
-            let weights = weights.into_iter().flatten();
-            let weights = weights.map(|(metric, weight)| format!("{metric}={weight}"));
-            weights.collect::<Vec<_>>().join(",").into()
+            pairs(&defaults["spec"]["weights"])
         }),
         Column::new(
             "Stickiness",
             ".spec.stickiness",
             "How much better another site must be before an application moves there.",
+        ),
+        Column::computed(
+            "Min Gain",
+            "What a move must gain, without a stickiness.",
+            |defaults| pairs(&defaults["spec"]["minGain"]),
+        ),
+        Column::new(
+            "Hours",
+            ".spec.lookAheadHours",
+            "The coming hours that scores compare.",
         ),
         age(),
     ]

@@ -106,9 +106,9 @@ impl News {
     }
 }
 
-/// Whether two reports differ in something that affects all decisions: metrics, health, and whether
-/// the site takes changes. Load and latency change all the time, and are considered when a decision
-/// is due anyway.
+/// Whether two reports differ in something that affects all decisions: metrics, forecasts, health,
+/// and whether the site takes changes. Load and latency change all the time, and are considered
+/// when a decision is due anyway.
 fn matters(old: &SiteReport, new: &SiteReport) -> bool {
     let metrics = |report: &SiteReport| {
         let mut metrics = report.metrics.clone();
@@ -120,7 +120,10 @@ fn matters(old: &SiteReport, new: &SiteReport) -> bool {
         let health = backends.map(|(name, backend)| (name.clone(), backend.healthy));
         health.collect::<BTreeMap<_, _>>()
     };
-    metrics(old) != metrics(new) || health(old) != health(new) || old.read_only != new.read_only
+    metrics(old) != metrics(new)
+        || old.forecasts != new.forecasts
+        || health(old) != health(new)
+        || old.read_only != new.read_only
 }
 
 /// Whether two reports differ in something that the next regular decision considers.
@@ -203,6 +206,7 @@ mod tests {
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
             silences: BTreeMap::new(),
+            forecasts: BTreeMap::new(),
         })
     }
 

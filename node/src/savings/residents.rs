@@ -58,6 +58,7 @@ impl Surroundings<'_> {
             allowed: self.allowed(&object, &app, &copy.target.to_string()),
             first: newest.map(|run| run.first),
             failover: matches!(trigger, Ok(Trigger::SiteLost | Trigger::SiteFailed)),
+            waited: 0,
             slot,
             app,
             size,

@@ -11,7 +11,7 @@ use crate::records::{SAVINGS_DAYS, SAVINGS_RUNS, SAVINGS_WATTS};
 
 /// The group with the days and the watts of a place.
 pub(super) fn group_of(catalog: &Catalog, place: &str) -> GroupId {
-    catalog.group_of(&AppKey::new("", site_of(place)))
+    catalog.group_of_site(site_of(place))
 }
 
 pub(super) fn watts_key(site: &str) -> String {

@@ -4,20 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_config::Config;
 use krake_metric_sources::ask::{Answers, Measured};
 use krake_metric_sources::config::MetricSource;
 use krake_metric_sources::units;
 use krake_metric_sources::values::OWN;
 use krake_metric_sources::values::{SourceState, Values};
+use krake_model::forecast::Forecast;
 use krake_model::metric::default_definitions;
 use krake_model::report::{
     BackendReport, METRICS_MAX_OF_ALL, RTTS_MAX, Reading, RoomReport, SiteReport,
 };
 use krake_model::{NodeId, Resources, SignedReport};
+use krake_savings::Hour;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::warn;
 
+use super::forecasts::Forecaster;
 use crate::clock::now;
 use crate::datadir::Identity;
 use crate::federation::Federation;
@@ -46,6 +50,7 @@ pub struct Reporter {
     /// sites of a testnet share one machine.
     plays_distances: bool,
     values: Mutex<Values>,
+    forecaster: Mutex<Forecaster>,
     changed: Notify,
 }
 
@@ -91,19 +96,19 @@ impl Reporter {
         agent: Agent,
         identity: Arc<Identity>,
         boot: u64,
-        interval: Duration,
-        metrics: BTreeMap<String, f64>,
-        plays_distances: bool,
+        config: &Config,
     ) -> Arc<Self> {
+        let hour = config.testnet.hour.map(Hour::of).unwrap_or_default();
         let mut values = Values::default();
-        values.configure(metrics, &[], now());
+        values.configure(config.all_metrics(), &[], now());
         Arc::new(Self {
             federation,
             agent,
             identity,
             boot,
-            interval,
-            plays_distances,
+            interval: config.limits.report_interval,
+            plays_distances: config.testnet.fault_injection,
+            forecaster: Mutex::new(Forecaster::new(hour)),
             values: Mutex::new(values),
             changed: Notify::new(),
         })
@@ -136,10 +141,8 @@ impl Reporter {
     ) -> Option<SourceState> {
         let definitions = self.federation.definitions();
         let check = |(name, answer): (String, Result<Measured, String>)| {
-            let answer = answer.and_then(|mut measured| {
-                measured.value = units::believe(&name, measured.value, &definitions, believed)?;
-                units::check_allowed(&name, measured.value, &definitions.specs)?;
-                Ok(measured)
+            let answer = answer.and_then(|measured| {
+                units::accept(&name, measured, &definitions, &definitions.specs, believed)
             });
             (name, answer)
         };
@@ -323,7 +326,16 @@ impl Reporter {
             prices,
             readings,
             silences: self.silences(),
+            forecasts: self.forecasts(&values),
         }
+    }
+
+    fn forecasts(&self, values: &Values) -> BTreeMap<String, Forecast> {
+        if !self.federation.all_read(formats::REPORT_8) {
+            return BTreeMap::new();
+        }
+        let mut forecaster = self.forecaster.lock();
+        forecaster.forecasts(&self.federation, values, now())
     }
 
     /// How long the backends that do not answer have been silent, in milliseconds.

@@ -42,6 +42,7 @@ fn site(key: &str, value: &[u8]) -> SiteState {
         metrics: metrics.collect(),
         old_metrics: BTreeMap::new(),
         readings: std::sync::Arc::default(),
+        outlook: Arc::default(),
         site_cpu_millis: 8 * CORE,
         free: Resources {
             cpu_millis: number % 8 * CORE,
@@ -99,6 +100,7 @@ pub fn decide(entries: &[(&str, &[u8])]) -> Vec<u8> {
             strategy: ScoreStrategy::Weighted,
             weights: default_weights(),
             stickiness: DEFAULT_STICKINESS,
+            uses_min_gains: false,
             max_metric_age: Duration::from_secs(60),
             reschedule_interval: Duration::from_secs(60),
             hold_for: Duration::ZERO,

@@ -179,7 +179,8 @@ pub struct PlacementSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weights: Option<BTreeMap<String, f64>>,
     /// How much higher the score of another site must be, from 0 to 1, before the application moves
-    /// there. With the strategy `krake` it is a weight. Default: 0.1.
+    /// there. With the strategy `krake` it is a weight. Default: that of the federation, or else
+    /// the minimum gain that the federation sets for each metric.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1))]
     pub stickiness: Option<f64>,

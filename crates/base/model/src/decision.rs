@@ -7,6 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::application::AppKey;
+use crate::forecast::Origin;
 use crate::ids::{AppUid, NodeId};
 use crate::resources::Resources;
 use crate::time::Timestamp;
@@ -114,8 +115,11 @@ pub struct DecisionRecord {
     pub reason: String,
     /// The weight of each metric.
     pub weights: BTreeMap<String, f64>,
-    /// The stickiness that the policy sets.
+    /// The stickiness that the policy sets, or the most that `minGains` can add to a score.
     pub stickiness: f64,
+    /// What a move must gain in each metric, in its unit. Empty if the policy sets a stickiness.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub min_gains: BTreeMap<String, f64>,
     /// What the application needs: the sum over its manifests, or more where an autoscaler has
     /// added pods.
     pub needs: Resources,
@@ -182,7 +186,10 @@ pub struct Term {
     pub metric: String,
     /// The reported value in the metric's unit. `None` if the site does not report it.
     pub raw: Option<f64>,
-    /// The value as 0 (worst) to 1 (best).
+    /// The mean of the coming hours, which counts in place of `raw`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected: Option<Expected>,
+    /// The value that counts, as 0 (worst) to 1 (best).
     pub normalized: f64,
     /// The metric's weight.
     pub weight: f64,
@@ -190,6 +197,17 @@ pub struct Term {
     /// source. Empty for values that are written in the site's configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<Part>,
+}
+
+/// The mean of a metric in the coming hours.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Expected {
+    /// The mean in the metric's unit.
+    pub mean: f64,
+    /// The number of hours, with the present one.
+    pub hours: usize,
+    /// Where the forecast comes from.
+    pub origin: Origin,
 }
 
 /// A value that a score was computed from.

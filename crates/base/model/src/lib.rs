@@ -20,6 +20,7 @@ pub mod cause;
 pub mod codec;
 pub mod decision;
 pub mod epoch;
+pub mod forecast;
 pub mod ids;
 pub mod kinds;
 pub mod loss;

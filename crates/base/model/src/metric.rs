@@ -37,7 +37,12 @@ pub struct MetricDefinition {
 impl MetricDefinition {
     /// Converts a raw value to 0 (worst) to 1 (best), clamped to the range.
     pub fn normalize(&self, raw: f64) -> f64 {
-        let share = ((raw - self.min) / (self.max - self.min)).clamp(0.0, 1.0);
+        self.position(raw).clamp(0.0, 1.0)
+    }
+
+    /// The same without the limits of the range.
+    pub fn position(&self, raw: f64) -> f64 {
+        let share = (raw - self.min) / (self.max - self.min);
         match self.direction {
             Direction::LowerIsBetter => 1.0 - share,
             Direction::HigherIsBetter => share,
@@ -160,15 +165,51 @@ pub struct PlacementDefaultsSpec {
     /// The weight of each metric in the score of applications that set no weights.
     pub weights: BTreeMap<String, f64>,
     /// The stickiness of applications that set none, from 0 to 1: how much higher the score of
-    /// another site must be before they move there.
+    /// another site must be before they move there. Default: `minGain` decides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 1))]
-    pub stickiness: f64,
+    pub stickiness: Option<f64>,
+    /// What a move must gain in each metric, in the metric's unit. Only the part of a gain beyond
+    /// this counts. A stickiness replaces it. Default for each metric: a tenth of its range.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub min_gain: BTreeMap<String, f64>,
+    /// Scores use the mean of so many hours, beginning with the present one, for metrics that have
+    /// a forecast. Default: 1, which is the present value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 48))]
+    pub look_ahead_hours: Option<u32>,
     /// Whether applications move to make room for others at full sites. Default: `true`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exchanges: Option<bool>,
 }
 
 impl PlacementDefaultsSpec {
+    /// The defaults of a new federation. The numbers take most of the possible gain on recorded
+    /// grids with less than one move in two days. Those of the derived metrics are for a PUE of 1.6.
+    pub fn founding() -> Self {
+        let min_gain = [
+            ("carbon", 33.0),
+            (EMISSIONS, 53.0),
+            ("price", 0.006),
+            (ENERGY_COST, 0.0096),
+        ];
+        Self {
+            weights: founding_weights(),
+            min_gain: min_gain.map(|(name, gain)| (name.to_owned(), gain)).into(),
+            look_ahead_hours: Some(8),
+            ..Self::default()
+        }
+    }
+
+    /// The defaults of federations that were founded before there were forecasts.
+    pub fn without_forecasts(weights: BTreeMap<String, f64>) -> Self {
+        Self {
+            weights,
+            stickiness: Some(DEFAULT_STICKINESS),
+            ..Self::default()
+        }
+    }
+
     /// The schema of `spec`, derived from this type.
     pub fn schema() -> &'static Value {
         static SCHEMA: LazyLock<Value> = LazyLock::new(structural_schema::<PlacementDefaultsSpec>);
@@ -275,7 +316,8 @@ pub fn default_weights() -> BTreeMap<String, f64> {
         .collect()
 }
 
-/// The stickiness of an application that sets none: the bonus for the site where it already runs.
+/// The stickiness of older federations, and the share of its range that a move must gain in a
+/// metric without a `minGain`.
 pub const DEFAULT_STICKINESS: f64 = 0.1;
 
 #[cfg(test)]

@@ -7,14 +7,17 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::codec::{self, CodecError};
+use crate::forecast::Forecast;
 use crate::ids::{FederationId, NodeId};
 use crate::resources::Resources;
 use crate::time::Timestamp;
 
 /// The version byte of a report, on the wire and on disk.
-const REPORT_VERSION: u8 = 7;
-/// The previous version. It lacks the last field, `silences`. A report without silences is still
+const REPORT_VERSION: u8 = 8;
+/// The previous version. It lacks the last field, `forecasts`. A report without forecasts is still
 /// written in it, because nodes of earlier versions read no other.
+const REPORT_VERSION_7: u8 = 7;
+/// The version before. It also lacks `silences`, and is written if there are none.
 const REPORT_VERSION_6: u8 = 6;
 /// The version before. It also lacks `readings`, and is written if there are none.
 const REPORT_VERSION_5: u8 = 5;
@@ -24,12 +27,14 @@ const REPORT_VERSION_4: u8 = 4;
 const REPORT_VERSION_3: u8 = 3;
 /// The version before that one. It also lacks `read_only`.
 const REPORT_VERSION_2: u8 = 2;
-/// An empty `rooms`, `prices`, `readings` or `silences` as it is encoded.
+/// An empty `rooms`, `prices`, `readings`, `silences` or `forecasts` as it is encoded.
 const NONE: [u8; 8] = [0; 8];
 /// The largest number of metrics of a site, those of single backends included.
 pub const METRICS_MAX: usize = 66;
 /// The same for nodes that do not read the format `report/66-metrics`.
 pub const METRICS_MAX_OF_ALL: usize = 64;
+/// The largest number of forecasts in a report. Each takes about 220 bytes.
+pub const FORECASTS_MAX: usize = 8;
 /// The largest size of an encoded report.
 pub const REPORT_BYTES_MAX: usize = 64 * 1024;
 /// The largest number of backends of a site.
@@ -84,6 +89,8 @@ pub struct SiteReport {
     /// How long each backend that does not answer has been silent, in milliseconds. Only sent when
     /// all members read it.
     pub silences: BTreeMap<String, u64>,
+    /// The coming hours of `metrics`, by the same names. Only sent when all members read it.
+    pub forecasts: BTreeMap<String, Forecast>,
 }
 
 /// Where the value of a metric comes from, and how old it is. The value itself is in
@@ -237,7 +244,8 @@ impl SignedReport {
 impl SiteReport {
     fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let newer = [
-            (REPORT_VERSION, self.silences.is_empty()),
+            (REPORT_VERSION, self.forecasts.is_empty()),
+            (REPORT_VERSION_7, self.silences.is_empty()),
             (REPORT_VERSION_6, self.readings.is_empty()),
             (REPORT_VERSION_5, self.prices.is_empty()),
             (REPORT_VERSION_4, self.rooms.is_empty()),
@@ -296,6 +304,12 @@ impl SiteReport {
                 "prices of more than {BACKENDS_MAX} backends, more than {PRICES_MAX} for one, or one that is not a finite number"
             ));
         }
+        if self.forecasts.len() > FORECASTS_MAX || !self.forecasts.values().all(Forecast::is_valid)
+        {
+            return error(format!(
+                "more than {FORECASTS_MAX} forecasts, or an invalid one"
+            ));
+        }
         if let Some((name, _)) = self.metrics.iter().find(|(_, value)| !value.is_finite()) {
             return error(format!("metric `{name}` is not a finite number"));
         }
@@ -325,6 +339,7 @@ mod tests {
             prices: BTreeMap::new(),
             readings: BTreeMap::new(),
             silences: BTreeMap::new(),
+            forecasts: BTreeMap::new(),
         }
     }
 
@@ -428,6 +443,26 @@ mod tests {
         let whole = format!("07{STORED}01{rooms}{prices}{readings}{silences}");
         assert_eq!(hex::encode(&encoded), whole);
         assert_eq!(SiteReport::decode(&encoded).unwrap(), with_silence);
+
+        let forecast = Forecast {
+            start: Timestamp::from_millis(3),
+            hour_millis: 4,
+            values: vec![1.0],
+            published: 1,
+        };
+        let mut with_forecast = SiteReport {
+            forecasts: BTreeMap::from([("c".to_owned(), forecast)]),
+            ..with_silence
+        };
+        let encoded = with_forecast.encode().unwrap();
+        let forecasts =
+            "010000000000000001000000000000006303000000000000000400000001000000000000000000803f01";
+        let whole = format!("08{STORED}01{rooms}{prices}{readings}{silences}{forecasts}");
+        assert_eq!(hex::encode(&encoded), whole);
+        assert_eq!(SiteReport::decode(&encoded).unwrap(), with_forecast);
+        assert!(with_forecast.check_bounds().is_ok());
+        with_forecast.forecasts.get_mut("c").unwrap().values[0] = f32::NAN;
+        assert!(with_forecast.check_bounds().is_err());
 
         let wrong = Price {
             costs: [Some(f64::INFINITY), None],

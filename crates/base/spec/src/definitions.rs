@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::time::Duration;
 
+use krake_model::forecast::HOURS_MAX;
 use krake_model::metric::{
     DEFAULT_STICKINESS, MetricDefinition, MetricSpec, PlacementDefaultsSpec, WhenMissing,
     default_definitions, default_weights,
@@ -36,8 +37,8 @@ pub struct Definitions {
     rules: BTreeMap<String, Rules>,
     /// Derived metrics, each after those that it uses.
     derived: Vec<(String, Expression)>,
-    /// `load`, and the metrics that are derived from it.
-    over_load: BTreeSet<String>,
+    /// The metrics that each derived one is computed from, also through other derived ones.
+    inputs: BTreeMap<String, BTreeSet<String>>,
     /// The metrics without which a site is not considered.
     excluding: BTreeSet<String>,
     /// What operators can change of each metric.
@@ -69,14 +70,10 @@ impl From<BTreeMap<String, MetricDefinition>> for Definitions {
             metrics,
             rules: BTreeMap::new(),
             derived: Vec::new(),
-            over_load: BTreeSet::from([LOAD.to_owned()]),
+            inputs: BTreeMap::new(),
             excluding: BTreeSet::new(),
             specs: BTreeMap::new(),
-            defaults: PlacementDefaultsSpec {
-                weights: default_weights(),
-                stickiness: DEFAULT_STICKINESS,
-                exchanges: None,
-            },
+            defaults: PlacementDefaultsSpec::without_forecasts(default_weights()),
         }
     }
 }
@@ -115,7 +112,7 @@ impl Definitions {
             .map(|(name, spec)| (name.clone(), spec.definition()))
             .collect();
         let mut derived = Vec::new();
-        let mut over_load = BTreeSet::from([LOAD.to_owned()]);
+        let mut inputs = BTreeMap::<String, BTreeSet<String>>::new();
         loop {
             let is_ready = |expression: &Expression| {
                 let used = expression.metrics();
@@ -126,13 +123,12 @@ impl Definitions {
                 break;
             };
             if let Some(expression) = expressions.remove(&name) {
-                if expression
-                    .metrics()
-                    .iter()
-                    .any(|one| over_load.contains(*one))
-                {
-                    over_load.insert(name.clone());
+                let mut all = BTreeSet::new();
+                for used in expression.metrics() {
+                    all.insert(used.to_owned());
+                    all.extend(inputs.get(used).into_iter().flatten().cloned());
                 }
+                inputs.insert(name.clone(), all);
                 derived.push((name, expression));
             }
         }
@@ -156,7 +152,7 @@ impl Definitions {
             rules: rules.collect(),
             metrics,
             derived,
-            over_load,
+            inputs,
             specs,
             defaults,
         }
@@ -164,7 +160,30 @@ impl Definitions {
 
     /// Whether the load of a site changes the value of this metric.
     pub fn depends_on_load(&self, metric: &str) -> bool {
-        self.over_load.contains(metric)
+        metric == LOAD || self.inputs(metric).is_some_and(|all| all.contains(LOAD))
+    }
+
+    /// All metrics that a derived one is computed from. `None` if the metric is not derived.
+    pub fn inputs(&self, metric: &str) -> Option<&BTreeSet<String>> {
+        self.inputs.get(metric)
+    }
+
+    /// The number of hours whose mean a score uses, with the present one.
+    pub fn look_ahead_hours(&self) -> usize {
+        self.defaults.look_ahead_hours.unwrap_or(1) as usize
+    }
+
+    /// What a move must gain in a metric, in its unit.
+    pub fn min_gain(&self, metric: &str) -> Option<f64> {
+        let definition = self.get(metric)?;
+        let set = self.defaults.min_gain.get(metric).copied();
+        Some(set.unwrap_or(DEFAULT_STICKINESS * (definition.max - definition.min)))
+    }
+
+    /// The same as a share of the metric's range.
+    pub fn min_gain_share(&self, metric: &str) -> f64 {
+        let both = self.min_gain(metric).zip(self.get(metric));
+        both.map_or(0.0, |(gain, one)| gain / (one.max - one.min))
     }
 
     /// Whether a site without a value for this metric is left out by new applications that use it.
@@ -254,14 +273,14 @@ impl Definitions {
         }
     }
 
-    /// Computes all derived metrics again, for another latency.
-    pub fn derive_from_latency(&self, metrics: &mut BTreeMap<String, f64>) {
+    /// Computes all derived metrics again, after other values have changed.
+    pub fn derive_all(&self, metrics: &mut BTreeMap<String, f64>) {
         self.derive(metrics, |_| true);
     }
 
     /// Computes the metrics that depend on the load again, for another load.
     pub fn derive_from_load(&self, metrics: &mut BTreeMap<String, f64>) {
-        self.derive(metrics, |name| self.over_load.contains(name));
+        self.derive(metrics, |name| self.depends_on_load(name));
     }
 }
 
@@ -379,11 +398,33 @@ pub fn check_defaults(
     metrics: &BTreeMap<String, MetricDefinition>,
 ) -> Vec<FieldError> {
     let mut errors = crate::check::check_weights("spec.weights", &spec.weights, metrics);
-    if !(0.0..=1.0).contains(&spec.stickiness) {
-        errors.push(FieldError {
-            path: "spec.stickiness".to_owned(),
-            message: format!("{} must be between 0 and 1", spec.stickiness),
-        });
+    let mut error = |field: &str, message: String| {
+        let path = format!("spec.{field}");
+        errors.push(FieldError { path, message });
+    };
+    if let Some(wrong) = spec.stickiness.filter(|one| !(0.0..=1.0).contains(one)) {
+        error("stickiness", format!("{wrong} must be between 0 and 1"));
+    }
+    let hours = spec.look_ahead_hours;
+    if let Some(wrong) = hours.filter(|one| !(1..=HOURS_MAX as u32).contains(one)) {
+        error(
+            "lookAheadHours",
+            format!("{wrong} must be between 1 and {HOURS_MAX}"),
+        );
+    }
+    for (name, gain) in &spec.min_gain {
+        let field = format!("minGain.{name}");
+        match metrics.get(name) {
+            None => error(&field, unknown_metric(name, metrics)),
+            Some(metric) if !(0.0..=metric.max - metric.min).contains(gain) => {
+                let (range, unit) = (metric.max - metric.min, &metric.unit);
+                error(
+                    &field,
+                    format!("{gain:?} must be between 0 and {range} {unit}, the metric's range"),
+                );
+            }
+            Some(_) => {}
+        }
     }
     errors
 }
@@ -512,13 +553,32 @@ mod tests {
     fn the_default_stickiness_is_between_0_and_1() {
         let errors = [0.0, 1.0, 1.1].map(|stickiness| {
             let spec = PlacementDefaultsSpec {
-                exchanges: None,
-                stickiness,
-                weights: [("carbon".to_owned(), 1.0)].into(),
+                stickiness: Some(stickiness),
+                ..PlacementDefaultsSpec::without_forecasts(default_weights())
             };
             check_defaults(&spec, &default_definitions()).len()
         });
         assert_eq!(errors, [0, 0, 1]);
+    }
+
+    #[test]
+    fn a_minimum_gain_needs_a_metric_and_is_in_its_unit() {
+        let spec = PlacementDefaultsSpec {
+            min_gain: [("carbn".to_owned(), 1.0), ("price".to_owned(), 6.0)].into(),
+            look_ahead_hours: Some(49),
+            ..PlacementDefaultsSpec::without_forecasts(default_weights())
+        };
+        let errors = check_defaults(&spec, &default_definitions());
+        let paths: Vec<_> = errors.iter().map(|error| &error.path).collect();
+        assert_eq!(
+            paths,
+            [
+                "spec.lookAheadHours",
+                "spec.minGain.carbn",
+                "spec.minGain.price"
+            ]
+        );
+        assert!(errors[2].message.contains("0.5 EUR/kWh"), "{errors:?}");
     }
 
     #[test]

@@ -18,6 +18,7 @@ pub mod definitions;
 pub mod expose;
 pub mod expression;
 pub mod home;
+pub mod outlook;
 pub mod place;
 mod policy;
 pub mod publishing;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use krake_model::application::{
     ApplicationSpec, FailoverMode, MigrationStrategy, Pin, ScoreStrategy,
 };
+use krake_model::metric::DEFAULT_STICKINESS;
 use krake_workload::needs::{self, Needs};
 
 use crate::check::{Check, FieldError, check_weights, shortened};
@@ -52,6 +53,8 @@ pub struct ResolvedPolicy {
     pub weights: BTreeMap<String, f64>,
     /// The bonus of the current site, 0 to 1. The strategy decides how it counts.
     pub stickiness: f64,
+    /// Whether the minimum gains of the metrics decide the bonus. `stickiness` is its limit then.
+    pub uses_min_gains: bool,
     /// Sites with older reports are not considered.
     pub max_metric_age: Duration,
     /// Time between two looks at all sites.
@@ -132,6 +135,7 @@ pub fn resolve(
     let reschedule = placement.reschedule.clone().unwrap_or_default();
     let migration = spec.migration.clone().unwrap_or_default();
     let failover = spec.failover.clone().unwrap_or_default();
+    let stickiness = placement.stickiness.or(definitions.defaults.stickiness);
     let mut policy = ResolvedPolicy {
         require: check.require(&placement.require, definitions),
         home: check.home(&placement.home, definitions),
@@ -148,8 +152,9 @@ pub fn resolve(
         },
         stickiness: match placement.stickiness {
             Some(stickiness) => check.stickiness(stickiness),
-            None => definitions.defaults.stickiness,
+            None => stickiness.unwrap_or(DEFAULT_STICKINESS),
         },
+        uses_min_gains: false,
         max_metric_age: check.duration(
             "spec.placement.maxMetricAge",
             placement.max_metric_age,
@@ -193,6 +198,12 @@ pub fn resolve(
         gateway: expose::needed(spec),
         several: None,
     };
+    if stickiness.is_none() && policy.strategy == ScoreStrategy::Weighted {
+        let weights = policy.weights.iter();
+        let shares = weights.map(|(metric, weight)| weight * definitions.min_gain_share(metric));
+        let limit = shares.sum::<f64>() / policy.weights.values().sum::<f64>();
+        (policy.stickiness, policy.uses_min_gains) = (limit.max(0.0), true);
+    }
     policy.several = check
         .several(spec, definitions, policy.overlap)
         .map(Arc::new);

@@ -15,6 +15,7 @@ use krake_placement::appraisal::best_site;
 use krake_placement::decide::{SiteState, decide};
 use krake_placement::near::Geography;
 use krake_spec::definitions::{Definitions, LOAD};
+use krake_spec::outlook::Outlook;
 
 use crate::placement::problem_for;
 use crate::slots::{Slots, preview};
@@ -95,7 +96,10 @@ impl<'a> Supposed<'a> {
         for site in self.sites.iter_mut().filter(|one| one.target.node == node) {
             site.old_metrics.remove(metric);
             site.metrics.insert(metric.to_owned(), value);
-            definitions.derive_from_latency(&mut site.metrics);
+            definitions.derive_all(&mut site.metrics);
+            let mut forecasts = site.outlook.forecasts.clone();
+            forecasts.remove(metric);
+            site.outlook = Arc::new(Outlook::new(forecasts, &site.metrics, definitions));
         }
         Ok(())
     }

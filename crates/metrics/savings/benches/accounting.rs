@@ -24,6 +24,7 @@ fn describe(uid: &AppUid) -> Option<Resident> {
     let manifests = [json!({"apiVersion": "apps/v1", "kind": "Deployment",
         "spec": {"template": {"spec": {"containers": [container]}}}})];
     Some(Resident {
+        waited: 0,
         slot: 0,
         app: AppKey::new("default", uid.to_string()),
         size: Size::of(&needs_of(&manifests).ok()?.resources, &manifests),

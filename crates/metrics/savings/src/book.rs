@@ -32,6 +32,8 @@ pub struct Resident {
     pub first: Option<String>,
     /// Whether it came by a failover.
     pub failover: bool,
+    /// For how many milliseconds it has waited for a better hour.
+    pub waited: u64,
 }
 
 /// Records that have to be stored. A later one replaces an earlier one with the same start.
@@ -218,6 +220,7 @@ impl Book {
             first: resident.first.unwrap_or_else(|| self.day.place.clone()),
             continues: false,
             failover: resident.failover,
+            waited: resident.waited,
         };
         self.changes.runs.push(run.clone());
         self.open.insert(uid, Open::new(run, Some(stamp)));

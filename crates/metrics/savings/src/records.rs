@@ -52,6 +52,27 @@ impl Hour {
         time - time.rem_euclid(24 * self.millis())
     }
 
+    /// The means of a metric in the `count` hours before the one that contains `now`, oldest first.
+    pub fn means_before<'a>(
+        self,
+        now: i64,
+        count: usize,
+        days: impl Iterator<Item = &'a Day>,
+        metric: &str,
+    ) -> Vec<Option<f64>> {
+        let first = now.div_euclid(self.millis()) - count as i64;
+        let mut means = vec![None; count];
+        for day in days.filter(|day| day.hour == self) {
+            let positions = day.start.div_euclid(self.millis()) - first..;
+            for (at, mean) in positions.zip(day.metrics.get(metric).into_iter().flatten()) {
+                if let Some(known) = usize::try_from(at).ok().and_then(|at| means.get_mut(at)) {
+                    *known = known.or(*mean);
+                }
+            }
+        }
+        means
+    }
+
     /// Splits a span at full hours. Yields the number of each hour since 1970, and its part.
     pub(crate) fn split(self, (from, to): Span) -> impl Iterator<Item = (i64, Span)> {
         let length = self.millis();
@@ -92,6 +113,10 @@ const fn is_first(slot: &SlotNumber) -> bool {
     *slot == 0
 }
 
+const fn is_zero(millis: &u64) -> bool {
+    *millis == 0
+}
+
 /// A time in which an application ran at one place.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Run {
@@ -122,6 +147,9 @@ pub struct Run {
     /// Whether the application came because its site was lost or could not run it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failover: bool,
+    /// For how many milliseconds a Job has waited for a better hour.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub waited: u64,
 }
 
 #[cfg(test)]

@@ -116,6 +116,7 @@ fn play(script: &Script) -> Stored {
                     .allowed
                     .map(|all| all.iter().map(ToString::to_string));
                 Some(Resident {
+                    waited: 0,
                     slot: 0,
                     app: AppKey::new("default", "shop"),
                     size: Size {

@@ -10,7 +10,7 @@ use super::filters::filter_of;
 use super::preference::{by_wishes, continues, explain, explain_move, is_drawn, mended};
 use super::scores::{limits_load, weighs_load};
 use super::wording::{best_of, first_rejection, stickiness_text, unplaceable};
-use super::{Judged, Problem, SiteState};
+use super::{Judged, Problem, SiteState, gains};
 
 pub(crate) struct Choice {
     pub(crate) outcome: Outcome,
@@ -67,10 +67,13 @@ pub(super) fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
         let next = judged.get(1).and_then(|j| Some((j, j.candidate.score?)));
         let reason = match (next, best.candidate.score) {
             (Some((next, score)), Some(own)) => format!(
-                "{current} stays: {} is better by {:.3} at most, the stickiness is {}",
+                "{current} stays: {} is better by {:.3} at most, {}",
                 next.site.target,
                 (score - (own - best.candidate.stickiness)).max(0.0),
-                stickiness_text(problem, Some(best))
+                match problem.policy.uses_min_gains {
+                    true => format!("and only a gain beyond {} counts", gains::text(problem)),
+                    false => format!("the stickiness is {}", stickiness_text(problem, Some(best))),
+                }
             ),
             _ => format!("{current} stays: no other site fits"),
         };
@@ -204,6 +207,11 @@ fn timed(
             format!("{} is home and has been able to take it", best.site.target)
         }
         (None, Some(wish)) => format!("{current} breaks a wish: {}", wish.message),
+        (None, None) if problem.policy.uses_min_gains => format!(
+            "{} is better than {current} by more than the minimum gain ({})",
+            best.site.target,
+            gains::text(problem)
+        ),
         (None, None) => format!(
             "{} is better than {current} by more than the stickiness {}",
             best.site.target,

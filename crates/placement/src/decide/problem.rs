@@ -16,6 +16,7 @@ use krake_spec::ResolvedPolicy;
 use krake_spec::definitions::Definitions;
 use krake_spec::expose::Gateway;
 use krake_spec::home::Home;
+use krake_spec::outlook::Outlook;
 use krake_spec::several::Several;
 use krake_workload::jobs::JOB;
 use krake_workload::needs::Needs;
@@ -36,6 +37,8 @@ pub struct SiteState {
     pub old_metrics: BTreeMap<String, f64>,
     /// Where values come from that are not written in the site's configuration.
     pub readings: Arc<BTreeMap<String, Reading>>,
+    /// What the site expects of the coming hours.
+    pub outlook: Arc<Outlook>,
     /// CPU of all clusters of the site together. The metric `load` is the share of it that is in
     /// use.
     pub site_cpu_millis: u64,
@@ -88,6 +91,7 @@ impl SiteState {
             metrics: BTreeMap::new(),
             old_metrics: BTreeMap::new(),
             readings: Arc::default(),
+            outlook: Arc::default(),
             site_cpu_millis: 0,
             free: Resources::ZERO,
             room: None,

@@ -3,7 +3,7 @@
 use krake_model::decision::{DECISION_BYTES_MAX, DecisionRecord};
 use krake_model::time::Timestamp;
 
-use super::{Choice, Judged, Problem};
+use super::{Choice, Judged, Problem, gains};
 
 pub(crate) fn record_of(
     problem: &Problem,
@@ -25,6 +25,7 @@ pub(crate) fn record_of(
         reason: choice.reason.clone(),
         weights: problem.policy.weights.clone(),
         stickiness: problem.policy.stickiness,
+        min_gains: gains::minimums(problem),
         needs: problem.needs.resources,
         required_kinds: problem.needs.kinds.iter().cloned().collect(),
         candidates: judged.into_iter().map(|entry| entry.candidate).collect(),

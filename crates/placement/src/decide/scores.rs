@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use krake_model::application::ScoreStrategy;
-use krake_model::decision::{Candidate, Filter, Part, Rejection, Term, Verdict};
+use krake_model::decision::{Candidate, Expected, Filter, Part, Rejection, Term, Verdict};
+use krake_model::metric::MetricDefinition;
 use krake_model::report::{REACH, TOO_OLD};
 use krake_spec::ResolvedPolicy;
 use krake_spec::constraint::Constraint;
 use krake_spec::definitions::LOAD;
 
 use super::preference::{self, rank};
-use super::{Problem, SiteState, filter};
+use super::{Problem, SiteState, filter, gains};
 use crate::price::{cost, weight};
 
 pub(crate) struct Judged<'a> {
@@ -97,7 +98,41 @@ pub(super) fn limits_load(problem: &Problem, constraint: &Constraint) -> bool {
     }
 }
 
-pub(crate) fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
+/// What a metric is worth at a site, from 0 to 1. The coming hours count where it has a forecast.
+pub(crate) fn normalized(
+    site: &SiteState,
+    metric: &str,
+    raw: Option<f64>,
+    definition: Option<&MetricDefinition>,
+) -> f64 {
+    let Some((raw, definition)) = raw.zip(definition) else {
+        return 0.0;
+    };
+    let expected = site.outlook.expected(metric, raw);
+    definition.normalize(expected.map_or(raw, |(mean, _)| mean))
+}
+
+/// Judges all sites of a problem, in their order.
+pub(crate) fn judge_all(problem: &Problem) -> Vec<Judged<'_>> {
+    let sites = problem.sites.iter();
+    let mut judged: Vec<Judged<'_>> = sites.map(|site| judge(problem, site)).collect();
+    let is_current = |one: &Judged<'_>| problem.current.as_ref() == Some(&one.site.target);
+    let others = judged.iter().filter(|one| !is_current(one));
+    let rival = others
+        .filter(|one| one.candidate.score.is_some())
+        .min_by(|a, b| order(a, b));
+    let own = judged.iter().position(is_current);
+    if let Some((own, rival)) = own.zip(rival).filter(|_| problem.policy.uses_min_gains) {
+        let [here, there] =
+            [&judged[own], rival].map(|one| one.candidate.terms.iter().map(|term| term.normalized));
+        let bonus = gains::bonus(problem, here, there);
+        let own = &mut judged[own].candidate;
+        (own.stickiness, own.score) = (bonus, own.score.map(|score| score + bonus));
+    }
+    judged
+}
+
+fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
     let is_current = problem.current.as_ref() == Some(&site.target);
     let metrics = expected_metrics(problem, site);
     let mut rejections = Vec::new();
@@ -117,15 +152,18 @@ pub(crate) fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
     let (mut sum, mut weight_sum) = (0.0, 0.0);
     for (metric, weight) in &problem.policy.weights {
         let raw = metrics.get(metric).copied();
-        let normalized = match (raw, problem.definitions.get(metric)) {
-            (Some(raw), Some(definition)) => definition.normalize(raw),
-            _ => 0.0,
-        };
+        let normalized = normalized(site, metric, raw, problem.definitions.get(metric));
+        let expected = raw.and_then(|raw| site.outlook.expected(metric, raw));
         sum += weight * normalized;
         weight_sum += weight;
         terms.push(Term {
             metric: metric.clone(),
             raw,
+            expected: expected.map(|(mean, origin)| Expected {
+                mean,
+                hours: problem.definitions.look_ahead_hours(),
+                origin,
+            }),
             normalized,
             weight: *weight,
             parts: parts(problem, site, metric, &metrics),
@@ -136,7 +174,7 @@ pub(crate) fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
     } else {
         0.0
     };
-    let stickiness = if is_current {
+    let stickiness = if is_current && !problem.policy.uses_min_gains {
         bonus(&problem.policy, sum, weight_sum)
     } else {
         0.0

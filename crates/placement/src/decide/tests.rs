@@ -43,6 +43,7 @@ fn site(name: &str, carbon: f64) -> SiteState {
         ]),
         old_metrics: BTreeMap::new(),
         readings: std::sync::Arc::default(),
+        outlook: Arc::default(),
         site_cpu_millis: 8000,
         free: Resources {
             cpu_millis: 4000,
@@ -94,6 +95,7 @@ fn problem(sites: Vec<SiteState>) -> Problem {
             strategy: ScoreStrategy::Weighted,
             weights: default_weights(),
             stickiness: 0.1,
+            uses_min_gains: false,
             max_metric_age: Duration::from_secs(60),
             reschedule_interval: Duration::from_secs(60),
             hold_for: Duration::from_secs(30),

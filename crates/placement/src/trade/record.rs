@@ -4,14 +4,13 @@ use krake_model::application::AppKey;
 use krake_model::decision::{DecisionRecord, Outcome, Verdict};
 
 use super::{Destination, Leg};
-use crate::decide::{Choice, Judged, Problem, judge, order, record_of};
+use crate::decide::{Choice, Judged, Problem, judge_all, order, record_of};
 use crate::price::weight;
 
 /// Records that an application goes to a site that others have left for it, or that it makes way
 /// for another application.
 pub fn exchanged(problem: &Problem, destination: &Destination) -> DecisionRecord {
-    let sites = problem.sites.iter();
-    let mut judged: Vec<Judged<'_>> = sites.map(|site| judge(problem, site)).collect();
+    let mut judged = judge_all(problem);
     let price = destination.cost / weight(&problem.needs.resources);
     let score = |entry: &Judged<'_>| {
         let terms = &entry.candidate.terms;

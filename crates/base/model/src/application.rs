@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use crate::epoch::Epoch;
 use crate::ids::AppUid;
+use crate::jobs::JobStatus;
 use crate::loss::{Loss, SeenData};
 use crate::schema::structural_schema;
 use crate::several::{
@@ -92,6 +93,10 @@ pub struct ApplicationSpec {
     /// How a new revision reaches the sites of an application that runs at several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutSpec>,
+    /// Deletes the application this long after all its Jobs have succeeded, such as `1h` or `0s`.
+    /// Its volumes are kept. At most `7d`. Not for the Application `objects`, or at several sites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl_after_finished: Option<String>,
 }
 
 impl ApplicationSpec {
@@ -428,6 +433,12 @@ pub struct ApplicationStatus {
     /// are missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_from: Option<Timestamp>,
+    /// Its Jobs that may wait, with the newest such run of each CronJob.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobStatus>,
+    /// Since when all its Jobs have succeeded, if it has `ttlAfterFinished`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finished_at: Option<Timestamp>,
 }
 
 /// The last copy of an application that was ready.

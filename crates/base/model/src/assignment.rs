@@ -13,6 +13,7 @@ use serde_json::Value;
 use crate::application::{CopyRole, CopyState};
 use crate::cause::Cause;
 use crate::decision::Target;
+use crate::jobs::{JobStatus, Submission};
 use crate::loss::Loss;
 use crate::several::Variant;
 use crate::transfer::{Copied, Setback, Stage, Transfer, TransferReport};
@@ -157,6 +158,9 @@ pub struct CarryOver {
     /// The moves with data that were given up, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub setbacks: Vec<Setback>,
+    /// The windows of the Jobs that may wait, by their names. A failover does not prolong them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub jobs: BTreeMap<String, Submission>,
 }
 
 impl CarryOver {
@@ -297,6 +301,9 @@ pub struct CopyReport {
     /// The plain objects that the site has or refuses, by kind and name, such as `Deployment/web`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub objects: BTreeMap<String, ObjectReport>,
+    /// Its Jobs that may wait.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobStatus>,
     /// If set, the report is only about this transfer, and says nothing about a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<Box<TransferReport>>,
@@ -356,6 +363,7 @@ impl CopyReport {
             completed: BTreeSet::new(),
             daemons: BTreeMap::new(),
             objects: BTreeMap::new(),
+            jobs: Vec::new(),
             transfer: None,
         }
     }

@@ -21,6 +21,7 @@ pub mod codec;
 pub mod decision;
 pub mod epoch;
 pub mod ids;
+pub mod jobs;
 pub mod kinds;
 pub mod loss;
 pub mod member;

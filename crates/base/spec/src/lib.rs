@@ -22,6 +22,7 @@ pub mod place;
 mod policy;
 pub mod publishing;
 pub mod several;
+mod ttl;
 
 pub use crate::check::{
     ERRORS_MAX, FieldError, HOME_MAX, MANIFEST_BYTES_MAX, MANIFESTS_MAX, NEAR_MAX,

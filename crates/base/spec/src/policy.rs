@@ -196,6 +196,7 @@ pub fn resolve(
     policy.several = check
         .several(spec, definitions, policy.overlap)
         .map(Arc::new);
+    check.ttl(spec, policy.several.as_deref());
     check.errors.extend(expose::errors(spec));
     (policy, needs, shortened(check.errors))
 }

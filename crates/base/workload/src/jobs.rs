@@ -1,7 +1,15 @@
 //! Jobs: objects that run to an end.
 
+mod schedule;
+mod timing;
+
+use std::time::Duration;
+
+use krake_model::ApplicationSpec;
 use serde_json::Value;
 
+pub use self::schedule::next_run;
+pub use self::timing::{DURATION, FINISH_WITHIN, JobOutline, Timing, is_suspended_by_user};
 use crate::needs::{Needs, RUN_ONCE, kind_of};
 use crate::shipped::is_shipped;
 
@@ -27,8 +35,17 @@ const PASSIVE: [&str; 9] = [
 
 /// Whether an application ends: it has a job, and nothing else that keeps running.
 pub fn runs_once(needs: &Needs) -> bool {
-    let is_passive = |kind: &String| PASSIVE.contains(&kind.as_str());
-    needs.kinds.contains(JOB) && needs.kinds.iter().all(is_passive)
+    needs.kinds.contains(JOB) && needs.kinds.iter().all(|kind| is_passive(kind))
+}
+
+/// Whether objects of a kind, such as `v1/Secret`, keep nothing running.
+pub fn is_passive(kind: &str) -> bool {
+    PASSIVE.contains(&kind)
+}
+
+/// How long an application stays after its Jobs have succeeded. `None`: without end.
+pub fn ttl_of(spec: &ApplicationSpec) -> Option<Duration> {
+    humantime::parse_duration(spec.ttl_after_finished.as_ref()?).ok()
 }
 
 /// Whether this is a Job that must not run again at another site once it has completed.

@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::data::Claims;
-use crate::jobs::is_not_repeated;
+use crate::jobs::{JOB, JobOutline, is_not_repeated};
+use crate::needs::kind_of;
 use crate::{digest, full_names, history, pods};
 
 /// The facts about one revision of an application's manifests.
@@ -22,6 +23,8 @@ pub struct Outline {
     pub claims: Claims,
     /// Digests of the Jobs that must not run again at another site.
     pub run_once: BTreeSet<String>,
+    /// Its Jobs.
+    pub jobs: Vec<JobOutline>,
     /// The namespaces in its [`full_names`].
     pub named_namespaces: BTreeSet<String>,
 }
@@ -35,7 +38,9 @@ impl Outline {
         });
         let exposed = exposed.filter_map(|service| service["metadata"]["name"].as_str());
         let full_names = full_names::find(manifests, |_, _| false).into_iter();
+        let jobs = manifests.iter().filter(|one| kind_of(one) == JOB);
         Self {
+            jobs: jobs.map(JobOutline::of).collect(),
             named_namespaces: full_names.map(|name| name.namespace).collect(),
             digest: history::digest_of(manifests),
             grace: pods::grace(manifests),

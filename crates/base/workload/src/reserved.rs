@@ -4,7 +4,7 @@ use serde_json::Value;
 
 const PREFIX: &str = "krake.dev/";
 /// The keys, without their prefix.
-const RESERVED: [&str; 26] = [
+const RESERVED: [&str; 28] = [
     "app",
     "app-uid",
     "build",
@@ -29,8 +29,10 @@ const RESERVED: [&str; 26] = [
     "selector",
     "site",
     "source",
+    "started",
     "stopped",
     "transfer",
+    "waiting",
 ];
 
 /// Whether only Krake may write a label or an annotation.

@@ -1,0 +1,190 @@
+//! The annotations with which a Job or a CronJob may wait for a better hour.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::hooks::HOOK;
+use crate::variant::is_job;
+use crate::{digest, quoted};
+
+/// The annotation with the time after its submission in which a Job has to be finished.
+pub const FINISH_WITHIN: &str = "krake.dev/finish-within";
+/// The annotation with the time for which a Job runs.
+pub const DURATION: &str = "krake.dev/duration";
+/// The longest window. It equals the limit of all other durations in a spec.
+const WITHIN_MAX: Duration = Duration::from_secs(7 * 86_400);
+/// How long a Job counts as running if nothing says so.
+const ASSUMED: Duration = Duration::from_secs(3600);
+
+/// How long a Job may wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timing {
+    /// The value of [`FINISH_WITHIN`].
+    pub within: Duration,
+    /// The value of [`DURATION`].
+    pub duration: Option<Duration>,
+}
+
+fn annotated(object: &Value, key: &str) -> Result<Option<Duration>, String> {
+    let value = &object["metadata"]["annotations"][key];
+    if value.is_null() {
+        return Ok(None);
+    }
+    let read = value.as_str().map(humantime::parse_duration);
+    let shown = quoted(value.to_string());
+    match read {
+        Some(Ok(time)) if (Duration::from_secs(1)..=WITHIN_MAX).contains(&time) => Ok(Some(time)),
+        Some(Ok(_)) => Err(format!("{key}: {shown} must be between 1s and 7d")),
+        _ => Err(format!(
+            "{key}: {shown} is not a duration; write for example 90m or 24h"
+        )),
+    }
+}
+
+fn is_annotated(object: &Value) -> bool {
+    let annotations = &object["metadata"]["annotations"];
+    !annotations[FINISH_WITHIN].is_null() || !annotations[DURATION].is_null()
+}
+
+impl Timing {
+    /// Reads the annotations of a manifest. `None` if it has neither.
+    ///
+    /// # Errors
+    /// What is wrong with them, and what to write instead.
+    pub fn read(manifest: &Value) -> Result<Option<Self>, String> {
+        let (spec, of_runs) = (&manifest["spec"], &manifest["spec"]["jobTemplate"]);
+        let templates = [&spec["template"], of_runs, &of_runs["spec"]["template"]];
+        if templates.into_iter().any(is_annotated) || is_annotated(manifest) && !is_job(manifest) {
+            return Err(format!(
+                "{FINISH_WITHIN} and {DURATION} have no effect here: put them in `metadata.annotations` of a Job or CronJob itself"
+            ));
+        }
+        Self::in_annotations(manifest)
+    }
+
+    fn in_annotations(object: &Value) -> Result<Option<Self>, String> {
+        match (
+            annotated(object, FINISH_WITHIN)?,
+            annotated(object, DURATION)?,
+        ) {
+            (None, None) => Ok(None),
+            (None, Some(_)) => Err(format!(
+                "{DURATION} has no effect without {FINISH_WITHIN}: add that, or leave it out"
+            )),
+            (Some(within), Some(duration)) if duration >= within => Err(format!(
+                "{DURATION} ({}) must be shorter than {FINISH_WITHIN} ({})",
+                humantime::format_duration(duration),
+                humantime::format_duration(within)
+            )),
+            (Some(within), duration) => Ok(Some(Self { within, duration })),
+        }
+    }
+
+    /// The timing of a Job or CronJob that may wait. A hook never waits. Neither does a manifest
+    /// with wrong values, which an earlier version may have accepted.
+    pub fn of(manifest: &Value) -> Option<Self> {
+        Self::of_job(manifest).filter(|_| is_job(manifest))
+    }
+
+    /// The same for a Job or CronJob that is an item of a list, and so lacks its kind.
+    pub fn of_job(object: &Value) -> Option<Self> {
+        let timing = Self::in_annotations(object).ok().flatten();
+        timing.filter(|_| object["metadata"]["annotations"][HOOK].is_null())
+    }
+
+    /// How long the Job counts as running in a window of this length. `measured` is the duration of
+    /// its last runs. Without any, it is an hour, or half of a shorter window.
+    pub fn duration_in(&self, window: Duration, measured: Option<Duration>) -> Duration {
+        let known = self.duration.or(measured);
+        known.unwrap_or(ASSUMED.min(window / 2))
+    }
+}
+
+/// Whether the user has suspended a Job, or the Jobs of a CronJob. Krake never starts these.
+pub fn is_suspended_by_user(manifest: &Value) -> bool {
+    let spec = &manifest["spec"];
+    spec.get("jobTemplate").map_or(spec, |runs| &runs["spec"])["suspend"] == true
+}
+
+/// A Job among the manifests of an application.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobOutline {
+    /// Its name.
+    pub name: String,
+    /// The digest of its manifest.
+    pub digest: String,
+    /// Whether it is one of Helm's hooks.
+    pub is_hook: bool,
+    /// Set if it may wait.
+    pub timing: Option<Timing>,
+}
+
+impl JobOutline {
+    pub(crate) fn of(job: &Value) -> Self {
+        let metadata = &job["metadata"];
+        Self {
+            name: metadata["name"].as_str().unwrap_or_default().to_owned(),
+            digest: digest(job),
+            is_hook: !metadata["annotations"][HOOK].is_null(),
+            timing: Timing::of(job).filter(|_| !is_suspended_by_user(job)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn job(within: impl Into<Value>, duration: impl Into<Value>) -> Value {
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"annotations":
+            {FINISH_WITHIN: within.into(), DURATION: duration.into()}}})
+    }
+
+    #[test]
+    fn wrong_values_are_explained_and_do_not_make_a_job_wait() {
+        let mut deployment = job("1h", ());
+        deployment["kind"] = "Deployment".into();
+        let nested = json!({"apiVersion": "batch/v1", "kind": "CronJob",
+            "spec": {"jobTemplate": job("1h", ())}});
+        for (manifest, why) in [
+            (job("soon", ()), "\"soon\" is not a duration"),
+            (job(24, ()), "24 is not a duration"),
+            (job("8d", ()), "between 1s and 7d"),
+            (job("1h", "0s"), "between 1s and 7d"),
+            (job("1h", "60m"), "(1h) must be shorter"),
+            (job((), "1h"), "no effect without"),
+            (deployment, "no effect here"),
+            (nested, "no effect here"),
+        ] {
+            let error = Timing::read(&manifest).unwrap_err();
+            assert!(error.contains(why), "{error}");
+            assert_eq!(Timing::of(&manifest), None);
+        }
+    }
+
+    #[test]
+    fn hooks_and_suspended_jobs_never_wait() {
+        let (mut hook, mut suspended) = (job("1h", ()), job("1h", ()));
+        assert!(JobOutline::of(&hook).timing.is_some());
+        hook["metadata"]["annotations"][HOOK] = "pre-install".into();
+        suspended["spec"]["suspend"] = true.into();
+        assert_eq!(JobOutline::of(&hook).timing, None);
+        assert_eq!(JobOutline::of(&suspended).timing, None);
+    }
+
+    #[test]
+    fn the_annotated_duration_comes_before_the_measured_one() {
+        let minutes = |count: u64| Duration::from_secs(60 * count);
+        let of = |duration: Option<&str>, window, measured: Option<u64>| {
+            let timing = Timing::of(&job("24h", duration)).unwrap();
+            timing.duration_in(minutes(window), measured.map(minutes))
+        };
+        assert_eq!(of(Some("2h"), 600, Some(5)), minutes(120));
+        assert_eq!(of(None, 600, Some(5)), minutes(5));
+        assert_eq!(of(None, 600, None), minutes(60));
+        assert_eq!(of(None, 30, None), minutes(15));
+    }
+}

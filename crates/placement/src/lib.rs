@@ -29,4 +29,5 @@ pub mod price;
 pub mod shares;
 pub mod swap;
 pub mod trade;
+pub mod waiting;
 pub mod wishes;

@@ -5,12 +5,14 @@
 //! 3. [`volumes`] decides which volumes are kept, used again, set aside and deleted.
 //! 4. [`reports`] says what the owner is told.
 //! 5. [`transfers`] says which volumes the site sends and receives.
+//! 6. [`jobs`] says when the Jobs start that may wait.
 //!
 //! [`reservations`] keeps the capacity that the site has promised, and [`market`] says what it costs
 //! if copies leave for others.
 //!
 //! The simulation in `krake-owner` runs this crate together with that one, under faults.
 
+pub mod jobs;
 pub mod machine;
 pub mod market;
 pub mod orders;

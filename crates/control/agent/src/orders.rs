@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use krake_model::application::{ApplicationSpec, Assignment, CopyRole, FailoverMode, PinVolumes};
 use krake_model::assignment::{Assigned, AssignedCopy, Lease, Tombstone};
+use krake_model::jobs::JobStatus;
 use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
 use krake_model::{AppUid, Epoch, NodeId};
@@ -14,6 +15,7 @@ use krake_workload::needs::needs_of;
 use krake_workload::variant::{render, source_digest};
 use serde_json::Value;
 
+use crate::jobs::JobOrders;
 use crate::volumes::{Disposal, Reuse};
 
 /// Higher than every epoch of a catalog.
@@ -42,6 +44,10 @@ pub struct Application {
     pub history: Option<History>,
     /// The bundle that the assignment of this site names.
     pub bundle: Option<Bundle>,
+    /// The Jobs in its status.
+    pub jobs: Vec<JobStatus>,
+    /// Its annotation [`krake_model::jobs::START_NOW`].
+    pub start_now: String,
 }
 
 /// What a site's replica of the catalog has under the name of an application.
@@ -100,6 +106,10 @@ pub struct Run {
     pub has_standby: bool,
     /// Whether it starts again after a transfer has stopped it.
     pub is_copied: bool,
+    /// What the catalog says about its Jobs that may wait.
+    pub jobs: JobOrders,
+    /// The weights of its spec. `None`: those of the federation.
+    pub weights: Option<BTreeMap<String, f64>>,
 }
 
 /// The order to remove a copy.
@@ -269,6 +279,12 @@ impl Records {
             reuse: reuse(application, assign, copy),
             has_standby: application.spec.standby.is_some(),
             is_copied: ends_transfer(assign, copy),
+            jobs: JobOrders {
+                submissions: assign.carry_over.jobs.clone(),
+                shown: application.jobs.clone(),
+                start_now: application.start_now.clone(),
+            },
+            weights: (application.spec.placement.as_ref()).and_then(|one| one.weights.clone()),
         }))
     }
 }

@@ -51,6 +51,8 @@ pub(crate) fn records(role: CopyRole, manifests: &[Value]) -> Records {
             unread: None,
             deletion: None,
             has_claims: false,
+            jobs: Vec::new(),
+            start_now: String::new(),
             history: None,
             bundle: None,
         }),

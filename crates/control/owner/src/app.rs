@@ -3,16 +3,18 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode};
 use krake_model::assignment::{Assigned, AssignedCopy, CarryOver};
 use krake_model::volume::VolumeSpec;
-use krake_model::{AppKey, AppUid, DecisionRecord, Epoch};
+use krake_model::{AppKey, AppUid, DecisionRecord, Epoch, Timestamp};
 use krake_placement::wishes::Neighbours;
 use krake_spec::{ResolvedPolicy, failover_mode};
 use krake_traffic::Reach;
 use krake_workload::data::{allows_empty_volumes, copying};
 use krake_workload::history::{name_of, overrides_digest};
+use krake_workload::jobs::ttl_of;
 use krake_workload::needs::Needs;
 use krake_workload::outline::Outline;
 
@@ -44,6 +46,16 @@ pub struct StoredApp {
     pub(crate) uncopyable: Option<String>,
     /// The ids of the losses of data that its user has confirmed.
     pub confirmed: Vec<String>,
+    /// When it was created.
+    pub created: Timestamp,
+    /// Whether the level of the federation lets its Jobs wait.
+    pub may_wait: bool,
+    /// Its annotation [`krake_model::jobs::START_NOW`].
+    pub start_now: String,
+    /// Whether it runs the plain objects of its namespace.
+    pub(crate) is_composed: bool,
+    /// How long it stays after its Jobs have succeeded.
+    pub(crate) ttl: Option<Duration>,
     /// Whether it is being deleted.
     pub deleting: bool,
     /// Whether its volumes outlast its deletion.
@@ -100,6 +112,11 @@ impl StoredApp {
             policy: resolved.0,
             needs: resolved.1,
             mode_with_data: failover_mode(spec, &with_data),
+            created: Timestamp::default(),
+            may_wait: false,
+            start_now: String::new(),
+            is_composed: spec.source.namespace.is_some(),
+            ttl: ttl_of(spec),
             deleting: false,
             keeps_volumes: false,
             assign: None,

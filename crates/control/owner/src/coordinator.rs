@@ -14,7 +14,7 @@ use crate::slots::{self, Change, Commit, Slots};
 use crate::status::{assign_event, status};
 use crate::variant::variant_of;
 use crate::world::World;
-use crate::{Memory, RevisionSummary, StoredApp};
+use crate::{Memory, RevisionSummary, StoredApp, jobs};
 
 /// The room that a copy needs at a site, and what would run there.
 #[derive(Clone, Debug)]
@@ -75,6 +75,8 @@ pub enum Next {
     Commit(Box<Commit>),
     /// One site is left. Replace all records of slots by this assignment, with its decision.
     Reunite(Box<Assigned>, Option<Box<DecisionRecord>>),
+    /// Its `ttlAfterFinished` is over: delete the application, and keep its volumes.
+    Expire,
     /// No copy is left at any site that is alive: remove the application.
     Finish(Option<Tombstone>),
 }
@@ -99,7 +101,13 @@ fn only_slot(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Next {
     let step = plan(app, memory, world);
     let status = || Box::new(status(app, memory, world));
     let ask = match step {
-        Step::Wait(until) => return Next::Wait(until, status(), BTreeMap::new()),
+        Step::Wait(until) => {
+            let status = status();
+            return match jobs::kept_until(app, &status, world) {
+                Some(kept) => Next::Wait(until.min(kept), status, BTreeMap::new()),
+                None => Next::Expire,
+            };
+        }
         Step::Unplaceable(decision) | Step::Stays(decision) => {
             return Next::Explain(status(), decision);
         }

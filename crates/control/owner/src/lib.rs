@@ -23,6 +23,7 @@ mod deletion;
 mod departed;
 pub mod exchange;
 pub mod full_names;
+mod jobs;
 pub mod leases;
 mod losses;
 mod memory;

@@ -7,6 +7,7 @@ use krake_lease::Waits;
 use krake_model::application::{CopyRole, CopyState, LastReady};
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport, ReportedState};
 use krake_model::decision::{Outcome, Target};
+use krake_model::jobs::JobStatus;
 use krake_model::phase::Phase;
 use krake_model::several::SlotNumber;
 use krake_model::{DecisionRecord, Epoch, NodeId, Steady, Timestamp};
@@ -201,6 +202,8 @@ pub(crate) struct Search {
     pub(crate) excluded: bool,
     /// Where the claims are that the manifests only name.
     pub(crate) claims: Option<Box<FoundClaims>>,
+    /// The planned start of an application that has only Jobs. It has no site if none was chosen.
+    pub(crate) job: Option<Box<JobStatus>>,
 }
 
 /// The backends that have the claims that the manifests of a generation only name.

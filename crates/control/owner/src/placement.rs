@@ -20,7 +20,9 @@ use crate::migration::moved;
 use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
-use crate::{Memory, Step, StoredApp, full_names, leases, revisions, transfers, volumes, wishes};
+use crate::{
+    Memory, Step, StoredApp, full_names, jobs, leases, revisions, transfers, volumes, wishes,
+};
 
 /// Whether a site counts as lost for an application. The site where it runs (`is_current`) counts
 /// as lost only if the application does not wait for its site.
@@ -40,7 +42,10 @@ pub(crate) fn plan_placement(
     if volumes::needs_claims(app, memory, now) {
         return Step::FindClaims;
     }
-    let problem = problem_for(app, memory, world, trigger);
+    let mut problem = problem_for(app, memory, world, trigger);
+    if let Some(step) = jobs::wait(app, memory, world, &mut problem) {
+        return step;
+    }
     let rests = rests(app, &problem);
     // No change at a site tells of the end of a refusal or of a pause between bids, of the first
     // ready copy, or of the way to the places in `near`.
@@ -290,6 +295,7 @@ pub(crate) fn unrestricted(
         now: world.now(),
         better_since,
     };
+    jobs::hold(app, reported, &mut problem);
     wishes::obey(app, &mut problem);
     problem
 }

@@ -27,7 +27,7 @@ use crate::migration::{Handover, handover};
 use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, departed, losses, revisions, transfers, wishes};
+use crate::{Memory, StoredApp, departed, jobs, losses, revisions, transfers, wishes};
 
 /// The message of a copy whose site would count as lost without the announcement of its node.
 const RESTARTING: &str = "its node is restarting, and has up to 2 minutes to come back";
@@ -102,6 +102,7 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
             .clone(),
         ..ApplicationStatus::default()
     };
+    jobs::show(app, memory, (seen, world.now()), &mut status);
     transfers::shown::add(app, memory, world, &mut status);
     status
 }
@@ -623,7 +624,7 @@ fn phase(inputs: Inputs<'_>, copies: &[Shown<'_>], world: &dyn World) -> (AppPha
             let message = format!("starts at {next} when its copy {end} {left}");
             (AppPhase::Progressing, message)
         }
-        (None, _, None, None) => (AppPhase::Pending, "waiting for a decision".to_owned()),
+        (None, _, None, None) => (AppPhase::Pending, jobs::pending(app, memory)),
     }
 }
 

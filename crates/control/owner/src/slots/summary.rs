@@ -117,6 +117,7 @@ impl Round<'_> {
                 ..copy
             }));
             merged.losses.extend(status.losses.iter().cloned());
+            merged.jobs.extend(status.jobs.iter().cloned());
             merged.claims.extend(status.claims.iter().cloned());
             merged
                 .completed_jobs
@@ -126,6 +127,8 @@ impl Round<'_> {
                 *most = (*most).max(*pods);
             }
         }
+        merged.jobs.sort_by_key(|job| (job.state, job.start));
+        merged.jobs.truncate(krake_model::jobs::LISTED_MAX);
         let lost = losses::said(app, &merged.losses);
         let lost = lost.map(|said| condition(app, now, STARTED_WITHOUT_DATA, said));
         merged.conditions.extend(lost);

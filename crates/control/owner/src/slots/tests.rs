@@ -149,7 +149,7 @@ impl Tour {
                     (self.is_single, self.app.assign) = (true, Some((*next, Epoch::default())));
                     return self;
                 }
-                Next::Finish(_) => panic!("it is not deleted"),
+                Next::Expire | Next::Finish(_) => panic!("it is not deleted"),
                 Next::Ask(_) | Next::Explain(..) => panic!("it has several slots"),
             }
         }

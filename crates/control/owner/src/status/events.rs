@@ -156,5 +156,6 @@ pub fn status_events(before: &ApplicationStatus, after: &ApplicationStatus) -> V
     ]
     .map(|event| event(before, after));
     let of_data = crate::transfers::shown::events(before, after);
-    events.into_iter().flatten().chain(of_data).collect()
+    let events = events.into_iter().flatten().chain(of_data);
+    events.chain(crate::jobs::events(before, after)).collect()
 }

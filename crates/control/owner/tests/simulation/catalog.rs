@@ -241,6 +241,8 @@ impl App {
             unread: None,
             deletion: stored.deleting.then_some(disposal),
             has_claims: !stored.status.claims.is_empty(),
+            jobs: Vec::new(),
+            start_now: String::new(),
             history: stored.earlier.as_ref().map(|_| self.history.clone()),
             bundle: bundle.map(|digest| (*self.bundles[digest]).clone()),
         });

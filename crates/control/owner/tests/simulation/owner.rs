@@ -332,6 +332,7 @@ impl Simulation {
                     (app.slots, app.stored.assign) = (None, Some((*next, epoch)));
                     app.stored.decision = decision.map(|decision| *decision);
                 }),
+                Next::Expire => return Err("an application without a TTL expires".to_owned()),
                 Next::Finish(tombstone) => {
                     self.commit(app, |app| {
                         (app.stored.assign, app.end) = (None, Some(Vec::from_iter(tombstone)))

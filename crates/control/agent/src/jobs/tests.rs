@@ -1,0 +1,119 @@
+use std::sync::Arc;
+
+use krake_model::application::CopyRole;
+use krake_model::forecast::Forecast;
+use krake_spec::outlook::Outlook;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::testing::{records, run, target};
+
+const HOUR: i64 = 3_600_000;
+
+fn hour(number: i64) -> Timestamp {
+    Timestamp::from_millis(number * HOUR)
+}
+
+fn manifest(kind: &str, schedule: &str) -> Value {
+    json!({"apiVersion": "batch/v1", "kind": kind, "spec": {"schedule": schedule},
+        "metadata": {"name": "a", "annotations": {"krake.dev/finish-within": "12h"}}})
+}
+
+fn held(kind: &str) -> TimedJob {
+    TimedJob {
+        name: "a".to_owned(),
+        component: format!("{kind}/a"),
+        state: JobState::Waiting,
+        created: hour(0),
+        measured: None,
+        is_paused: false,
+        started: None,
+    }
+}
+
+/// Plans at a site that gets cleaner with every hour. Returns the number of due Jobs, and all.
+fn plan(manifest: Value, job: TimedJob, orders: &JobOrders, now: i64) -> (usize, Vec<JobStatus>) {
+    let mut outlook = Outlook::default();
+    let forecast = Forecast {
+        start: hour(now),
+        hour_millis: HOUR as u32,
+        values: (1..24).map(|at| 500.0 - 20.0 * at as f32).collect(),
+        published: 23,
+    };
+    outlook.forecasts.insert("carbon".to_owned(), forecast);
+    let site = SiteState {
+        metrics: [("carbon".to_owned(), 500.0)].into(),
+        outlook: Arc::new(outlook),
+        ..SiteState::unreported(target())
+    };
+    let planner = Planner {
+        assignment: &run(&records(CopyRole::Active, &[manifest]), None).assignment,
+        orders,
+        site: &site,
+        weights: &[("carbon".to_owned(), 1.0)].into(),
+        definitions: &Definitions::default(),
+        now: hour(now),
+    };
+    let (due, all) = planner.plan_all(&[job]);
+    (due.len(), all)
+}
+
+#[test]
+fn a_run_ends_before_the_next_one_with_the_duration_of_the_last_ones() {
+    let job = TimedJob {
+        measured: Some(Duration::from_secs(3 * 3600)),
+        ..held("CronJob")
+    };
+    let cron = manifest("CronJob", "0 */6 * * *");
+    let (due, all) = plan(cron, job, &JobOrders::default(), 0);
+    assert_eq!((due, all[0].deadline), (0, hour(6)));
+    assert!((hour(2)..hour(3)).contains(&all[0].start), "{all:?}");
+}
+
+#[test]
+fn a_job_starts_at_the_end_of_its_first_window_and_says_if_that_is_too_late() {
+    let submission = Submission {
+        digest: String::new(),
+        at: hour(0),
+        chosen: None,
+    };
+    let orders = JobOrders {
+        submissions: [("a".to_owned(), submission)].into(),
+        ..JobOrders::default()
+    };
+    for (now, expected) in [(10, (0, false)), (11, (1, false)), (12, (1, true))] {
+        // The Job was created again at another site.
+        let job = TimedJob {
+            created: hour(now),
+            ..held("Job")
+        };
+        let (due, all) = plan(manifest("Job", ""), job, &orders, now);
+        assert_eq!((due, all[0].late), expected, "at {now}");
+    }
+}
+
+#[test]
+fn a_run_starts_at_its_users_word_or_without_a_window_but_not_while_suspended() {
+    let (cron, usual) = (manifest("CronJob", "@daily"), JobOrders::default());
+    let urged = JobOrders {
+        start_now: "true".to_owned(),
+        ..JobOrders::default()
+    };
+    let mut bare = cron.clone();
+    bare["metadata"]["annotations"] = Value::Null;
+    for (manifest, orders, is_paused, expected) in [
+        (&cron, &usual, false, 0),
+        (&cron, &urged, false, 1),
+        (&cron, &urged, true, 0),
+        (&bare, &usual, false, 1),
+        (&manifest("CronJob", "never"), &usual, false, 1),
+    ] {
+        let job = TimedJob {
+            is_paused,
+            ..held("CronJob")
+        };
+        let (due, all) = plan(manifest.clone(), job, orders, 0);
+        assert_eq!(due, expected, "{manifest} {orders:?}");
+        assert!(all.iter().all(|job| !job.late));
+    }
+}

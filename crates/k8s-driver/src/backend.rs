@@ -42,6 +42,7 @@ mod roles;
 mod traffic;
 mod transfers;
 mod volumes;
+mod waiting;
 mod waves;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -160,6 +161,7 @@ struct Known {
     begun_at: Option<Instant>,
     podless: BTreeMap<ObjectRef, Podless>,
     unproven: cron::Unproven,
+    runs: waiting::Runs,
     /// The last hook that the watch has shown at its end. The cluster may have removed it since.
     ended_hook: Option<Arc<Value>>,
     /// Set once this process has applied the application as plain objects.
@@ -185,6 +187,7 @@ impl Known {
             begun_at: None,
             podless: BTreeMap::new(),
             unproven: BTreeMap::new(),
+            runs: BTreeMap::new(),
             ended_hook: None,
             plain: None,
         }

@@ -20,6 +20,8 @@ use crate::ledger::{EXCLUSIVE_LABEL, Ledger, ObjectRef, UID_LABEL};
 const NUMBER: &str = "KRAKE_EPOCH";
 /// The annotation of a stopped object: its number of pods before, or a word if it had none.
 pub(crate) const STOPPED: &str = "krake.dev/stopped";
+/// The label of a Job that is suspended until a better hour.
+pub(crate) const WAITING: &str = "krake.dev/waiting";
 /// The field of a `StatefulSet` that says when its claims are deleted.
 const RETENTION: &str = "persistentVolumeClaimRetentionPolicy";
 /// The field manager of everything here, so that the manifests' owner is another one.
@@ -89,6 +91,14 @@ fn is_over(object: &Value) -> bool {
         || has_ended("Complete")
         || has_ended("Failed")
         || !object["metadata"]["deletionTimestamp"].is_null()
+}
+
+/// Whether a Job is suspended until a better hour. A lease neither stops nor starts it.
+pub(crate) fn is_waiting(job: &Value) -> bool {
+    let metadata = &job["metadata"];
+    job["spec"]["suspend"] == true
+        && metadata["labels"][WAITING] == "true"
+        && metadata["annotations"][STOPPED].is_null()
 }
 
 fn stop_of(kind: &str, object: &Value) -> Stop {
@@ -288,7 +298,8 @@ async fn end_jobs(cluster: &Cluster, namespace: &str, owner: &Value) -> Result<(
     let api: Api<DynamicObject> =
         Api::namespaced_with(cluster.client.clone(), namespace, &resource);
     let jobs = call("looking for jobs", api.list(&ListParams::default())).await?;
-    for job in jobs.items.iter().filter(|job| is_owned(job, owner)) {
+    let runs = |job: &&DynamicObject| is_owned(job, owner) && !is_waiting(&json!(job));
+    for job in jobs.items.iter().filter(runs) {
         let name = job.metadata.name.clone().unwrap_or_default();
         let params = DeleteParams::background();
         call_unless(404, "stopping a job", api.delete(&name, &params)).await?;

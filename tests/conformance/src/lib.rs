@@ -72,6 +72,7 @@ pub fn workload(name: &str, components: Vec<Value>) -> Workload {
         has_started: false,
         pause_token: None,
         is_copied: false,
+        holds_jobs: false,
     }
 }
 

@@ -68,6 +68,7 @@ impl Site {
             has_started: false,
             pause_token: None,
             is_copied: false,
+            holds_jobs: false,
         }
     }
 

@@ -7,11 +7,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use krake_model::assignment::ObjectReport;
 use krake_model::cause::Cause;
+use krake_model::jobs::JobStatus;
 use krake_model::{AppKey, AppUid, Epoch};
 use serde_json::Value;
 use tokio::sync::broadcast;
 
-use crate::BackendError;
+use crate::{BackendError, Code, TimedJob};
 
 /// An application as a site's node gives it to a backend.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,6 +38,8 @@ pub struct Workload {
     /// Whether its volumes were copied here from a site at which this revision has run. Its first
     /// apply then runs no hooks.
     pub is_copied: bool,
+    /// Whether new Jobs that may wait are held back until [`Copies::start_job`].
+    pub holds_jobs: bool,
 }
 
 /// The state of an application at a backend.
@@ -95,6 +98,8 @@ pub struct Observed {
     pub continues: bool,
     /// The components that are plain objects, by kind and name.
     pub objects: BTreeMap<String, ObjectReport>,
+    /// Its Jobs that may wait. Of the runs of a CronJob that have ended, it has the newest.
+    pub jobs: Vec<TimedJob>,
 }
 
 impl Observed {
@@ -120,6 +125,7 @@ impl Observed {
             drifted: false,
             continues: false,
             objects: BTreeMap::new(),
+            jobs: Vec::new(),
         }
     }
 }
@@ -222,6 +228,16 @@ pub trait Copies: Send + Sync {
     /// completes the rest. The refusal of a plain object is no error: it stops no other, and is in
     /// [`Observed::objects`].
     async fn apply(&self, workload: &Workload) -> Result<(), BackendError>;
+
+    /// Starts a Job that waits, and keeps `job` for [`TimedJob::started`]. Does nothing for any
+    /// other Job. The node does not call it during an apply of the application.
+    ///
+    /// # Errors
+    /// When the Job could not be changed.
+    async fn start_job(&self, uid: AppUid, job: &JobStatus) -> Result<(), BackendError> {
+        let message = format!("this backend runs no Jobs, such as {} of {uid}", job.name);
+        Err(BackendError::new(Code::Unsupported, message))
+    }
 
     /// Observes every application that Krake has applied here, including those this node does not
     /// know.

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use krake_driver::{
     BackendError, Code, Copies, Deletion, Observed, Phase, Survey, Trial, Workload, admit_namespace,
 };
+use krake_model::jobs::JobStatus;
 use krake_model::{AppUid, Epoch};
 use krake_workload::custom::is_optional;
 use krake_workload::hooks::Chart;
@@ -130,6 +131,12 @@ impl Copies for KubernetesBackend {
         result
     }
 
+    async fn start_job(&self, uid: AppUid, job: &JobStatus) -> Result<(), BackendError> {
+        let inner = &self.inner();
+        inner.load().await?;
+        inner.start_job(uid, job).await
+    }
+
     async fn observe(&self) -> Result<Vec<Observed>, BackendError> {
         let inner = &self.inner();
         inner.load().await?;
@@ -145,6 +152,7 @@ impl Copies for KubernetesBackend {
         inner.load().await?;
         inner.look_for_refusals(uid).await;
         inner.look_at_runs(uid).await;
+        inner.look_at_waiting_runs(uid).await;
         let of_operators = inner.data_of_operators(uid).await?;
         let (observed, finished) = {
             let mut known = inner.known.lock();

@@ -86,6 +86,7 @@ mod tests {
             has_started: false,
             pause_token: None,
             is_copied: false,
+            holds_jobs: false,
         }
     }
 

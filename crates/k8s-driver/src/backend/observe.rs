@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::claims::{STATEFUL_SET, may_have_claims};
 use super::fingerprint::{fingerprint, uid};
 use super::machines::MISSING;
-use super::{Inner, Known, STATUS_TIME, hooks};
+use super::{Inner, Known, STATUS_TIME, hooks, waiting};
 use crate::cache::Noticed;
 use crate::capacity::Changed;
 use crate::ledger::{Ledger, ObjectRef, Progress};
@@ -228,7 +228,7 @@ impl Inner {
         if self.is_unseen(known, object, &value) {
             return Health::waiting("its controller has not written a status yet");
         }
-        let health = readiness::judge(api, kind, &value);
+        let health = waiting::health(ledger, readiness::judge(api, kind, &value), &value);
         let podless = known.podless.get(object);
         match podless.and_then(|podless| podless.refusal.clone()) {
             None => health,
@@ -406,6 +406,7 @@ impl Inner {
             if is_hook || is_withheld || !known.counts(object, found.is_some()) {
                 continue;
             }
+            let waits = found.as_deref().is_some_and(crate::leases::is_waiting);
             let health = self.health_of(known, object, found);
             // Count kinds with pods even before the object exists: the objects next to it do
             // nothing without it.
@@ -419,7 +420,7 @@ impl Inner {
             }
             if !health.is_ready() {
                 all = false;
-                works &= object.kind == "Job" && health.ready > 0;
+                works &= object.kind == "Job" && (health.ready > 0 || waits);
                 broken |= health.broken;
                 let capacity = self.capacity.get();
                 let why = capacity.and_then(|capacity| capacity.why_unplaced(object, namespace));
@@ -483,6 +484,7 @@ impl Inner {
             drifted: known.drifted,
             continues: continues || known.rewirings > 0,
             objects: BTreeMap::new(),
+            jobs: self.timed_jobs(known),
         }
     }
 }

@@ -15,6 +15,7 @@ use super::machines::keep_built;
 use super::marks::unmark;
 use super::mirrors::MIRROR_LABEL;
 use super::objects::reference;
+use super::waiting::hold;
 use crate::cluster::call;
 use crate::leases::number_pods;
 use crate::ledger::{APP_ANNOTATION, ObjectRef, UID_LABEL};
@@ -33,7 +34,7 @@ impl Inner {
     ) -> Result<Value, BackendError> {
         let object = reference(manifest)?;
         let scaler = scalers_of(manifest, &workload.components).next();
-        let mut manifest = manifest.clone();
+        let (written, mut manifest) = (manifest, manifest.clone());
         if let Some(scaler) = scaler {
             // The watches of a node that has just started may not show the object yet.
             let running = match self.cache.get(workload.uid, &object, namespace) {
@@ -52,6 +53,7 @@ impl Inner {
         leave_to_platform(api, &object, &mut manifest).await?;
         encode_texts(&object, &mut manifest);
         keep_ignored(api, &object, &mut manifest).await?;
+        hold((workload, written), api, &object, &mut manifest).await?;
         number_pods(&mut manifest, workload.exclusive);
         if let Some(changed) = self
             .with_sidecar(workload, &manifest, api, namespace)

@@ -69,6 +69,7 @@ pub(crate) fn order(components: Vec<Value>) -> TransferOrder {
             has_started: true,
             pause_token: None,
             is_copied: false,
+            holds_jobs: false,
         },
         secret: [0; 32],
         doors: [].into(),

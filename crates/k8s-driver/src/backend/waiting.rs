@@ -1,0 +1,320 @@
+//! Holds back the Jobs that may wait, and starts them when the node says so.
+//!
+//! Such a Job is created suspended and with a label, and a CronJob gets both in its template. The
+//! label tells it from a Job that its user or a lease has suspended. All state is in the Jobs, so a
+//! restart of the node changes nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_driver::{BackendError, DependentKind, TimedJob, Workload};
+use krake_model::jobs::{JobState, JobStatus};
+use krake_model::{AppUid, Timestamp};
+use krake_workload::jobs::{Timing, is_passive, is_suspended_by_user};
+use krake_workload::list;
+use krake_workload::shipped::has_ended_as;
+use kube::api::{Api, DynamicObject, ListParams, Patch, PatchParams};
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use tracing::debug;
+
+use super::fingerprint::uid;
+use super::{Inner, Known};
+use crate::cluster::{call, write};
+use crate::leases::{WAITING, is_waiting};
+use crate::ledger::{Ledger, ObjectRef};
+use crate::readiness::Health;
+
+/// The annotation of a Job that the node has started, with its [`JobStatus`].
+const STARTED: &str = "krake.dev/started";
+/// The field manager of a start. An apply then leaves these fields alone.
+const MANAGER: &str = "krake-start";
+
+/// The Jobs of an application's CronJobs, by the UID of the CronJob.
+pub(super) type Runs = BTreeMap<String, Listed>;
+
+/// The Jobs of one CronJob.
+#[derive(Debug, Clone)]
+pub(super) struct Listed {
+    /// The version of the CronJob for which they were read. It changes when a run begins or ends.
+    version: Value,
+    jobs: Vec<TimedJob>,
+}
+
+fn time(value: &Value) -> Option<Timestamp> {
+    Timestamp::deserialize(value).ok()
+}
+
+fn started(job: &Value) -> Option<JobStatus> {
+    serde_json::from_str(job["metadata"]["annotations"][STARTED].as_str()?).ok()
+}
+
+/// The health of an object that may be a Job that waits, or has waited.
+///
+/// Beside other workloads, such a Job counts as little as the run of a CronJob, unless it fails.
+/// An application that has only Jobs is not complete while one waits.
+pub(super) fn health(ledger: &Ledger, usual: Health, job: &Value) -> Health {
+    let waits = is_waiting(job);
+    if usual.broken || !waits && job["metadata"]["annotations"][STARTED].is_null() {
+        return usual;
+    }
+    let mut objects = ledger.objects.iter();
+    match objects.all(|one| is_passive(&format!("{}/{}", one.api_version, one.kind))) {
+        true if waits => Health::waiting("the job waits for a better hour"),
+        true => usual,
+        false => Health {
+            ready: 0,
+            wanted: 0,
+            ..Health::done()
+        },
+    }
+}
+
+/// Reads a Job. `None` if others keep it from running, so that it neither waits nor runs.
+fn timed(job: &Value, component: &ObjectRef) -> Option<TimedJob> {
+    let state = if has_ended_as("Job", job) {
+        JobState::Ended
+    } else if !job["metadata"]["deletionTimestamp"].is_null() {
+        return None;
+    } else if is_waiting(job) {
+        JobState::Waiting
+    } else if job["spec"]["suspend"] == true {
+        return None;
+    } else {
+        JobState::Started
+    };
+    Some(TimedJob {
+        name: job["metadata"]["name"].as_str()?.to_owned(),
+        component: format!("{}/{}", component.kind, component.name),
+        state,
+        created: time(&job["metadata"]["creationTimestamp"])?,
+        measured: None,
+        is_paused: false,
+        started: started(job),
+    })
+}
+
+/// The runs of a CronJob among the Jobs of its namespace.
+fn runs_of(object: &ObjectRef, cron: &Value, jobs: &[Value]) -> Vec<TimedJob> {
+    let is_own = |job: &&Value| {
+        let mut owners = list(&job["metadata"], "ownerReferences").iter();
+        owners.any(|owner| owner["uid"] == uid(cron))
+    };
+    let own = jobs.iter().filter(is_own);
+    // Only a Job that has succeeded has a `completionTime`.
+    let lasted = own.clone().filter_map(|job| {
+        let [from, to] = ["startTime", "completionTime"].map(|field| time(&job["status"][field]));
+        Some(Duration::from_millis(to?.millis_since(from?).max(1000)))
+    });
+    let (measured, may_wait) = (lasted.max(), Timing::of_job(cron).is_some());
+    let runs = own.filter(|job| may_wait || is_waiting(job));
+    let runs = runs.filter_map(|job| {
+        Some(TimedJob {
+            measured,
+            is_paused: cron["spec"]["suspend"] == true,
+            ..timed(job, object)?
+        })
+    });
+    let (ended, mut runs): (Vec<_>, Vec<_>) = runs.partition(|run| run.state == JobState::Ended);
+    runs.extend(ended.into_iter().max_by_key(|run| run.created));
+    runs
+}
+
+fn suspend(job: &mut Value) {
+    let is_map = |value: &Value| value.is_object() || value.is_null();
+    // The cluster reports the error of a manifest that has another form.
+    if job["spec"].is_object() && is_map(&job["metadata"]) && is_map(&job["metadata"]["labels"]) {
+        job["spec"]["suspend"] = true.into();
+        job["metadata"]["labels"][WAITING] = "true".into();
+    }
+}
+
+/// Suspends a Job that may wait, or the Jobs of such a CronJob. `written` is the manifest as the
+/// user has written it. A Job that has started is never suspended again.
+pub(super) async fn hold(
+    (workload, written): (&Workload, &Value),
+    api: &Api<DynamicObject>,
+    object: &ObjectRef,
+    manifest: &mut Value,
+) -> Result<(), BackendError> {
+    if !workload.holds_jobs || Timing::of(written).is_none() || is_suspended_by_user(written) {
+        return Ok(());
+    }
+    if let Some(template) = manifest.pointer_mut("/spec/jobTemplate") {
+        suspend(template);
+        return Ok(());
+    }
+    // The watches may lag behind a start.
+    let live = call(&object.to_string(), api.get_opt(&object.name)).await?;
+    if live.is_none_or(|live| is_waiting(&json!(live))) {
+        suspend(manifest);
+    }
+    Ok(())
+}
+
+impl Inner {
+    /// The objects of a kind of the group `batch` that an application has.
+    fn batch<'a>(
+        &'a self,
+        known: &'a Known,
+        kind: &'a str,
+    ) -> impl Iterator<Item = (&'a ObjectRef, Arc<Value>)> {
+        let ledger = &known.ledger;
+        let objects = ledger.objects.iter();
+        let objects = objects.filter(move |one| one.kind == kind && one.api_version == "batch/v1");
+        objects.filter_map(|one| Some((one, self.cache.get(ledger.uid, one, &ledger.namespace)?)))
+    }
+
+    /// The Jobs of an application that may wait.
+    pub(super) fn timed_jobs(&self, known: &Known) -> Vec<TimedJob> {
+        let jobs = self.batch(known, "Job");
+        let jobs = jobs.filter(|(_, job)| Timing::of_job(job).is_some() || is_waiting(job));
+        let runs = known.runs.values().flat_map(|listed| &listed.jobs);
+        jobs.filter_map(|(object, job)| timed(&job, object))
+            .chain(runs.cloned())
+            .collect()
+    }
+
+    /// Reads the Jobs of the CronJobs that may wait, if they have changed. The Jobs of any other
+    /// CronJob are read once, because it may have lost its annotation while a run waited.
+    pub(super) async fn look_at_waiting_runs(&self, app: AppUid) {
+        let (crons, place) = {
+            let mut all = self.known.lock();
+            let Some(known) = all.get_mut(&app) else {
+                return;
+            };
+            let crons = self.batch(known, "CronJob");
+            let mut crons = Vec::from_iter(crons.map(|(object, cron)| (object.clone(), cron)));
+            let runs = &mut known.runs;
+            runs.retain(|known, _| crons.iter().any(|(_, cron)| uid(cron) == known));
+            crons.retain(|(_, cron)| {
+                let may_wait = Timing::of_job(cron).is_some();
+                match runs.get(uid(cron)) {
+                    None => may_wait || !list(&cron["status"], "active").is_empty(),
+                    Some(listed) => {
+                        (may_wait || !listed.jobs.is_empty())
+                            && listed.version != cron["metadata"]["resourceVersion"]
+                    }
+                }
+            });
+            (crons, known.ledger.namespace.clone())
+        };
+        if crons.is_empty() {
+            return;
+        }
+        let read = async {
+            let api = self.api_for_dependents(DependentKind::Job, &place).await?;
+            call("listing Jobs", api.list(&ListParams::default())).await
+        };
+        let jobs: Vec<Value> = match read.await {
+            Ok(jobs) => jobs.iter().map(|job| json!(job)).collect(),
+            Err(error) => return debug!(%error, "whether runs of CronJobs wait is not known"),
+        };
+        if let Some(known) = self.known.lock().get_mut(&app) {
+            for (object, cron) in crons {
+                let listed = Listed {
+                    version: cron["metadata"]["resourceVersion"].clone(),
+                    jobs: runs_of(&object, &cron, &jobs),
+                };
+                known.runs.insert(uid(&cron).to_owned(), listed);
+            }
+        }
+    }
+
+    pub(super) async fn start_job(&self, app: AppUid, job: &JobStatus) -> Result<(), BackendError> {
+        let place = self.known.lock().get(&app).and_then(|known| {
+            let is_own = self
+                .timed_jobs(known)
+                .iter()
+                .any(|one| one.name == job.name);
+            is_own.then(|| known.ledger.namespace.clone())
+        });
+        let Some(place) = place else {
+            return Ok(());
+        };
+        let api = self.api_for_dependents(DependentKind::Job, &place).await?;
+        let what = format!("starting Job/{}", job.name);
+        let live = json!(call(&what, api.get_opt(&job.name)).await?);
+        if is_waiting(&live) {
+            let patch = json!({
+                "metadata": {
+                    "uid": uid(&live),
+                    "labels": {WAITING: null},
+                    "annotations": {STARTED: json!(job).to_string()},
+                },
+                "spec": {"suspend": false},
+            });
+            let params = PatchParams {
+                field_manager: Some(MANAGER.to_owned()),
+                ..PatchParams::default()
+            };
+            write(&what, api.patch(&job.name, &params, &Patch::Merge(patch))).await?;
+        }
+        if let Some(known) = self.known.lock().get_mut(&app) {
+            // The start of a run does not change its CronJob.
+            let lists = known.runs.values_mut();
+            lists.for_each(|listed| listed.version = Value::Null);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_workload::jobs::FINISH_WITHIN;
+
+    use super::*;
+
+    fn run(name: &str, minute: u32, lasted: Option<u32>) -> Value {
+        let at = |minute: u32| format!("2026-01-01T00:{minute:02}:00Z");
+        let mut job = json!({"spec": {}, "metadata": {"name": name,
+            "creationTimestamp": at(minute), "ownerReferences": [{"uid": "c"}]}});
+        match lasted {
+            None => suspend(&mut job),
+            Some(lasted) => {
+                job["status"] = json!({"startTime": at(minute), "completionTime": at(minute + lasted),
+                    "conditions": [{"type": "Complete", "status": "True"}]});
+            }
+        }
+        job
+    }
+
+    #[test]
+    fn a_waiting_run_has_the_duration_of_the_longest_earlier_one() {
+        let mut cron = json!({"apiVersion": "batch/v1", "kind": "CronJob",
+            "metadata": {"name": "c", "uid": "c", "annotations": {FINISH_WITHIN: "1h"}}});
+        let object = ObjectRef::of(&cron).unwrap();
+        let mut foreign = run("foreign", 0, None);
+        foreign["metadata"]["ownerReferences"][0]["uid"] = "other".into();
+        let jobs = [
+            run("a", 0, Some(7)),
+            run("b", 10, Some(3)),
+            run("c", 20, None),
+            foreign,
+        ];
+        let seen = |cron: &Value| {
+            let runs = runs_of(&object, cron, &jobs).into_iter();
+            Vec::from_iter(runs.map(|run| (run.name, run.state, run.measured)))
+        };
+        let measured = Some(Duration::from_secs(420));
+        let waits = ("c".to_owned(), JobState::Waiting, measured);
+        let ended = ("b".to_owned(), JobState::Ended, measured);
+        assert_eq!(seen(&cron), [waits.clone(), ended]);
+        // The run must still be started when its CronJob no longer waits.
+        cron["metadata"]["annotations"] = Value::Null;
+        assert_eq!(seen(&cron), [waits]);
+    }
+
+    #[test]
+    fn a_job_that_its_user_or_a_lease_has_suspended_does_not_wait() {
+        let held = run("a", 0, None);
+        let (mut of_user, mut of_lease) = (held.clone(), held.clone());
+        of_user["metadata"]["labels"] = Value::Null;
+        of_lease["metadata"]["annotations"][crate::leases::STOPPED] = "running".into();
+        assert_eq!(
+            [&held, &of_user, &of_lease].map(is_waiting),
+            [true, false, false]
+        );
+    }
+}

@@ -3,6 +3,7 @@
 pub(crate) mod contents;
 pub(crate) mod full_names;
 pub(crate) mod ignored;
+pub(crate) mod jobs;
 mod metrics;
 pub(crate) mod moves;
 pub(crate) mod namespaces;

@@ -16,7 +16,8 @@ use krake_model::plain::is_custom_group;
 pub use self::events::event;
 pub use self::plain::ADVICE;
 pub use self::stored::{
-    has_finalizer, is_cordoned, is_draining, keeps_volumes, manifests_of, spec_of, unsupported,
+    has_finalizer, is_cordoned, is_draining, keeps_volumes, manifests_of, spec_of, start_now,
+    unsupported,
 };
 
 /// The API group of the federation's own kinds.

@@ -73,6 +73,8 @@ features! {
     CustomResources = 3,
     /// Moves with data, and standbys.
     Transfers = 3,
+    /// Jobs that wait for a better hour, and `ttlAfterFinished`.
+    WaitingJobs = 3,
 }
 
 impl Feature {

@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Caller, Directory};
-use crate::admission::{KrakeAdmission, full_names, ignored, moves, traffic};
+use crate::admission::{KrakeAdmission, full_names, ignored, jobs, moves, traffic};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
 use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLE_BINDINGS, ROLES, USERS};
@@ -488,6 +488,8 @@ impl Admission for AccessAdmission {
                 let app = AppKey::new(namespace, &name);
                 moves::check(&self.federation, &app, old, object).map_err(invalid)?;
                 let change = (old.unwrap_or(&Value::Null), &*object);
+                let fault = jobs::new_fault(&self.federation.catalog, change.0, change.1);
+                fault.map_or(Ok(()), Err).map_err(invalid)?;
                 let early = traffic::early_offer(&self.federation, change.0, change.1);
                 early.map_or(Ok(()), Err).map_err(invalid)?;
                 traffic::claim(&self.federation, &app.namespace, change, dry_run, invalid).await?;

@@ -253,6 +253,7 @@ impl Adoptions {
             has_started: false,
             pause_token: None,
             is_copied: false,
+            holds_jobs: false,
         };
         obstacles.extend(adoption_of(backend)?.obstacles(&workload).await?);
         if obstacles.is_empty() {

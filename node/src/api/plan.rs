@@ -549,6 +549,7 @@ pub(super) async fn why(
         });
         let now = appraise(&shared.parts, &object).await;
         answer["slots"] = json!(Vec::from_iter(decisions));
+        answer["jobs"] = json!(krake_workload::list(&object["status"], "jobs"));
         answer["now"] = json!(now.as_ref().map(|now| &now.decision));
         answer["nowSlots"] = json!(now.map(|now| now.slots).unwrap_or_default());
     }

@@ -2,6 +2,8 @@
 //! value in one place.
 
 use krake_kube_api::Column;
+use krake_model::jobs::{JobState, JobStatus};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::schemas::CORDONED;
@@ -75,6 +77,21 @@ fn phase(application: &Value) -> Value {
         .into()
 }
 
+/// The Job that starts next, such as `2026-01-02T03:00:00Z at oslo, saves 57% carbon`.
+fn next_job(application: &Value) -> Value {
+    let jobs = krake_workload::list(&application["status"], "jobs").iter();
+    let mut jobs = jobs.filter_map(|job| JobStatus::deserialize(job).ok());
+    let Some(job) = jobs.find(|job| job.state == JobState::Waiting) else {
+        return Value::Null;
+    };
+    let text = format!("{} at {}", job.start.to_seconds_string(), job.site);
+    let saves = job.saves.iter().filter_map(|one| one.split(" (").next());
+    match Vec::from_iter(saves).join(", ") {
+        saves if saves.is_empty() => text.into(),
+        saves => format!("{text}, saves {saves}").into(),
+    }
+}
+
 pub(super) fn application() -> Vec<Column> {
     vec![
         Column::computed("Phase", "The state of the application.", phase),
@@ -98,6 +115,11 @@ pub(super) fn application() -> Vec<Column> {
             "The age of the application's standby.",
         )
         .date(),
+        Column::computed(
+            "Starts",
+            "When and where the next Job starts that waits, and what that saves.",
+            next_job,
+        ),
         Column::computed(
             "State",
             "The state of the copy, as its site reports it.",

@@ -432,6 +432,8 @@ struct WatchedMetadata {
 struct WatchedAnnotations {
     #[serde(rename = "krake.dev/confirmed-loss")]
     confirmed_loss: Value,
+    #[serde(rename = "krake.dev/start-now")]
+    start_now: Value,
 }
 
 /// Whether a change affects a field that the owner reads.

@@ -113,6 +113,7 @@ impl Owner {
                 written.map(|()| commit.note(&mut memory.lock(), now()))
             }
             Next::Reunite(next, decision) => self.reunite(loaded, &next, decision.as_deref()).await,
+            Next::Expire => self.expire(loaded).await,
             Next::Finish(tombstone) => match self.finish(loaded, tombstone).await {
                 Ok(()) => return Some(Looked::Gone),
                 Err(error) => Err(error),

@@ -16,7 +16,8 @@ use tracing::warn;
 use super::slots;
 use crate::catalog::{self, Catalog};
 use crate::federation::Federation;
-use crate::kinds::{FINALIZER, has_finalizer, keeps_volumes, spec_of, unsupported};
+use crate::kinds::{FINALIZER, has_finalizer, keeps_volumes, spec_of, start_now, unsupported};
+use crate::level::Feature;
 use crate::records::{self, Assigned, PlacementStatus};
 use crate::volumes;
 
@@ -70,6 +71,7 @@ impl Loaded {
         let named = &self.app.outline.named_namespaces;
         self.app.callees = federation.traffic.offering(&app.namespace, named);
         self.app.kept = volumes::usable(catalog, app);
+        self.app.may_wait = Feature::WaitingJobs.is_allowed(catalog);
         let assign_key = records::assign_key(app);
         let placement = catalog.host.get(
             group,
@@ -158,6 +160,8 @@ fn read(
     );
     stored.generation = metadata["generation"].as_i64().unwrap_or(1);
     stored.deleting = metadata.get("deletionTimestamp").is_some();
+    stored.created = Deserialize::deserialize(&metadata["creationTimestamp"]).unwrap_or_default();
+    stored.start_now = start_now(object);
     stored.keeps_volumes = keeps_volumes(object);
     stored.confirmed = krake_model::loss::confirmed(object);
     stored.status = Deserialize::deserialize(&object["status"]).unwrap_or_default();

@@ -10,6 +10,7 @@ use krake_consensus::{Command, Entry, Expect, Operation, Part, ProposeError};
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::decision::Outcome;
 use krake_model::several::{Coordination, SlotNumber, SlotRecord};
+use krake_model::volume::KEEP_VOLUMES;
 use krake_model::{AppKey, DecisionRecord, Epoch, Revision};
 use krake_owner::leases;
 use krake_owner::slots::{Change, Commit};
@@ -239,6 +240,21 @@ impl Owner {
             });
         }
         operations
+    }
+
+    /// Begins the deletion of an application whose `ttlAfterFinished` is over. Its user has not said
+    /// that its data may go, so the volumes are kept (I13).
+    pub(super) async fn expire(&self, loaded: &Loaded) -> Result<(), Later> {
+        let (app, mut object) = (&loaded.app.app, loaded.object());
+        let metadata = &mut object["metadata"];
+        metadata["annotations"][KEEP_VOLUMES] = "true".into();
+        metadata["deletionTimestamp"] = now().to_seconds_string().into();
+        metadata["deletionGracePeriodSeconds"] = 0.into();
+        let (key, unchanged) = (records::app_key(app), expect(Some(&loaded.entry)));
+        self.propose(app, vec![put(key, records::write(&object), unchanged)])
+            .await?;
+        info!(%app, "its ttlAfterFinished is over, so it is deleted");
+        Ok(())
     }
 
     /// Removes the application and all records about it. The tombstone names sites that may still

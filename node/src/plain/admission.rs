@@ -11,7 +11,7 @@ use krake_workload::{custom, hosts, shipped, title};
 use serde_json::{Value, json};
 
 use super::{limits, stored};
-use crate::admission::{contents, full_names, traffic};
+use crate::admission::{contents, full_names, jobs, traffic};
 use crate::catalog::Catalog;
 use crate::federation::Federation;
 use crate::kinds::manifests_of;
@@ -135,6 +135,7 @@ pub(crate) async fn admit(
         contents::new_faults(&before, &after)
             .into_iter()
             .chain(traffic::early_offer(federation, &before, &after))
+            .chain(jobs::new_fault(catalog, &before, &after))
             .map(about_object),
     );
     if !causes.is_empty() {

@@ -131,10 +131,18 @@ impl Accountant {
             };
             let mut metrics = state.metrics.clone();
             metrics.entry("pue".to_owned()).or_insert(pue);
-            let stamps = self.agent.running(&backend.name, stamp);
-            book.sample(now, &metrics, &stamps, |uid| {
-                let (app, size) = self.agent.size_of(uid)?;
-                surroundings.describe(uid, app, size)
+            let mut stamps = self.agent.running(&backend.name, stamp);
+            let jobs = self.agent.running_jobs(&backend.name);
+            stamps.extend(jobs.keys().map(|uid| (*uid, stamp)));
+            book.sample(now, &metrics, &stamps, |uid| match jobs.get(uid) {
+                Some(job) => {
+                    let (app, size) = self.agent.size_of_job(job)?;
+                    surroundings.describe_job(&job.of, app, size, job.waited)
+                }
+                None => {
+                    let (app, size) = self.agent.size_of(uid)?;
+                    surroundings.describe(uid, app, size)
+                }
             });
         }
     }

@@ -3,17 +3,21 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use krake_model::decision::Trigger;
-use krake_model::{AppKey, AppUid};
+use krake_model::{AppKey, AppUid, Timestamp};
 use krake_placement::decide::SiteState;
 use krake_savings::{Resident, Run, Size};
 use krake_spec::constraint::Constraint;
 use krake_spec::{Defaults, resolve};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::stored::runs_prefix;
 use crate::federation::Federation;
 use crate::kinds::spec_of;
 use crate::records;
+
+/// How far the clocks of two sites may differ, in milliseconds.
+const CLOCKS_DIFFER_MS: i64 = 3_600_000;
 
 /// A number that changes when applications may be allowed at other places than before.
 pub(super) fn stamp_of(sites: &[SiteState]) -> u64 {
@@ -50,10 +54,13 @@ impl Surroundings<'_> {
         let trigger =
             serde_json::from_value(record.unwrap_or_default()["decision"]["trigger"].clone());
         let (earlier, _) = catalog.host.list(group, &runs_prefix(&app));
+        let created = Timestamp::deserialize(&object["metadata"]["creationTimestamp"]);
+        let created = created.map_or(0, |created| created.as_millis() - CLOCKS_DIFFER_MS);
         let newest = (earlier.iter().rev())
             .filter_map(|(key, entry)| crate::catalog::parse::<Run>(key, entry))
-            .take_while(|run| run.uid == *uid)
-            .find(|run| run.slot == slot);
+            // Earlier applications of this name are older. The runs of its Jobs lie in between.
+            .take_while(|run| run.from >= created)
+            .find(|run| run.uid == *uid && run.slot == slot);
         Some(Resident {
             allowed: self.allowed(&object, &app, &copy.target.to_string()),
             first: newest.map(|run| run.first),
@@ -61,6 +68,20 @@ impl Surroundings<'_> {
             slot,
             app,
             size,
+        })
+    }
+
+    /// A Job of the application `uid` that is accounted by itself.
+    pub(super) fn describe_job(
+        &self,
+        uid: &AppUid,
+        app: AppKey,
+        size: Size,
+        waited: u64,
+    ) -> Option<Resident> {
+        Some(Resident {
+            waited,
+            ..self.describe(uid, app, size)?
         })
     }
 

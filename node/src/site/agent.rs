@@ -11,6 +11,7 @@ mod exchange;
 pub mod gateway;
 mod gateway_checks;
 mod inventory;
+mod jobs;
 mod leases;
 mod probe;
 mod reconcile;
@@ -29,7 +30,7 @@ use std::time::{Duration, Instant};
 use ed25519_dalek::SigningKey;
 use krake_agent::machine::{Machine, PAUSE_MAX, PAUSE_MIN};
 use krake_consensus::Batch;
-use krake_driver::{Backend, Inventory};
+use krake_driver::{Backend, Inventory, TimedJob};
 use krake_model::application::Assignment;
 use krake_model::backoff::Backoff;
 use krake_model::volume::KeptVolume;
@@ -132,6 +133,8 @@ struct Work {
     unsent: BTreeSet<CopyKey>,
     /// The state machine of each copy that should run.
     machines: BTreeMap<CopyKey, Machine>,
+    /// The Jobs of each copy that may wait, and run now.
+    jobs: BTreeMap<CopyKey, Vec<TimedJob>>,
     /// Copies that the backends had when this node started, until they are known to be gone.
     orphans: BTreeMap<AppKey, BTreeMap<AppUid, Epoch>>,
     /// Copies outside the federation's view that were logged once. The restored catalog does not

@@ -3,6 +3,7 @@
 use krake_model::Timestamp;
 use krake_model::application::CopyStatus;
 use krake_model::decision::{DecisionRecord, Outcome};
+use krake_model::jobs::JobStatus;
 use serde::{Deserialize, Serialize};
 
 /// The answer of `/v1/why`.
@@ -26,6 +27,9 @@ pub struct Why {
     /// The copies.
     #[serde(default)]
     pub copies: Vec<CopyStatus>,
+    /// Its Jobs that may wait.
+    #[serde(default)]
+    pub jobs: Vec<JobStatus>,
 }
 
 impl Why {

@@ -43,6 +43,16 @@ pub struct Changes {
     pub runs: Vec<Run>,
 }
 
+impl Changes {
+    /// The first millisecond from `now` in which no run of an application begins. Its Jobs have
+    /// runs of their own, and only the start tells the records apart.
+    fn free_start(&self, app: &AppKey, now: i64) -> i64 {
+        let runs = self.runs.iter();
+        let same = runs.filter(|run| run.from >= now && run.app == *app);
+        same.map(|run| run.from + 1).max().unwrap_or(now)
+    }
+}
+
 /// A run that lasts.
 #[derive(Debug)]
 struct Open {
@@ -187,12 +197,14 @@ impl Book {
         for open in self.open.values_mut() {
             if open.present.1 != open.run.from && now - open.run.from >= hour.millis() {
                 let allowed = open.run.allowed.clone();
-                self.changes.runs.extend(open.renew(now, allowed));
+                let free = self.changes.free_start(&open.run.app, now);
+                self.changes.runs.extend(open.renew(free, allowed));
             }
         }
     }
 
     fn take(&mut self, now: i64, uid: AppUid, stamp: u64, resident: Resident) {
+        let free = self.changes.free_start(&resident.app, now);
         if let Some(open) = self.open.get_mut(&uid) {
             open.stamp = Some(stamp);
             if open.present.0 != resident.size {
@@ -200,7 +212,7 @@ impl Book {
             }
             // The copy that remains of several gets slot 0.
             if (&open.run.allowed, open.run.slot) != (&resident.allowed, resident.slot) {
-                let [ended, _] = open.renew(now, resident.allowed);
+                let [ended, _] = open.renew(free, resident.allowed);
                 open.run.slot = resident.slot;
                 self.changes.runs.extend([ended, open.run.clone()]);
             }
@@ -211,7 +223,7 @@ impl Book {
             app: resident.app,
             slot: resident.slot,
             place: self.day.place.clone(),
-            from: now,
+            from: free,
             to: None,
             size: resident.size,
             allowed: resident.allowed,

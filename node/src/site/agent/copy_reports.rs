@@ -54,6 +54,9 @@ impl Agent {
             if work.reports.get(&key) == Some(&report) {
                 return false;
             }
+            if report.state == ReportedState::Gone {
+                work.jobs.remove(&key);
+            }
             work.reports.insert(key.clone(), report);
             work.unsent.insert(key);
         }

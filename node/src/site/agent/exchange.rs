@@ -295,5 +295,6 @@ fn newcomer(size: &Resources) -> Workload {
         has_started: false,
         pause_token: None,
         is_copied: false,
+        holds_jobs: false,
     }
 }

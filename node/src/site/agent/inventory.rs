@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use krake_driver::{BackendError, Code, Inventory, Observed, Workload};
 use krake_model::application::Assignment;
+use krake_model::jobs::{JobState, JobStatus};
 use krake_model::{AppKey, AppUid, Epoch, Resources};
 use krake_placement::trade::Terms;
 use krake_workload::jobs::JOB;
@@ -86,7 +87,13 @@ impl Agent {
             .get(&key)
             .map(|one| one.state);
         let has_ended = state == Some(ReportedState::Ready);
-        let runs = |manifest: &&Value| !has_ended || kind_of(manifest) != JOB;
+        // A copy is ready while a Job waits or runs that may wait.
+        let mut open = self.reported_jobs(&key);
+        open.retain(|job| job.state != JobState::Ended);
+        let runs = |manifest: &&Value| {
+            let is_open = |job: &JobStatus| manifest["metadata"]["name"] == job.name;
+            !has_ended || kind_of(manifest) != JOB || open.iter().any(is_open)
+        };
         assignment.manifests.iter().filter(runs).cloned().collect()
     }
 
@@ -214,6 +221,7 @@ impl Agent {
             has_started: false,
             pause_token: None,
             is_copied: false,
+            holds_jobs: false,
         });
         if workload.exclusive.is_some() && !backend.driver.capabilities().leases {
             return Err(backend

@@ -12,6 +12,7 @@ use krake_model::application::Assignment;
 use krake_model::volume::KeptReason;
 use krake_model::{AppKey, AppUid, Epoch};
 use krake_workload::needs::needs_of;
+use serde::Deserialize as _;
 use serde_json::Value;
 use tracing::{debug, info, warn};
 
@@ -19,8 +20,9 @@ use super::removal::bare;
 use super::{Agent, SiteBackend};
 use crate::catalog::PATIENCE;
 use crate::clock::{now, steady_now};
-use crate::kinds::{keeps_volumes, spec_of, unsupported};
-use crate::records::{self, Tombstone};
+use crate::kinds::{keeps_volumes, spec_of, start_now, unsupported};
+use crate::level::Feature;
+use crate::records::{self, CopyReport, Tombstone};
 use crate::site::ledger::Offer;
 
 /// How long after an apply its reservation lasts at most. By then its pods exist and count as used
@@ -331,7 +333,8 @@ impl Agent {
             observed.map(|observed| self.may_grow(backend, assignment, observed))
         {
             // The ledger keeps the version that runs.
-            self.note(self.reports(assignment).failed(observed, why, true));
+            let report = self.reports(assignment).failed(observed, why, true);
+            self.report(backend, &run, observed, report).await;
             return Some(self.pause(app).max(FAILED_PAUSE));
         }
         match self.offer_to_ledger(assignment).await {
@@ -354,10 +357,7 @@ impl Agent {
         match self.machine(assignment, |machine| {
             machine.step(own, &run, state, is_newest, steady_now())
         }) {
-            Action::Report(report) => {
-                self.note(report);
-                None
-            }
+            Action::Report(report) => self.report(backend, &run, observed, report).await,
             Action::Retry(report) => {
                 self.note(report);
                 Some(self.pause(app))
@@ -407,6 +407,7 @@ impl Agent {
                     exclusive,
                     pause_token: run.has_standby.then(|| self.pause_token(uid)),
                     is_copied: run.is_copied,
+                    holds_jobs: Feature::WaitingJobs.is_allowed(&self.inner.federation.catalog),
                     ..workload_of(assignment)
                 })
                 .await
@@ -428,14 +429,16 @@ impl Agent {
             let Ok(Some(observed)) = backend.driver.observe_one(uid).await else {
                 return Some(PAUSE_MIN);
             };
-            self.note(self.reports(assignment).observed(&observed));
-            return None;
+            let report = self.reports(assignment).observed(&observed);
+            return self.report(backend, run, Some(&observed), report).await;
         };
         if error.code == Code::Outdated {
             return None;
         }
         info!(%app, code = ?error.code, %error, "could not be applied");
-        self.note(self.reports(assignment).not_applied(before, &error));
+        // A refused change of another object must not make a Job miss its deadline.
+        let report = self.reports(assignment).not_applied(before, &error);
+        self.report(backend, run, before, report).await;
         let least = if error.code.is_temporary() {
             Duration::ZERO
         } else {
@@ -451,7 +454,9 @@ impl Agent {
                 continue;
             };
             if let Ok(Some(observed)) = backend.driver.observe_one(assignment.uid).await {
-                self.note(self.reports(&assignment).observed(&observed));
+                let report = self.reports(&assignment).observed(&observed);
+                let jobs = self.reported_jobs(&(assignment.uid, backend.name.clone()));
+                self.note(CopyReport { jobs, ..report });
             }
         }
     }
@@ -477,6 +482,8 @@ fn application_of(object: &Value) -> Option<Application> {
         has_claims: object["status"].get("claims").is_some(),
         history: None,
         bundle: None,
+        jobs: Vec::deserialize(&object["status"]["jobs"]).unwrap_or_default(),
+        start_now: start_now(object),
     })
 }
 
@@ -490,5 +497,6 @@ pub(super) fn workload_of(assignment: &Assignment) -> Workload {
         has_started: assignment.cluster.is_some(),
         pause_token: None,
         is_copied: false,
+        holds_jobs: false,
     }
 }

@@ -189,6 +189,7 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
         standby: transfers::standby_of(object),
         standby_trouble: transfers::standby_trouble(object).map(shortened),
         data_from: field(&status["dataFrom"]),
+        jobs: field(&status["jobs"]),
         version: version.number().to_string(),
     }
 }

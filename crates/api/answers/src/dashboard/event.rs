@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 
+use krake_model::jobs::JobStatus;
 use krake_model::member::Location;
 use krake_model::several::RolloutStatus;
 use krake_model::transfer::StandbyStatus;
@@ -181,6 +182,8 @@ pub(crate) struct App {
     pub(super) standby_trouble: Option<String>,
     /// The time of the standby from which it has started.
     pub(super) data_from: Option<Timestamp>,
+    /// Its Jobs that may wait.
+    pub(super) jobs: Vec<JobStatus>,
     /// Changes whenever its details do.
     pub(super) version: String,
 }

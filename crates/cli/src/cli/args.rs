@@ -163,6 +163,10 @@ pub enum Command {
     /// This ends its condition StartedWithoutData, and deletes no volume. To go back to the data
     /// instead, run `krakectl move APP --to SITE --use-kept-volumes`.
     Confirm(super::confirm::ConfirmArgs),
+    /// Start the Jobs of an application now that wait for a better hour
+    ///
+    /// Later Jobs and later runs of a CronJob wait again.
+    Start(super::start::StartArgs),
     /// Follow, pause or undo the rollout of an application, and list its revisions
     #[command(subcommand)]
     Rollout(RolloutCommand),

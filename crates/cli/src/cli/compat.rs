@@ -65,7 +65,7 @@ const GONE: [(&str, Option<char>, usize, &str); 12] = [
         "hook-complete",
         None,
         0,
-        "there are no hooks: delete a finished application with `krakectl delete app NAME`",
+        "there are no hooks: run the work as a Job, and set `spec.ttlAfterFinished`",
     ),
     (
         "hook-shutdown",

@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use krake_model::application::CopyStatus;
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Verdict};
+use krake_model::jobs::JobState;
 use krake_model::{AppKey, Timestamp};
 use serde_json::json;
 
@@ -343,6 +344,9 @@ fn explained(app: &AppKey, record: &DecisionRecord, why: &Why, now: Timestamp) -
 pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
     let mut text = match &why.decision {
         _ if !why.slots.is_empty() => slots::why_text(app, why, now),
+        _ if why.copies.is_empty() && !why.jobs.is_empty() => {
+            format!("{app} waits for a better hour; no site has reserved room for it yet\n")
+        }
         Some(record) => explained(app, record, why, now),
         None if app.name == krake_model::plain::APP => {
             return format!(
@@ -357,6 +361,13 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
     };
     if !why.copies.is_empty() {
         let _ = write!(text, "\n{}", copies(&why.copies, now));
+    }
+    if !why.jobs.is_empty() {
+        let jobs = why.jobs.iter().map(|job| format!("  {}\n", job.sentence()));
+        let _ = write!(text, "\n{}", String::from_iter(jobs));
+    }
+    if why.jobs.iter().any(|job| job.state == JobState::Waiting) {
+        let _ = writeln!(text, "  `krakectl start {app}` ends the waiting");
     }
     if !why.history.is_empty() {
         let table = Table::indented("  ", &why.history)

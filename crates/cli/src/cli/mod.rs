@@ -31,6 +31,7 @@ mod rollout;
 mod savings;
 mod session;
 mod simulate;
+mod start;
 mod status;
 mod submit;
 mod terminal;
@@ -181,6 +182,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Delete(arguments) => delete::run(session, arguments).await,
         Command::Move(arguments) => moves::run(session, arguments).await,
         Command::Confirm(arguments) => confirm::run(session, arguments).await,
+        Command::Start(arguments) => start::run(session, arguments).await,
         Command::Rollout(command) => rollout::run(session, command).await,
         Command::Upgrade(UpgradeCommand::Finish) => upgrade::finish(session).await,
         Command::Wait(arguments) => wait::run(session, arguments).await,

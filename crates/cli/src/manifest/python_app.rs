@@ -18,7 +18,7 @@ const BUILT_IN: &str = "system:";
 const GONE: [(&str, &str); 3] = [
     (
         "/spec/hooks",
-        "its hooks are left out, so its pods get no KRAKE_COMPLETE_URL or KRAKE_SHUTDOWN_URL: use `preStop`, and delete the application when it has finished",
+        "its hooks are left out, so its pods get no KRAKE_COMPLETE_URL or KRAKE_SHUTDOWN_URL: use `preStop` for `shutdown`, and a Job with `spec.ttlAfterFinished` for `complete`",
     ),
     (
         "/spec/auto_cluster_create",

@@ -6,6 +6,7 @@
   import { ago, live, mayEdit } from '../lib/live.svelte';
   import { links } from '../lib/route.svelte';
   import AppSites from '../parts/AppSites.svelte';
+  import Jobs from '../parts/Jobs.svelte';
   import Prose from '../parts/Prose.svelte';
   import State from '../parts/State.svelte';
   import Title from '../parts/Title.svelte';
@@ -45,6 +46,7 @@
   {/if}
   {#if app.message}<p class="note">{name}: <Prose text={app.message} /></p>{/if}
   {#if app.wishes}<p class="note">Wishes not met: <Prose text={app.wishes} /></p>{/if}
+  <Jobs apps={[app]} />
   <Data {app} />
   <Placement {app}><Revisions {app} /></Placement>
   <History {app} />

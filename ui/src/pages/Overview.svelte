@@ -4,6 +4,7 @@
   import { links } from '../lib/route.svelte';
   import { isCutOff } from '../lib/sites';
   import Card from '../parts/Card.svelte';
+  import Jobs from '../parts/Jobs.svelte';
   import Paged from '../parts/Paged.svelte';
   import Prose from '../parts/Prose.svelte';
   import Title from '../parts/Title.svelte';
@@ -65,6 +66,7 @@
   <Sites />
   <div class="columns"><SavedCard /><Moves /></div>
 </div>
+<Jobs apps={live.apps} named />
 
 <style>
   @media (min-width: 1300px) {

@@ -33,6 +33,14 @@ fn the_jobs_of_a_cron_job_and_their_failures_are_seen() {
                 "spec": {"backoffLimit": 0, "template": {"spec": pod}}}}})),
         );
     }
+    let pod = json!({"restartPolicy": "Never",
+        "containers": [{"name": "patient", "image": IMAGE, "command": ["true"]}]});
+    succeeded(
+        &node.kubectl_apply(&json!({"apiVersion": "batch/v1", "kind": "CronJob",
+        "metadata": {"name": "patient", "annotations": {"krake.dev/finish-within": "1h"}},
+        "spec": {"schedule": "* * * * *", "jobTemplate": {
+            "metadata": {"labels": {"run": "patient"}}, "spec": {"template": {"spec": pod}}}}})),
+    );
     let [good, bad] = [("backup", "Complete"), ("broken", "Failed")].map(|(name, end)| {
         let table = shows(
             node,
@@ -41,6 +49,9 @@ fn the_jobs_of_a_cron_job_and_their_failures_are_seen() {
         );
         table.split(' ').next().unwrap().to_owned()
     });
+    // This run is created suspended. Without a forecast, the site starts it at once.
+    shows(node, "get jobs -l run=patient", &["Complete"]);
+    shows(node, "get events", &["JobStarted", "Job/patient-"]);
     shows(node, &format!("logs job/{good}"), &["saved"]);
     shows(node, &format!("logs job/{bad}"), &["no disk"]);
     shows(

@@ -16,6 +16,7 @@ mod features;
 mod gateways;
 mod hanging_cluster;
 mod history;
+mod jobs;
 mod layers;
 mod levels;
 mod lost_data;

@@ -30,5 +30,6 @@ pub mod price;
 pub mod shares;
 pub mod swap;
 pub mod trade;
+pub mod waiting;
 pub mod window;
 pub mod wishes;

@@ -22,6 +22,7 @@ pub mod decision;
 pub mod epoch;
 pub mod forecast;
 pub mod ids;
+pub mod jobs;
 pub mod kinds;
 pub mod loss;
 pub mod member;

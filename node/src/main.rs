@@ -68,7 +68,7 @@ enum Command {
     /// Run the node until SIGTERM or SIGINT
     ///
     /// After SIGHUP (systemctl reload), the node reads its configuration again and applies changes
-    /// of `metrics` and `metric_sources`. All other keys need a restart.
+    /// of `metrics`, `metric_sources` and `grid`. All other keys need a restart.
     Run {
         /// Any configuration key, as --KEY VALUE
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -122,7 +122,7 @@ enum Command {
     },
     /// Set current metrics of the site, such as `carbon=412.5 price=0.11`, or `test` its sources
     ///
-    /// `krake-node metrics test` asks every source in `metric_sources` once, and prints the values
+    /// `krake-node metrics test` asks every source of the site once, and prints the values
     /// and what is wrong. It changes nothing, and the node need not run.
     ///
     /// To set values, call this command regularly from the program that measures them, for example
@@ -500,13 +500,16 @@ async fn tell_metrics(file: Option<PathBuf>, given: &[String]) -> anyhow::Result
     }
     let tested = site_metrics::test(&config).await;
     say(format_args!("{}", tested.table()));
+    if let Some(credit) = config.grid_credit() {
+        note(format_args!("grid data: {credit}"));
+    }
     if let Some(text) = tested.note() {
         note(format_args!("note: {text}"));
     }
     let (problems, count) = (tested.problems(), tested.count());
     anyhow::ensure!(
         count > 0,
-        "the configuration has no metrics: see `metric_sources`"
+        "the configuration has no metrics: see `metric_sources` and `grid.provider`"
     );
     anyhow::ensure!(
         problems == 0,

@@ -101,6 +101,38 @@ fn the_answers_replace_a_configuration_that_has_only_comments() {
 }
 
 #[test]
+fn a_script_is_warned_of_a_mistyped_zone_and_gets_no_provider_unasked() {
+    for (zone, is_warned) in [("N05", true), ("NO5", false)] {
+        let machine = Machine::new();
+        let text = machine
+            .setup(&format!("{FOUND} --grid-zone {zone}"))
+            .unwrap();
+        assert_eq!(text.contains("did you mean `NO5`?"), is_warned, "{text}");
+        let config = krake_config::Config::load(Some(&machine.path("node.toml")), [], &[]).unwrap();
+        assert_eq!(config.site.location.grid_zone, zone);
+        assert!(config.metric_sources.is_empty());
+    }
+}
+
+#[test]
+fn flags_give_the_site_a_provider_and_a_place_on_the_map() {
+    let machine = Machine::new();
+    let line = format!("{FOUND} --grid-zone DE --grid-provider");
+    machine.refuses(&format!("{line} neso"), "has no data of the zone DE");
+    machine.refuses(
+        &format!("{line} electricity-maps"),
+        "give --grid-token-file",
+    );
+    machine.refuses(&format!("{FOUND} --coordinates 91,0"), "from -90 to 90");
+    let line = format!("{line} energy-charts --coordinates -33.45,-70.67");
+    let text = machine.setup(&line).unwrap();
+    assert!(text.contains("grid data: Energy-Charts.info"), "{text}");
+    let config = krake_config::Config::load(Some(&machine.path("node.toml")), [], &[]).unwrap();
+    assert_eq!(config.site.location.longitude.to_string(), "-70.67");
+    assert_eq!(Vec::from_iter(config.metric_names()), ["carbon", "price"]);
+}
+
+#[test]
 fn an_answer_that_is_missing_or_wrong_names_its_flag_and_changes_nothing() {
     let machine = Machine::new();
     let other = format!("--join {} --name oslo", open_invitation("bergen"));

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
+use krake_answers::doctor::{Reported, of_lacking_metrics};
 use krake_metric_sources::values::SourceState;
 use krake_model::decision::Target;
 use krake_model::report::Reading;
@@ -100,8 +101,16 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     if shared.has_old_certificate.load(Ordering::Relaxed) {
         findings.push(old_certificate(&federation.site));
     }
+    let reported = members.iter().filter_map(|member| {
+        Some(Reported::of(
+            &member.site.name,
+            &seen.get(&member.node)?.report,
+        ))
+    });
+    // Warnings are apart from findings, because a site without these metrics still works.
+    let warnings = of_lacking_metrics(reported, &federation.definitions());
     Ok(Json(
-        json!({"servedBy": &*federation.site, "findings": findings}),
+        json!({"servedBy": &*federation.site, "findings": findings, "warnings": warnings}),
     ))
 }
 

@@ -174,3 +174,51 @@ fn operators_learn_what_stays_at_a_site_and_what_is_wrong_with_one() {
     net.run(&["chaos", "restart", &first.name]);
     a_wrong_clock_and_address(&net, third, scratch.path());
 }
+
+#[test]
+fn doctor_warns_of_a_site_without_grid_data_until_it_has_a_provider() {
+    let net = Testnet::up(&["--sites", "1"]);
+    let site = &net.sites()[0];
+    let doctor_says = |text: &str| {
+        wait_for(&format!("doctor succeeds, and says `{text}`"), SOON, || {
+            let doctor = net.krakectl(&["doctor"]);
+            let is_said = String::from_utf8_lossy(&doctor.stdout).contains(text);
+            (is_said && doctor.status.success()).then_some(())
+        });
+    };
+    let no_metrics = ("KRAKE_METRICS", "{}");
+    let node = restart(&net, site, &[no_metrics]);
+    doctor_says(&format!(
+        "warning: {} has no carbon and no price",
+        site.name
+    ));
+    drop(node);
+    net.run(&["chaos", "restart", &site.name]);
+
+    // One document has the lists of both of the provider's endpoints.
+    let answer = || async {
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let lists = json!({"unix_seconds": [now - 900, now + 900], "price": [125, 250],
+            "co2eq": [302, null], "co2eq_forecast": [null, 280]});
+        lists.to_string()
+    };
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let listener = runtime
+        .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
+        .unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    runtime.spawn(async move { axum::serve(listener, axum::Router::new().fallback(answer)).await });
+    let provider = ("KRAKE_GRID__PROVIDER", "energy-charts");
+    let _node = restart(
+        &net,
+        site,
+        &[no_metrics, provider, ("KRAKE_GRID__URL", &url)],
+    );
+    doctor_says("nothing is wrong");
+    runs(
+        &net,
+        &krake_tests::apps::app_with("shop", &json!({"weights": {"carbon": 1}})),
+    );
+    let why = succeeded(&net.krakectl(&["why", "shop"]));
+    assert!(why.contains("carbon 302 (energy-charts-carbon,"), "{why}");
+}

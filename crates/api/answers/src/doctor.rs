@@ -1,12 +1,14 @@
 //! The rules by which `krakectl doctor` and the dashboard find problems in the answers of a node.
 
 mod applications;
+mod metrics;
 
 use krake_model::application::CONTAINER_TROUBLE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 pub use self::applications::{of_data, of_drained, of_transfers};
+pub use self::metrics::{Reported, of_lacking_metrics};
 use crate::status::{ConsensusPeers, FederationStatus, SiteStatus};
 
 /// The most applications that are named.

@@ -31,15 +31,21 @@ const PLACEMENTS: &str = "/apis/krake.dev/v1/placements";
 pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     let status = session.client.status().await?;
     let mut findings = examine(session, &status).await?;
-    findings.extend(checks(session).await?);
+    let Checks {
+        findings: checked,
+        warnings,
+    } = checks(session).await?;
+    findings.extend(checked);
     let (about_data, notes) = data_and_drains(session).await?;
     findings.extend(about_data);
     findings.extend(containers(session).await?);
     let output = &arguments.output;
     session.ui.out(&if output.is_table() {
-        text(&status.served_by, &notes, &findings)
+        text(&status.served_by, &notes, &findings, &warnings)
     } else {
-        output.print(&json!({"servedBy": status.served_by, "findings": findings}))
+        output.print(
+            &json!({"servedBy": status.served_by, "findings": findings, "warnings": warnings}),
+        )
     })?;
     if findings.is_empty() {
         Ok(())
@@ -50,10 +56,10 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
 
 /// What the answering node finds out itself: clocks, addresses and its certificate. Older nodes
 /// check none of these.
-async fn checks(session: &Session) -> Outcome<Vec<Finding>> {
+async fn checks(session: &Session) -> Outcome<Checks> {
     match session.client.send(&Request::get("/v1/checks")).await {
-        Ok(answer) => Ok(answer.json::<Checks>()?.findings),
-        Err(ClientError::Refused(_)) => Ok(Vec::new()),
+        Ok(answer) => Ok(answer.json()?),
+        Err(ClientError::Refused(_)) => Ok(Checks::default()),
         Err(error) => Err(error.into()),
     }
 }
@@ -103,9 +109,12 @@ fn unless_refused(objects: Result<Vec<Value>, ClientError>) -> Outcome<Vec<Value
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Checks {
     findings: Vec<Finding>,
+    /// They do not change the exit code.
+    #[serde(default)]
+    warnings: Vec<Finding>,
 }
 
 /// Finds all problems that the answering node knows of. `status` is its answer to `/v1/status`.
@@ -127,7 +136,7 @@ pub async fn examine(session: &Session, status: &FederationStatus) -> Outcome<Ve
     Ok(findings)
 }
 
-fn text(asked: &str, notes: &[String], findings: &[Finding]) -> String {
+fn text(asked: &str, notes: &[String], findings: &[Finding], warnings: &[Finding]) -> String {
     let mut text = format!("as {asked} sees it\n\n");
     if !notes.is_empty() {
         let _ = writeln!(text, "{}\n", notes.join("\n"));
@@ -135,7 +144,10 @@ fn text(asked: &str, notes: &[String], findings: &[Finding]) -> String {
     for Finding { problem, help } in findings {
         let _ = writeln!(text, "! {problem}\n  help: {help}");
     }
-    if findings.is_empty() {
+    for Finding { problem, help } in warnings {
+        let _ = writeln!(text, "warning: {problem}\n  help: {help}");
+    }
+    if findings.is_empty() && warnings.is_empty() {
         text.push_str("nothing is wrong\n");
     }
     text

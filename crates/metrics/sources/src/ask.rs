@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use super::answer::Sample;
 use super::client::{ANSWER_BYTES_MAX, Client, Credentials, credentials, url};
 use super::document::Document;
-use super::{flux, influxql, ksqldb, prometheus};
+use super::{address, flux, influxql, ksqldb, prometheus};
 use crate::config::{MetricQuery, MetricSource, SourceKind};
 use crate::now;
 
@@ -154,7 +154,7 @@ impl Asker {
     async fn ask_document(&mut self) -> Result<Answers, String> {
         let (client, credentials) = self.client().await?;
         let (begun, limit) = (now(), self.source.time_limit());
-        let address = self.source.url.as_deref().unwrap_or_default();
+        let address = address::at(self.source.url.as_deref().unwrap_or_default(), begun)?;
         let request = Request::get(address).header(ACCEPT, "application/json, text/plain;q=0.9");
         let answer = client.send(request, String::new(), &credentials, |_| false);
         let answer = timeout(limit, answer).await;

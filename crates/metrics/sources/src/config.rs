@@ -32,7 +32,7 @@ pub const SOURCE_KEYS: &[(&str, &str)] = &[
     ("type", "prometheus, influxdb, ksqldb, http or file"),
     (
         "url",
-        "http:// or https:// address of the server, or of the document for type http",
+        "http:// or https:// address of the server, or of the document for type http, where it may have times such as {now} and {now+48h}",
     ),
     ("path", "The file, for type file"),
     ("interval", "Time between two requests (default: 30s)"),
@@ -42,7 +42,7 @@ pub const SOURCE_KEYS: &[(&str, &str)] = &[
     ),
     (
         "metrics",
-        "Table: METRIC or \"BACKEND/METRIC\" = a query, or {query, factor, time}",
+        "Table: METRIC or \"BACKEND/METRIC\" = a query, or {query, factor, time, forecast}",
     ),
     (
         "token_file",
@@ -79,7 +79,7 @@ pub const SOURCE_KEYS: &[(&str, &str)] = &[
 ];
 
 /// The keys of a metric that is given as a table.
-pub const QUERY_KEYS: &[&str] = &["query", "factor", "time"];
+pub const QUERY_KEYS: &[&str] = &["query", "factor", "time", "forecast"];
 
 /// What kind of system a source is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -164,6 +164,8 @@ pub struct MetricQuery {
     pub factor: f64,
     /// Where the source has the time of the measurement.
     pub time: Option<String>,
+    /// A second list for the same times, whose values count where the first one has none.
+    pub forecast: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -174,6 +176,8 @@ struct QueryTable {
     factor: f64,
     #[serde(default)]
     time: Option<String>,
+    #[serde(default)]
+    forecast: Option<String>,
 }
 
 fn one() -> f64 {
@@ -188,7 +192,7 @@ impl<'de> Deserialize<'de> for MetricQuery {
             type Value = MetricQuery;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a query, or a table {query, factor, time}")
+                f.write_str("a query, or a table {query, factor, time, forecast}")
             }
 
             fn visit_str<E: de::Error>(self, query: &str) -> Result<MetricQuery, E> {
@@ -196,6 +200,7 @@ impl<'de> Deserialize<'de> for MetricQuery {
                     query: query.to_owned(),
                     factor: 1.0,
                     time: None,
+                    forecast: None,
                 })
             }
 
@@ -205,6 +210,7 @@ impl<'de> Deserialize<'de> for MetricQuery {
                     query: table.query,
                     factor: table.factor,
                     time: table.time,
+                    forecast: table.forecast,
                 })
             }
         }
@@ -337,7 +343,10 @@ impl MetricSource {
         let Some(url) = &self.url else {
             return Ok(());
         };
-        let parsed = url.parse::<Uri>().ok();
+        let parsed = match self.kind {
+            SourceKind::Http => crate::address::at(url, crate::now())?.parse::<Uri>().ok(),
+            _ => url.parse().ok(),
+        };
         let scheme = parsed.as_ref().and_then(Uri::scheme_str);
         let authority = parsed.as_ref().and_then(Uri::authority);
         let (Some("http" | "https"), Some(authority)) = (scheme, authority) else {
@@ -364,7 +373,15 @@ impl MetricSource {
         if metric.is_empty() || metric.len() > NAME_BYTES_MAX || !metric.chars().all(is_printable) {
             return Err("cannot be a metric: write METRIC or BACKEND/METRIC".into());
         }
-        let queries = [Some(&given.query), given.time.as_ref()];
+        let is_path = matches!(self.kind, SourceKind::Http | SourceKind::File);
+        if given.forecast.is_some() && !(is_path && given.time.is_some()) {
+            return Err("has forecast, which needs time, and the type http or file".into());
+        }
+        let queries = [
+            Some(&given.query),
+            given.time.as_ref(),
+            given.forecast.as_ref(),
+        ];
         for query in queries.into_iter().flatten() {
             if query.trim().is_empty() || query.len() > QUERY_BYTES_MAX {
                 return Err(format!(
@@ -372,7 +389,6 @@ impl MetricSource {
                     query.len()
                 ));
             }
-            let is_path = matches!(self.kind, SourceKind::Http | SourceKind::File);
             if is_path
                 && query.starts_with('$')
                 && let Err(error) = jsonpath_rust::parser::parse_json_path(query)

@@ -51,6 +51,9 @@ impl Document {
                 wanted.query,
                 shortened(text)
             )),
+            Self::Text(_) if wanted.forecast.is_some() => {
+                Err("forecast needs JSON, but the document is text".into())
+            }
             Self::Text(text) => {
                 let sample = exposition::find(text, &wanted.query)?;
                 let other = wanted
@@ -67,7 +70,8 @@ impl Document {
                         ref all => Err(several(all.len(), &wanted.query)),
                     };
                 };
-                let found = current(json, &wanted.query, times, now)?;
+                let forecast = wanted.forecast.as_deref();
+                let found = current(json, &wanted.query, forecast, times, now)?;
                 // A fixed place in a list of forecasts is not the present for long.
                 let is_future = found
                     .time
@@ -75,8 +79,8 @@ impl Document {
                 let lists = widened(&wanted.query)
                     .zip(widened(times))
                     .filter(|_| is_future);
-                let other =
-                    lists.and_then(|(values, times)| current(json, &values, &times, now).ok());
+                let other = lists
+                    .and_then(|(values, times)| current(json, &values, forecast, &times, now).ok());
                 Ok(other.unwrap_or(found))
             }
         }
@@ -102,18 +106,40 @@ fn time_of(found: &Value) -> Result<f64, String> {
 }
 
 /// The value with the latest time that is not after `now`, or else that with the earliest one.
-/// The entries after it are its future.
-fn current(json: &Value, values: &str, times: &str, now: f64) -> Result<Sample, String> {
-    let (found, at) = (select(json, values)?, select(json, times)?);
-    if found.len() != at.len() {
-        return Err(format!(
-            "{} values are at {values}, and {} times at {times}: select one time for each value",
-            found.len(),
-            at.len()
-        ));
-    }
+/// The entries after it are its future. The list at `forecast` fills the gaps of that at `values`.
+fn current(
+    json: &Value,
+    values: &str,
+    forecast: Option<&str>,
+    times: &str,
+    now: f64,
+) -> Result<Sample, String> {
+    let at = select(json, times);
+    let list = |path: &str| {
+        let (found, count) = (
+            select(json, path)?,
+            at.as_ref().map_err(Clone::clone)?.len(),
+        );
+        if found.len() == count {
+            return Ok(found);
+        }
+        Err(format!(
+            "{} values are at {path}, and {count} times at {times}: select one time for each value",
+            found.len()
+        ))
+    };
+    // A provider may lack one of its two lists for a zone or for a while.
+    let (found, warning) = match (list(values), forecast.map(list)) {
+        (Ok(first), Some(Ok(second))) => {
+            let pairs = first.into_iter().zip(second);
+            let merged = pairs.map(|(first, second)| if first.is_null() { second } else { first });
+            (merged.collect(), None)
+        }
+        (Ok(one), Some(Err(problem))) | (Err(problem), Some(Ok(one))) => (one, Some(problem)),
+        (found, _) => (found?, None),
+    };
     let mut entries = Vec::new();
-    for (value, time) in found.iter().zip(at) {
+    for (value, time) in found.iter().zip(at?) {
         // Lists have gaps where nothing was measured yet.
         if !value.is_null() || found.len() == 1 {
             entries.push((time_of(time)?, *value));
@@ -138,6 +164,7 @@ fn current(json: &Value, values: &str, times: &str, now: f64) -> Result<Sample, 
         _ => None,
     });
     sample.future = steps.collect();
+    sample.warning = warning;
     Ok(sample)
 }
 
@@ -199,6 +226,7 @@ mod tests {
             query: query.to_owned(),
             factor: 1.0,
             time: time.map(str::to_owned),
+            forecast: None,
         }
     }
 
@@ -277,6 +305,21 @@ mod tests {
         assert_eq!(future(r#"[4,1,2,"-",5]"#, unsorted), [(0.25, 2.0)]);
         let twice = [0.0, 1.0, 2.0, 2.0, 3.0];
         assert_eq!(future("[1,2,3,4,5]", twice), [(1.0, 2.0)]);
+    }
+
+    #[test]
+    fn a_second_list_fills_the_gaps_of_the_first_and_may_be_missing() {
+        let find = |lists: &str| {
+            let text = format!(r#"{{{lists},"t":[{NOW},{}]}}"#, NOW + 900.0);
+            let mut wanted = query("v", Some("t"));
+            wanted.forecast = Some("f".to_owned());
+            let sample = Document::read(text.as_bytes())?.find(&wanted, NOW)?;
+            Ok::<_, String>((sample.value, sample.future.len(), sample.warning.is_some()))
+        };
+        assert_eq!(find(r#""v":[1,null],"f":[2,3]"#), Ok((1.0, 1, false)));
+        assert_eq!(find(r#""v":[1,null],"f":null"#), Ok((1.0, 0, true)));
+        assert_eq!(find(r#""f":[2,3]"#), Ok((2.0, 1, true)));
+        assert_eq!(find(r#""other":1"#), Err("there is nothing at $.v".into()));
     }
 
     #[test]

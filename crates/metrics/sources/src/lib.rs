@@ -2,9 +2,11 @@
 //! ksqlDB, documents on a web server, and files.
 //!
 //! [`config`] describes a source, and [`ask`] asks one. [`values`] keeps a site's values from all
-//! origins, and [`units`] checks that they are plausible. The other files read the answers of each
-//! type, without any IO.
+//! origins, and [`units`] checks that they are plausible. [`grid`] makes the sources of public
+//! providers for a site in one of the [`zones`]. The other files read the answers of each type,
+//! without any IO.
 
+mod address;
 mod answer;
 pub mod ask;
 mod client;
@@ -12,6 +14,7 @@ pub mod config;
 mod document;
 mod exposition;
 mod flux;
+pub mod grid;
 mod influxql;
 mod ksqldb;
 mod prometheus;
@@ -19,6 +22,7 @@ mod prometheus;
 mod tests;
 pub mod units;
 pub mod values;
+pub mod zones;
 
 /// The wall time.
 fn now() -> krake_model::Timestamp {

@@ -20,7 +20,7 @@ use crate::now;
 
 /// Starts a server that answers each request with what `answer` makes of its path, headers and
 /// body.
-async fn serve<F>(answer: impl Fn(String) -> F + Clone + Send + Sync + 'static) -> String
+pub(crate) async fn serve<F>(answer: impl Fn(String) -> F + Clone + Send + Sync + 'static) -> String
 where
     F: Future<Output = Response> + Send,
 {
@@ -190,7 +190,6 @@ async fn the_sources_in_the_manual_read_the_answers_of_their_services() {
             .to_string()
     };
     let period = |start: i64, price: f64| json!({"start_timestamp": start * 1000, "end_timestamp": (start + 3600) * 1000, "marketprice": price, "unit": "Eur/MWh"});
-    let intensity = json!({"forecast": 171, "actual": null, "index": "moderate"});
     let manual = include_str!("../../../../docs/operate/metric-sources.md");
     for (name, answer, expected) in [
         (
@@ -202,16 +201,6 @@ async fn the_sources_in_the_manual_read_the_answers_of_their_services() {
             "awattar",
             json!({"object": "list", "data": [period(hour, -125.0), period(hour + 7200, 90.0)]}),
             -0.125,
-        ),
-        (
-            "energy-charts",
-            json!({"unix_seconds": [hour - 900, hour, hour + 7200], "price": [310, 125, 310], "unit": "EUR / MWh"}),
-            0.125,
-        ),
-        (
-            "great-britain",
-            json!({"data": [{"from": text(hour), "to": text(hour + 1800), "intensity": intensity}]}),
-            171.0,
         ),
     ] {
         let mut blocks = manual

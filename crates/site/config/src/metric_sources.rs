@@ -1,4 +1,4 @@
-//! Checks `[[metric_sources]]` against the rest of the configuration.
+//! Checks `[[metric_sources]]` against the rest of the configuration, and adds those of `[grid]`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,6 +7,25 @@ use krake_metric_sources::values::GIVEN_MAX;
 use crate::{Config, ConfigError};
 
 impl Config {
+    /// Adds the provider's sources for the metrics that have no value or source of the operator.
+    pub(crate) fn add_grid_sources(&mut self) -> Result<(), ConfigError> {
+        let sources = self.grid.sources(&self.site.location.grid_zone);
+        let mut sources =
+            sources.map_err(|(key, problem)| ConfigError::Invalid { key, problem })?;
+        let is_given = |name: &String| {
+            let mut own = self.metric_sources.iter();
+            self.metrics.contains_key(name) || own.any(|own| own.metrics.contains_key(name))
+        };
+        sources.retain(|source| !source.metrics.keys().any(is_given));
+        self.metric_sources.append(&mut sources);
+        self.check_metric_sources()
+    }
+
+    /// The credit that the provider of the grid's data asks for, if the site has one.
+    pub fn grid_credit(&self) -> Option<String> {
+        Some(self.grid.chosen()?.credit(&self.site.location.grid_zone))
+    }
+
     /// Checks the sources, and that each metric has one origin.
     pub(crate) fn check_metric_sources(&self) -> Result<(), ConfigError> {
         let invalid = |problem: String| {

@@ -42,7 +42,7 @@ const OF_NODE: &[(&str, &str)] = &[
     ("site.location.country", "ISO 3166-1 alpha-2"),
     (
         "site.location.grid_zone",
-        "Electricity grid zone, such as SE-SE3",
+        "Electricity grid zone, such as DE, NO1 or SE-SE3",
     ),
     ("site.location.latitude", "Degrees north"),
     ("site.location.longitude", "Degrees east"),
@@ -92,6 +92,18 @@ const OF_NODE: &[(&str, &str)] = &[
     (
         "metric_sources",
         "Array of systems from which the site reads metrics, each with these keys:",
+    ),
+    (
+        "grid.provider",
+        "Gets carbon and price of site.location.grid_zone from the internet, with their forecasts: energy-charts, neso or electricity-maps. A value or source of your own wins",
+    ),
+    (
+        "grid.token_file",
+        "File with the token for electricity-maps; it is read again when it changes",
+    ),
+    (
+        "grid.url",
+        "Address of a mirror or reverse proxy of the provider (default: the provider's own)",
     ),
     (
         "capacity.cpu",

@@ -96,6 +96,10 @@ const NOTES: &[(&str, &str)] = &[
         "metric_sources.metrics.NAME.time",
         "(string; optional) Where the source has the time of the measurement.",
     ),
+    (
+        "metric_sources.metrics.NAME.forecast",
+        "(string; optional) The JSON path of a second list for the same times. Its values count where the list of `query` has none.",
+    ),
 ];
 
 /// The types of one crate.
@@ -381,6 +385,7 @@ fn page() -> String {
         section("## `[gateway]`", "gateway", &gateway, "Config", gateway_keys),
         section("## `[[metric_sources]]`", "metric_sources", &sources, "MetricSource", source),
         section("### A metric as a table", "metric_sources.metrics.NAME", &sources, "QueryTable", &()),
+        section("## `[grid]`", "grid", &sources, "GridConfig", &config.grid),
         section("## `[capacity]`", "capacity", &own, "CapacityConfig", &config.capacity),
         section("## `[watts]`", "watts", &savings, "Watts", &config.watts),
         section("## `[federation]`", "federation", &own, "FederationConfig", &config.federation),

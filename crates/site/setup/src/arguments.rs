@@ -23,9 +23,19 @@ pub struct SetupArguments {
     /// Country of the site, such as NO
     #[arg(long)]
     pub(crate) country: Option<String>,
+    /// Place on the map, in degrees north and east, such as 59.91,10.75
+    #[arg(long, value_name = "LATITUDE,LONGITUDE", allow_hyphen_values = true)]
+    pub(crate) coordinates: Option<String>,
     /// Zone of the electricity grid, such as NO1
     #[arg(long, value_name = "ZONE")]
     pub(crate) grid_zone: Option<String>,
+    /// Service on the internet that gives the zone's carbon intensity and price: energy-charts,
+    /// neso, electricity-maps, or none [with --yes or without a terminal: none]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) grid_provider: Option<String>,
+    /// File with the token for electricity-maps
+    #[arg(long, value_name = "FILE", requires = "grid_provider")]
+    pub(crate) grid_token_file: Option<String>,
     /// Where other sites reach this node, over TCP and UDP
     #[arg(long, value_name = "IP[:PORT]")]
     pub(crate) address: Option<String>,

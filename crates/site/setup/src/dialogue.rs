@@ -42,7 +42,7 @@ pub(crate) struct Dialogue {
     count: usize,
 }
 
-fn show(text: &str) {
+pub(crate) fn show(text: &str) {
     // A terminal that is gone also ends the input.
     let _ = std::io::stderr().write_all(text.as_bytes());
 }

@@ -9,6 +9,7 @@ mod backend;
 mod cluster;
 mod dialogue;
 mod files;
+mod grid;
 mod guesses;
 mod machine;
 mod service;
@@ -77,6 +78,8 @@ pub async fn setup(
     let mut dialogue = Dialogue::new(given.yes);
     let entry = site::ask_entry(node, &mut dialogue, given)?;
     site::ask_site(&mut dialogue, given, &entry, &mut draft)?;
+    grid::ask_zone(&mut dialogue, given, &mut draft)?;
+    grid::ask_provider(&mut dialogue, given, &machine, &mut draft)?;
     site::ask_address(&mut dialogue, given, &mut draft)?;
     let cluster = backend::ask(&mut dialogue, given, &machine, &files, &entry, &mut draft).await?;
     let config = draft.config()?;
@@ -106,6 +109,12 @@ pub async fn setup(
     if cluster.is_some() && given.pod_rights.is_none() && matches!(entry, Entry::Found(_)) {
         say("before strangers use this site, set pod_rights = \"strict\" under [[backends]]");
     }
+    if let Some(credit) = config.grid_credit() {
+        say(&format!("grid data: {credit}"));
+    }
+    if let Some(text) = grid::lack(&config) {
+        say(&text);
+    }
     finish(&files, &machine, &config, say)
 }
 
@@ -117,6 +126,10 @@ fn summary(config: &Config, entry: &Entry, cluster: Option<&Cluster>, starts: bo
         Entry::Found(federation) => format!("found the federation {federation} as site {name}"),
         Entry::Join { .. } => format!("join the federation as site {name}"),
     });
+    steps.extend(config.grid.chosen().map(|provider| {
+        let url = config.grid.url.as_deref().unwrap_or(provider.url);
+        format!("let the node ask {url} for the data of its grid zone")
+    }));
     steps.extend(starts.then(|| "enable and start krake-node.service".to_owned()));
     format!("\nSetup will now:\n  - {}", steps.join("\n  - "))
 }

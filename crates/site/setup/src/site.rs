@@ -49,6 +49,14 @@ impl Draft {
                 .with_context(|| format!("--set {pair}: write KEY=VALUE"))?;
             set(&mut draft.0, key, value, "flag --set")?;
         }
+        // A provider from `--set` is only valid with its zone.
+        if let Some(zone) = given
+            .grid_zone
+            .as_deref()
+            .filter(|_| draft.0.contains_key("grid"))
+        {
+            draft.put("site.location.grid_zone", zone)?;
+        }
         let data = std::path::absolute(draft.data_directory())?;
         draft.put("node.data_dir", data.display().to_string())?;
         // Errors in these keys must not look like those of an answer.
@@ -63,7 +71,7 @@ impl Draft {
     }
 
     /// Takes a value if the configuration is valid with it. An empty one is left out.
-    fn try_put(&mut self, key: &str, value: &str) -> anyhow::Result<()> {
+    pub(crate) fn try_put(&mut self, key: &str, value: &str) -> anyhow::Result<()> {
         if !value.is_empty() {
             let mut changed = self.clone();
             changed.put(key, value)?;
@@ -157,11 +165,38 @@ pub(crate) fn ask_site(
         );
         draft.try_put("site.location.country", &code.to_uppercase())
     })?;
-    let text = "Zone of the electricity grid, such as NO1";
-    let question = Question::new(text, "--grid-zone", given.grid_zone.as_deref());
-    dialogue.ask(&question.proposing(Some("")), |zone| {
-        draft.try_put("site.location.grid_zone", zone)
-    })
+    ask_coordinates(dialogue, given, draft)
+}
+
+/// A script that does not give the flag leaves the site off the map.
+fn ask_coordinates(
+    dialogue: &mut Dialogue,
+    given: &SetupArguments,
+    draft: &mut Draft,
+) -> anyhow::Result<()> {
+    let is_set = value_at(&draft.0, "site.location.latitude").is_some();
+    if given.coordinates.is_none() && (is_set || !dialogue.is_interactive()) {
+        return Ok(());
+    }
+    let text = "Place on the map, in degrees north and east, such as 59.91,10.75";
+    let question = Question::new(text, "--coordinates", given.coordinates.as_deref());
+    *draft = dialogue.ask(&question.proposing(Some("")), |answer| {
+        let mut changed = draft.clone();
+        if !answer.is_empty() {
+            let (latitude, longitude) = coordinates(answer)
+                .context("write LATITUDE,LONGITUDE, such as 59.91,10.75 or -33.45,-70.67")?;
+            changed.put("site.location.latitude", latitude)?;
+            changed.put("site.location.longitude", longitude)?;
+            changed.config()?;
+        }
+        Ok(changed)
+    })?;
+    Ok(())
+}
+
+fn coordinates(answer: &str) -> Option<(f64, f64)> {
+    let (north, east) = answer.split_once(',')?;
+    north.trim().parse().ok().zip(east.trim().parse().ok())
 }
 
 /// The address for other sites, and that at which the node listens. The first may be a router's.

@@ -45,4 +45,3 @@ spec:
   # expose: [{service: shop, port: 80}]
   placement:
     weights: {carbon: 0.6, price: 0.3, latency: 0.1}
-    stickiness: 0.1

@@ -114,6 +114,8 @@ pub struct ApiParts {
     pub adoptions: Arc<Adoptions>,
     /// The pods, Jobs and claims of all sites.
     pub dependents: Arc<Dependents>,
+    /// The file with the start and the end of the day that a testnet plays.
+    pub day_file: Option<std::path::PathBuf>,
 }
 
 impl std::fmt::Debug for ApiParts {

@@ -589,6 +589,7 @@ mod tests {
     #[test]
     fn reports_of_copies_are_this_text() {
         let report = CopyReport {
+            jobs: Vec::new(),
             transfer: None,
             uid: uid(),
             app: app(),

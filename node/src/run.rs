@@ -443,6 +443,7 @@ async fn compose(
     let api = Api::start(
         config,
         ApiParts {
+            day_file: config.testnet.day_file.clone(),
             federation: federation.clone(),
             service,
             adoptions: Arc::clone(&adoptions),

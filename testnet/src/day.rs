@@ -1,31 +1,36 @@
 //! A day of changing metrics, played in a few minutes.
 //!
-//! A process of the testnet writes each step's values to a file at each site, as a cron job would.
-//! The site's node reads it through a metric source of the type `file`.
-
-mod table;
+//! A process of the testnet writes the present and the coming values to a file at each site, as a
+//! cron job would. The site's node reads it through a metric source of the type `file`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use krake_model::Timestamp;
+use krake_model::forecast::HOURS_MAX;
+pub use krake_replay::{Table, Times};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-pub use self::table::Table;
 use crate::client::NodeClient;
 use crate::process::{ProcessId, write_private};
 use crate::profile::Profile;
 use crate::state::Directory;
+use crate::testnet::companions::{NIGHTLY_AT, submit_nightly};
 
 /// The day that the testnet brings. Its first lines say how it was made.
 pub const WINTER: &str = include_str!("../../examples/day.csv");
 const MINUTES: u32 = 24 * 60;
+/// The name of the list of times in a site's file.
+pub(crate) const TIMES: &str = "time";
+/// The time after which the files are written again, so that their values do not become too old.
+const RENEWAL: Duration = Duration::from_secs(10);
 /// The shortest hour that nodes accept.
 const HOUR_MIN: Duration = Duration::from_millis(100);
 /// The most applications that a line of the log names.
-const NAMED_MAX: usize = 5;
+const NAMED_MAX: usize = 6;
 
 /// Values by metric.
 type Values = BTreeMap<String, f64>;
@@ -34,6 +39,8 @@ type Values = BTreeMap<String, f64>;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Day {
     length: Duration,
+    /// Whether the nightly Job of the demo is submitted.
+    has_job: bool,
     steps: BTreeMap<u32, BTreeMap<String, Values>>,
 }
 
@@ -56,8 +63,13 @@ impl Day {
     ///
     /// # Errors
     /// When the table names none of the sites.
-    pub fn new(table: &Table, sites: &[&Profile], length: Duration) -> anyhow::Result<Self> {
-        let minutes: BTreeSet<u32> = table.minutes().collect();
+    pub fn new(
+        table: &Table,
+        sites: &[&Profile],
+        length: Duration,
+        has_job: bool,
+    ) -> anyhow::Result<Self> {
+        let minutes: BTreeSet<i64> = table.minutes().collect();
         let mut steps = BTreeMap::<u32, BTreeMap<String, Values>>::new();
         for site in sites {
             let names = [&site.name, &site.grid_zone, &site.country];
@@ -70,7 +82,7 @@ impl Day {
                     let (_, value) = before.or_else(|| values.first_key_value())?;
                     Some((metric.clone(), *value))
                 });
-                let step = steps.entry(*minute).or_default();
+                let step = steps.entry(*minute as u32).or_default();
                 step.insert(site.name.clone(), values.collect());
             }
         }
@@ -82,7 +94,73 @@ impl Day {
                 known.collect::<Vec<_>>().join(", ")
             );
         }
-        Ok(Self { length, steps })
+        Ok(Self {
+            length,
+            has_job,
+            steps,
+        })
+    }
+
+    fn hour(&self) -> Duration {
+        (self.length / 24).clamp(HOUR_MIN, Duration::from_secs(3600))
+    }
+
+    /// When a minute is played.
+    fn time(&self, begun: Timestamp, minute: u32) -> Timestamp {
+        begun.plus_millis((self.length * minute / MINUTES).as_millis() as i64)
+    }
+
+    /// The file of each site: lists of the present values and of the coming ones. Before the day
+    /// has `begun`, it has only its first values. After its end, the last ones stay.
+    fn meters(&self, begun: Option<Timestamp>, now: Timestamp) -> BTreeMap<&String, Value> {
+        let time = |minute: &u32| begun.map(|begun| self.time(begun, *minute));
+        let is_past = |minute: &&u32| time(minute).is_some_and(|time| time <= now);
+        let present = self.steps.keys().filter(is_past).count().saturating_sub(1);
+        let mut rest = self.steps.iter().skip(present);
+        let mut steps = Vec::from_iter(rest.next().map(|(_, step)| (now, step)));
+        steps.extend(rest.filter_map(|(minute, step)| Some((time(minute)?, step))));
+        if let Some((time, last)) = steps.last().copied().filter(|_| begun.is_some()) {
+            let ahead = self.hour().as_millis() as i64 * HOURS_MAX as i64;
+            steps.push((time.plus_millis(ahead), last));
+        }
+        let mut files = BTreeMap::<_, BTreeMap<&str, Vec<Value>>>::new();
+        for (time, step) in steps {
+            for (site, values) in step {
+                let lists = files.entry(site).or_default();
+                lists.entry(TIMES).or_default().push(json!(time));
+                for (metric, value) in values {
+                    lists.entry(metric).or_default().push(json!(value));
+                }
+            }
+        }
+        files
+            .into_iter()
+            .map(|(site, lists)| (site, json!(lists)))
+            .collect()
+    }
+
+    fn write(&self, directory: &Directory, begun: Option<Timestamp>) -> anyhow::Result<()> {
+        self.meters(begun, now())
+            .iter()
+            .try_for_each(|(site, lists)| {
+                write_private(&directory.meters(site), &serde_json::to_vec(lists)?)
+            })
+    }
+
+    /// Keeps the files fresh until a time.
+    async fn until(
+        &self,
+        directory: &Directory,
+        begun: Timestamp,
+        time: Timestamp,
+    ) -> anyhow::Result<()> {
+        loop {
+            self.write(directory, Some(begun))?;
+            match time.millis_since(now()) {
+                0 => return Ok(()),
+                left => tokio::time::sleep(RENEWAL.min(Duration::from_millis(left))).await,
+            }
+        }
     }
 
     /// The state of a testnet that is about to play this day.
@@ -91,7 +169,7 @@ impl Day {
         let metrics = first.map(|(site, values)| (site.clone(), values.keys().cloned().collect()));
         Playing {
             metrics: metrics.collect(),
-            hour: Some((self.length / 24).clamp(HOUR_MIN, Duration::from_secs(3600))),
+            hour: Some(self.hour()),
             player: None,
         }
     }
@@ -103,18 +181,18 @@ impl Day {
     pub fn prepare(&self, directory: &Directory) -> anyhow::Result<()> {
         write_private(&directory.day(), &serde_json::to_vec(self)?)?;
         write_private(&directory.day_log(), b"")?;
-        let mut first = self.steps.values().take(1);
-        first.try_for_each(|step| write_step(directory, step))
+        write_private(&directory.day_period(), b"")?;
+        self.write(directory, None)
     }
 }
 
-fn write_step(directory: &Directory, step: &BTreeMap<String, Values>) -> anyhow::Result<()> {
-    step.iter().try_for_each(|(site, values)| {
-        write_private(&directory.meters(site), &serde_json::to_vec(values)?)
-    })
+fn now() -> Timestamp {
+    let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Timestamp::from_millis(since.as_millis() as i64)
 }
 
-/// Plays the day of a testnet once. `tell` gets a line for each step.
+/// Plays the day of a testnet once, and then keeps its last values fresh. `tell` gets a line for
+/// each step, and the report.
 ///
 /// # Errors
 /// When the day cannot be read, or a file of a site cannot be written.
@@ -122,33 +200,59 @@ pub async fn play(directory: &Directory, tell: impl Fn(&str)) -> anyhow::Result<
     let file = directory.day();
     let day = std::fs::read(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let day: Day = serde_json::from_slice(&day)?;
-    let begun = tokio::time::Instant::now();
+    // Nodes count their hours from 1970, and those of the day must be the same.
+    let (now, hour) = (now(), day.hour().as_millis() as i64);
+    let begun = now.plus_millis(-(now.as_millis() % hour));
+    let end = day.time(begun, MINUTES);
+    write_private(&directory.day_period(), &serde_json::to_vec(&[begun, end])?)?;
     for (minute, step) in &day.steps {
-        tokio::time::sleep_until(begun + day.length * *minute / MINUTES).await;
-        write_step(directory, step)?;
+        day.until(directory, begun, day.time(begun, *minute))
+            .await?;
+        if day.has_job && *minute == NIGHTLY_AT {
+            let submit = async |node: NodeClient| submit_nightly(&node, day.hour()).await;
+            if ask(directory, step, submit).await.is_none() {
+                tell("No node has accepted the nightly Job.");
+            }
+        }
         tell(&line(*minute, step, &applications(directory, step).await));
     }
-    tokio::time::sleep_until(begun + day.length).await;
-    tell("24:00  The day is over. The sites keep their last values.");
-    Ok(())
+    day.until(directory, begun, end).await?;
+    tell("24:00  The day is over. The sites keep their last values, and reports end here.");
+    // Sites store their accounts twelve times an hour.
+    day.until(directory, begun, end.plus_millis(hour / 6 + 2000))
+        .await?;
+    for step in day.steps.values().take(1) {
+        let report =
+            async |node: NodeClient| Ok(serde_json::from_value(node.get("/v1/report").await?)?);
+        if let Some(report) = ask(directory, step, report).await {
+            tell(&format!("\n{}", krake_cli::report_text(&report)));
+        }
+    }
+    day.until(directory, begun, Timestamp::from_millis(i64::MAX))
+        .await
+}
+
+/// The answer of the first node that gives one.
+async fn ask<T>(
+    directory: &Directory,
+    step: &BTreeMap<String, Values>,
+    question: impl AsyncFn(NodeClient) -> anyhow::Result<T>,
+) -> Option<T> {
+    for site in step.keys() {
+        let node = NodeClient::new(site, &directory.socket(site)).ok()?;
+        // A paused site must not hold up the day.
+        if let Ok(Ok(answer)) = tokio::time::timeout(Duration::from_secs(2), question(node)).await {
+            return Some(answer);
+        }
+    }
+    None
 }
 
 /// All applications, as the first node that answers knows them.
 async fn applications(directory: &Directory, step: &BTreeMap<String, Values>) -> Value {
     let path = format!("/apis/krake.dev/v1/applications?consistency=local&limit={NAMED_MAX}");
-    let ask = async {
-        for site in step.keys() {
-            if let Ok(node) = NodeClient::new(site, &directory.socket(site))
-                && let Ok(list) = node.get(&path).await
-            {
-                return list;
-            }
-        }
-        Value::Null
-    };
-    // A paused site must not hold up the day.
-    let asked = tokio::time::timeout(Duration::from_secs(1), ask).await;
-    asked.unwrap_or_default()
+    let list = async |node: NodeClient| Ok(node.get(&path).await?);
+    ask(directory, step, list).await.unwrap_or_default()
 }
 
 /// The time, and where each application runs, with the values of its site if it is the only one.
@@ -161,7 +265,12 @@ fn line(minute: u32, step: &BTreeMap<String, Values>, applications: &Value) -> S
         let mut copies = app["status"]["copies"].as_array().into_iter().flatten();
         let active = copies.find(|copy| copy["role"] == "active");
         let site = active.and_then(|copy| copy["site"].as_str());
-        let (Some(name), Some(site)) = (app["metadata"]["name"].as_str(), site) else {
+        let name = app["metadata"]["name"].as_str().unwrap_or_default();
+        if app["status"]["jobs"][0]["state"] == "Waiting" {
+            let _ = write!(line, "  {name} waits");
+            continue;
+        }
+        let Some(site) = site else {
             continue;
         };
         let _ = write!(line, "  {name} at {site}");
@@ -175,15 +284,14 @@ fn line(minute: u32, step: &BTreeMap<String, Values>, applications: &Value) -> S
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::profile::profiles;
 
     fn day(text: &str, sites: usize) -> anyhow::Result<Day> {
         let sites = profiles(sites);
         let sites: Vec<&Profile> = sites.iter().collect();
-        Day::new(&Table::read(text.as_bytes())?, &sites, Duration::ZERO)
+        let table = Table::read(text, Times::OfDay)?;
+        Day::new(&table, &sites, Duration::from_secs(24), false)
     }
 
     #[test]
@@ -206,6 +314,17 @@ mod tests {
         assert_eq!(at(12, "dresden"), json!({"carbon": 100.0, "price": 0.2}));
         assert_eq!(at(0, "stockholm"), json!({"carbon": 20.0}));
         assert_eq!(at(0, "paris"), Value::Null);
+    }
+
+    #[test]
+    fn a_site_knows_the_rest_of_the_day_and_keeps_its_last_values() {
+        let day = day("hour,site,carbon\n0,DE,3\n6,DE,2\n12,DE,1\n", 1).unwrap();
+        let at = |seconds: i64| Timestamp::from_millis(seconds * 1000);
+        let file = |begun, now| day.meters(begun, at(now)).into_values().next().unwrap();
+        assert_eq!(file(None, 7), json!({"time": [at(7)], "carbon": [3.0]}));
+        let morning = json!({"time": [at(7), at(12), at(60)], "carbon": [2.0, 1.0, 1.0]});
+        assert_eq!(file(Some(at(0)), 7), morning);
+        assert_eq!(file(Some(at(0)), 99)["carbon"], json!([1.0, 1.0]));
     }
 
     #[test]

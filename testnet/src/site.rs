@@ -138,7 +138,11 @@ pub fn node_config(
     let mut fixed = profile.metrics.clone();
     if let Some(played) = state.day.as_ref().and_then(|day| day.metrics.get(name)) {
         fixed.retain(|metric, _| !played.contains(metric));
-        let query = |metric: &String| (metric.clone(), format!("$['{metric}']").into());
+        let query = |metric: &String| {
+            let keys = [("query", metric.as_str()), ("time", crate::day::TIMES)];
+            let keys = keys.map(|(key, list)| (key.to_owned(), format!("$['{list}']").into()));
+            (metric.clone(), Value::Table(Table::from_iter(keys)))
+        };
         let source = Table::from_iter([
             ("name".to_owned(), Value::from("day")),
             ("type".to_owned(), Value::from("file")),
@@ -157,6 +161,7 @@ pub fn node_config(
     set("testnet.fault_injection", true.into())?;
     if let Some(hour) = state.day.as_ref().and_then(|day| day.hour) {
         set("testnet.hour", format!("{}ms", hour.as_millis()).into())?;
+        set("testnet.day_file", text(directory.day_period()))?;
     }
     for (key, value) in WAITS {
         set(key, value.into())?;

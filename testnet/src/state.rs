@@ -425,6 +425,11 @@ impl Directory {
         self.path.join("day.log")
     }
 
+    /// The start and the end of the played day.
+    pub fn day_period(&self) -> PathBuf {
+        self.path.join("day-period.json")
+    }
+
     /// The context file for krakectl.
     pub fn contexts(&self) -> PathBuf {
         self.path.join("krakectl.toml")

@@ -1,6 +1,6 @@
 //! A running testnet, and how it is started and stopped.
 
-mod companions;
+pub(crate) mod companions;
 mod containers;
 mod faults;
 mod form;
@@ -163,7 +163,9 @@ impl Testnet {
             assign_gateways(&directory, &mut state, &options, || programs.has_gateway())?;
             if let Some((table, length)) = &options.day {
                 let sites: Vec<&Profile> = state.sites.iter().map(|site| &site.profile).collect();
-                day = Some(Day::new(table, &sites, *length)?);
+                let has_job =
+                    options.demo && options.companions && state.kube != KubeKind::Containers;
+                day = Some(Day::new(table, &sites, *length, has_job)?);
             }
             state.day = day.as_ref().map(Day::playing);
             Ok(state)

@@ -9,5 +9,6 @@ pub mod context;
 mod manifest;
 
 pub use cli::main;
+pub use cli::savings::table as report_text;
 pub use client::Client;
 pub use manifest::decode as decode_text;

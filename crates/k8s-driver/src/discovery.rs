@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use futures::TryFutureExt as _;
 use futures::stream::{self, StreamExt};
 use http::Request;
 use http::header::ACCEPT;
@@ -171,7 +172,9 @@ pub(crate) async fn read(client: &Client, before: &RwLock<Kinds>) -> Result<Kind
                 call(WHAT, client.list_core_api_resources(&version)).await
             } else {
                 let list = async {
-                    match client.list_api_group_resources(&version).await {
+                    let list = || client.list_api_group_resources(&version);
+                    // A busy server may close one of many connections.
+                    match list().or_else(|_| list()).await {
                         // The group has disappeared in the meantime.
                         Err(error) if status_code(&error) == Some(404) => {
                             Ok(APIResourceList::default())

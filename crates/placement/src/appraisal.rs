@@ -10,6 +10,10 @@ use std::collections::BTreeMap;
 use krake_model::decision::Filter;
 use krake_model::metric::MetricDefinition;
 
+use krake_spec::ResolvedPolicy;
+use krake_spec::constraint::Constraint;
+use krake_workload::needs::Needs;
+
 use crate::decide::preference::{home, rank};
 use crate::decide::{
     Problem, SiteState, bonus, depends_on_load, expected_metrics, filter, gains, normalized, tie,
@@ -179,4 +183,28 @@ impl<'a> Scale<'a> {
             0.0
         }
     }
+}
+
+/// The places whose labels, kinds and gateway suit an application, unless all do. Room, cordons
+/// and constraints on metrics change all the time, and are left out.
+pub fn allowed_places(
+    policy: &ResolvedPolicy,
+    needs: &Needs,
+    sites: &[SiteState],
+    here: &str,
+) -> Option<Vec<String>> {
+    let suits = |site: &SiteState| {
+        let holds = |constraint: &Constraint| {
+            matches!(constraint, Constraint::Metric { .. })
+                || constraint.check(&site.labels, &site.metrics).is_ok()
+        };
+        policy.require.iter().all(holds)
+            && needs.kinds.is_subset(&site.kinds)
+            && site.gateway >= policy.gateway
+    };
+    let all = sites.iter().filter(|site| !site.runs_nothing);
+    let named = all.clone().map(|site| (site, site.target.to_string()));
+    let allowed = named.filter(|(site, place)| place == here || suits(site));
+    let allowed: Vec<String> = allowed.map(|(_, place)| place).collect();
+    (allowed.len() < all.count()).then_some(allowed)
 }

@@ -85,12 +85,33 @@ fn period(since: Option<&str>, until: Option<Timestamp>) -> Result<Period, ApiEr
     Ok(Period { since, until, now })
 }
 
+/// The part of a period that lies in the day of a testnet, if one has begun.
+fn within_played_day(shared: &ApiState, period: Period) -> Period {
+    let file = shared.parts.day_file.as_ref();
+    let day = file.and_then(|file| serde_json::from_slice(&std::fs::read(file).ok()?).ok());
+    day.map_or(period, |[start, end]: [Timestamp; 2]| {
+        // The present stands still at the end of the day.
+        let stopped = period.now.millis_since(end) as i64;
+        let is_open = period.until == period.now;
+        let since = period
+            .since
+            .as_millis()
+            .saturating_sub(if is_open { stopped } else { 0 });
+        Period {
+            since: Timestamp::from_millis(since).max(start),
+            until: period.until.min(end),
+            ..period
+        }
+    })
+}
+
 /// Runs `work` with the history, outside the threads that serve requests.
 async fn compute<T: Send + 'static>(
     shared: &ApiState,
     period: Period,
     work: impl FnOnce(&Federation, &History) -> T + Send + 'static,
 ) -> Result<T, ApiError> {
+    let period = within_played_day(shared, period);
     let federation = shared.parts.federation.clone();
     let turn = COMPUTING.acquire().await;
     let computed = tokio::task::spawn_blocking(move || {

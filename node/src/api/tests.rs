@@ -10,6 +10,7 @@ mod shares;
 mod transfers;
 mod undo;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -108,6 +109,7 @@ impl Node {
         let own = SitePods::new("oslo".into(), Vec::new(), BTreeSet::new(), access.clone());
         let service = run::service(&federation, &store, &agent, &defaults);
         let parts = ApiParts {
+            day_file: None,
             adoptions: crate::adoption::Adoptions::new(&federation, &agent, &service, &store),
             access,
             trail: Trail::new(federation.catalog.clone()),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use krake_gossip::{Seen, View};
 use krake_model::metric::{MetricSpec, PlacementDefaultsSpec, built_in};
-use krake_model::report::{Reading, SiteReport};
+use krake_model::report::{Reading, SiteReport, of_backend};
 use krake_model::{Genesis, GroupId, NodeId};
 use krake_spec::definitions::{Definitions, Values};
 use krake_spec::outlook::Outlook;
@@ -144,20 +144,6 @@ impl Judged {
         backends.insert(backend.to_owned(), Arc::clone(&measured));
         measured
     }
-}
-
-/// What is reported about one backend. Entries of its own are named `BACKEND/METRIC`, and override
-/// those of the site.
-fn of_backend<T: Clone>(reported: &BTreeMap<String, T>, backend: &str) -> BTreeMap<String, T> {
-    let (own, site): (Vec<_>, Vec<_>) = reported.iter().partition(|(name, _)| name.contains('/'));
-    let own = own.into_iter().filter_map(|(name, value)| {
-        let (of, metric) = name.rsplit_once('/')?;
-        (of == backend).then_some((metric, value))
-    });
-    let site = site.into_iter().map(|(name, value)| (name.as_str(), value));
-    let all = site.chain(own);
-    all.map(|(name, value)| (name.to_owned(), value.clone()))
-        .collect()
 }
 
 /// Judges the values that a report has for a backend. The site's clock tells how old each value was

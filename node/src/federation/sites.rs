@@ -10,6 +10,7 @@ use krake_model::real_names::RealNames;
 use krake_model::{GroupId, NodeId};
 use krake_placement::decide::SiteState;
 use krake_spec::place::Position;
+use krake_spec::site::{labels_of, position_of};
 use serde_json::Value;
 
 use super::metrics::Measured;
@@ -70,33 +71,7 @@ impl CommittedSite {
 
 pub(super) fn committed_site(object: &Value) -> Option<CommittedSite> {
     let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str);
-    let location = |field: &str| {
-        text(&format!("/spec/location/{field}"))
-            .filter(|value| !value.is_empty())
-            .map(ToOwned::to_owned)
-    };
     let name = text("/metadata/name")?.to_owned();
-    let mut labels: BTreeMap<String, String> = BTreeMap::from([("site".to_owned(), name.clone())]);
-    // Constraints can name a site's location like any label, and the country as `location`, too.
-    for (label, field) in [
-        ("country", "country"),
-        ("location", "country"),
-        ("place", "place"),
-        ("grid-zone", "gridZone"),
-    ] {
-        if let Some(value) = location(field) {
-            labels.insert(label.to_owned(), value);
-        }
-    }
-    if let Some(operator) = text("/spec/operator") {
-        labels.insert("operator".to_owned(), operator.to_owned());
-    }
-    let own = object.pointer("/spec/labels").and_then(Value::as_object);
-    for (key, value) in own.into_iter().flatten() {
-        if let Some(value) = value.as_str() {
-            labels.insert(key.clone(), value.to_owned());
-        }
-    }
     let backends = object.pointer("/spec/backends").and_then(Value::as_object);
     let backend_labels = backends.into_iter().flatten();
     let backend_labels = backend_labels.filter_map(|(backend, record)| {
@@ -135,25 +110,11 @@ pub(super) fn committed_site(object: &Value) -> Option<CommittedSite> {
         gateways: BTreeMap::new(),
         name,
         node: text("/spec/node")?.parse().ok()?,
-        labels,
+        labels: labels_of(object),
         cordoned: is_cordoned(object),
         draining: is_draining(object),
         leaving: object.pointer("/metadata/deletionTimestamp").is_some(),
     })
-}
-
-/// Where a site is. An operator who sets no coordinates has zeros in the record.
-fn position_of(site: &Value) -> Option<Position> {
-    let location = site.pointer("/spec/location")?;
-    let degrees = |field: &str| location.get(field).and_then(Value::as_f64).unwrap_or(0.0);
-    let position = Position {
-        latitude: degrees("latitude"),
-        longitude: degrees("longitude"),
-    };
-    if position.latitude != 0.0 || position.longitude != 0.0 {
-        return Some(position);
-    }
-    Position::of_country(location.get("country")?.as_str()?)
 }
 
 fn texts(list: Option<&Value>) -> BTreeSet<String> {

@@ -4,9 +4,9 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use krake_model::decision::Trigger;
 use krake_model::{AppKey, AppUid, Timestamp};
+use krake_placement::appraisal::allowed_places;
 use krake_placement::decide::SiteState;
 use krake_savings::{Resident, Run, Size};
-use krake_spec::constraint::Constraint;
 use krake_spec::{Defaults, resolve};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -86,24 +86,9 @@ impl Surroundings<'_> {
         })
     }
 
-    /// The places whose labels, kinds and gateway suit an application, unless all do. Room, cordons
-    /// and constraints on metrics change all the time, and are left out.
     fn allowed(&self, object: &Value, app: &AppKey, here: &str) -> Option<Vec<String>> {
         let (spec, definitions) = (spec_of(object).0, self.federation.definitions());
         let (policy, needs, _) = resolve(&spec, &app.namespace, &definitions, self.defaults);
-        let suits = |site: &SiteState| {
-            let holds = |constraint: &Constraint| {
-                matches!(constraint, Constraint::Metric { .. })
-                    || constraint.check(&site.labels, &site.metrics).is_ok()
-            };
-            policy.require.iter().all(holds)
-                && needs.kinds.is_subset(&site.kinds)
-                && site.gateway >= policy.gateway
-        };
-        let all = self.sites.iter().filter(|site| !site.runs_nothing);
-        let named = all.clone().map(|site| (site, site.target.to_string()));
-        let allowed = named.filter(|(site, place)| place == here || suits(site));
-        let allowed: Vec<String> = allowed.map(|(_, place)| place).collect();
-        (allowed.len() < all.count()).then_some(allowed)
+        allowed_places(&policy, &needs, self.sites, here)
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use krake_testnet::containers::{IMAGE, WEB_SERVER};
-use krake_testnet::day::{Table, WINTER};
+use krake_testnet::day::{Table, Times, WINTER};
 use krake_testnet::state::{Directory, KubeKind, State, Technology, Wish};
 use krake_testnet::{DEMO, GatewayAddresses, Testnet, UpOptions, demo_host};
 use serde_json::json;
@@ -114,13 +114,8 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         show(&testnet, &state, arguments.demo, arguments.detach).await;
         let time = started.elapsed().saturating_sub(testnet.built_in());
         print(&format!("Up in {:.1} s.", time.as_secs_f32()));
-        let sites: Vec<_> = state.sites.iter().map(|site| &site.profile).collect();
-        for what in day
-            .iter()
-            .filter(|_| is_own_day)
-            .flat_map(|day| day.left_out(&sites))
-        {
-            print(&format!("The day leaves out {what}."));
+        if let Some(day) = day.as_ref().filter(|_| is_own_day) {
+            tell_left_out(day, &state);
         }
         if state.day.is_some() {
             let length = humantime::format_duration(arguments.day_length);
@@ -149,13 +144,28 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
+fn tell_left_out(day: &Table, state: &krake_testnet::state::State) {
+    let is_known = |zone: &str| {
+        let sites = state.sites.iter().map(|site| &site.profile);
+        let mut names = sites.flat_map(|site| [&site.name, &site.grid_zone, &site.country]);
+        names.any(|name| name.to_lowercase() == zone)
+    };
+    for what in day.left_out(is_known) {
+        print(&format!("The day leaves out {what}."));
+    }
+}
+
 /// Reads the user's day, or the built-in one.
 fn read_day(file: Option<&Path>) -> anyhow::Result<Table> {
     let Some(file) = file else {
-        return Table::read(WINTER.as_bytes());
+        return Table::read(WINTER, Times::OfDay);
     };
     let read = std::fs::read(file).map_err(anyhow::Error::from);
-    read.and_then(|bytes| Table::read(&bytes))
+    let decode = |bytes| {
+        let text = krake_cli::decode_text(bytes);
+        text.map_err(|problem| anyhow::anyhow!("it is no text: {problem}; save it as UTF-8"))
+    };
+    read.and_then(|bytes| Table::read(&decode(bytes)?, Times::OfDay))
         .with_context(|| format!("cannot play the day in {}", file.display()))
 }
 

@@ -45,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 use self::admission::Checks;
 use self::controller::Controller;
 use self::journal::FileJournal;
+pub(crate) use self::simulate::pods::READY_AFTER_ANNOTATION;
 use crate::pod_proxy;
 
 /// The Kubernetes version that the API reports.

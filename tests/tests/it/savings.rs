@@ -45,8 +45,10 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
     let file = scratch.path().join("day.csv");
     std::fs::write(&file, DAY).unwrap();
     let file = file.display().to_string();
-    let day = ["--day", &file, "--day-length", "24s"];
+    let day = ["--day", &file, "--day-length", "24m"];
     let settings = [
+        "--set",
+        "testnet.hour=1s",
         "--set",
         "watts.core=10",
         "--set",
@@ -104,5 +106,41 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
     refused(
         &net.site("paris").raw("/v1/report?since=soon"),
         &["such as 7d"],
+    );
+}
+
+#[test]
+fn the_built_in_day_saves_carbon_and_cost_and_its_clock_stops() {
+    let soon = [
+        "--set",
+        "defaults.hold_for=1s",
+        "--set",
+        "defaults.overlap=1s",
+    ];
+    let net = Testnet::up(&[&["--demo", "--day", "--day-length", "96s"], &soon[..]].concat());
+    let log = wait_for("the day ends with a report", SOON * 4, || {
+        let log = std::fs::read_to_string(net.directory().join("day.log")).ok()?;
+        log.contains("SAVED AGAINST").then_some(log)
+    });
+    assert!(log.contains("nightly waits"), "{log}");
+    let report = wait_for("the report has the whole day, and no more", SOON, || {
+        report(&net, "paris", "").filter(|report| report["series"].as_array().unwrap().len() == 24)
+    });
+    let total = &report["total"];
+    for quantity in ["carbonGrams", "cost"] {
+        let actual = total["actual"][quantity].as_f64();
+        assert!(
+            actual < total["baselines"]["first"][quantity].as_f64(),
+            "{log}"
+        );
+        assert!(actual < total["withoutWaiting"][quantity].as_f64(), "{log}");
+    }
+    let why = succeeded(&ctl(&net, "why render"));
+    assert!(why.contains("over 8 hours (published)"), "{why}");
+    let day = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/day.csv");
+    let replayed = succeeded(&net.krakectl(&["simulate", "--trace", day]));
+    assert!(
+        replayed.contains("default/payroll") && replayed.contains("Moves a day"),
+        "{replayed}"
     );
 }

@@ -317,6 +317,20 @@ impl SiteReport {
     }
 }
 
+/// What is reported about one backend. Entries of its own are named `BACKEND/METRIC`, and override
+/// those of the site.
+pub fn of_backend<T: Clone>(reported: &BTreeMap<String, T>, backend: &str) -> BTreeMap<String, T> {
+    let (own, site): (Vec<_>, Vec<_>) = reported.iter().partition(|(name, _)| name.contains('/'));
+    let own = own.into_iter().filter_map(|(name, value)| {
+        let (of, metric) = name.rsplit_once('/')?;
+        (of == backend).then_some((metric, value))
+    });
+    let site = site.into_iter().map(|(name, value)| (name.as_str(), value));
+    let all = site.chain(own);
+    all.map(|(name, value)| (name.to_owned(), value.clone()))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use ed25519_dalek::{Signer, SigningKey};

@@ -23,6 +23,7 @@ pub mod place;
 mod policy;
 pub mod publishing;
 pub mod several;
+pub mod site;
 mod ttl;
 
 pub use crate::check::{

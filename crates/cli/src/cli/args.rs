@@ -238,7 +238,7 @@ pub enum Command {
 }
 
 /// The manifests that a command reads.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct Files {
     /// Manifest: a file, a directory (its .yaml, .yml and .json files), or - for stdin; repeatable
     #[arg(short, long = "filename", required = true, value_name = "FILE|DIR|-", value_hint = ValueHint::AnyPath)]

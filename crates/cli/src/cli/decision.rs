@@ -2,10 +2,11 @@
 
 mod slots;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use krake_model::application::CopyStatus;
-use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Verdict};
+use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
 use krake_model::jobs::JobState;
 use krake_model::{AppKey, Timestamp};
 use serde_json::json;
@@ -82,8 +83,9 @@ fn candidates(record: &DecisionRecord, past: bool) -> String {
         table = table.column(&format!("{metric}×{}", number_text(*weight)), |one| {
             let term = one.terms.iter().find(|term| term.metric == *metric);
             or_dash(term.map(|term| {
-                let raw = term.raw.map_or_else(|| "?".to_owned(), number_text);
-                format!("{:.2} ({raw})", term.normalized)
+                let value = term.expected.map(|one| one.mean).or(term.raw);
+                let value = value.map_or_else(|| "?".to_owned(), number_text);
+                format!("{:.2} ({value})", term.normalized)
             }))
         });
     }
@@ -95,7 +97,7 @@ fn candidates(record: &DecisionRecord, past: bool) -> String {
     }
     table
         .column("STICKY", |one| {
-            or_dash((one.stickiness > 0.0).then(|| format!("+{:.2}", one.stickiness)))
+            or_dash((one.stickiness > 1e-6).then(|| format!("+{:.2}", one.stickiness)))
         })
         .column("REPORT", |one| match one.report_age_ms {
             u64::MAX => "never".to_owned(),
@@ -103,6 +105,14 @@ fn candidates(record: &DecisionRecord, past: bool) -> String {
         })
         .column("NOTE", note)
         .to_string()
+}
+
+/// What a score counts in place of the present value.
+fn expected(term: &Term) -> String {
+    term.expected.map_or_else(String::new, |expected| {
+        let (mean, origin) = (number_text(expected.mean), expected.origin.name());
+        format!("; {mean} over {} hours ({origin})", expected.hours)
+    })
 }
 
 /// Where the values of the first candidates come from, if not from their sites' configuration.
@@ -128,7 +138,7 @@ fn sources(record: &DecisionRecord) -> String {
         for term in terms.filter(|term| term.weight > 0.0) {
             let parts: Vec<String> = term.parts.iter().map(part).collect();
             let raw = term.raw.map_or_else(|| "?".to_owned(), number_text);
-            let from = parts.join(", ");
+            let from = parts.join(", ") + &expected(term);
             let _ = match &term.parts[..] {
                 // The value itself, with its source.
                 [only] if only.metric == term.metric => {
@@ -280,12 +290,16 @@ async fn would_change(session: &Session, documents: Vec<Document>, plan: &Plan) 
 }
 
 fn weights(record: &DecisionRecord) -> String {
-    let weights: Vec<String> = record
-        .weights
-        .iter()
-        .map(|(metric, weight)| format!("{metric} {}", number_text(*weight)))
-        .collect();
-    weights.join(", ")
+    let list = |numbers: &BTreeMap<String, f64>| {
+        let numbers = numbers.iter();
+        let texts = numbers.map(|(metric, number)| format!("{metric} {}", number_text(*number)));
+        Vec::from_iter(texts).join(", ")
+    };
+    let (weights, gains) = (list(&record.weights), list(&record.min_gains));
+    match record.min_gains.is_empty() {
+        true => format!("{weights}; stickiness {}", number_text(record.stickiness)),
+        false => format!("{weights}; minimum gains {gains}"),
+    }
 }
 
 fn copies(copies: &[CopyStatus], now: Timestamp) -> String {
@@ -320,12 +334,7 @@ fn explained(app: &AppKey, record: &DecisionRecord, why: &Why, now: Timestamp) -
         record.outcome,
         trigger.as_str().unwrap_or_default()
     );
-    let _ = writeln!(
-        text,
-        "  weights     {}; stickiness {}",
-        weights(record),
-        number_text(record.stickiness)
-    );
+    let _ = writeln!(text, "  weights     {}", weights(record));
     let _ = write!(text, "\n{}\n{}", candidates(record, true), footer(record));
     if let Some(record) = &why.now {
         let _ = write!(

@@ -28,7 +28,7 @@ mod pods;
 mod reference;
 pub(crate) mod report;
 mod rollout;
-mod savings;
+pub(crate) mod savings;
 mod session;
 mod simulate;
 mod start;
@@ -154,6 +154,10 @@ async fn run_alone(cli: &Cli, ui: Ui) -> Option<Outcome> {
             let printed = ui.out(&format!("krakectl  {}", env!("CARGO_PKG_VERSION")));
             return (*client || printed.is_err()).then_some(printed);
         }
+        Command::Simulate(arguments) if arguments.replay.is_alone() => {
+            let (namespace, output) = (cli.global.namespace.as_deref(), &arguments.format.output);
+            simulate::trace::run(ui, None, namespace, &arguments.replay, output).await
+        }
         Command::Infra(rest) => refuse("infra", rest),
         Command::Os(rest) => refuse("os", rest),
         _ => return None,
@@ -185,6 +189,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Start(arguments) => start::run(session, arguments).await,
         Command::Rollout(command) => rollout::run(session, command).await,
         Command::Upgrade(UpgradeCommand::Finish) => upgrade::finish(session).await,
+        Command::Upgrade(UpgradeCommand::Defaults) => upgrade::defaults(session).await,
         Command::Wait(arguments) => wait::run(session, arguments).await,
         Command::Site(command) => manage::site(session, command).await,
         Command::Consensus(command) => consensus::run(session, command).await,

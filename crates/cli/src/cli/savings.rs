@@ -18,10 +18,20 @@ const MOVES_MAX: usize = 10;
 const NO_DATA: &str = "no data";
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Rows {
+pub(super) enum Rows {
     App,
     Namespace,
     Site,
+}
+
+impl From<Rows> for By {
+    fn from(rows: Rows) -> Self {
+        match rows {
+            Rows::App => Self::App,
+            Rows::Namespace => Self::Namespace,
+            Rows::Site => Self::Site,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -157,7 +167,8 @@ fn notes(report: &Report) -> String {
     gaps.collect::<String>() + method
 }
 
-fn table(report: &Report) -> String {
+/// A report as `krakectl report` prints it.
+pub fn table(report: &Report) -> String {
     let total = &report.total;
     let mut title = format!(
         "Estimates from {} to {}",
@@ -167,11 +178,18 @@ fn table(report: &Report) -> String {
     if report.hour_seconds < 3600.0 {
         title += &format!("; {} s count as an hour", number_text(report.hour_seconds));
     }
-    let baselines = [
+    let mut baselines = vec![
         ("the average of the allowed sites", total.baselines.average),
         ("the site where it first ran", total.baselines.first),
         ("the best single site in hindsight", total.baselines.best),
     ];
+    let differs = |(.., value): &Quantity| {
+        let both = value(&total.without_waiting).zip(value(&total.actual));
+        both.is_some_and(|(one, other)| (one - other).abs() > 1e-9 * other.abs())
+    };
+    if QUANTITIES.iter().any(differs) {
+        baselines.push(("the same sites without waiting", total.without_waiting));
+    }
     let saved = saved(&baselines, &total.actual).to_string();
     let mut parts = vec![title, groups(report), saved];
     parts.extend((total.moves > 0).then(|| moves(report)));

@@ -1,5 +1,7 @@
 //! `simulate`: what would move if sites failed or their metrics changed.
 
+pub mod trace;
+
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -26,9 +28,24 @@ pub struct SimulateArgs {
     /// The format.
     #[command(flatten)]
     pub format: TableOutput,
+    /// The replay.
+    #[command(flatten)]
+    pub replay: trace::TraceArgs,
 }
 
 pub async fn run(session: &Session, arguments: &SimulateArgs) -> Outcome {
+    if arguments.replay.trace.is_some() {
+        let namespace = session.namespace_fixed.then_some(&*session.namespace);
+        let output = &arguments.format.output;
+        return trace::run(
+            session.ui,
+            Some(session),
+            namespace,
+            &arguments.replay,
+            output,
+        )
+        .await;
+    }
     let scenario = Scenario {
         fail: arguments.fail.clone(),
         set: arguments.set.clone(),

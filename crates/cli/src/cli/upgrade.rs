@@ -1,13 +1,14 @@
-//! `upgrade finish`: raises the level of the federation.
+//! `upgrade`: raises the level of the federation, and gives it the defaults of a new one.
 
 use clap::Subcommand;
 use http::Method;
-use serde_json::Value;
+use krake_model::metric::PlacementDefaultsSpec;
+use serde_json::{Value, json};
 
 use super::exit::Exit;
 use super::report::{Outcome, Report};
 use super::session::Session;
-use crate::client::Request;
+use crate::client::{Request, Resource};
 
 /// `upgrade …`
 #[derive(Debug, Subcommand)]
@@ -17,6 +18,12 @@ pub enum UpgradeCommand {
     /// This raises the level of the federation. Afterwards an older krake-node can neither start on
     /// a member's data directory nor join. It is refused while a node is old or silent.
     Finish,
+    /// Let placement look ahead and move for small gains, as in a new federation
+    ///
+    /// This changes the PlacementDefaults: it removes their stickiness, and sets lookAheadHours and
+    /// minGain. Weights stay, and so does the stickiness that an application sets itself.
+    /// Applications may move soon afterwards. Run `krakectl upgrade finish` first.
+    Defaults,
 }
 
 /// Runs the command.
@@ -43,6 +50,23 @@ pub async fn finish(session: &Session) -> Outcome {
             format!("the federation has level {level} now; older nodes can no longer start or join")
         }
     })
+}
+
+/// Runs `upgrade defaults`.
+///
+/// # Errors
+/// When the federation's level is too low, or the user may not change the defaults.
+pub async fn defaults(session: &Session) -> Outcome {
+    let new = PlacementDefaultsSpec::founding();
+    let hours = new.look_ahead_hours.unwrap_or_default();
+    let spec = json!({"stickiness": null, "minGain": new.min_gain, "lookAheadHours": hours});
+    let path =
+        Resource::named("PlacementDefaults", "placementdefaults", false).object("", "default");
+    session.client.merge(&path, &json!({"spec": spec})).await?;
+    let (carbon, price) = (new.min_gain["carbon"], new.min_gain["price"] * 1000.0);
+    session.ui.out(&format!(
+        "placement compares the coming {hours} hours, and a move must gain {carbon} g/kWh or {price} EUR/MWh"
+    ))
 }
 
 /// The reminder for a node's status whose federation could have a higher level.

@@ -14,6 +14,7 @@ use krake_model::{NodeId, Resources, Steady, Timestamp};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{SiteState, decide};
 use krake_placement::near::Geography;
+use krake_placement::window::{Start, Window, start_of};
 use krake_spec::definitions::{Definitions, LOAD};
 use krake_spec::outlook::Outlook;
 
@@ -183,7 +184,14 @@ impl<'a> Supposed<'a> {
     ) -> Fate {
         match chosen {
             Some(chosen) if Some(&chosen) != current => {
-                self.shift(current, &chosen, needs);
+                for site in &mut self.sites {
+                    shift(
+                        site,
+                        (current, Some(&chosen)),
+                        needs,
+                        self.real.definitions(),
+                    );
+                }
                 Fate::Moves(chosen, reason)
             }
             Some(chosen) if is_hit => Fate::Stops(format!(
@@ -193,24 +201,40 @@ impl<'a> Supposed<'a> {
             _ => Fate::Stays,
         }
     }
+}
 
-    /// Moves the room of an application, and its share of the load.
-    fn shift(&mut self, from: Option<&Target>, to: &Target, needs: &Resources) {
-        for site in &mut self.sites {
-            if site.target == *to {
-                site.free = site.free.saturating_sub(needs);
-            } else if Some(&site.target) == from {
-                site.free = site.free.saturating_add(needs);
-            }
-            let is_at = |target: &Target| f64::from(u8::from(target.node == site.target.node));
-            let change = (is_at(to) - from.map_or(0.0, is_at)) * needs.cpu_millis as f64;
-            let load = site.metrics.get_mut(LOAD);
-            if let Some(load) = load.filter(|_| change != 0.0 && site.site_cpu_millis > 0) {
-                *load += change / site.site_cpu_millis as f64;
-                self.real.definitions().derive_from_load(&mut site.metrics);
-            }
-        }
+/// Changes the room and the load of a site for an application that moves, comes or goes.
+pub fn shift(
+    site: &mut SiteState,
+    (from, to): (Option<&Target>, Option<&Target>),
+    needs: &Resources,
+    definitions: &Definitions,
+) {
+    if Some(&site.target) == to {
+        site.free = site.free.saturating_sub(needs);
+    } else if Some(&site.target) == from {
+        site.free = site.free.saturating_add(needs);
     }
+    let is_at = |target: &Target| f64::from(u8::from(target.node == site.target.node));
+    let change = (to.map_or(0.0, is_at) - from.map_or(0.0, is_at)) * needs.cpu_millis as f64;
+    let load = site.metrics.get_mut(LOAD);
+    if let Some(load) = load.filter(|_| change != 0.0 && site.site_cpu_millis > 0) {
+        *load += change / site.site_cpu_millis as f64;
+        definitions.derive_from_load(&mut site.metrics);
+    }
+}
+
+/// The reason that the owner would give for its decision about an application.
+pub fn reason(app: &StoredApp, world: &dyn World) -> String {
+    let problem = problem_for(app, &Memory::default(), world, Trigger::Timer);
+    decide(&problem).record.reason
+}
+
+/// Where and when the owner would start an application that has only Jobs.
+pub fn start(app: &StoredApp, world: &dyn World, window: &Window, now: Timestamp) -> Option<Start> {
+    let mut problem = problem_for(app, &Memory::default(), world, Trigger::Timer);
+    problem.now = now;
+    start_of(&problem, window)
 }
 
 /// What the owner would remember of the active copy, as far as the status shows it.

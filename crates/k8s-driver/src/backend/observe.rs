@@ -397,9 +397,7 @@ impl Inner {
                 found = self.cache.get(ledger.uid, object, namespace);
             }
             has_data |= self.add_claims(object, found.as_deref(), namespace, &mut claims);
-            let pods = found.as_deref();
-            let pods = pods.and_then(|it| replicas_of(object, it));
-            replicas.extend(pods);
+            replicas.extend(found.as_deref().and_then(|it| replicas_of(object, it)));
             let release = ledger.release.as_ref();
             let is_hook = release.is_some_and(|release| release.hooks.contains(object));
             let is_withheld = self.why_withheld(ledger.uid, object).is_some();

@@ -20,7 +20,7 @@ const QUANTITIES: &[Named<Amounts, Option<f64>>] = &[
     ("cost", |it| it.cost),
 ];
 
-/// The last columns.
+/// The columns after those.
 const COUNTS: &[Named<Figures, f64>] = &[
     ("hours", |it| it.hours),
     ("hours_without_data", |it| it.hours_without_data),
@@ -81,6 +81,11 @@ impl Report {
         }
         for (heading, count) in COUNTS {
             column(heading, &|group| number(Some(count(&group.figures))));
+        }
+        // Scripts that count columns need new ones at the end.
+        for (name, quantity) in QUANTITIES {
+            let value = |group: &Group| number(quantity(&group.figures.without_waiting));
+            column(&format!("without_waiting_{name}"), &value);
         }
         lines.iter().map(|line| line.join(",") + "\r\n").collect()
     }

@@ -149,6 +149,31 @@ impl History {
         }
     }
 
+    /// The whole period of a replay, which may be longer than sites keep their days.
+    pub fn whole(days: Vec<Day>, period: Period) -> Self {
+        Self {
+            window: (period.since.as_millis(), period.until.as_millis()),
+            ..Self::new(days, BTreeSet::new(), period)
+        }
+    }
+
+    /// Where the part of a span that lies in the hour `at` would have been without waiting: two
+    /// hours with their shares. What lies before the window stays in its hour.
+    pub(crate) fn earlier(&self, span: Span, at: usize, waited: u64) -> [(usize, f64); 2] {
+        let start = self.window.0 + at as i64 * self.hour.millis();
+        let part = (span.0.max(start), span.1.min(start + self.hour.millis()));
+        let mut hours = [(at, self.hour.count(part)), (at, 0.0)];
+        let from = part.0.saturating_sub_unsigned(waited);
+        if waited > 0 && from >= self.window.0 {
+            let earlier = self.hours((from, from + part.1 - part.0));
+            hours
+                .iter_mut()
+                .zip(earlier)
+                .for_each(|(one, then)| *one = then);
+        }
+        hours
+    }
+
     /// The start of each hour of the window.
     pub(crate) fn times(&self) -> Vec<Timestamp> {
         let hours = self.hour.split(self.window);

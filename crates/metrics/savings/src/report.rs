@@ -170,16 +170,22 @@ impl<'a> Sums<'a> {
         let Some(here) = self.rates.places.get(piece.run.place.as_str()) else {
             return;
         };
+        let history = self.history;
         self.add(piece, |at, share| {
+            let earlier = history.earlier(piece.span, at, piece.run.waited);
             let amounts = std::array::from_fn(|of| {
-                let actual = here.hourly[at][of]?.of(&piece.run.size) * share;
+                let rate = here.hourly[at][of]?.of(&piece.run.size);
+                let actual = rate * share;
                 let Some(elsewhere) = elsewhere else {
-                    return Some([actual, 0.0, 0.0, 0.0]);
+                    return Some([actual, 0.0, 0.0, 0.0, actual]);
                 };
                 // Where a baseline has no value, it claims neither a saving nor a loss.
                 let with = |hourly: Option<&Hourly>| {
-                    let rate = hourly.and_then(|hourly| hourly[at][of]);
-                    rate.map_or(actual, |rate| rate.of(&piece.run.size) * share)
+                    let part = |(at, share): (usize, f64)| {
+                        let other = hourly.and_then(|hourly| hourly[at][of]);
+                        other.map_or(rate, |other| other.of(&piece.run.size)) * share
+                    };
+                    part(earlier[0]) + part(earlier[1])
                 };
                 let at_place = |place: Option<&PlaceRates>| with(place.map(|one| &one.hourly[..]));
                 Some([
@@ -187,6 +193,7 @@ impl<'a> Sums<'a> {
                     with(Some(elsewhere.average)),
                     at_place(elsewhere.first),
                     at_place(elsewhere.best[of]),
+                    at_place(Some(here)),
                 ])
             });
             let hours = if elsewhere.is_some() { share } else { 0.0 };

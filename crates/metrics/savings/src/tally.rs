@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::rates::QUANTITIES;
 
 /// Estimates. A value is `None` if there is no data for it.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Amounts {
     /// Energy in kWh, with the data center's overhead.
@@ -17,7 +17,7 @@ pub struct Amounts {
     pub cost: Option<f64>,
 }
 
-/// What the same applications would have used elsewhere.
+/// What the same applications would have used elsewhere, with no Job waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Baselines {
     /// On average, at the sites that each application may use.
@@ -36,6 +36,9 @@ pub struct Figures {
     pub actual: Amounts,
     /// What they would have used.
     pub baselines: Baselines,
+    /// What they would have used at the same sites if no Job had waited for a better hour.
+    #[serde(default)]
+    pub without_waiting: Amounts,
     /// Application-hours that were accounted.
     pub hours: f64,
     /// Application-hours at sites that did not account.
@@ -48,8 +51,8 @@ pub struct Figures {
     pub moves: usize,
 }
 
-/// The actual amount and the three baselines of one quantity.
-pub(crate) type Compared = [f64; 4];
+/// The actual amount of one quantity, its three baselines, and the amount without waiting.
+pub(crate) type Compared = [f64; 5];
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
@@ -98,6 +101,7 @@ impl Tally {
                 first: amounts(2),
                 best: amounts(3),
             },
+            without_waiting: amounts(4),
             hours: self.hours,
             hours_without_data: self.missing,
             hours_without_carbon: self.unknown[1],

@@ -413,6 +413,8 @@ pub struct TestnetConfig {
     /// The time that the accounts of energy count as an hour.
     #[serde(deserialize_with = "some_duration")]
     pub hour: Option<Duration>,
+    /// A file with the start and the end of the played day. Reports stay between them.
+    pub day_file: Option<PathBuf>,
 }
 
 impl Config {

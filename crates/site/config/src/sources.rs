@@ -177,6 +177,10 @@ const OF_NODE: &[(&str, &str)] = &[
         "testnet.hour",
         "Time that reports of energy count as an hour: for krake-testnet only",
     ),
+    (
+        "testnet.day_file",
+        "File with the start and the end of the played day, to which reports keep: for krake-testnet only",
+    ),
 ];
 
 /// The configuration file to read: `named`, or else `system` if it exists.

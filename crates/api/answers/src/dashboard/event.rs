@@ -128,6 +128,9 @@ pub(crate) struct Reading {
     /// Why the source fails.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) problem: Option<String>,
+    /// Its coming hours.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) forecast: Option<krake_model::forecast::Forecast>,
 }
 
 /// A backend of a site.

@@ -53,6 +53,7 @@ fn metrics(values: &Value, report: &SiteReport) -> BTreeMap<String, Reading> {
             measured_at: reading.and_then(|reading| reading.measured_at),
             source: source.to_owned(),
             problem: problem.filter(|problem| !problem.is_empty()),
+            forecast: report.forecasts.get(name).cloned(),
         };
         (name.clone(), metric)
     });

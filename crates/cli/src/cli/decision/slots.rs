@@ -79,12 +79,7 @@ pub(super) fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
         None => format!("{app} runs nowhere\n"),
     };
     if let Some(record) = why.slots.first() {
-        let stickiness = number_text(record.stickiness);
-        let _ = writeln!(
-            text,
-            "  weights     {}; stickiness {stickiness}",
-            weights(record)
-        );
+        let _ = writeln!(text, "  weights     {}", weights(record));
     }
     let _ = write!(
         text,

@@ -1,24 +1,24 @@
-//! Reads a day from a CSV file, as scripts and spreadsheets write it.
+//! Reads recorded metrics from a CSV file, as scripts and spreadsheets write it.
+
+mod times;
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, bail};
 use csv::{ReaderBuilder, StringRecord, Trim};
 use krake_model::metric::default_definitions;
 
-use crate::profile::Profile;
+pub use self::times::Times;
 
-/// Names of the column with the time of day.
-const TIME: [&str; 2] = ["hour", "time"];
+/// Names of the column with the time.
+const TIME: &[&str] = &["hour", "time", "datetime", "timestamp"];
 /// Names of the column with the site.
-const SITE: [&str; 2] = ["site", "zone"];
-const FORM: &str =
-    "a day has a header such as `hour,site,carbon,price`, and rows such as `7,dresden,412,0.14`";
+const SITE: &[&str] = &["site", "zone"];
 
-/// The values of one site by metric and by minute of the day.
-type Series = BTreeMap<String, BTreeMap<u32, f64>>;
+/// The values of one site by metric and by minute: of the day, or since 1970.
+pub type Series = BTreeMap<String, BTreeMap<i64, f64>>;
 
-/// The rows of a day, by the text in the column `site` in lower case.
+/// The rows of a file, by the text in the column `site` in lower case.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Table {
     series: BTreeMap<String, Series>,
@@ -29,25 +29,26 @@ pub struct Table {
 /// Which column has what.
 struct Header {
     time: usize,
+    /// The column with the dates, if they are apart from the times.
+    date: Option<usize>,
     site: usize,
+    times: Times,
     names: Vec<String>,
     has_decimal_commas: bool,
 }
 
 impl Table {
-    /// Reads the bytes of a file. Lines before the header, empty rows and comments are skipped.
+    /// Reads the text of a file. Lines before the header, empty rows and comments are skipped.
     ///
     /// # Errors
     /// What is wrong, with its line.
-    pub fn read(bytes: &[u8]) -> anyhow::Result<Self> {
-        let text = krake_cli::decode_text(bytes.to_vec())
-            .map_err(|problem| anyhow!("it is no text: {problem}; save it as UTF-8"))?;
+    pub fn read(text: &str, times: Times) -> anyhow::Result<Self> {
         for delimiter in *b",;\t" {
             let mut reader = ReaderBuilder::new();
             reader.delimiter(delimiter).comment(Some(b'#'));
             reader.has_headers(false).flexible(true).trim(Trim::All);
             let mut rows = reader.from_reader(text.as_bytes()).into_records().flatten();
-            let Some(header) = rows.find_map(|row| Header::of(&row, delimiter)) else {
+            let Some(header) = rows.find_map(|row| Header::of(&row, delimiter, times)) else {
                 continue;
             };
             let mut table = Self::default();
@@ -61,8 +62,8 @@ impl Table {
                 let is_text = |cell: &str| {
                     !cell.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
                 };
-                let is_other = ![header.time, header.site].contains(&column)
-                    && !default_definitions().contains_key(name);
+                let is_other =
+                    header.has_values(column) && !default_definitions().contains_key(name);
                 if is_other && !name.is_empty() && cells.peek().is_some() && cells.all(is_text) {
                     table.remarks.push(name.clone());
                 }
@@ -73,21 +74,24 @@ impl Table {
                 added.with_context(|| format!("line {line}"))?;
             }
             if table.series.is_empty() {
-                bail!("it has no values: {FORM}");
+                bail!("it has no values: {}", times.form());
             }
             return Ok(table);
         }
-        bail!("it has no columns `hour` and `site`: {FORM}")
+        bail!(
+            "it has no columns for the time and the site: {}",
+            times.form()
+        )
     }
 
     fn add(&mut self, header: &Header, row: &StringRecord) -> anyhow::Result<()> {
         let time = row.get(header.time).unwrap_or_default();
-        let minute = minute_of(time)
-            .with_context(|| format!("`{time}` is no time of day: write 0 to 23, or 07:15"))?;
+        let date = header.date.and_then(|column| row.get(column));
+        let minute = header.times.minute(date, time)?;
         let site = row.get(header.site).filter(|site| !site.is_empty());
         let site = site.context("the site is missing")?;
         let cells = row.iter().enumerate();
-        let cells = cells.filter(|(column, _)| ![header.time, header.site].contains(column));
+        let cells = cells.filter(|(column, _)| header.has_values(*column));
         for (column, cell) in cells.filter(|(_, cell)| !cell.is_empty()) {
             let metric = header.names.get(column).filter(|name| !name.is_empty());
             let metric = metric.with_context(|| {
@@ -107,20 +111,17 @@ impl Table {
             let series = self.series.entry(site.to_lowercase()).or_default();
             let values = series.entry(metric.clone()).or_default();
             if values.insert(minute, number).is_some() {
-                bail!("{site} has a second {metric} at {time}: a file has one day");
+                bail!(
+                    "{site} has a second {metric} at {time}: {}",
+                    header.times.if_twice()
+                );
             }
         }
         Ok(())
     }
 
-    /// Says which rows and columns these sites do not play.
-    pub fn left_out(&self, sites: &[&Profile]) -> Vec<String> {
-        let is_known = |name: &&String| {
-            let mut names = sites
-                .iter()
-                .flat_map(|site| [&site.name, &site.grid_zone, &site.country]);
-            names.any(|known| known.to_lowercase() == **name)
-        };
+    /// Says which rows and columns are not played. `is_known` gets each zone in lower case.
+    pub fn left_out(&self, is_known: impl Fn(&str) -> bool) -> Vec<String> {
         let unknown = self.series.keys().filter(|name| !is_known(name));
         let rows = unknown.map(|name| {
             format!(
@@ -136,62 +137,69 @@ impl Table {
     }
 
     /// The values for a site, grid zone or country.
-    pub(super) fn of(&self, name: &str) -> Option<&Series> {
+    pub fn of(&self, name: &str) -> Option<&Series> {
         self.series.get(&name.to_lowercase())
     }
 
-    /// The minutes of the day at which there are values, with repetitions.
-    pub(super) fn minutes(&self) -> impl Iterator<Item = u32> {
+    /// All zones in lower case, with their values.
+    pub(crate) fn zones(&self) -> impl Iterator<Item = (&String, &Series)> {
+        self.series.iter()
+    }
+
+    /// The minutes at which there are values, with repetitions.
+    pub fn minutes(&self) -> impl Iterator<Item = i64> {
         let series = self.series.values().flat_map(BTreeMap::values);
         series.flat_map(BTreeMap::keys).copied()
     }
 }
 
 impl Header {
-    fn of(row: &StringRecord, delimiter: u8) -> Option<Self> {
+    fn of(row: &StringRecord, delimiter: u8, times: Times) -> Option<Self> {
         let names: Vec<String> = row.iter().map(str::to_lowercase).collect();
-        let find = |wanted: [&str; 2]| names.iter().position(|name| wanted.contains(&&**name));
+        let find = |wanted: &[&str]| names.iter().position(|name| wanted.contains(&&**name));
+        let date = find(&["date"]);
+        let time = find(TIME).or(date)?;
         Some(Self {
-            time: find(TIME)?,
+            time,
+            date: date.filter(|date| *date != time),
+            times,
             site: find(SITE)?,
             has_decimal_commas: delimiter != b',',
             names,
         })
     }
-}
 
-/// Reads `7`, `07:15`, `07:15:00`, or one of them after a date. The date is ignored.
-fn minute_of(text: &str) -> Option<u32> {
-    let time = text.rsplit([' ', 'T']).next()?.trim_end_matches('Z');
-    let mut parts = time.split(':');
-    let hour = parts.next()?.trim_end_matches(".0");
-    let hour: u32 = hour.parse().ok()?;
-    let minute: u32 = parts.next().unwrap_or("0").parse().ok()?;
-    (hour < 24 && minute < 60).then(|| hour * 60 + minute)
+    fn has_values(&self, column: usize) -> bool {
+        ![self.time, self.site].contains(&column) && self.date != Some(column)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn day(text: &str) -> anyhow::Result<Table> {
+        Table::read(text, Times::OfDay)
+    }
+
     #[test]
     fn a_day_reads_the_same_as_people_save_it() {
-        let clean = Table::read(b"hour,site,price\n7,DE,0.14\n8,DE,-0.02\n").unwrap();
+        let clean = day("hour,site,price\n7,DE,0.14\n8,DE,-0.02\n").unwrap();
         assert_eq!(clean.of("de").unwrap()["price"][&480], -0.02);
         for saved in [
             "\u{feff}Hour;Site;Price\r\n7;DE;0,14\r\n;;\r\n8;DE;-0,02\r\n",
             "Prices of a day\n\ntime\tzone\tprice\n07:00\tde\t0.14\n08:00:00\tde\t-0.02",
             "# mine\n\"price\", site ,time,\n\"0.14\",DE,2025-01-15T07:00:00Z,\n-0.02,DE,15.01.2025 08:00,\n",
         ] {
-            assert_eq!(Table::read(saved.as_bytes()).unwrap(), clean, "{saved}");
+            assert_eq!(day(saved).unwrap(), clean, "{saved}");
         }
     }
 
     #[test]
     fn remarks_and_unknown_zones_are_left_out_and_named() {
-        let table = Table::read(b"hour,site,price,note\n7,XY,0.14,windy\n8,XY,0.1,\n").unwrap();
+        let table = day("hour,site,price,note\n7,XY,0.14,windy\n8,XY,0.1,\n").unwrap();
         assert_eq!(Vec::from_iter(table.of("xy").unwrap().keys()), ["price"]);
-        let left_out = table.left_out(&[]);
+        let left_out = table.left_out(|_| false);
         assert!(
             left_out[0].contains("`XY`") && left_out[1].contains("`note`"),
             "{left_out:?}"
@@ -211,10 +219,10 @@ mod tests {
             ),
             ("", "it has no values"),
         ] {
-            let error = Table::read(format!("hour,site,price\n{rows}").as_bytes()).unwrap_err();
+            let error = day(&format!("hour,site,price\n{rows}")).unwrap_err();
             assert!(format!("{error:#}").starts_with(expected), "{error:#}");
         }
-        let error = Table::read(b"when,where\n").unwrap_err();
+        let error = day("when,where\n").unwrap_err();
         assert!(error.to_string().contains("no columns"), "{error}");
     }
 }

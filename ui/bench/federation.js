@@ -73,6 +73,7 @@ export const snapshot = {
 const amounts = (size) => ({ energyKwh: size, carbonGrams: size * 200, cost: size / 9 });
 const figures = (size) => ({
   actual: amounts(size),
+  withoutWaiting: amounts(size * 1.05),
   baselines: { average: amounts(size * 2), first: amounts(size * 1.2), best: amounts(size * 0.9) },
   moves: 1,
 });

@@ -14,7 +14,7 @@ use crate::decide::preference::{home, rank};
 use crate::decide::{Problem, SiteState, tie};
 
 /// What waiting must add to the score: 1 g/kWh for an application that weighs only carbon.
-const GAIN_MIN: f64 = 0.001;
+pub const GAIN_MIN: f64 = 0.001;
 /// The time to pull images and start pods, in milliseconds.
 const STARTING_MS: u64 = 5 * 60_000;
 /// Equal Jobs start within this time, in milliseconds.

@@ -144,7 +144,7 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-fn tell_left_out(day: &Table, state: &krake_testnet::state::State) {
+fn tell_left_out(day: &Table, state: &State) {
     let is_known = |zone: &str| {
         let sites = state.sites.iter().map(|site| &site.profile);
         let mut names = sites.flat_map(|site| [&site.name, &site.grid_zone, &site.country]);

@@ -114,3 +114,21 @@ fn a_federation_of_0_5_0_copies_no_volumes_before_its_level_rises() {
     succeeded(&ctl(&net, "upgrade finish"));
     succeeded(&ctl_with(&net, "apply", &db));
 }
+
+#[test]
+fn a_federation_of_0_5_0_keeps_its_defaults_until_one_command_changes_them() {
+    let net = stored("0.5.0");
+    let defaults = || succeeded(&ctl(&net, "get placementdefaults default -o json"));
+    refused(&ctl(&net, "upgrade defaults"), &["needs level 3"]);
+    succeeded(&ctl(&net, "upgrade finish"));
+    let old = defaults();
+    assert!(
+        old.contains("\"stickiness\"") && !old.contains("lookAheadHours"),
+        "{old}"
+    );
+    succeeded(&ctl(&net, "upgrade defaults"));
+    wait_for("decisions use the minimum gains", SOON, || {
+        let why = succeeded(&ctl(&net, "why web -o json"));
+        why.contains("minGains").then_some(())
+    });
+}

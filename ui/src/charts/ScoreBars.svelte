@@ -7,17 +7,21 @@
   import Paged from '../parts/Paged.svelte';
 
   let { decision, size = 8 }: { decision: DecisionRecord; size?: number } = $props();
+  const ORIGINS = { published: 'published', guessed: 'guessed', partlyGuessed: 'partly guessed' };
   const metrics = $derived(Object.keys(decision.weights));
   const full = $derived(Math.max(1, ...decision.candidates.map(({ score }) => score ?? 0)));
 
   function partsOf({ terms, stickiness }: Candidate) {
     const weights = terms.reduce((sum, term) => sum + term.weight, 0) || 1;
-    const parts = terms.map(({ metric, raw, normalized, weight }) => ({
-      text: `${metric} ${measure(raw, live.metrics[metric]?.unit)}`,
+    const parts = terms.map(({ metric, raw, expected, normalized, weight }) => ({
+      text:
+        `${metric} ${measure(expected?.mean ?? raw, live.metrics[metric]?.unit)}` +
+        (expected ? ` over ${expected.hours} hours, ${ORIGINS[expected.origin]}` : ''),
       points: (normalized * weight) / weights,
       color: series(Math.max(metrics.indexOf(metric), 0)),
     }));
-    return stickiness ? [...parts, { text: 'stickiness', points: stickiness, color: GREY }] : parts;
+    const text = decision.minGains ? 'minimum gains' : 'stickiness';
+    return stickiness > 1e-6 ? [...parts, { text, points: stickiness, color: GREY }] : parts;
   }
 </script>
 

@@ -26,6 +26,8 @@
     marks?: Mark[];
     /** Whether a period has a value, but lacks a part of its data. */
     isPartial?: (at: number) => boolean;
+    /** What a hatched period means. */
+    hatching?: string;
     height?: number;
   }
   let {
@@ -35,6 +37,7 @@
     format,
     marks = [],
     isPartial,
+    hatching = 'data missing',
     height = 190,
   }: Props = $props();
   const id = $props.id();
@@ -183,7 +186,7 @@
     {/each}
     {#if shown.some((mark) => !mark.isFailure)}<li><span class="move">◆</span> move</li>{/if}
     {#if shown.some((mark) => mark.isFailure)}<li><span class="failure">✕</span> failure</li>{/if}
-    {#if gaps.some(Boolean)}<li>▨ data missing</li>{/if}
+    {#if gaps.some(Boolean)}<li>▨ {hatching}</li>{/if}
     {#if merged > 1}<li>means of {merged} hours</li>{/if}
   </ul>
 {/if}

@@ -6,6 +6,7 @@ import { route } from './route.svelte';
 import type { Amounts, Baselines, Failure, Figures, Report } from './types';
 
 export type Baseline = keyof Baselines;
+export type Compared = Baseline | 'withoutWaiting';
 
 export const BASELINES: Record<Baseline, string> = {
   average: 'average of the allowed sites',
@@ -36,9 +37,12 @@ export const chosen = <T extends string>(
 export const chosenPeriod = () => chosen('since', PERIODS, '7d');
 export const chosenBaseline = () => chosen('baseline', BASELINES, 'average');
 
+export const amountsOf = (figures: Figures, baseline: Compared) =>
+  baseline === 'withoutWaiting' ? figures.withoutWaiting : figures.baselines[baseline];
+
 /** What a baseline would have used more. Negative if it would have used less. */
-export function saved(figures: Figures, baseline: Baseline, key: keyof Amounts): number | null {
-  const [actual, other] = [figures.actual[key], figures.baselines[baseline][key]];
+export function saved(figures: Figures, baseline: Compared, key: keyof Amounts): number | null {
+  const [actual, other] = [figures.actual[key], amountsOf(figures, baseline)[key]];
   return actual === null || other === null ? null : other - actual;
 }
 

@@ -11,6 +11,7 @@
     PERIODS,
     chosen,
     chosenPeriod,
+    saved,
     type Baseline,
   } from '../lib/report';
   import type { Report } from '../lib/types';
@@ -108,6 +109,15 @@
           </Card>
         {/each}
       </div>
+      {#if [CARBON, COST].some(({ key }) => Math.abs(saved(total, 'withoutWaiting', key) ?? 0) > 1e-9)}
+        <Card title="Of that, by Jobs that waited">
+          <div class="columns tiles">
+            <Saved figures={total} baseline="withoutWaiting" quantity={CARBON} />
+            <Saved figures={total} baseline="withoutWaiting" quantity={COST} />
+          </div>
+          <p class="small muted">Against a start at once, at the same sites.</p>
+        </Card>
+      {/if}
       <Card title="Over time">
         {#if report.hourSeconds < 3600}<p class="small muted">
             In this testnet, {number(report.hourSeconds)} s count as one hour.

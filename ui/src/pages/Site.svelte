@@ -8,6 +8,7 @@
   import State from '../parts/State.svelte';
   import Title from '../parts/Title.svelte';
   import Backends from './site/Backends.svelte';
+  import Coming from './site/Coming.svelte';
   import Metrics from './site/Metrics.svelte';
   import RoundTrips from './site/RoundTrips.svelte';
 
@@ -45,7 +46,8 @@
     </p>
   {/if}
   <div class={['stack', { stale: isCutOff(site) }]}>
-    <Metrics {site} />
+    <Coming {site} />
+<Metrics {site} />
     <div class="columns">
       <Backends {site} />
       <RoundTrips {name} />

@@ -1,7 +1,7 @@
 <!-- @component What was saved against a baseline. A loss is shown as clearly as a gain. -->
 <script lang="ts">
   import { number } from '../lib/format';
-  import { saved, type Quantity, type Baseline } from '../lib/report';
+  import { amountsOf, saved, type Compared, type Quantity } from '../lib/report';
   import type { Figures } from '../lib/types';
   import Tile from './Tile.svelte';
 
@@ -9,9 +9,9 @@
     figures,
     baseline,
     quantity,
-  }: { figures: Figures; baseline: Baseline; quantity: Quantity } = $props();
+  }: { figures: Figures; baseline: Compared; quantity: Quantity } = $props();
   const amount = $derived(saved(figures, baseline, quantity.key));
-  const other = $derived(figures.baselines[baseline][quantity.key] ?? 0);
+  const other = $derived(amountsOf(figures, baseline)[quantity.key] ?? 0);
   const percent = $derived(other > 0 ? Math.round(((amount ?? 0) / other) * 1000) / 10 : 0);
   const detail = $derived.by(() => {
     if (amount === null) return 'the sites reported no values';

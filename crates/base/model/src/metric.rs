@@ -188,8 +188,8 @@ impl PlacementDefaultsSpec {
     /// grids with less than one move in two days. Those of the derived metrics are for a PUE of 1.6.
     pub fn founding() -> Self {
         let min_gain = [
-            ("carbon", 33.0),
-            (EMISSIONS, 53.0),
+            ("carbon", 40.0),
+            (EMISSIONS, 64.0),
             ("price", 0.006),
             (ENERGY_COST, 0.0096),
         ];

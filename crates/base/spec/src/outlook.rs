@@ -15,6 +15,8 @@ pub struct Outlook {
     /// How far the mean of the hours that scores compare is above the present value, also for
     /// derived metrics. It is a difference, because a decision changes load and latency.
     changes: BTreeMap<String, (f64, Origin)>,
+    /// How many hours scores compare.
+    pub hours: usize,
 }
 
 impl Outlook {
@@ -27,20 +29,34 @@ impl Outlook {
     ) -> Self {
         let mut outlook = Self {
             forecasts,
-            changes: BTreeMap::new(),
+            ..Self::default()
         };
         let hours = definitions.look_ahead_hours();
-        let Some(any) = outlook.forecasts.values().next().filter(|_| hours > 1) else {
-            return outlook;
-        };
-        let (from, to) = (any.start, any.time_of(hours));
-        for (metric, mean) in outlook.means(present, definitions, from, to) {
-            let origin = outlook.origin(&metric, definitions, to);
-            if let Some((origin, value)) = origin.zip(present.get(&metric)) {
-                outlook.changes.insert(metric, (mean - value, origin));
-            }
+        if let Some(any) = outlook.forecasts.values().next().filter(|_| hours > 1) {
+            outlook.compare((any.start, any.time_of(hours)), present, definitions);
         }
         outlook
+    }
+
+    /// Lets scores compare the mean between two times.
+    pub fn compare(
+        &mut self,
+        (from, to): (Timestamp, Timestamp),
+        present: &BTreeMap<String, f64>,
+        definitions: &Definitions,
+    ) {
+        let hour = self
+            .forecasts
+            .values()
+            .next()
+            .map_or(1, |any| any.hour_millis.max(1));
+        self.hours = to.millis_since(from).div_ceil(hour.into()) as usize;
+        for (metric, mean) in self.means(present, definitions, from, to) {
+            let origin = self.origin(&metric, definitions, to);
+            if let Some((origin, value)) = origin.zip(present.get(&metric)) {
+                self.changes.insert(metric, (mean - value, origin));
+            }
+        }
     }
 
     /// The value that a score uses in place of the present one, if the metric has a forecast.

@@ -9,7 +9,9 @@ use krake_model::ApplicationSpec;
 use serde_json::Value;
 
 pub use self::schedule::next_run;
-pub use self::timing::{DURATION, FINISH_WITHIN, JobOutline, Timing, is_suspended_by_user};
+pub use self::timing::{
+    DURATION, FINISH_WITHIN, JobOutline, Schedule, Timing, is_suspended_by_user,
+};
 use crate::needs::{Needs, RUN_ONCE, kind_of};
 use crate::shipped::is_shipped;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::data::Claims;
-use crate::jobs::{JOB, JobOutline, is_not_repeated};
+use crate::jobs::{JOB, JobOutline, Schedule, is_not_repeated};
 use crate::needs::kind_of;
 use crate::{digest, full_names, history, pods};
 
@@ -25,6 +25,8 @@ pub struct Outline {
     pub run_once: BTreeSet<String>,
     /// Its Jobs.
     pub jobs: Vec<JobOutline>,
+    /// Its CronJobs, if all of them may wait and nothing else of it runs.
+    pub schedules: Vec<Schedule>,
     /// The namespaces in its [`full_names`].
     pub named_namespaces: BTreeSet<String>,
 }
@@ -41,6 +43,7 @@ impl Outline {
         let jobs = manifests.iter().filter(|one| kind_of(one) == JOB);
         Self {
             jobs: jobs.map(JobOutline::of).collect(),
+            schedules: Schedule::of_all(manifests).unwrap_or_default(),
             named_namespaces: full_names.map(|name| name.namespace).collect(),
             digest: history::digest_of(manifests),
             grace: pods::grace(manifests),

@@ -53,8 +53,9 @@ spec:
     # How sites are compared: weights of metrics. `krakectl get metrics` lists them. `load` is the
     # load that the site would have with this application.
     weights: WEIGHTS
-    # How much better another site must be before the application moves there (0 to 1).
-    stickiness: 0.1
+    # How much better another site must be before the application moves there (0 to 1). Without
+    # it, a move must gain the minimum that the federation sets for each metric.
+    # stickiness: 0.1
 
   # In a federation with gateways, this gives its Service a public name.
   # expose: [{service: NAME, port: 80}]

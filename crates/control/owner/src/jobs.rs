@@ -3,13 +3,17 @@
 //! The owner lets an application wait that has only such Jobs, and chooses site and hour together.
 //! All other Jobs wait at their site, within the windows that the assignment passes on.
 
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::assignment::{Assigned, CopyReport};
 use krake_model::jobs::{JobState, JobStatus, Submission};
 use krake_model::{Steady, Timestamp};
 use krake_placement::decide::{Problem, decide};
 use krake_placement::waiting::{Waiting, seed};
-use krake_placement::window::{Window, start_of};
+use krake_placement::window::{GAIN_MIN, Start, Window, best_start, start_of};
 use krake_workload::jobs::{JOB, JobOutline, runs_once};
 
 use crate::status::EventDraft;
@@ -19,6 +23,11 @@ use crate::{Memory, Step, StoredApp};
 /// The longest pause of an application that waits, in milliseconds. Timers are steady, and the
 /// clock may be set meanwhile.
 const PAUSE_MAX_MS: u64 = 30_000;
+/// How many minutes before its next run an application of CronJobs chooses its site. A move has to
+/// end before the run.
+const CHOOSING: Range<u64> = 15..75;
+/// Runs with less time than this do not choose a site each.
+const WINDOW_MIN: Duration = Duration::from_secs(2 * 3600);
 /// The most events about Jobs that one change of a status makes.
 const EVENTS_MAX: usize = 4;
 
@@ -147,6 +156,37 @@ pub(crate) fn hold(app: &StoredApp, report: Option<&CopyReport>, problem: &mut P
     if problem.current.is_some() && jobs.iter().any(|job| job.state != JobState::Ended) {
         problem.jobs_done = false;
         problem.needs.kinds.insert(JOB.to_owned());
+    }
+}
+
+/// Lets an application that has only CronJobs choose site and hour together: before each run, the
+/// score of a site is that of its best hours for that run. Nothing runs then, so any gain is worth
+/// a move, and at other times none is.
+pub(crate) fn anticipate(app: &StoredApp, problem: &mut Problem) {
+    let runs = app.outline.schedules.iter().filter(|_| app.may_wait);
+    let next = runs.filter_map(|one| one.next(problem.now)).min();
+    let Some((submitted, within, duration)) = next.filter(|next| next.1 >= WINDOW_MIN) else {
+        return;
+    };
+    let minutes = submitted.millis_since(problem.now) / 60_000;
+    let chooses = problem.current.is_none() || CHOOSING.contains(&minutes);
+    if std::mem::take(&mut problem.policy.uses_min_gains) {
+        problem.policy.stickiness = if chooses { GAIN_MIN } else { 1.0 };
+    }
+    let window = Window {
+        submitted,
+        deadline: submitted.plus_millis(within.as_millis() as i64),
+        duration,
+        seed: 0,
+    };
+    let (weights, definitions) = (&problem.policy.weights, &problem.definitions);
+    for site in problem.sites.iter_mut().filter(|_| chooses) {
+        if let Some(Start { at, .. }) =
+            best_start(&[site], weights, definitions, &window, submitted)
+        {
+            let run = (at, at.plus_millis(duration.as_millis() as i64));
+            Arc::make_mut(&mut site.outlook).compare(run, &site.metrics, definitions);
+        }
     }
 }
 

@@ -296,6 +296,7 @@ pub(crate) fn unrestricted(
         better_since,
     };
     jobs::hold(app, reported, &mut problem);
+    jobs::anticipate(app, &mut problem);
     wishes::obey(app, &mut problem);
     problem
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use krake_model::application::CopyRole;
+use krake_model::application::{CopyRole, CopyState, CopyStatus, LastReady};
 use krake_model::assignment::{Assigned, AssignedCopy};
 use krake_model::decision::Target;
 use krake_model::several::SlotNumber;
@@ -84,7 +84,8 @@ pub(crate) struct Played {
     tasks: Vec<Task>,
     copies: BTreeMap<SlotNumber, Copy>,
     every: Duration,
-    waits: bool,
+    /// When its last Job ends. It does not move before.
+    busy_until: Timestamp,
     /// The hours in which no site could run it, and the last reason.
     unplaced: (usize, String),
 }
@@ -115,7 +116,8 @@ impl Played {
             anyhow!("{key} is invalid: {}", Vec::from_iter(errors).join("; "))
         })?;
         let uid = AppUid::new(Uuid::from_u64_pair(0, number as u64));
-        let app = StoredApp::new(key.clone(), uid, spec, resolved);
+        let mut app = StoredApp::new(key.clone(), uid, spec, resolved);
+        app.may_wait = replay.waits;
         let manifests = spec.source.manifests.iter().cloned();
         let manifests = manifests.filter(|one| one["metadata"]["annotations"][HOOK].is_null());
         let (mut jobs, others): (Vec<Value>, Vec<Value>) = manifests.partition(is_job);
@@ -149,7 +151,7 @@ impl Played {
             tasks,
             copies: BTreeMap::new(),
             every: replay.every,
-            waits: replay.waits,
+            busy_until: Timestamp::default(),
             unplaced: (0, String::new()),
         })
     }
@@ -183,7 +185,8 @@ impl Played {
         accounts: &mut Accounts,
     ) {
         self.app.neighbours = neighbours;
-        let is_busy = self.tasks.iter().any(|task| !task.waiting.is_empty());
+        let is_busy =
+            grid.now() < self.busy_until || self.tasks.iter().any(|task| !task.waiting.is_empty());
         if !runs_once(&self.app.needs) && (self.copies.is_empty() || !is_busy) {
             self.decide(grid, accounts);
         }
@@ -256,11 +259,34 @@ impl Played {
             role: CopyRole::Active,
             since: now,
         });
+        // The owner moves only a copy that has been ready, and has no data.
+        let shown = CopyStatus {
+            site: target.site.clone(),
+            backend: target.backend.clone(),
+            namespace: None,
+            role: CopyRole::Active,
+            state: CopyState::Ready,
+            ready: format!("{0}/{0}", needs.pods),
+            message: None,
+            services: BTreeMap::new(),
+            since: now,
+            epoch: Epoch::default(),
+            slot: None,
+        };
+        let ready = LastReady {
+            revision: self.app.outline.digest.clone(),
+            overrides: None,
+            site: target.to_string(),
+        };
         let assign = Some((assigned, Epoch::default()));
-        match &mut self.slots {
-            Some(slots) => slots.slots.entry(slot).or_default().assign = assign,
-            None => self.app.assign = assign,
-        }
+        let (stored, status) = match &mut self.slots {
+            Some(slots) => {
+                let slot = slots.slots.entry(slot).or_default();
+                (&mut slot.assign, &mut slot.record.status)
+            }
+            None => (&mut self.app.assign, &mut self.app.status),
+        };
+        (*stored, status.copies, status.last_ready) = (assign, vec![shown], Some(ready));
         let run = accounts.runs.len() - 1;
         self.copies.insert(slot, Copy { target, needs, run });
     }
@@ -305,7 +331,7 @@ impl Played {
                 .timing
                 .map_or(within, |timing| timing.duration_in(within, None));
             if submitted.plus_millis(millis(within)) <= accounts.until {
-                let within = if self.waits { within } else { duration };
+                let within = if self.app.may_wait { within } else { duration };
                 task.waiting.push(Window {
                     submitted,
                     deadline: submitted.plus_millis(millis(within)),
@@ -345,6 +371,9 @@ impl Played {
             return false;
         }
         let from = start.at.max(now);
+        self.busy_until = self
+            .busy_until
+            .max(from.plus_millis(millis(window.duration)));
         accounts.runs.push(Run {
             uid: AppUid::new(Uuid::from_u64_pair(1, accounts.runs.len() as u64)),
             to: Some(from.as_millis() + millis(window.duration)),

@@ -142,7 +142,7 @@ impl Table {
     }
 
     /// All zones in lower case, with their values.
-    pub(crate) fn zones(&self) -> impl Iterator<Item = (&String, &Series)> {
+    pub fn zones(&self) -> impl Iterator<Item = (&String, &Series)> {
         self.series.iter()
     }
 

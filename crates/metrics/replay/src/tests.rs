@@ -71,6 +71,11 @@ fn a_lasting_gain_moves_an_application_and_a_short_or_small_one_does_not() {
     assert_eq!(moves(&[steady, ("DE", short)], &cheapest), 0);
     let small = |hour| if hour < 100 { 0.06 } else { 0.047 };
     assert_eq!(moves(&[steady, ("DE", small)], &cheapest), 0);
+    let twice = json!({"weights": {"price": 1}, "sites": 2});
+    assert_eq!(
+        moves(&[steady, ("PL", |_| 0.05), ("DE", lasting)], &twice),
+        1
+    );
     let sticky = json!({"weights": {"price": 1}, "stickiness": 0.1});
     assert_eq!(moves(&[steady, ("DE", lasting)], &sticky), 0);
     let bound = json!({"weights": {"price": 1}, "require": ["country = FR"]});
@@ -131,4 +136,25 @@ fn another_unit_is_refused_and_an_application_without_a_site_is_named() {
         notes[0].starts_with("default/a had no site in 480 hours"),
         "{notes:?}"
     );
+}
+
+#[test]
+fn each_run_of_a_cron_job_gets_the_site_with_its_best_hours() {
+    let timing = json!({"krake.dev/finish-within": "12h", "krake.dev/duration": "2h"});
+    let cheap_at_dawn = |hour| {
+        if hour / 24 % 2 == 1 && (5..8).contains(&(hour % 24)) {
+            0.01
+        } else {
+            0.09
+        }
+    };
+    let table = table("price", &[("FR", |_| 0.05), ("DE", cheap_at_dawn)]);
+    let cheapest = json!({"weights": {"price": 1}});
+    let total = replay(table, &manifest("CronJob", &timing), &cheapest)
+        .run()
+        .unwrap()
+        .report
+        .total;
+    let price = total.actual.cost.unwrap() / total.actual.energy_kwh.unwrap();
+    assert!((price - 0.03).abs() < 1e-6, "{price}");
 }

@@ -161,7 +161,7 @@ fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
             raw,
             expected: expected.map(|(mean, origin)| Expected {
                 mean,
-                hours: problem.definitions.look_ahead_hours(),
+                hours: site.outlook.hours,
                 origin,
             }),
             normalized,

@@ -660,7 +660,7 @@ fn any_problem() -> impl Strategy<Value = Problem> {
         Just(&["de-2"][..]),
         Just(&["zagreb", "de-4", "country = SE", "de-0"][..]),
     ];
-    let flags = (any::<bool>(), any::<bool>(), home);
+    let flags = (any::<bool>(), any::<bool>(), home, any::<bool>());
     (sites, current, flags, 0..60_000i64).prop_map(|(sites, current, flags, since)| {
         let mut problem = problem(sites);
         // The last site is no longer a member.
@@ -673,6 +673,8 @@ fn any_problem() -> impl Strategy<Value = Problem> {
         }
         if flags.1 {
             problem.policy.strategy = ScoreStrategy::Krake;
+        } else {
+            problem.policy.uses_min_gains = flags.3;
         }
         problem.policy.home = homes(flags.2);
         let since = Timestamp::from_millis(problem.now.as_millis() - since);

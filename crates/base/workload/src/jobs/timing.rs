@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use krake_model::Timestamp;
+use serde_json::{Value, json};
+
+use super::{is_passive, next_run};
 
 use crate::hooks::HOOK;
+use crate::needs::kind_of;
 use crate::variant::is_job;
 use crate::{digest, quoted};
 
@@ -107,6 +111,37 @@ pub fn is_suspended_by_user(manifest: &Value) -> bool {
     spec.get("jobTemplate").map_or(spec, |runs| &runs["spec"])["suspend"] == true
 }
 
+/// A CronJob whose runs may wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Schedule {
+    timing: Timing,
+    /// Its `schedule` and `timeZone`.
+    cron_job: Value,
+}
+
+impl Schedule {
+    /// `None` if anything else runs.
+    pub(crate) fn of_all(manifests: &[Value]) -> Option<Vec<Self>> {
+        let is_active = |one: &&Value| one["kind"] == "Job" || !is_passive(&kind_of(one));
+        let read = |manifest: &Value| {
+            let spec = &manifest["spec"];
+            let timing = Timing::of(manifest).filter(|_| manifest["kind"] == "CronJob")?;
+            let times = json!({"schedule": spec["schedule"], "timeZone": spec["timeZone"]});
+            let cron_job = json!({"spec": times});
+            Some(Self { timing, cron_job })
+        };
+        manifests.iter().filter(is_active).map(read).collect()
+    }
+
+    /// When its next run is created, how much time that has, and how long it takes.
+    pub fn next(&self, now: Timestamp) -> Option<(Timestamp, Duration, Duration)> {
+        let next = next_run(&self.cron_job, now)?;
+        let gap = next_run(&self.cron_job, next)?.millis_since(next);
+        let within = self.timing.within.min(Duration::from_millis(gap));
+        Some((next, within, self.timing.duration_in(within, None)))
+    }
+}
+
 /// A Job among the manifests of an application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobOutline {
@@ -134,8 +169,6 @@ impl JobOutline {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn job(within: impl Into<Value>, duration: impl Into<Value>) -> Value {

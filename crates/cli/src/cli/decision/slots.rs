@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use krake_model::{AppKey, DecisionRecord, Timestamp};
 
 use super::{candidates, clock, footer, weights};
-use crate::cli::output::{Table, number_text};
+use crate::cli::output::Table;
 use crate::client::Why;
 
 /// The most slots whose candidates are shown.

@@ -21,6 +21,8 @@ export interface App {
   dataFollows: boolean;
   /** The time of the standby from which it has started. */
   dataFrom: Timestamp | null;
+  /** Its Jobs that may wait. */
+  jobs: JobStatus[];
   labels: Record<string, string>;
   /** Why it lacks its data, until its user has confirmed that. */
   loss: string | null;
@@ -92,7 +94,7 @@ export interface Backend {
   total: Resources;
 }
 
-/** What the same applications would have used elsewhere. */
+/** What the same applications would have used elsewhere, with no Job waiting. */
 export interface Baselines {
   /** On average, at the sites that each application may use. */
   average: Amounts;
@@ -218,6 +220,8 @@ export interface DecisionRecord {
   generation: number;
   /** `d-` and the first eight characters of a hash of the record. Equal inputs give equal ids. */
   id: string;
+  /** What a move must gain in each metric, in its unit. Empty if the policy sets a stickiness. */
+  minGains?: Record<string, number>;
   /**
    * What the application needs: the sum over its manifests, or more where an autoscaler has
    * added pods.
@@ -233,7 +237,7 @@ export interface DecisionRecord {
   requiredKinds: string[];
   /** Which of several sites of the application it is about. */
   slot?: number;
-  /** The stickiness that the policy sets. */
+  /** The stickiness that the policy sets, or the most that `minGains` can add to a score. */
   stickiness: number;
   /** Why the decision was made at this time. */
   trigger: Trigger;
@@ -275,6 +279,16 @@ export interface Epoch {
   term: number;
 }
 
+/** The mean of a metric in the coming hours. */
+export interface Expected {
+  /** The number of hours, with the present one. */
+  hours: number;
+  /** The mean in the metric's unit. */
+  mean: number;
+  /** Where the forecast comes from. */
+  origin: Origin;
+}
+
 /** A time in which a place did not account: its node was down, or its backend did not answer. */
 export interface Failure {
   /** The start. */
@@ -309,6 +323,8 @@ export interface Figures {
   hoursWithoutPrice: number;
   /** The number of moves. */
   moves: number;
+  /** What they would have used at the same sites if no Job had waited for a better hour. */
+  withoutWaiting: Amounts;
 }
 
 /** The filters that exclude sites, in the order in which they are applied. */
@@ -320,6 +336,21 @@ export interface Finding {
   help: string;
   /** What is wrong. */
   problem: string;
+}
+
+/**
+ * The means of a metric in the hours after the present one. The present value stands for the rest
+ * of the present hour, and the last value for all later hours.
+ */
+export interface Forecast {
+  /** The length of an hour in milliseconds. Only testnets shorten it. */
+  hourMillis: number;
+  /** How many of `values` a source has published. The site has guessed the others. */
+  published: number;
+  /** The start of the present hour, by the site's clock. */
+  start: Timestamp;
+  /** The mean of each later hour. */
+  values: number[];
 }
 
 /** An application, a namespace or a site. */
@@ -340,6 +371,33 @@ export interface Group {
   moves: number;
   /** Its name. */
   name: string;
+  /** What they would have used at the same sites if no Job had waited for a better hour. */
+  withoutWaiting: Amounts;
+}
+
+/** How far a Job is that may wait. */
+export type JobState = 'Waiting' | 'Started' | 'Ended';
+
+/** A Job that may wait, or such a run of a CronJob. */
+export interface JobStatus {
+  /** When it has to be finished. */
+  deadline: Timestamp;
+  /** Whether that rests on a site's guess, and not on a published forecast. */
+  guessed?: boolean;
+  /** Whether it has started too late to finish by then. */
+  late?: boolean;
+  /** The name of the Job. */
+  name: string;
+  /** What the waiting is expected to save, such as `57% carbon (180 instead of 420 g/kWh)`. */
+  saves?: string[];
+  /** The site where it runs, or is planned to run. */
+  site: string;
+  /** When it has started, or is planned to start. */
+  start: Timestamp;
+  /** How far it is. */
+  state: JobState;
+  /** The beginning of its window. */
+  submitted: Timestamp;
 }
 
 /** The geographic location of a site. */
@@ -402,6 +460,9 @@ export interface Move {
  */
 export type NodeId = string;
 
+/** Where the values of a forecast come from. */
+export type Origin = 'published' | 'guessed' | 'partlyGuessed';
+
 /** The result of a decision. */
 export type Outcome = 'Placed' | 'Kept' | 'Moved' | 'Unplaceable';
 
@@ -447,6 +508,8 @@ export interface Point {
   moves: number;
   /** Its start. */
   time: Timestamp;
+  /** What they would have used at the same sites if no Job had waited for a better hour. */
+  withoutWaiting: Amounts;
 }
 
 /** Estimates of what applications emit and cost. */
@@ -459,6 +522,8 @@ export interface Rates {
 
 /** The value of a metric at a site. */
 export interface Reading {
+  /** Its coming hours. */
+  forecast?: Forecast;
   measuredAt: Timestamp | null;
   /** Why the source fails. */
   problem?: string;
@@ -665,9 +730,11 @@ export interface Target {
 
 /** One metric's part of a score. */
 export interface Term {
+  /** The mean of the coming hours, which counts in place of `raw`. */
+  expected?: Expected;
   /** The metric's name. */
   metric: string;
-  /** The value as 0 (worst) to 1 (best). */
+  /** The value that counts, as 0 (worst) to 1 (best). */
   normalized: number;
   /**
    * The values that a derived metric was computed from. Otherwise the value itself, if it has a
@@ -741,6 +808,8 @@ export interface Why {
   decision: DecisionRecord | null;
   /** Earlier decisions, newest first. */
   history: DecisionSummary[];
+  /** Its Jobs that may wait. */
+  jobs: JobStatus[];
   /** What the answering node would decide now. Nodes of version 0.1.0 do not say it. */
   now: DecisionRecord | null;
   /** What the answering node would decide now for each slot. */

@@ -47,7 +47,7 @@
   {/if}
   <div class={['stack', { stale: isCutOff(site) }]}>
     <Coming {site} />
-<Metrics {site} />
+    <Metrics {site} />
     <div class="columns">
       <Backends {site} />
       <RoundTrips {name} />

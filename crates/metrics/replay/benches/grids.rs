@@ -1,6 +1,10 @@
 //! Measures what placement saves on recorded grids. The arguments are CSV files, each with `carbon`
 //! or `price` for all its zones in every hour.
-#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a benchmark prints, or stops")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::print_stdout,
+    reason = "a benchmark prints, or stops"
+)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,12 +40,18 @@ impl Trace {
     fn play(&self, manifests: &[Value], defaults: PlacementDefaultsSpec, waits: bool) -> Report {
         let app = |(number, manifest): (usize, &Value)| {
             let spec = serde_json::from_value(json!({"source": {"manifests": [manifest]}}));
-            (AppKey::new("default", &*format!("a{number}")), spec.unwrap())
+            (
+                AppKey::new("default", &*format!("a{number}")),
+                spec.unwrap(),
+            )
         };
         let replay = Replay {
             table: self.table.clone(),
             sites: None,
-            definitions: Arc::new(Definitions::new(built_in(&founding_definitions()), defaults)),
+            definitions: Arc::new(Definitions::new(
+                built_in(&founding_definitions()),
+                defaults,
+            )),
             apps: manifests.iter().enumerate().map(app).collect(),
             known: [("price".to_owned(), 12)].into(),
             // Within five days, this meets each hour of the day.
@@ -55,19 +65,28 @@ impl Trace {
     /// The mean of the metric over the energy that was used.
     fn mean(&self, report: &Report) -> f64 {
         let used = report.total.actual;
-        let amount = if self.metric == "price" { used.cost } else { used.carbon_grams };
+        let amount = if self.metric == "price" {
+            used.cost
+        } else {
+            used.carbon_grams
+        };
         amount.unwrap() / used.energy_kwh.unwrap()
     }
 
     /// The mean of all sites, and that of the best site of each hour.
     fn limits(&self) -> (f64, f64) {
         let mut hours = BTreeMap::<i64, Vec<f64>>::new();
-        for (minute, value) in self.table.zones().flat_map(|(_, series)| &series[self.metric]) {
+        for (minute, value) in self
+            .table
+            .zones()
+            .flat_map(|(_, series)| &series[self.metric])
+        {
             hours.entry(*minute).or_default().push(*value);
         }
         let mean = |all: &[f64]| all.iter().sum::<f64>() / all.len() as f64;
         let best = |all: &[f64]| all.iter().copied().fold(f64::INFINITY, f64::min);
-        let over = |of: &dyn Fn(&[f64]) -> f64| mean(&Vec::from_iter(hours.values().map(|all| of(all))));
+        let over =
+            |of: &dyn Fn(&[f64]) -> f64| mean(&Vec::from_iter(hours.values().map(|all| of(all))));
         (over(&mean), over(&best))
     }
 }
@@ -75,7 +94,9 @@ impl Trace {
 fn main() {
     for file in std::env::args().skip(1).filter(|one| !one.starts_with('-')) {
         let table = Table::read(&std::fs::read_to_string(&file).unwrap(), Times::Dated).unwrap();
-        let has_price = table.zones().all(|(_, series)| series.contains_key("price"));
+        let has_price = table
+            .zones()
+            .all(|(_, series)| series.contains_key("price"));
         let metric = if has_price { "price" } else { "carbon" };
         let trace = Trace { table, metric };
         let (average, best) = trace.limits();
@@ -86,7 +107,10 @@ fn main() {
         let old = PlacementDefaultsSpec::without_forecasts;
         for (name, defaults) in [
             ("stickiness 0.1, one weight", old(alone.weights.clone())),
-            ("stickiness 0.1, default weights", old(default.weights.clone())),
+            (
+                "stickiness 0.1, default weights",
+                old(default.weights.clone()),
+            ),
             ("one weight", alone.clone()),
             ("default weights", default),
         ] {
@@ -104,7 +128,10 @@ fn main() {
         let cron_jobs = Vec::from_iter((0..24).map(|hour| manifest("CronJob", hour)));
         for (name, manifests) in [("Jobs", &jobs[..]), ("CronJobs", &cron_jobs)] {
             let waited = trace.mean(&trace.play(manifests, alone.clone(), true));
-            println!("  {name}: {:.1} % less than at once", 100.0 * (1.0 - waited / at_once));
+            println!(
+                "  {name}: {:.1} % less than at once",
+                100.0 * (1.0 - waited / at_once)
+            );
         }
     }
 }

@@ -43,6 +43,7 @@ export const applications = range(10_000, (index) => ({
   ],
   addresses: [`app-${index}.example.org`],
   data: [],
+  jobs: [],
   version: '1',
 }));
 

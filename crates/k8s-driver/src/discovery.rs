@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use futures::TryFutureExt as _;
 use futures::stream::{self, StreamExt};
 use http::Request;
 use http::header::ACCEPT;
@@ -173,8 +172,12 @@ pub(crate) async fn read(client: &Client, before: &RwLock<Kinds>) -> Result<Kind
             } else {
                 let list = async {
                     let list = || client.list_api_group_resources(&version);
-                    // A busy server may close one of many connections.
-                    match list().or_else(|_| list()).await {
+                    let first = match list().await {
+                        // A busy server may close one of many connections.
+                        Err(error) if status_code(&error).is_none() => list().await,
+                        first => first,
+                    };
+                    match first {
                         // The group has disappeared in the meantime.
                         Err(error) if status_code(&error) == Some(404) => {
                             Ok(APIResourceList::default())

@@ -67,7 +67,7 @@ impl Replay {
         for (number, (key, spec)) in self.apps.iter().enumerate() {
             apps.push(Played::new(self, number, key, spec)?);
         }
-        let mut notes = Vec::new();
+        let mut notes = self.table.doubts();
         let mut grid = Grid::new(self, &apps, &mut notes)?;
         for metric in self.known.keys() {
             if !self.definitions.contains_key(metric) {

@@ -100,9 +100,10 @@ impl Table {
             if self.remarks.contains(metric) {
                 continue;
             }
+            let plain = cell.replacen('−', "-", 1);
             let number = match header.has_decimal_commas {
-                true => cell.replacen(',', ".", 1).parse::<f64>(),
-                false => cell.parse(),
+                true => plain.replacen(',', ".", 1).parse::<f64>(),
+                false => plain.parse(),
             };
             let number = number.ok().filter(|number| number.is_finite());
             let number = number.with_context(|| {
@@ -134,6 +135,21 @@ impl Table {
             .iter()
             .map(|name| format!("the column `{name}`, because it has no numbers"));
         rows.chain(columns).collect()
+    }
+
+    /// Warns of zones with far fewer values than others. A mistyped name would be a site whose one
+    /// value applies until the end.
+    pub(crate) fn doubts(&self) -> Vec<String> {
+        let count = |series: &Series| series.values().map(BTreeMap::len).max().unwrap_or(0);
+        let most = self.series.values().map(count).max().unwrap_or(0);
+        let sparse = self.zones().filter(|(_, series)| count(series) * 10 < most);
+        let doubt = |(zone, series): (&String, &Series)| {
+            format!(
+                "warning: `{zone}` has values for {} times, and another zone for {most}: check its name. Its last value applies until the end",
+                count(series)
+            )
+        };
+        sparse.map(doubt).collect()
     }
 
     /// The values for a site, grid zone or country.
@@ -187,12 +203,23 @@ mod tests {
         let clean = day("hour,site,price\n7,DE,0.14\n8,DE,-0.02\n").unwrap();
         assert_eq!(clean.of("de").unwrap()["price"][&480], -0.02);
         for saved in [
-            "\u{feff}Hour;Site;Price\r\n7;DE;0,14\r\n;;\r\n8;DE;-0,02\r\n",
+            "\u{feff}Hour;Site;Price\r\n7;DE;0,14\r\n;;\r\n8;DE;−0,02\r\n",
             "Prices of a day\n\ntime\tzone\tprice\n07:00\tde\t0.14\n08:00:00\tde\t-0.02",
             "# mine\n\"price\", site ,time,\n\"0.14\",DE,2025-01-15T07:00:00Z,\n-0.02,DE,15.01.2025 08:00,\n",
         ] {
             assert_eq!(day(saved).unwrap(), clean, "{saved}");
         }
+    }
+
+    #[test]
+    fn a_mistyped_zone_is_named() {
+        let rows = String::from_iter((0..20).map(|hour| format!("{hour},DE,1\n")));
+        let table = day(&format!("hour,site,price\n{rows}20,DE.,1\n")).unwrap();
+        let doubts = table.doubts();
+        assert!(
+            doubts.len() == 1 && doubts[0].contains("`de.` has values for 1 "),
+            "{doubts:?}"
+        );
     }
 
     #[test]

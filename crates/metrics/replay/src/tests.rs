@@ -105,7 +105,8 @@ fn jobs_learn_the_clean_hours_and_the_report_credits_the_waiting() {
         let near = |one: f64, other: f64| {
             assert!((one / other - 1.0).abs() < 1e-6, "{kind}: {one} {other}")
         };
-        near(waited.hours, 40.0);
+        // Twenty runs of two hours, with 5 W and a PUE of 1.6.
+        near(waited.actual.energy_kwh.unwrap(), 0.32);
         let grams = at_once.actual.carbon_grams.unwrap();
         near(waited.without_waiting.carbon_grams.unwrap(), grams);
         near(waited.baselines.first.carbon_grams.unwrap(), grams);

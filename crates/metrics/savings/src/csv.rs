@@ -103,7 +103,7 @@ mod tests {
         let group = json!({"name": "default/shop", "actual": amounts(1),
             "baselines": {"average": amounts(4), "first": amounts(7), "best": amounts(10)},
             "hours": 13, "hoursWithoutData": 14, "hoursWithoutCarbon": 15, "hoursWithoutPrice": 16,
-            "moves": 17});
+            "moves": 17, "withoutWaiting": amounts(18)});
         let report = json!({"since": "2026-03-01T00:00:00Z", "until": "2026-03-02T00:00:00Z",
             "hourSeconds": 3600, "by": "app", "total": group, "groups": [group], "series": [],
             "moves": [], "failures": [], "stays": [], "waitsFor": []});
@@ -130,6 +130,9 @@ mod tests {
             ("hours_without_carbon", "15"),
             ("hours_without_price", "16"),
             ("moves", "17"),
+            ("without_waiting_energy_kwh", "18"),
+            ("without_waiting_carbon_grams", "19"),
+            ("without_waiting_cost", "20"),
         ];
         let (headings, values): (Vec<_>, Vec<_>) = columns.into_iter().unzip();
         let (headings, values) = (headings.join(","), values.join(","));

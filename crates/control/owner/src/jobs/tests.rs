@@ -111,6 +111,7 @@ fn an_application_expires_only_after_its_jobs_have_succeeded() {
     let expires_after = |play: &mut Play, millis| {
         play.show();
         play.pass(millis);
+        play.show();
         let next = coordinate(&play.app, None, &mut play.memory, &play.world).1;
         matches!(next, Next::Expire)
     };

@@ -298,7 +298,7 @@ fn day_length(text: &str) -> Result<Duration, String> {
 
 fn setting(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((key, value)) if key.contains('.') => Ok((key.to_owned(), value.to_owned())),
+        Some((key, value)) if key.contains('.') || value.starts_with(['[', '{']) => Ok((key.to_owned(), value.to_owned())),
         _ => Err(
             "write SECTION.KEY=VALUE, such as defaults.detect_after=5s (krake-node config keys lists them)"
                 .to_owned(),

@@ -31,6 +31,20 @@ fn publish(file: &Path, clean_after: i64) {
     std::fs::rename(next, file).unwrap();
 }
 
+/// Waits until the mean carbon of the coming hours is like this at all sites.
+fn until_expected(net: &Testnet, is_so: fn(f64) -> bool) {
+    wait_for("all sites report the forecast", SOON, || {
+        let plan = ctl_with(net, "plan -o json", &app("probe", "1", "carbon"));
+        let plan: Value = serde_json::from_slice(&plan.stdout).ok()?;
+        let mut sites = plan["decisions"][0]["candidates"].as_array()?.iter();
+        let has_it = |site: &Value| {
+            let mut terms = site["terms"].as_array().into_iter().flatten();
+            terms.any(|term| term["expected"]["mean"].as_f64().is_some_and(is_so))
+        };
+        sites.all(has_it).then_some(())
+    });
+}
+
 impl Grid {
     /// The clean hours are further away than a test runs.
     fn up(sites: &str) -> Self {
@@ -43,13 +57,7 @@ impl Grid {
         let hour = format!("testnet.hour={HOUR}s");
         let settings = [&source, &hour, "metrics={pue = 1.0}"].map(|one| ["--set", one]);
         let net = Testnet::up(&[&["--sites", sites], settings.as_flattened()].concat());
-        wait_for("all sites report carbon", SOON, || {
-            let sites = node(&net).get(&["sites"])?;
-            let mut sites = sites["items"].as_array()?.iter();
-            sites
-                .all(|site| site["status"]["metrics"]["carbon"] == 400.0)
-                .then_some(())
-        });
+        until_expected(&net, |mean| mean == 400.0);
         Self {
             net,
             file,
@@ -107,13 +115,13 @@ fn an_application_of_jobs_waits_for_its_hour_and_deletes_itself() {
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {"name": "model"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
-    let mut train = job("train", "7m");
+    let mut train = job("train", "10m");
     train["spec"]["template"]["spec"]["volumes"] =
         json!([{"name": "model", "persistentVolumeClaim": {"claimName": "model"}}]);
     let mut train = only("train", &[claim, train]);
     train["spec"]["ttlAfterFinished"] = "5s".into();
     succeeded(&node(net).apply(&train));
-    succeeded(&node(net).apply(&only("urgent", &[job("urgent", "7m")])));
+    succeeded(&node(net).apply(&only("urgent", &[job("urgent", "10m")])));
     let plan = job_is(net, "train", "train", JobState::Waiting);
     assert_eq!(plan.saves, ["75% carbon (100 instead of 400 g/kWh)"]);
     assert_eq!(in_cluster(net, "train"), None);
@@ -145,17 +153,17 @@ fn jobs_beside_other_workloads_wait_at_their_site_through_drift_and_a_restart() 
     let Grid { net, .. } = &Grid::up("1");
     let mut shop = app("shop", "1", "carbon");
     shop["spec"]["migration"] = json!({"readyTimeout": "2s"});
-    let (mut hook, mut paused) = (job("hook", "7m"), job("paused", "7m"));
+    let (mut hook, mut paused) = (job("hook", "10m"), job("paused", "10m"));
     hook["metadata"]["annotations"]["helm.sh/hook"] = "pre-install".into();
     paused["spec"]["suspend"] = true.into();
-    for manifest in [job("index", "7m"), hook, paused] {
+    for manifest in [job("index", "10m"), hook, paused] {
         add_manifest(&mut shop, manifest);
     }
     succeeded(&node(net).apply(&shop));
     succeeded(&node(net).request(
         http::Method::POST,
         "/apis/batch/v1/namespaces/default/jobs",
-        Some(&job("plain", "7m")),
+        Some(&job("plain", "10m")),
     ));
     let plan = job_is(net, "shop", "index", JobState::Waiting);
     job_is(net, "objects", "plain", JobState::Waiting);
@@ -193,7 +201,10 @@ fn jobs_beside_other_workloads_wait_at_their_site_through_drift_and_a_restart() 
         assert_eq!(job["spec"]["suspend"] == true, is_suspended, "{job}");
     }
     has_event(net, "shop", "JobStarted");
-    assert!(!succeeded(&ctl(net, "describe app shop")).contains("Degraded"));
+    // Only the deleted Deployment may have degraded it.
+    let said = succeeded(&ctl(net, "describe app shop"));
+    let blames_job = |line: &str| line.contains("Degraded") && line.contains("Job/");
+    assert!(!said.lines().any(blames_job), "{said}");
     wait_for("the run of the Job is accounted", SOON, || {
         let report = node(net).raw("/v1/report?namespace=default&app=shop");
         let report: Value = serde_json::from_slice(&report.stdout).ok()?;
@@ -209,6 +220,7 @@ fn jobs_beside_other_workloads_wait_at_their_site_through_drift_and_a_restart() 
 fn a_job_starts_in_time_with_new_leaders_and_a_failed_source() {
     let Grid { net, file, .. } = &Grid::up("3");
     publish(file, 5);
+    until_expected(net, |mean| mean < 400.0);
     let mut train = only("train", &[job("train", "90s")]);
     train["spec"]["placement"]["home"] = json!(["dresden"]);
     succeeded(&node(net).apply(&train));
@@ -244,11 +256,11 @@ fn waiting_and_a_ttl_need_level_3() {
     let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("stored/0.5.0.tar.xz");
     let net = Testnet::up_stored(&stored);
     succeeded(&ctl(&net, "status --wait"));
-    let mut bare = job("bare", "7m");
+    let mut bare = job("bare", "10m");
     bare["metadata"]["annotations"] = json!({});
     let mut expiring = only("expiring", &[bare]);
     expiring["spec"]["ttlAfterFinished"] = "1h".into();
-    for app in [only("train", &[job("train", "7m")]), expiring] {
+    for app in [only("train", &[job("train", "10m")]), expiring] {
         refused(&ctl_with(&net, "apply", &app), &["needs level 3"]);
     }
 }

@@ -72,7 +72,7 @@ impl Agent {
     }
 
     /// The name of an application of this site, and what it requests now without its
-    /// [`RunningJob`]s.
+    /// Jobs that may wait.
     pub fn size_of(&self, uid: &AppUid) -> Option<(AppKey, Size)> {
         let mut assignment = self.inner.ledger.get(uid)?;
         assignment.manifests.retain(|one| Timing::of(one).is_none());

@@ -111,12 +111,11 @@ fn an_application_expires_only_after_its_jobs_have_succeeded() {
     let expires_after = |play: &mut Play, millis| {
         play.show();
         play.pass(millis);
-        play.show();
         let next = coordinate(&play.app, None, &mut play.memory, &play.world).1;
         matches!(next, Next::Expire)
     };
     // A Job that its user has suspended is ready, too.
-    play.report(1, ReportedState::Ready);
+    play.report(1, ReportedState::Ready).namespace = Some("krake-default".to_owned());
     assert!(!expires_after(&mut play, 2 * HOUR));
     play.reported(1).completed = [krake_workload::digest(&manifest)].into();
     assert!(!expires_after(&mut play, HOUR - 1));

@@ -306,9 +306,9 @@ fn a_missing_value_is_not_zero_and_a_site_with_few_values_is_not_the_best() {
     let first = report.series[0].figures.actual;
     assert!(first.carbon_grams.is_none() && first.cost.is_some());
     assert_eq!(report.total.hours_without_carbon, 1.0);
-    let in_france = calculate(|site, second| (site == "FR" && second >= 3600).then_some(2.0));
+    let at = |place| calculate(|site, second| (site == place && second >= 3600).then_some(2.0))[1];
     let best = report.total.baselines.best.carbon_grams.unwrap();
-    assert!((best / in_france[1] - 1.0).abs() < 0.01, "{best}");
+    assert!((best / at("FR").min(at("PT")) - 1.0).abs() < 0.01, "{best}");
 }
 
 #[test]

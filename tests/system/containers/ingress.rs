@@ -70,6 +70,9 @@ pub(crate) fn an_ingress_loses_no_request_in_a_move(
         shows("blog at paris\n");
     });
 
+    // Without its pin, it would leave for a better site, which has no controller.
+    blog["spec"]["placement"] = json!({"home": ["paris"]});
+    succeeded(&ctl_with(net, "apply", &blog));
     let mut patch = blog["spec"]["source"]["manifests"][2].clone();
     patch["spec"]["rules"][0]["host"] = GERMAN_HOST.into();
     blog["spec"]["placement"] = json!({"sites": 2, "home": ["paris", "dresden"]});

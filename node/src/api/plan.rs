@@ -35,6 +35,7 @@ use crate::clock::now;
 use crate::federation::Moment;
 use crate::formats;
 use crate::kinds::{GROUP, spec_of};
+use crate::level::Feature;
 use crate::owner::slots;
 use crate::records::{self, PlacementStatus};
 use crate::rpc::client::ask;
@@ -177,6 +178,7 @@ async fn refusal_of(
 /// Decides as the owner would. Its preferences give way when the preferred sites have refused.
 fn decided(question: &Question, memory: &Memory) -> DecisionRecord {
     let mut problem = question.problem.clone();
+    krake_owner::anticipate(&question.app, &mut problem);
     krake_owner::restrict(&question.app, memory, &mut problem);
     decide(&problem).record
 }
@@ -391,6 +393,7 @@ fn planned(
     let mut planned = StoredApp::new(app.clone(), uid, spec, resolved);
     planned.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
     planned.kept = crate::volumes::usable(catalog, app);
+    planned.may_wait = Feature::WaitingJobs.is_allowed(catalog);
     planned.reach = parts.federation.traffic.reach(app);
     let named = &planned.outline.named_namespaces;
     planned.callees = parts.federation.traffic.offering(&app.namespace, named);

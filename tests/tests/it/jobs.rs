@@ -156,7 +156,7 @@ fn jobs_beside_other_workloads_wait_at_their_site_through_drift_and_a_restart() 
     let (mut hook, mut paused) = (job("hook", "10m"), job("paused", "10m"));
     hook["metadata"]["annotations"]["helm.sh/hook"] = "pre-install".into();
     paused["spec"]["suspend"] = true.into();
-    for manifest in [job("index", "10m"), hook, paused] {
+    for manifest in [job("early", "10m"), job("index", "10m"), hook, paused] {
         add_manifest(&mut shop, manifest);
     }
     succeeded(&node(net).apply(&shop));
@@ -170,7 +170,12 @@ fn jobs_beside_other_workloads_wait_at_their_site_through_drift_and_a_restart() 
     let running = until(net, "shop", "runs", |app| {
         app["status"]["phase"] == "Running"
     });
-    assert_eq!(running["status"]["jobs"].as_array().unwrap().len(), 1);
+    assert_eq!(running["status"]["jobs"].as_array().unwrap().len(), 2);
+    succeeded(&ctl(net, "start shop --job early"));
+    job_is(net, "shop", "early", JobState::Ended);
+    has_event(net, "shop", "JobStarted");
+    let said = succeeded(&ctl(net, "describe app shop"));
+    assert!(!said.contains("Degraded"), "{said}");
 
     let web = ["deployments", "shop", "-n", "krake-default"];
     let repaired = || {
@@ -200,11 +205,6 @@ fn jobs_beside_other_workloads_wait_at_their_site_through_drift_and_a_restart() 
         let job = in_cluster(net, name).unwrap();
         assert_eq!(job["spec"]["suspend"] == true, is_suspended, "{job}");
     }
-    has_event(net, "shop", "JobStarted");
-    // Only the deleted Deployment may have degraded it.
-    let said = succeeded(&ctl(net, "describe app shop"));
-    let blames_job = |line: &str| line.contains("Degraded") && line.contains("Job/");
-    assert!(!said.lines().any(blames_job), "{said}");
     wait_for("the run of the Job is accounted", SOON, || {
         let report = node(net).raw("/v1/report?namespace=default&app=shop");
         let report: Value = serde_json::from_slice(&report.stdout).ok()?;
@@ -234,6 +234,16 @@ fn a_job_starts_in_time_with_new_leaders_and_a_failed_source() {
     }
     let run = job_is(net, "train", "train", JobState::Ended);
     assert_eq!((run.deadline, run.late), (plan.deadline, false));
+}
+
+#[test]
+fn the_plan_of_a_cron_job_scores_the_hours_of_its_next_run() {
+    let Grid { net, .. } = &Grid::up("1");
+    let mut nightly = job("nightly", "3h");
+    nightly["kind"] = "CronJob".into();
+    nightly["spec"] = json!({"schedule": "0 0 * * *", "jobTemplate": {"spec": nightly["spec"]}});
+    let plan = succeeded(&ctl_with(net, "plan", &only("nightly", &[nightly])));
+    assert!(plan.contains("; 100 over 1 hours"), "{plan}");
 }
 
 #[test]

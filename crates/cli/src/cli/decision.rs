@@ -290,12 +290,14 @@ async fn would_change(session: &Session, documents: Vec<Document>, plan: &Plan) 
 }
 
 fn weights(record: &DecisionRecord) -> String {
-    let list = |numbers: &BTreeMap<String, f64>| {
+    let list = |numbers: &BTreeMap<String, f64>, text: fn(f64) -> String| {
         let numbers = numbers.iter();
-        let texts = numbers.map(|(metric, number)| format!("{metric} {}", number_text(*number)));
+        let texts = numbers.map(|(metric, number)| format!("{metric} {}", text(*number)));
         Vec::from_iter(texts).join(", ")
     };
-    let (weights, gains) = (list(&record.weights), list(&record.min_gains));
+    let weights = list(&record.weights, number_text);
+    // A gain in EUR/kWh needs more than three decimals.
+    let gains = list(&record.min_gains, |gain| (gain as f32).to_string());
     match record.min_gains.is_empty() {
         true => format!("{weights}; stickiness {}", number_text(record.stickiness)),
         false => format!("{weights}; minimum gains {gains}"),

@@ -26,7 +26,7 @@ const PAUSE_MAX_MS: u64 = 30_000;
 /// How many minutes before its next run an application of CronJobs chooses its site. A move has to
 /// end before the run.
 const CHOOSING: Range<u64> = 15..75;
-/// Runs with less time than this do not choose a site each.
+/// With a shorter window, the application is placed like any other.
 const WINDOW_MIN: Duration = Duration::from_secs(2 * 3600);
 /// The most events about Jobs that one change of a status makes.
 const EVENTS_MAX: usize = 4;
@@ -162,7 +162,7 @@ pub(crate) fn hold(app: &StoredApp, report: Option<&CopyReport>, problem: &mut P
 /// Lets an application that has only CronJobs choose site and hour together: before each run, the
 /// score of a site is that of its best hours for that run. Nothing runs then, so any gain is worth
 /// a move, and at other times none is.
-pub(crate) fn anticipate(app: &StoredApp, problem: &mut Problem) {
+pub fn anticipate(app: &StoredApp, problem: &mut Problem) {
     let runs = app.outline.schedules.iter().filter(|_| app.may_wait);
     let next = runs.filter_map(|one| one.next(problem.now)).min();
     let Some((submitted, within, duration)) = next.filter(|next| next.1 >= WINDOW_MIN) else {

@@ -50,6 +50,7 @@ pub mod world;
 
 pub use self::app::StoredApp;
 pub use self::coordinator::{Ask, Next, Room, coordinate};
+pub use self::jobs::anticipate;
 pub use self::memory::Memory;
 pub use self::placement::counts_as_lost;
 use self::plan::{Step, plan};

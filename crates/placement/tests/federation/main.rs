@@ -85,6 +85,23 @@ fn a_crowd_comes_to_rest_although_messages_get_lost() {
 }
 
 #[test]
+fn a_crowd_with_minimum_gains_comes_to_rest() {
+    for seed in seeds(6) {
+        let mut simulation = Simulation::new(Crowd::new(seed, 5, 0.85), seed, 100, 2);
+        simulation.use_min_gains();
+        simulation.run(15 * MINUTE);
+        let moves = &simulation.counts.moves;
+        let last = moves.last().map_or(0, |(at, _)| at - FIRST_ARRIVAL);
+        println!(
+            "seed {seed}: {} moves, the last after {last} ms",
+            moves.len()
+        );
+        assert_eq!(simulation.unplaced(), 0, "all of them fit");
+        assert!(last < 5 * MINUTE, "they have come to rest");
+    }
+}
+
+#[test]
 fn a_crowd_at_many_sites_comes_to_rest() {
     let given = std::env::var("KRAKE_CROWD").ok();
     let given = given.map(|text| {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use krake_model::application::{AppKey, FailoverMode, MigrationStrategy, ScoreStrategy};
 use krake_model::decision::{Outcome, Target, Trigger};
 use krake_model::ids::{AppUid, NodeId};
+use krake_model::metric::{PlacementDefaultsSpec, built_in, default_definitions};
 use krake_model::resources::Resources;
 use krake_model::time::Timestamp;
 use krake_placement::appraisal::best_site;
@@ -15,6 +16,7 @@ use krake_placement::exchange::{Leaver, Price, Stake, weight};
 use krake_placement::pace::Limit;
 use krake_placement::trade::{Action, Answer, Leg, Newcomer, Terms, Trade};
 use krake_spec::ResolvedPolicy;
+use krake_spec::definitions::Definitions;
 use krake_workload::needs::Needs;
 
 use crate::crowd::{Crowd, METRICS, Random};
@@ -397,6 +399,22 @@ impl Simulation {
     pub fn at_sites(&self) -> Vec<usize> {
         let at = |site| self.apps.iter().filter(|app| app.at == Some(site)).count();
         (0..self.sites.len()).map(at).collect()
+    }
+
+    /// Replaces the stickiness by the minimum gains of a new federation.
+    pub fn use_min_gains(&mut self) {
+        let specs = built_in(&default_definitions());
+        let definitions = Arc::new(Definitions::new(specs, PlacementDefaultsSpec::founding()));
+        for App { policy, .. } in &mut self.apps {
+            let weights = policy.weights.iter();
+            let shares =
+                weights.map(|(metric, weight)| weight * definitions.min_gain_share(metric));
+            policy.stickiness = shares.sum::<f64>() / policy.weights.values().sum::<f64>();
+            policy.uses_min_gains = true;
+        }
+        for view in &mut self.views {
+            view.definitions = Arc::clone(&definitions);
+        }
     }
 
     /// The metrics of a site change.

@@ -1,6 +1,6 @@
 //! The contract of the driver: one suite of cases for any Kubernetes, embedded or real.
 //!
-//! Every case has its own namespaces, so all of them run at the same time on one cluster. Cases
+//! Every case has its own namespaces, so they run side by side on one cluster. Cases
 //! wait for states, and never for a fixed time.
 
 mod applying;
@@ -17,11 +17,17 @@ mod support;
 
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Result, bail};
+use tokio::sync::Semaphore;
 
 use self::support::{Site, WITHIN};
+
+/// How many cases share an embedded cluster. Each has a driver with about 20 connections, and the
+/// cluster refuses more than 512.
+const EMBEDDED_AT_ONCE: usize = 16;
 
 type Running = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
 type Case = (&'static str, fn(Site) -> Running);
@@ -131,7 +137,7 @@ const CASES: &[Case] = cases![
 /// # Panics
 /// When cases fail, with their names and errors.
 pub async fn run(kubeconfig: &Path) {
-    run_all(kubeconfig, CASES).await;
+    run_all(kubeconfig, CASES, EMBEDDED_AT_ONCE).await;
 }
 
 /// Runs every case on a real cluster.
@@ -139,19 +145,23 @@ pub async fn run(kubeconfig: &Path) {
 /// # Panics
 /// When cases fail, with their names and errors.
 pub async fn run_on_real(kubeconfig: &Path) {
-    run_all(kubeconfig, &[CASES, REAL_CASES].concat()).await;
+    let all = [CASES, REAL_CASES].concat();
+    run_all(kubeconfig, &all, all.len()).await;
 }
 
 /// Runs the cases whose names contain `KRAKE_CASE`, or all of them without that variable.
-async fn run_all(kubeconfig: &Path, all: &[Case]) {
+async fn run_all(kubeconfig: &Path, all: &[Case], at_once: usize) {
     let wanted = std::env::var("KRAKE_CASE").unwrap_or_default();
+    let turns = Arc::new(Semaphore::new(at_once));
     let mut cases = tokio::task::JoinSet::new();
     for &(name, case) in all.iter().filter(|(name, _)| name.contains(&wanted)) {
         let site = Site {
             kubeconfig: kubeconfig.to_owned(),
             case: name,
         };
+        let turn = Arc::clone(&turns).acquire_owned();
         cases.spawn(async move {
+            let _turn = turn.await;
             let started = Instant::now();
             let outcome = tokio::time::timeout(WITHIN * 2, case(site)).await;
             let outcome = outcome.unwrap_or_else(|_| bail!("it does not end"));

@@ -127,13 +127,19 @@ impl Service<Request<Body>> for Requests {
 }
 
 /// How long the cluster wants the client to wait before it repeats the request. As in Kubernetes'
-/// own clients, only such an answer is a reason to repeat one.
+/// own clients, no other answer is a reason to repeat one.
 fn pause_of(response: &Response<Incoming>) -> Option<Duration> {
     let status = response.status();
     let may_repeat = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
     let seconds = response.headers().get(RETRY_AFTER).filter(|_| may_repeat)?;
     let seconds = seconds.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds))
+}
+
+/// Whether a connection has ended before its answer. A busy server or a proxy may close one.
+fn is_closed(error: &BoxError) -> bool {
+    let error = error.downcast_ref::<hyper_util::client::legacy::Error>();
+    error.is_some_and(|error| !error.is_connect())
 }
 
 impl Shared {
@@ -144,7 +150,7 @@ impl Shared {
         let (parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         let begun = Instant::now();
-        let mut refused = None;
+        let (mut refused, mut may_repeat) = (None, parts.method.is_safe());
         loop {
             let mut session = self.session(refused).await?;
             let mut request = Request::from_parts(parts.clone(), Full::new(body.clone()));
@@ -153,7 +159,10 @@ impl Shared {
                     .headers_mut()
                     .insert(AUTHORIZATION, authorization.clone());
             }
-            let response = session.http.ready().await?.call(request).await?;
+            let response = match session.http.ready().await?.call(request).await {
+                Err(error) if is_closed(&error) && std::mem::take(&mut may_repeat) => continue,
+                answered => answered?,
+            };
             if response.status() == StatusCode::UNAUTHORIZED
                 && refused.is_none()
                 && self.may_renew(session.number)

@@ -171,13 +171,7 @@ pub(crate) async fn read(client: &Client, before: &RwLock<Kinds>) -> Result<Kind
                 call(WHAT, client.list_core_api_resources(&version)).await
             } else {
                 let list = async {
-                    let list = || client.list_api_group_resources(&version);
-                    let first = match list().await {
-                        // A busy server may close one of many connections.
-                        Err(error) if status_code(&error).is_none() => list().await,
-                        first => first,
-                    };
-                    match first {
+                    match client.list_api_group_resources(&version).await {
                         // The group has disappeared in the meantime.
                         Err(error) if status_code(&error) == Some(404) => {
                             Ok(APIResourceList::default())

@@ -178,3 +178,27 @@ fn a_pod_accepts_an_api_server_that_is_its_own_ca_and_follows_the_file() {
     std::fs::write(&file, second.cert.pem()).unwrap();
     assert!(accepts(&client, &second) && !accepts(&client, &first));
 }
+
+#[tokio::test]
+async fn only_a_read_is_sent_again_after_a_closed_connection() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let server = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        for answers in [false, true].into_iter().cycle() {
+            let mut stream = listener.accept().await.unwrap().0;
+            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+            if answers {
+                let answer = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 2\r\n\r\n{}";
+                stream.write_all(answer.as_bytes()).await.unwrap();
+            }
+        }
+    });
+    let client = client(kube::Config::new(server.parse().unwrap()), None).unwrap();
+    for (method, is_answered) in [("GET", true), ("DELETE", false)] {
+        let request = Request::builder().method(method).uri("/api");
+        let answer = client.request_text(request.body(Vec::new()).unwrap()).await;
+        assert_eq!(answer.is_ok(), is_answered, "{method}");
+    }
+}

@@ -57,6 +57,8 @@ features! {
     Gateways = 2,
     /// The earlier revisions of applications.
     History = 2,
+    /// The fields `https` and `redirect` of exposed Services.
+    Https = 3,
     /// Fields of manifests that a site leaves to its cluster.
     IgnoredFields = 3,
     /// Volumes that outlast their application.

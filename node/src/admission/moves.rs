@@ -54,11 +54,18 @@ pub(crate) fn check_level(
     let of_data = of_data.map(|field| (field.to_owned(), Feature::Transfers));
     let of_defaults = (plural == PLACEMENT_DEFAULTS).then(|| forecast_field(&object["spec"]));
     let of_defaults = (of_defaults.flatten()).map(|field| (field.to_owned(), Feature::Forecasts));
+    let entries = object["spec"]["expose"].as_array().into_iter().flatten();
+    let of_https = entries.enumerate().find_map(|(at, entry)| {
+        let mut keys = ["https", "redirect"].into_iter();
+        let key = keys.find(|key| entry.get(key).is_some())?;
+        Some((format!("spec.expose[{at}].{key}"), Feature::Https))
+    });
     let mut used = of_data
         .into_iter()
         .chain(field)
         .chain(machine)
-        .chain(of_defaults);
+        .chain(of_defaults)
+        .chain(of_https);
     match used.find(|(_, feature)| !feature.is_allowed(&federation.catalog)) {
         Some((field, feature)) => Err(Cause::new(field, feature.needs())),
         None => Ok(()),

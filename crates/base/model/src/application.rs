@@ -386,14 +386,15 @@ pub struct ApplicationStatus {
     /// The conditions `Ready`, `Placed`, `Synced` and, if the application is placed, `PolicyMet`.
     /// `VolumesKept` is false if it had to restart elsewhere with empty volumes.
     /// `StartedWithoutData` is true until its user has confirmed that, or gone back. `Exposed`,
-    /// `ServicesOffered` and `NeighboursReachable` are about its traffic.
+    /// `Https`, `ServicesOffered` and `NeighboursReachable` are about its traffic.
     /// `JobsFailing` is true while the newest run of one of its CronJobs fails.
     /// `WishesMet` is about `sites`, `spread`, `with`, `apart` and weights. With several sites,
     /// `Ready` means all of them, and `Available` at least one.
     pub conditions: Vec<Condition>,
     /// The copies, one for each site that runs or still holds one.
     pub copies: Vec<CopyStatus>,
-    /// The public names of the application. Those for plain TCP have a port.
+    /// The public names of the application. Those for plain TCP have a port. A name for which
+    /// gateways have a certificate comes again at the end, with `https://`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
     /// The id of the decision that placed the application.

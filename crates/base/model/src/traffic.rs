@@ -34,6 +34,14 @@ pub struct Expose {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "atomic"))]
     pub hosts: Vec<String>,
+    /// Whether an `http` entry also answers at `https://`, at the gateways whose operators have
+    /// turned that on. Default: true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub https: Option<bool>,
+    /// Whether gateways redirect the requests of an `http` entry from `http://` to `https://`.
+    /// Default: false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub redirect: Option<bool>,
 }
 
 /// How gateways find the Service for a client.

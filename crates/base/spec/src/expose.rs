@@ -24,6 +24,10 @@ pub struct Entrance {
     pub protocol: Protocol,
     /// The host names of its user.
     pub hosts: Vec<String>,
+    /// Whether gateways end TLS for it. `None`: those that can.
+    pub https: Option<bool>,
+    /// Whether they send clients from `http://` to `https://`.
+    pub redirect: bool,
 }
 
 /// The gateway that a backend has, or that an application needs.
@@ -125,6 +129,9 @@ pub fn for_earlier(spec: &ApplicationSpec, manifests: &[Value], former: &[Expose
             };
             hosts.retain(|host| !is_renamed || entry.hosts.contains(host));
             entry.hosts = hosts;
+            if entry.service.is_some() && !is_renamed {
+                (entry.https, entry.redirect) = (new.https, new.redirect);
+            }
             fitting.push(entry);
             if !entrances_of(&fitting, manifests).1.is_empty() {
                 fitting.pop();
@@ -247,11 +254,19 @@ fn read(manifests: &[Value], entry: &Expose, services: &[Service]) -> Result<Vec
     if hosts.len() > EXPOSE_MAX {
         return Err((".hosts", format!("an entry has at most {EXPOSE_MAX} hosts")));
     }
+    let is_http = matches!(ways[..], [(Some(_), Protocol::Http)]);
+    let mut wishes = [(".https", entry.https), (".redirect", entry.redirect)].into_iter();
+    if let Some((field, _)) = wishes.find(|(_, wish)| *wish == Some(true) && !is_http) {
+        let why = "is only for a Service with `protocol: http`: for other entries, the pods or the ingress controller end TLS";
+        return Err((field, why.to_owned()));
+    }
     let entrance = |(port, protocol)| Entrance {
         name: name.clone(),
         port,
         protocol,
         hosts: hosts.clone(),
+        https: if is_http { entry.https } else { Some(false) },
+        redirect: entry.redirect == Some(true),
     };
     Ok(ways.into_iter().map(entrance).collect())
 }
@@ -360,6 +375,16 @@ mod tests {
             ),
             (json!([{"service": "far"}]), "[0].service", "no selector"),
             (json!([{"service": "shop"}]), "[0].port", "[80, 443]"),
+            (
+                json!([{"ingress": "door", "redirect": true}]),
+                "[0].redirect",
+                "only for",
+            ),
+            (
+                json!([{"service": "shop", "port": 443, "https": true}]),
+                "[0].https",
+                "only for",
+            ),
             (json!([{"ingress": "gate"}]), "[0].ingress", "no Ingress"),
             (json!([with_host("*.example.org")]), "[0].hosts", "wildcard"),
             (

@@ -45,7 +45,7 @@ fn direct(ingress: &Value, services: &[Value]) -> Option<Expose> {
         port: Some(number.or_else(by_name)?),
         protocol: Some(Protocol::Http),
         hosts: BTreeSet::from_iter(hosts).into_iter().collect(),
-        ingress: None,
+        ..Expose::default()
     };
     backends.all(|other| other == first).then_some(entry)
 }

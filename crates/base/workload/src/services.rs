@@ -11,6 +11,8 @@ use crate::{list, pods};
 
 /// The annotation with which a user decides whether a Service is offered at other sites.
 pub const OFFER: &str = "krake.dev/offer";
+/// The `appProtocol` of a port that speaks HTTP/2 without TLS.
+const H2C: &str = "kubernetes.io/h2c";
 /// The most host names that are remembered of one application.
 pub(crate) const NAMED_MAX: usize = 64;
 
@@ -36,6 +38,10 @@ pub struct Service {
     pub is_outward: bool,
     /// If it is headless, the port of the pods for each of its ports. Clients dial that one.
     pub direct_ports: Option<BTreeMap<u16, u16>>,
+    /// The ports at which its pods speak HTTP/2 without TLS.
+    pub h2c_ports: BTreeSet<u16>,
+    /// Whether a client should stay with one pod.
+    pub has_affinity: bool,
 }
 
 /// A NetworkPolicy that limits incoming connections.
@@ -116,6 +122,8 @@ fn of_machine(manifest: &Value) -> Option<Service> {
         pod_names: PodNames::default(),
         is_outward: false,
         direct_ports: None,
+        h2c_ports: BTreeSet::new(),
+        has_affinity: false,
     })
 }
 
@@ -186,7 +194,10 @@ pub fn services(manifests: &[Value]) -> Vec<Service> {
         let is_headless = manifest["spec"]["clusterIP"] == "None";
         let names_pods = |other: &Value| is_headless && other["spec"]["serviceName"] == name;
         let direct = |(port, entry)| (port, target_port(entry, &ports).unwrap_or(port));
+        let h2c = tcp_ports(manifest).filter(|(_, port)| port["appProtocol"] == H2C);
         Service {
+            h2c_ports: h2c.map(|(number, _)| number).collect(),
+            has_affinity: manifest["spec"]["sessionAffinity"] == "ClientIP",
             direct_ports: is_headless.then(|| tcp_ports(manifest).map(direct).collect()),
             is_outward: matches!(
                 manifest["spec"]["type"].as_str(),

@@ -11,6 +11,7 @@ mod directory;
 pub mod doors;
 mod duty;
 mod hosts;
+pub mod https;
 mod namespace;
 mod offering;
 mod pod_names;
@@ -20,6 +21,7 @@ mod serving;
 mod site;
 #[cfg(test)]
 mod tests;
+pub mod usage;
 
 pub use directory::{App, Directory, Gateway, Located, gateway_name};
 pub use duty::Duty;

@@ -100,11 +100,18 @@ pub(crate) struct Published<'a> {
     pub(crate) entrance: &'a Entrance,
     pub(crate) host: String,
     /// Whether the host is the name of the entrance in a zone.
-    is_given: bool,
+    pub(crate) is_given: bool,
     pub(crate) port: Result<Option<u16>, String>,
+    /// Whether a `tls` entry has the host, which then takes its HTTPS.
+    pub(crate) has_tls: bool,
 }
 
 impl Published<'_> {
+    /// Whether gateways should end TLS for it.
+    pub(crate) fn wants_https(&self) -> bool {
+        self.port.is_ok() && self.entrance.https != Some(false) && !self.has_tls
+    }
+
     /// Whether an entrance of any copy takes the clients that come for this one. Those of TCP come
     /// to the public port of one port of a Service, and all others only by a name.
     pub(crate) fn is_served_by(&self, other: &Entrance) -> bool {
@@ -223,8 +230,12 @@ pub(crate) fn published<'a>(
                 is_given: !entrance.hosts.contains(&host),
                 host,
                 port,
+                has_tls: false,
             });
         }
+    }
+    for one in &mut all {
+        one.has_tls = taken.contains_key(&(one.host.clone(), Protocol::Tls));
     }
     all
 }

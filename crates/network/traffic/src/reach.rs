@@ -33,6 +33,7 @@ pub struct Finding {
 }
 
 const EXPOSED: &str = "Exposed";
+pub(crate) const HTTPS: &str = "Https";
 const OFFERED: &str = "ServicesOffered";
 const NEIGHBOURS: &str = "NeighboursReachable";
 /// The most problems that one condition names.
@@ -40,9 +41,13 @@ const PROBLEMS_MAX: usize = 5;
 
 impl Finding {
     /// The types of the conditions about traffic.
-    pub const KINDS: [&str; 3] = [EXPOSED, OFFERED, NEIGHBOURS];
+    pub const KINDS: [&str; 4] = [EXPOSED, HTTPS, OFFERED, NEIGHBOURS];
 
-    fn failed(kind: &'static str, reason: &'static str, mut problems: Vec<String>) -> Option<Self> {
+    pub(crate) fn failed(
+        kind: &'static str,
+        reason: &'static str,
+        mut problems: Vec<String>,
+    ) -> Option<Self> {
         problems.dedup();
         problems.truncate(PROBLEMS_MAX);
         let message = problems.join(". ");
@@ -54,7 +59,7 @@ impl Finding {
         })
     }
 
-    fn good(kind: &'static str, reason: &'static str, message: String) -> Self {
+    pub(crate) fn good(kind: &'static str, reason: &'static str, message: String) -> Self {
         Self {
             kind,
             holds: true,
@@ -302,6 +307,7 @@ impl Directory {
         };
         let finding = Finding::failed(EXPOSED, "NotPublished", problems).unwrap_or_else(good);
         reach.findings.push(finding);
+        self.certify(app, hosts, reach);
     }
 
     /// The backend of the copy that is the easiest to reach from the backend `from`.

@@ -9,6 +9,9 @@ use std::ops::RangeInclusive;
 use krake_model::traffic::Protocol;
 use serde::{Deserialize, Serialize};
 
+use crate::https::{Certificate, Validity};
+use crate::usage::Usage;
+
 /// The path at which a node lists gateways. Each gateway polls at `PATH/BACKEND`.
 pub const PATH: &str = "/v1/gateways";
 
@@ -16,10 +19,26 @@ pub const PATH: &str = "/v1/gateways";
 /// the parent zone, too.
 pub const PROOF_LABEL: &str = "_delegated.";
 
-/// The first [`Announcement::format`] with calls between namespaces and names of pods.
+/// The first [`Announcement::format`] with calls between namespaces, names of pods, challenges,
+/// affinity, and the causes of failures.
 pub const CALLS_FORMAT: u32 = 1;
 /// Parts the id of a destination from the namespace of a caller: see [`on_behalf_of`].
 const CALLER: char = '@';
+
+/// Parts an id from the group of a client: see [`of_group`].
+const GROUP: char = '#';
+
+/// The id with which gateways carry a connection to a destination with affinity. All clients of a
+/// group get the same pod.
+pub fn of_group(id: &str, group: u16) -> String {
+    format!("{id}{GROUP}{group}")
+}
+
+/// Takes apart what [`of_group`] has made. Other ids have no group.
+pub fn split_group(id: &str) -> (&str, Option<&str>) {
+    id.split_once(GROUP)
+        .map_or((id, None), |(id, group)| (id, Some(group)))
+}
 
 /// The id with which gateways carry a connection from a pod of another namespace. Each of them
 /// finds the destination only while its own routes offer it to that namespace.
@@ -56,6 +75,12 @@ pub struct Announcement {
     /// catalog it also speaks for the node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<u32>,
+    /// Whether it orders certificates.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub acme: bool,
+    /// The certificates that it has or wants, by a host name or a wildcard.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub certificates: BTreeMap<String, Certificate>,
 }
 
 /// A gateway's request for routes, with its state.
@@ -81,6 +106,14 @@ pub struct Poll {
     pub traffic: BTreeMap<String, Counts>,
     /// The number of refusals and failures by their reason.
     pub errors: BTreeMap<String, u64>,
+    /// The same by their cause, which says more.
+    pub causes: BTreeMap<String, u64>,
+    /// The traffic that has entered here, by `NAMESPACE/APP` or [`crate::usage::OTHERS`].
+    pub usage: BTreeMap<String, Usage>,
+    /// When the certificates end that it needs, by a host name or a wildcard.
+    pub validities: BTreeMap<String, Validity>,
+    /// Why a file of `gateway.certificates`, or the account of `gateway.acme`, cannot be used.
+    pub https_problems: Vec<String>,
 }
 
 /// The traffic that came in one way since a gateway has started.
@@ -126,6 +159,7 @@ impl Routes {
     /// The destination of an id, with its key. `None` also if the id has a caller to which the
     /// destination is not offered.
     pub fn destination<'a>(&self, id: &'a str) -> Option<(&'a str, &Destination)> {
+        let id = split_group(id).0;
         let Some((key, caller)) = id.split_once(CALLER) else {
             return Some((id, self.destinations.get(id)?));
         };
@@ -153,6 +187,12 @@ pub struct Destination {
     /// The other namespaces whose pods may call it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub offered_to: BTreeSet<String>,
+    /// The gateways of the copies whose pods speak HTTP/2 without TLS.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub h2c: BTreeSet<String>,
+    /// Whether a client stays with one pod.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub affinity: bool,
 }
 
 /// How many of the first [`Destination::copies`] share the traffic.
@@ -189,6 +229,29 @@ pub struct Way {
     pub port: Option<u16>,
     /// The id of the destination.
     pub to: String,
+    /// Whether gateways with a certificate also take HTTPS for it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub https: bool,
+    /// Whether they send clients from `http://` to `https://`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub redirect: bool,
+    /// The hosts of its user, which may be aliases of this one in DNS.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub aliases: Vec<String>,
+}
+
+impl Way {
+    /// A way without HTTPS.
+    pub const fn new(protocol: Protocol, port: Option<u16>, to: String) -> Self {
+        Self {
+            protocol,
+            port,
+            to,
+            https: false,
+            redirect: false,
+            aliases: Vec::new(),
+        }
+    }
 }
 
 /// The addresses in a gateway's own backend.

@@ -9,7 +9,7 @@ use krake_spec::expose::Entrance;
 use krake_workload::services::Service;
 
 use crate::claims::service_port;
-use crate::directory::{App, Apps, Directory};
+use crate::directory::{App, Apps, Directory, Gateway};
 use crate::namespace::{Offer, Withheld, kept_at, offers, published};
 use crate::offering::Offering;
 use crate::pod_names::{has_pod, unready};
@@ -179,6 +179,8 @@ impl Directory {
         };
         let announced = routes.gateways.get(own).cloned().unwrap_or_default();
         let (ports, mut local) = (self.public_ports(), Local::default());
+        // An older gateway would not find the destination of an id with a group.
+        let knows_groups = self.gateways.values().all(Gateway::knows_calls);
         let endpoints = |app: &App, service: &str, port: u16| {
             let found = wiring?.endpoints.get(&(app.uid, service.to_owned(), port));
             found.cloned()
@@ -223,11 +225,30 @@ impl Directory {
                         .filter(|_| has_ingress(wiring, app, own))
                         .map(|address| vec![*address]),
                 });
-                let to = app.having(|copy| copy.entrances.iter().any(|one| serves(&one)));
+                let mut to = app.having(|copy| copy.entrances.iter().any(|one| serves(&one)));
+                for at in &to.copies {
+                    let Some((service, port)) = app.copy_at(at).and_then(|copy| {
+                        let one = copy.entrances.iter().find(serves)?;
+                        copy.service(&one.name).zip(one.port)
+                    }) else {
+                        continue;
+                    };
+                    to.affinity |= service.has_affinity && knows_groups;
+                    if protocol == Protocol::Http && service.h2c_ports.contains(&port) {
+                        to.h2c.insert(at.clone());
+                    }
+                }
                 let to = add((host.name, app), part, to, here);
+                let has_aliases = host.is_given && entrance.https != Some(false);
+                let way = Way {
+                    https: host.wants_https(),
+                    redirect: entrance.redirect,
+                    aliases: Vec::from_iter(entrance.hosts.iter().filter(|_| has_aliases).cloned()),
+                    ..Way::new(protocol, port, to)
+                };
                 let ways = routes.hosts.entry(host.host).or_default();
-                if ways.iter().all(|way| way.to != to) {
-                    ways.push(Way { protocol, port, to });
+                if ways.iter().all(|known| known.to != way.to) {
+                    ways.push(way);
                 }
             }
             for Offered {
@@ -247,6 +268,7 @@ impl Directory {
                     for (port, _) in &service.ports {
                         let to = Destination {
                             offered_to: service.offer_to.clone(),
+                            affinity: service.has_affinity && knows_groups,
                             ..app.having(|copy| serves(copy, &service.name, *port, pod))
                         };
                         let part = format!("pods/{host}:{port}");

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use crate::Gateway;
+use crate::failure::Failure;
 use crate::reach::Hop;
 
 /// How long a step is tried alone.
@@ -44,11 +45,13 @@ impl Avoided {
 
 impl Gateway {
     /// Calls `attempt` with one step after the other until one works. It waits long for none.
-    pub(crate) async fn race<T, F: Future<Output = Option<T>>>(
+    /// `failed` gets the first failure.
+    pub(crate) async fn race<T, F: Future<Output = Result<T, Failure>>>(
         self: &Arc<Self>,
         id: &str,
         hops: Vec<Hop>,
         attempt: &impl Fn(Hop) -> F,
+        failed: &mut Option<Failure>,
     ) -> Option<T> {
         let (mut attempts, mut started) = (FuturesUnordered::new(), 0);
         loop {
@@ -57,11 +60,15 @@ impl Gateway {
                 attempts.push(async move { (place, tried.await) });
                 started += 1;
             }
-            if let Ok(ended) = timeout(HEAD_START, attempts.next()).await
-                && let (place, Some(reached)) = ended?
-            {
-                hops[..place].iter().for_each(|hop| self.avoid(id, hop));
-                return Some(reached);
+            let Ok(ended) = timeout(HEAD_START, attempts.next()).await else {
+                continue;
+            };
+            match ended? {
+                (place, Ok(reached)) => {
+                    hops[..place].iter().for_each(|hop| self.avoid(id, hop));
+                    return Some(reached);
+                }
+                (_, Err(failure)) => drop(failed.get_or_insert(failure)),
             }
         }
     }
@@ -104,6 +111,6 @@ impl Gateway {
     /// Whether a step leads to a pod that accepts a connection.
     async fn probe(self: &Arc<Self>, (id, hop): &(String, Hop)) -> bool {
         let slot = self.slots.take(id, 1);
-        slot.is_some() && self.open(id, hop).await.is_some()
+        slot.is_some() && self.open(id, hop).await.is_ok()
     }
 }

@@ -5,13 +5,15 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use instant_acme::LetsEncrypt;
+use ipnet::IpNet;
 use krake_model::ids::is_dns_label;
 use krake_model::traffic::Protocol;
 use krake_traffic::routes::{Announcement, CALLS_FORMAT};
 use serde::Deserialize;
 
 /// Every key with its help text.
-pub const KEYS: [(&str, &str); 18] = [
+pub const KEYS: [(&str, &str); 29] = [
     (
         "gateway.backend",
         "The backend whose traffic `krake-node gateway` carries (default: the first one)",
@@ -59,6 +61,50 @@ pub const KEYS: [(&str, &str); 18] = [
         "The IP addresses that DNS names, as an array (default: those of http, tls, tcp and dns)",
     ),
     (
+        "gateway.acme",
+        "`letsencrypt`, or the URL of another ACME server's directory, at which the gateway orders certificates; this accepts the CA's terms",
+    ),
+    (
+        "gateway.acme_email",
+        "The address at which the CA reaches you",
+    ),
+    (
+        "gateway.acme_profile",
+        "The CA's profile for the certificates, such as shortlived (default: the CA chooses)",
+    ),
+    (
+        "gateway.acme_ca_file",
+        "The certificates that gateway.acme is checked against (default: those of the machine)",
+    ),
+    (
+        "gateway.acme_key_id",
+        "The id of an external account at the CA",
+    ),
+    (
+        "gateway.acme_key_file",
+        "File with the HMAC key of that account, in Base64",
+    ),
+    (
+        "gateway.acme_resolver",
+        "IP:PORT of the DNS server that says whether a name leads to the gateways (default: the machine's resolver)",
+    ),
+    (
+        "gateway.acme_per_week",
+        "The new certificates that the CA issues for one domain in a week, to all gateways together (default: 50)",
+    ),
+    (
+        "gateway.certificates",
+        "PEM files with certificates and their keys for HTTPS, as an array; the gateway notices when they change",
+    ),
+    (
+        "gateway.trusted_proxies",
+        "The addresses or networks of proxies whose X-Forwarded-* fields and PROXY headers are believed, as an array",
+    ),
+    (
+        "gateway.access_log",
+        "true logs each request, and each connection that is passed on",
+    ),
+    (
         "gateway.ingress_http",
         "IP:PORT of the ingress controller that exposed Ingresses use for HTTP",
     ),
@@ -104,6 +150,23 @@ impl TryFrom<String> for PortRange {
     }
 }
 
+/// An IP address, or a network such as `10.0.0.0/8`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Network(pub IpNet);
+
+impl TryFrom<String> for Network {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        let read = text
+            .parse()
+            .or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
+        read.map(Self)
+            .map_err(|_| format!("`{text}` is not an IP address or a network, such as 10.0.0.0/8"))
+    }
+}
+
 /// The configuration of a gateway. [`KEYS`] describes each field.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -123,6 +186,18 @@ pub struct Config {
     pub tcp: Option<PortRange>,
     pub dns: Vec<SocketAddr>,
     pub public_addresses: Vec<IpAddr>,
+    pub acme: Option<String>,
+    pub acme_email: Option<String>,
+    pub acme_profile: Option<String>,
+    pub acme_ca_file: Option<PathBuf>,
+    pub acme_key_id: Option<String>,
+    pub acme_key_file: Option<PathBuf>,
+    pub acme_resolver: Option<SocketAddr>,
+    #[serde(default = "default_per_week")]
+    pub acme_per_week: usize,
+    pub certificates: Vec<PathBuf>,
+    pub trusted_proxies: Vec<Network>,
+    pub access_log: bool,
     pub ingress_http: Option<SocketAddr>,
     pub ingress_tls: Option<SocketAddr>,
     pub node: Option<String>,
@@ -132,6 +207,10 @@ pub struct Config {
 
 fn default_listen() -> Vec<SocketAddr> {
     vec![(Ipv4Addr::UNSPECIFIED, 7445).into()]
+}
+
+const fn default_per_week() -> usize {
+    50
 }
 
 impl Config {
@@ -176,9 +255,42 @@ impl Config {
             )
         } else if self.node.is_some() != self.token_file.is_some() {
             ("gateway.node", "and `gateway.token_file` need each other")
+        } else if self
+            .acme_server()
+            .is_some_and(|url| !url.starts_with("https://"))
+        {
+            (
+                "gateway.acme",
+                "must be `letsencrypt`, `letsencrypt-staging`, or a URL such as https://ca.example.org/directory",
+            )
+        } else if self.ends_tls() && self.tls.is_empty() {
+            (
+                "gateway.tls",
+                "needs an address, such as [\"0.0.0.0:443\"], at which the certificates are used",
+            )
+        } else if self.acme_key_id.is_some() != self.acme_key_file.is_some() {
+            (
+                "gateway.acme_key_id",
+                "and `gateway.acme_key_file` need each other",
+            )
+        } else if self.acme.is_some() && self.acme_per_week == 0 {
+            ("gateway.acme_per_week", "must be at least 1")
         } else {
             return Ok(());
         })
+    }
+
+    /// The URL of the CA's directory.
+    pub(crate) fn acme_server(&self) -> Option<&str> {
+        Some(match self.acme.as_deref()? {
+            "letsencrypt" => LetsEncrypt::Production.url(),
+            "letsencrypt-staging" => LetsEncrypt::Staging.url(),
+            url => url,
+        })
+    }
+
+    pub(crate) fn ends_tls(&self) -> bool {
+        self.acme.is_some() || !self.certificates.is_empty()
     }
 
     fn zone(&self) -> Option<String> {
@@ -230,6 +342,8 @@ impl Config {
         Announcement {
             key,
             format: Some(CALLS_FORMAT),
+            acme: self.acme.is_some(),
+            certificates: BTreeMap::new(),
             links: match self.advertise.is_empty() || self.listen.is_empty() {
                 true => self
                     .listen

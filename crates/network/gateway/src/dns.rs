@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{NS, SOA, SRV};
+use hickory_proto::rr::rdata::{NS, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use krake_model::traffic::Protocol;
 use krake_traffic::routes::{Announcement, PROOF_LABEL, Routes, Way};
@@ -15,7 +15,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UdpSocket;
 
 use crate::Gateway;
-use crate::meters::Failure;
+use crate::challenges::Board;
+use crate::failure::Cause;
 use crate::sockets::Client;
 
 /// The seconds for which resolvers keep an answer, also a negative one.
@@ -35,6 +36,7 @@ const COUNTERS: usize = 4096;
 /// The zone as one gateway sees it.
 pub(crate) struct Zone<'a> {
     pub(crate) routes: &'a Routes,
+    pub(crate) board: &'a Board,
     /// The round-trip time to another gateway, if it has a link with this one.
     pub(crate) round_trip: &'a dyn Fn(&str) -> Option<Duration>,
 }
@@ -103,8 +105,9 @@ impl Zone<'_> {
         }
     }
 
-    /// The gateways for a way in, each with its addresses and its rank: 0 if it has a copy.
-    fn gateways(&self, way: &Way) -> Vec<(u16, &str, &[SocketAddr])> {
+    /// The gateways for a way in of a host, each with its addresses and its rank: 0 if it has a
+    /// copy.
+    fn gateways(&self, host: &str, way: &Way) -> Vec<(u16, &str, &[SocketAddr])> {
         let (routes, mut found) = (self.routes, Vec::new());
         let Some(to) = routes.destinations.get(&way.to) else {
             return found;
@@ -125,6 +128,14 @@ impl Zone<'_> {
         if !self.is_cut_off() && found.iter().any(|(_, name, _)| self.is_alive(name)) {
             found.retain(|(_, name, _)| self.is_alive(name));
         }
+        // A client may have come by an alias, and then needs the certificate of that.
+        let aliases = way.aliases.iter().map(String::as_str);
+        for host in way.https.then_some(host).into_iter().chain(aliases) {
+            let certifies = |(_, name, _): &(u16, &str, _)| routes.gateways[*name].certifies(host);
+            if found.iter().any(certifies) {
+                found.retain(certifies);
+            }
+        }
         found.sort_by_cached_key(|(rank, name, _)| {
             let distance = to
                 .several
@@ -144,7 +155,7 @@ impl Zone<'_> {
     ) -> Vec<Record> {
         let mut records = Vec::new();
         for way in ways {
-            for (rank, gateway, addresses) in self.gateways(way) {
+            for (rank, gateway, addresses) in self.gateways(host, way) {
                 let data = match (way.port, addresses.first()) {
                     (Some(port), _) => SRV::new(0, 1, port, name_of(host)),
                     (None, Some(at)) => {
@@ -202,8 +213,15 @@ impl Zone<'_> {
                 own_addresses(gateway),
             ));
         }
+        if let texts @ [_, ..] = &self.board.texts(routes, name)[..] {
+            // The next challenge for this name must not meet a cached answer.
+            let record = |text: &String| {
+                Record::from_rdata(asked.clone(), 0, RData::TXT(TXT::new(vec![text.clone()])))
+            };
+            return Some(texts.iter().map(record).collect());
+        }
         if let Some(ways) = routes.hosts.get(name) {
-            let mut found = ways.iter().map(|way| self.gateways(way));
+            let mut found = ways.iter().map(|way| self.gateways(name, way));
             let mut gateways = found.find(|found| !found.is_empty()).unwrap_or_default();
             // An address says nothing about the port that the client will use.
             let takes_all = |name: &str| {
@@ -224,12 +242,16 @@ impl Zone<'_> {
                 "_https" | "_tls" => Protocol::Tls,
                 _ => Protocol::Tcp,
             };
-            let ways = routes
-                .hosts
-                .get(host)?
-                .iter()
-                .filter(|way| way.protocol == protocol);
-            return Some(self.services(asked, zone, host, ways));
+            let has_https = routes.gateways.values().any(|one| one.certifies(host));
+            let fits = |way: &&Way| {
+                way.protocol == protocol || (service == "_https" && way.https && has_https)
+            };
+            let ways = routes.hosts.get(host)?.iter().filter(fits);
+            let ways = Vec::from_iter(ways.map(|way| Way {
+                protocol,
+                ..way.clone()
+            }));
+            return Some(self.services(asked, zone, host, ways.iter()));
         }
         // A name exists if there are names below it (RFC 8020).
         let is_above = |host: &String| {
@@ -310,8 +332,9 @@ impl Zone<'_> {
         }
         let mut answer = Message::response(query.metadata.id, query.metadata.op_code);
         answer.metadata.recursion_desired = query.metadata.recursion_desired;
-        if query.edns.is_some() {
+        if let Some(asked) = &query.edns {
             let mut edns = Edns::new();
+            edns.set_dnssec_ok(asked.flags().dnssec_ok);
             edns.set_max_payload(UDP_BYTES_MAX);
             answer.set_edns(edns);
         }
@@ -330,6 +353,7 @@ fn answer(gateway: &Gateway, packet: &[u8], room: impl FnOnce(u16) -> usize) -> 
     let round_trip = &|name: &str| gateway.peers.round_trip(name);
     let answer = Zone {
         routes: &gateway.routes(),
+        board: &gateway.board,
         round_trip,
     }
     .answer(packet, room);
@@ -337,7 +361,7 @@ fn answer(gateway: &Gateway, packet: &[u8], room: impl FnOnce(u16) -> usize) -> 
         .as_ref()
         .is_none_or(|answer| answer[3] & 15 == ResponseCode::FormErr.low())
     {
-        gateway.meters.fail(Failure::BadRequest);
+        gateway.fail(None, Cause::BadRequest.with("a DNS query"));
     }
     answer
 }
@@ -360,7 +384,7 @@ pub(crate) async fn serve_udp(gateway: Arc<Gateway>, socket: UdpSocket) {
         let count = &mut counters[spread.hash_one(network) as usize % COUNTERS];
         let room = |taken: u16| {
             if *count >= ANSWERS_A_SECOND {
-                gateway.meters.fail(Failure::Limit);
+                gateway.fail(None, Cause::Limit.with("DNS queries over UDP"));
                 return 0;
             }
             *count += 1;

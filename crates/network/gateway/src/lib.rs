@@ -5,15 +5,23 @@
 //! or over `links` to the gateway of another backend. Among copies at several sites, `choice` finds
 //! the nearest one that works. The gateway decides nothing else. Its node computes the routes, and
 //! the last ones stay valid without it.
+//!
+//! For HTTPS, `acme` orders the `certificates` that the routes ask for, and all gateways answer its
+//! `challenges`. Each `failure` has a cause, which `usage` counts for its application.
 
+mod acme;
+mod certificates;
+mod challenges;
 mod choice;
 pub mod config;
 mod dns;
+mod failure;
 mod keys;
 mod links;
 mod meters;
 mod pipe;
 mod ports;
+mod proxies;
 mod pulse;
 mod reach;
 mod slots;
@@ -22,6 +30,7 @@ mod streams;
 #[cfg(test)]
 mod tests;
 mod unready;
+mod usage;
 mod web;
 
 use std::collections::BTreeMap;
@@ -31,6 +40,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
+use krake_model::Timestamp;
 use krake_traffic::routes::{Announcement, Poll, Routes};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -38,6 +48,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
+use self::acme::Acme;
+use self::certificates::Certificates;
 use self::config::Config;
 pub use self::keys::Keys;
 use self::links::Peers;
@@ -68,6 +80,10 @@ fn boot() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 
+fn now() -> Timestamp {
+    Timestamp::from_millis(jiff::Timestamp::now().as_millisecond())
+}
+
 /// A running gateway.
 pub struct Gateway {
     config: Config,
@@ -83,6 +99,11 @@ pub struct Gateway {
     pool: web::Pool,
     slots: Arc<Slots>,
     meters: Arc<Meters>,
+    apps: usage::Apps,
+    certificates: Arc<Certificates>,
+    tls: Arc<rustls::ServerConfig>,
+    acme: Option<Acme>,
+    board: challenges::Board,
     stranger: Mutex<Option<(IpAddr, Instant)>>,
     /// Closes the ports.
     stop: CancellationToken,
@@ -101,7 +122,7 @@ impl Gateway {
     /// `open_files` files and sockets.
     ///
     /// # Errors
-    /// When the directory cannot be used, or a port is taken.
+    /// When the directory or a file of the configuration cannot be used, or a port is taken.
     pub fn start(config: Config, directory: &Path, open_files: usize) -> anyhow::Result<Arc<Self>> {
         let keys = Keys::load_or_create(directory)?;
         let file = directory.join(STATE_FILE);
@@ -113,7 +134,14 @@ impl Gateway {
             // The pods may have restarted, too, and their addresses may be those of others now.
             Arc::make_mut(&mut stored.routes).local = None;
         }
+        let certificates = Arc::<Certificates>::default();
+        (certificates.reload(&config.certificates)).map_err(anyhow::Error::msg)?;
         let gateway = Arc::new(Self {
+            acme: Acme::open(&config, directory.join("certificates"), &certificates)?,
+            tls: Arc::new(certificates.server()?),
+            certificates,
+            board: challenges::Board::default(),
+            apps: usage::Apps::default(),
             announcement: config.announcement(keys.public()),
             config,
             directory: directory.to_owned(),
@@ -136,16 +164,31 @@ impl Gateway {
             gateway.ended.cancel();
             return Err(error);
         }
-        let own = Arc::clone(&gateway);
-        tokio::spawn(gateway.stop.clone().run_until_cancelled_owned(async move {
-            loop {
-                tokio::time::sleep(Duration::from_secs(1)).await;
-                own.pool.sweep();
-                own.peers.sweep();
-                own.ports.lock().retry(&own);
-            }
-        }));
+        let stop = || gateway.stop.clone();
+        tokio::spawn(stop().run_until_cancelled_owned(Arc::clone(&gateway).tidy()));
+        tokio::spawn(stop().run_until_cancelled_owned(acme::run(Arc::clone(&gateway))));
         Ok(gateway)
+    }
+
+    /// Does what is due after some time.
+    async fn tidy(self: Arc<Self>) {
+        for second in 1_u64.. {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            self.pool.sweep();
+            self.peers.sweep();
+            self.ports.lock().retry(&self);
+            if second % usage::TICK_SECONDS == 0 {
+                self.apps.tick(self.routes().destinations.keys());
+                let own = Arc::clone(&self);
+                tokio::task::spawn_blocking(move || {
+                    let before = own.certificates.problem.lock().clone();
+                    let problem = own.certificates.reload(&own.config.certificates).err();
+                    if problem.is_some() && problem != before {
+                        warn!(problem, "the gateway keeps its last certificates");
+                    }
+                });
+            }
+        }
     }
 
     fn listen(self: &Arc<Self>) -> anyhow::Result<()> {
@@ -249,7 +292,7 @@ impl Gateway {
                 .iter()
                 .any(|local| local.pods.contains_key(address))
         };
-        Poll {
+        let mut poll = Poll {
             announcement: self.announcement.clone(),
             has: routes.version.clone(),
             ports: ports.of_pods(),
@@ -265,8 +308,16 @@ impl Gateway {
                 .filter(|address| !is_pod(address)),
             problem: ports.problem.clone(),
             traffic: self.meters.traffic(),
-            errors: self.meters.errors(),
+            errors: self.meters.failures(|facts| facts.reason),
+            causes: self.meters.failures(|facts| facts.code),
+            usage: self.apps.usage(),
+            ..Poll::default()
+        };
+        self.certificates.report(&mut poll);
+        if let Some(acme) = &self.acme {
+            acme.report(&self.certificates, &mut poll);
         }
+        poll
     }
 
     /// Closes the ports, and gives open connections a moment to end.

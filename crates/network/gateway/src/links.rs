@@ -26,7 +26,8 @@ use tokio_rustls::TlsStream;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use crate::meters::{Entrypoint, Failure, Metered};
+use crate::failure::Cause;
+use crate::meters::{Entrypoint, Metered};
 use crate::pulse::{Beat, Pulse, smoothed};
 use crate::reach::{Hop, Scope, Upstream};
 use crate::sockets::{self, Client};
@@ -81,6 +82,8 @@ enum Message {
     Opened,
     /// The destination cannot be reached. The connection may be used for another one.
     Unavailable,
+    /// The same with the cause, for a gateway that has a format.
+    Failed(Cause),
 }
 
 async fn send(link: &mut (impl AsyncWrite + Unpin), message: &Message) -> io::Result<()> {
@@ -172,7 +175,7 @@ impl Peers {
             .collect()
     }
 
-    fn ping_interval(&self) -> Duration {
+    pub(crate) fn ping_interval(&self) -> Duration {
         if self.shares_traffic.load(Ordering::Relaxed) {
             return PING_INTERVAL;
         }
@@ -316,7 +319,10 @@ impl Peer {
         let hear = async {
             let (mut patience, heard) = (ANSWER_TIME, self.unready.of_new_link());
             while let Ok(message) = receive(&mut reader, patience).await {
-                if let Message::Beat(beat) = message {
+                if let Message::Beat(mut beat) = message {
+                    if !beat.notices.is_empty() {
+                        (gateway.board).hear(&gateway.routes(), std::mem::take(&mut beat.notices));
+                    }
                     patience = beat.pause() * PINGS_MISSED;
                     unready::apply(&mut heard.lock(), &beat.pods);
                     if let Some(measured) = pulse.lock().hear(Instant::now(), beat) {
@@ -336,7 +342,7 @@ impl Peer {
         let tell = async {
             // The other side waits for any message before it runs the link.
             let (mut message, mut due) = (Message::Ping, tokio::time::Instant::now());
-            let mut told = BTreeSet::new();
+            let (mut told, mut noticed) = (BTreeSet::new(), BTreeMap::new());
             while send(&mut writer, &message).await.is_ok() {
                 message = tokio::select! {
                     () = tokio::time::sleep_until(due) => {
@@ -344,6 +350,7 @@ impl Peer {
                         due = tokio::time::Instant::now() + pause;
                         let mut beat = pulse.lock().beat(Instant::now(), pause);
                         beat.pods = unready::news(&mut told, &gateway.routes());
+                        beat.notices = gateway.board.news(&mut noticed);
                         Message::Beat(beat)
                     }
                     Ok(permit) = self.wanted.acquire(), if dialed.is_none() => {
@@ -406,28 +413,34 @@ impl Peer {
         gateway: &Arc<Gateway>,
         id: &str,
         onward: &Onward,
-    ) -> Option<Upstream> {
+    ) -> Result<Upstream, Cause> {
         let opening = async {
             let (made, mut link) = self.spare(gateway).await;
-            send(&mut link, &Message::Open(id.to_owned(), onward.clone()))
-                .await
-                .ok()?;
-            let Message::Opened = receive(&mut link, ANSWER_TIME).await.ok()? else {
-                self.park(made, link);
-                return None;
+            let asking = async {
+                send(&mut link, &Message::Open(id.to_owned(), onward.clone())).await?;
+                receive(&mut link, ANSWER_TIME).await
             };
+            let refusal = match asking.await.map_err(|_| Cause::NoLink)? {
+                Message::Opened => None,
+                Message::Failed(cause) => Some(cause),
+                _ => Some(Cause::RemoteUnavailable),
+            };
+            if let Some(cause) = refusal {
+                self.park(made, link);
+                return Err(cause);
+            }
             if self.spares.lock().len() < SPARES && self.orders.available_permits() == ORDERS_MAX {
                 self.order(gateway);
             }
-            Some(Upstream {
+            Ok(Upstream {
                 stream: link,
                 cut: self.streams.lock().0.clone(),
             })
         };
         tokio::select! {
             biased;
-            () = self.unlinked() => None,
-            opened = timeout(ANSWER_TIME, opening) => opened.ok()?,
+            () = self.unlinked() => Err(Cause::NoLink),
+            opened = timeout(ANSWER_TIME, opening) => opened.unwrap_or(Err(Cause::NoLink)),
         }
     }
 
@@ -470,16 +483,30 @@ impl Peer {
                     }
                     Onward::Anywhere => Vec::new(),
                 };
+                let mut cause = slot.is_none().then_some(Cause::RemoteLimit);
                 for hop in hops {
-                    if let Some(upstream) = gateway.open(&id, &hop).await {
-                        send(&mut link, &Message::Opened).await.ok()?;
-                        return tokio::select! {
-                            ended = upstream.carry(&mut link, Vec::new()) => ended.then_some(()),
-                            () = gateway.withdrawn(&id), if !is_relay => None,
-                        };
+                    match gateway.open(&id, &hop).await {
+                        Ok(upstream) => {
+                            send(&mut link, &Message::Opened).await.ok()?;
+                            return tokio::select! {
+                                ended = upstream.carry(&mut link, Vec::new(), None) => ended.then_some(()),
+                                () = gateway.withdrawn(&id), if !is_relay => None,
+                            };
+                        }
+                        Err(failure) => {
+                            cause.get_or_insert(failure.cause);
+                            // The gateway of the client counts it, but only this one knows the pod.
+                            gateway.log(Some(&id), &failure);
+                        }
                     }
                 }
-                send(&mut link, &Message::Unavailable).await.ok()?;
+                let refusal = match gateway.routes().gateways.get(&self.name) {
+                    Some(peer) if peer.format.is_some() => {
+                        Message::Failed(cause.unwrap_or(Cause::NoReadyPod))
+                    }
+                    _ => Message::Unavailable,
+                };
+                send(&mut link, &refusal).await.ok()?;
             }
         };
         cut.run_until_cancelled(answering).await?
@@ -504,7 +531,8 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, client: Client) {
         Some((peer, Box::new(TlsStream::from(link))))
     };
     let Some((peer, mut link)) = Box::pin(client.newcomer.greet(handshake)).await.flatten() else {
-        return gateway.meters.fail(Failure::Forbidden);
+        let detail = format_args!("{} is no gateway of the federation", client.address);
+        return gateway.fail(None, Cause::Forbidden.with(detail));
     };
     match receive(&mut link, SPARE_TIME * 2).await {
         Ok(Message::Ping) => {

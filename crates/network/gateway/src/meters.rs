@@ -4,14 +4,21 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use krake_traffic::routes::Counts;
-use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::{Sleep, sleep};
+
+use crate::failure::{Cause, Facts};
+
+/// How long a client that has ended its half of a connection may wait for an answer. Most such
+/// clients have left.
+const HALF_CLOSED_TIME: Duration = Duration::from_secs(5);
 
 /// A way into a gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,33 +34,6 @@ pub(crate) enum Entrypoint {
 /// The names of the entrypoints, in their order.
 const ENTRYPOINTS: [&str; 6] = ["http", "tls", "tcp", "pods", "link", "dns"];
 
-/// Why a gateway has not served a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
-    /// The client has sent nothing usable in time.
-    BadRequest,
-    /// No application has this name or port here.
-    UnknownHost,
-    /// The client is no gateway of the federation, or no pod of the namespace.
-    Forbidden,
-    /// A limit of connections or queries is reached.
-    Limit,
-    /// No copy is ready.
-    Unavailable,
-    /// The connection to the copy has failed.
-    Broken,
-}
-
-/// The names of the failures, in their order.
-const FAILURES: [&str; 6] = [
-    "bad_request",
-    "unknown_host",
-    "forbidden",
-    "limit",
-    "unavailable",
-    "broken",
-];
-
 #[derive(Debug, Default)]
 struct Meter {
     accepted: AtomicU64,
@@ -65,12 +45,12 @@ struct Meter {
 #[derive(Debug, Default)]
 pub(crate) struct Meters {
     entrypoints: [Meter; ENTRYPOINTS.len()],
-    failures: Mutex<[u64; FAILURES.len()]>,
+    failures: [AtomicU64; Cause::ALL.len()],
 }
 
 impl Meters {
-    pub(crate) fn fail(&self, failure: Failure) {
-        self.failures.lock()[failure as usize] += 1;
+    pub(crate) fn fail(&self, cause: Cause) {
+        self.failures[cause as usize].fetch_add(1, Relaxed);
     }
 
     /// Counts a query and its answer that had no connection.
@@ -95,19 +75,25 @@ impl Meters {
             .collect()
     }
 
-    pub(crate) fn errors(&self) -> BTreeMap<String, u64> {
-        FAILURES
-            .map(str::to_owned)
-            .into_iter()
-            .zip(*self.failures.lock())
-            .collect()
+    /// The failures, by the name that `key` gives their cause.
+    pub(crate) fn failures(&self, key: impl Fn(Facts) -> &'static str) -> BTreeMap<String, u64> {
+        let mut all = BTreeMap::new();
+        for (cause, count) in Cause::ALL.iter().zip(&self.failures) {
+            *all.entry(key(cause.facts()).to_owned()).or_default() += count.load(Relaxed);
+        }
+        all
     }
 }
 
-/// A connection that is counted.
+/// A connection that is counted, and whose first bytes can be looked at.
 #[derive(Debug)]
 pub(crate) struct Metered {
     pub(crate) socket: TcpStream,
+    /// What has been looked at, and is read first.
+    pub(crate) ahead: Vec<u8>,
+    /// The open requests of a client. While it has one, the end of its bytes comes with a delay.
+    pub(crate) busy: Option<Arc<AtomicUsize>>,
+    half_closed: Option<Pin<Box<Sleep>>>,
     meters: Arc<Meters>,
     entrypoint: Entrypoint,
 }
@@ -116,12 +102,32 @@ impl Metered {
     pub(crate) fn new(socket: TcpStream, meters: &Arc<Meters>, entrypoint: Entrypoint) -> Self {
         let own = Self {
             socket,
+            ahead: Vec::new(),
+            busy: None,
+            half_closed: None,
             meters: Arc::clone(meters),
             entrypoint,
         };
         own.meter().accepted.fetch_add(1, Relaxed);
         own.meter().open.fetch_add(1, Relaxed);
         own
+    }
+
+    /// Adds to `ahead`. `None` if nothing more comes.
+    pub(crate) async fn look_ahead(&mut self) -> Option<()> {
+        self.ahead.reserve(2048);
+        let read = self.socket.read_buf(&mut self.ahead).await.ok()?;
+        self.meter().received.fetch_add(read as u64, Relaxed);
+        (read > 0).then_some(())
+    }
+
+    /// Reads no more than it takes to tell.
+    pub(crate) async fn begins_with(&mut self, start: &[u8]) -> bool {
+        while self.ahead.len() < start.len()
+            && start.starts_with(&self.ahead)
+            && self.look_ahead().await.is_some()
+        {}
+        self.ahead.starts_with(start)
     }
 
     fn meter(&self) -> &Meter {
@@ -148,12 +154,25 @@ impl AsyncRead for Metered {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if !self.ahead.is_empty() {
+            let length = self.ahead.len().min(buffer.remaining());
+            buffer.put_slice(&self.ahead[..length]);
+            self.ahead = self.ahead[length..].to_vec();
+            return Poll::Ready(Ok(()));
+        }
         let before = buffer.filled().len();
-        let read = Pin::new(&mut self.socket).poll_read(context, buffer);
+        ready!(Pin::new(&mut self.socket).poll_read(context, buffer))?;
         if let bytes @ 1.. = buffer.filled().len() - before {
             self.meter().received.fetch_add(bytes as u64, Relaxed);
+        } else if self
+            .busy
+            .as_ref()
+            .is_some_and(|busy| busy.load(Relaxed) > 0)
+        {
+            let delay = (self.half_closed).get_or_insert_with(|| Box::pin(sleep(HALF_CLOSED_TIME)));
+            ready!(delay.as_mut().poll(context));
         }
-        read
+        Poll::Ready(Ok(()))
     }
 }
 

@@ -4,10 +4,13 @@ use std::any::Any;
 use std::cell::RefCell;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::usage::Counted;
 
 /// The most that is read at once, and that waits for a slow receiver.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -25,7 +28,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Stream for T {}
 
 /// One direction.
 #[derive(Default)]
-struct Flow {
+struct Flow<'a> {
+    passed: Option<&'a AtomicU64>,
     /// What the receiver has not taken yet.
     waiting: Vec<u8>,
     /// How the sender has ended.
@@ -49,7 +53,7 @@ fn write<'a>(
     Ok(bytes)
 }
 
-impl Flow {
+impl Flow<'_> {
     /// Passes on what the sender has now. Returns whether it has to be waited for.
     fn pass(
         &mut self,
@@ -66,6 +70,9 @@ impl Flow {
                 Poll::Ready(end) => self.end = Some(end),
                 Poll::Pending => is_dry = true,
             }
+        }
+        if let Some(passed) = self.passed.filter(|_| !chunk.filled().is_empty()) {
+            passed.fetch_add(chunk.filled().len() as u64, Ordering::Relaxed);
         }
         self.waiting = write(context, to, chunk.filled())?.to_vec();
         Ok(is_dry)
@@ -112,13 +119,18 @@ pub(crate) async fn pipe(
     client: &mut dyn Stream,
     server: &mut dyn Stream,
     first: Vec<u8>,
+    counted: Option<&Counted>,
 ) -> io::Result<()> {
     let (mut up, mut down) = (
         Flow {
             waiting: first,
+            passed: counted.map(|one| &one.received),
             ..Flow::default()
         },
-        Flow::default(),
+        Flow {
+            passed: counted.map(|one| &one.sent),
+            ..Flow::default()
+        },
     );
     let mut is_unread = false;
     std::future::poll_fn(|context| {

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::challenges::Notices;
 use crate::unready::Changes;
 
 /// The longest pause that another gateway may announce.
@@ -21,6 +22,9 @@ pub(crate) struct Beat {
     /// The pods at the sender that have changed since the last one.
     #[serde(default, skip_serializing_if = "Changes::is_empty")]
     pub(crate) pods: Changes,
+    /// The notices about challenges that have changed since the last one.
+    #[serde(default, skip_serializing_if = "Notices::is_empty")]
+    pub(crate) notices: Notices,
 }
 
 impl Beat {
@@ -52,6 +56,7 @@ impl Pulse {
             echo: (self.heard).map(|(sent, at)| sent.saturating_add(micros(now - at))),
             pause: micros(pause),
             pods: Changes::new(),
+            notices: Notices::new(),
         }
     }
 

@@ -1,31 +1,37 @@
 //! Connects to a copy of a destination, wherever it is, and waits for one if none is ready.
 
 use std::any::Any;
-use std::net::SocketAddr;
+use std::borrow::Cow;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use std::{fmt, io};
 
 use krake_model::traffic::Protocol;
-use krake_traffic::routes::{Routes, has_caller};
+use krake_traffic::routes::{Routes, Way, has_caller, of_group, split_group};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::failure::{Cause, Failure};
 use crate::links::Onward;
-use crate::meters::Failure;
 use crate::pipe::{Stream, pipe};
+use crate::usage::Counted;
 use crate::{Gateway, sockets};
 
 /// How long a new connection waits for a copy.
-pub(crate) const WAIT_TIME: Duration = Duration::from_secs(8);
+const WAIT_TIME: Duration = Duration::from_secs(8);
 /// The pause between two attempts, unless the routes change.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a pod may take to accept a connection. One lost packet is sent again in this time.
 const POD_TIME: Duration = Duration::from_millis(1500);
 /// How many pods of a copy one attempt tries.
 const PODS_TRIED: usize = 3;
+/// Among so many groups the clients of a destination with affinity are spread. Other gateways learn
+/// only the group, and its clients share connections.
+const GROUPS: u16 = 1024;
 
 /// Spreads connections over pods and over relays.
 static TURN: AtomicUsize = AtomicUsize::new(0);
@@ -48,6 +54,16 @@ pub(crate) enum Hop {
     Gateway(Arc<str>, Onward),
 }
 
+impl fmt::Display for Hop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Pod(address) => write!(f, "pod {address}"),
+            Self::Gateway(by, Onward::To(name)) => write!(f, "gateway {name}, by way of {by}"),
+            Self::Gateway(name, _) => write!(f, "gateway {name}"),
+        }
+    }
+}
+
 /// A connection to a copy.
 pub(crate) struct Upstream {
     pub(crate) stream: Box<dyn Stream>,
@@ -57,10 +73,15 @@ pub(crate) struct Upstream {
 
 impl Upstream {
     /// Carries a client's connection to its end. Returns whether that was an orderly one.
-    pub(crate) async fn carry(mut self, client: &mut dyn Stream, first: Vec<u8>) -> bool {
+    pub(crate) async fn carry(
+        mut self,
+        client: &mut dyn Stream,
+        first: Vec<u8>,
+        counted: Option<&Counted>,
+    ) -> bool {
         let piped = self
             .cut
-            .run_until_cancelled(pipe(client, &mut *self.stream, first));
+            .run_until_cancelled(pipe(client, &mut *self.stream, first, counted));
         let is_complete = matches!(piped.await, Some(Ok(())));
         if let Some(pod) = (&*self.stream as &dyn Any)
             .downcast_ref()
@@ -72,15 +93,29 @@ impl Upstream {
     }
 }
 
-/// The id of the destination of a public host name, if this gateway may carry its traffic.
-pub(crate) fn public<'a>(routes: &'a Routes, host: &str, protocol: Protocol) -> Option<&'a str> {
-    let ways = routes
-        .hosts
-        .get(&host.trim_end_matches('.').to_ascii_lowercase())?;
-    carried(
-        routes,
-        &ways.iter().find(|way| way.protocol == protocol)?.to,
-    )
+/// The way in for a public host name, if this gateway may carry its traffic.
+pub(crate) fn public<'a>(routes: &'a Routes, host: &str, protocol: Protocol) -> Option<&'a Way> {
+    let host = host.trim_end_matches('.');
+    let ways = (routes.hosts.get(host)).or_else(|| routes.hosts.get(&host.to_ascii_lowercase()))?;
+    let way = ways.iter().find(|way| way.protocol == protocol)?;
+    carried(routes, &way.to).map(|_| way)
+}
+
+/// The id with which a client's connection is carried. It has the client's group if the destination
+/// has affinity.
+pub(crate) fn for_client(routes: &Routes, id: String, client: IpAddr) -> String {
+    if !routes.destination(&id).is_some_and(|(_, to)| to.affinity) {
+        return id;
+    }
+    let [high, low] = rank("", client);
+    of_group(&id, u16::from_be_bytes([high, low]) % GROUPS)
+}
+
+/// Orders pods and copies for a group, in the same way at all gateways. When one of them comes or
+/// goes, the others keep their groups.
+fn rank<const N: usize>(group: &str, place: impl fmt::Display) -> [u8; N] {
+    let hash = blake3::hash(format!("{group} {place}").as_bytes());
+    std::array::from_fn(|index| hash.as_bytes()[index])
 }
 
 /// The id of a destination, if this gateway may carry its public traffic.
@@ -96,15 +131,21 @@ impl Gateway {
         let Some((key, destination)) = routes.destination(id) else {
             return Vec::new();
         };
-        let turn = TURN.fetch_add(1, Ordering::Relaxed);
+        let (turn, group) = (TURN.fetch_add(1, Ordering::Relaxed), split_group(id).1);
         let pods = || {
             let pods = routes
                 .local
                 .as_ref()
                 .and_then(|local| local.endpoints.get(key));
             let pods = pods.map_or(&[][..], Vec::as_slice);
+            let mut pods = Cow::Borrowed(pods);
+            if let Some(group) = group {
+                pods.to_mut()
+                    .sort_by_cached_key(|pod| rank::<8>(group, pod));
+            }
+            let first = if group.is_some() { 0 } else { turn };
             (0..pods.len().min(PODS_TRIED))
-                .map(move |index| Hop::Pod(pods[(turn + index) % pods.len()]))
+                .map(move |index| Hop::Pod(pods[(first + index) % pods.len()]))
         };
         if scope == Scope::Local {
             return pods().collect();
@@ -120,7 +161,8 @@ impl Gateway {
         let mut copies: Vec<&String> = destination.copies.iter().collect();
         copies[..destination.equals().len()].sort_by_cached_key(|copy| {
             let is_remote = **copy != routes.own;
-            is_remote.then(|| self.peers.round_trip(copy).unwrap_or(Duration::MAX))
+            let distance = is_remote.then(|| self.peers.round_trip(copy).unwrap_or(Duration::MAX));
+            (group.map(|group| rank::<8>(group, copy)), distance)
         });
         let mut hops = Vec::new();
         for copy in copies {
@@ -153,13 +195,15 @@ impl Gateway {
     }
 
     /// Tries one step.
-    pub(crate) async fn open(self: &Arc<Self>, id: &str, hop: &Hop) -> Option<Upstream> {
+    pub(crate) async fn open(self: &Arc<Self>, id: &str, hop: &Hop) -> Result<Upstream, Failure> {
         match hop {
             Hop::Pod(address) => {
-                let stream = tokio::time::timeout(POD_TIME, self.dial_pod(*address))
-                    .await
-                    .ok()??;
-                Some(Upstream {
+                let dialed = tokio::time::timeout(POD_TIME, self.dial_pod(*address)).await;
+                let failed = |error| Cause::of_dial(&error).with(format_args!("{hop}: {error}"));
+                let stream = dialed
+                    .unwrap_or_else(|late| Err(late.into()))
+                    .map_err(failed)?;
+                Ok(Upstream {
                     stream: Box::new(stream),
                     cut: CancellationToken::new(),
                 })
@@ -167,54 +211,86 @@ impl Gateway {
             // On the heap, because a handshake is large and every connection would have room for
             // it.
             Hop::Gateway(name, onward) => {
-                Box::pin(self.peers.named(name)?.open(self, id, onward)).await
+                let peer = self
+                    .peers
+                    .named(name)
+                    .ok_or_else(|| Cause::NoLink.with(hop))?;
+                let opened = Box::pin(peer.open(self, id, onward)).await;
+                opened.map_err(|cause| cause.with(hop))
             }
         }
     }
 
-    async fn dial_pod(&self, address: SocketAddr) -> Option<TcpStream> {
+    async fn dial_pod(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let Some(proxy) = self.config.pod_proxy else {
-            return sockets::dial(address).await.ok();
+            return sockets::dial(address).await;
         };
-        let mut stream = sockets::dial(proxy).await.ok()?;
+        let unreached = |error| io::Error::other(format!("`gateway.pod_proxy`: {error}"));
+        let mut stream = sockets::dial(proxy).await.map_err(unreached)?;
         let request = format!("CONNECT {address} HTTP/1.1\r\nHost: {address}\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.ok()?;
+        stream.write_all(request.as_bytes()).await?;
         let mut head = Vec::new();
         // Byte by byte, because what follows belongs to the pod.
         while !head.ends_with(b"\r\n\r\n") && head.len() < 4096 {
-            head.push(stream.read_u8().await.ok()?);
+            head.push(stream.read_u8().await?);
         }
-        (head.get(9) == Some(&b'2')).then_some(stream)
+        match head.get(9) {
+            Some(b'2') => Ok(stream),
+            _ => Err(io::Error::other("`gateway.pod_proxy` has refused")),
+        }
     }
 
-    /// Calls `attempt` with the steps towards a copy, again and again until one works.
-    pub(crate) async fn reach<T, F: Future<Output = Option<T>>>(
+    /// Why no step leads to a copy.
+    fn dead_end(&self, id: &str, scope: Scope) -> Failure {
+        let routes = self.routes();
+        let copies = routes
+            .destination(id)
+            .into_iter()
+            .flat_map(|(_, to)| &to.copies);
+        match copies
+            .take(1)
+            .find(|copy| **copy != routes.own && scope != Scope::Local)
+        {
+            Some(copy) => Cause::NoLink.with(format_args!("gateway {copy}")),
+            None => Cause::NoReadyPod.into(),
+        }
+    }
+
+    /// Calls `attempt` with the steps towards a copy, again and again until one works. The failure
+    /// is that of the best step.
+    pub(crate) async fn reach<T, F: Future<Output = Result<T, Failure>>>(
         self: &Arc<Self>,
         id: &str,
         scope: Scope,
         attempt: impl Fn(Hop) -> F,
     ) -> Result<T, Failure> {
         let (mut routes, end) = (self.routes.subscribe(), Instant::now() + WAIT_TIME);
+        let mut last = None;
         loop {
             let is_several =
                 (routes.borrow().destination(id)).is_some_and(|(_, to)| to.several.is_some());
+            let mut first = None;
             let round = async {
                 let hops = self.hops(id, scope);
                 if is_several {
-                    return self.race(id, hops, &attempt).await;
+                    return self.race(id, hops, &attempt, &mut first).await;
                 }
                 for hop in hops {
-                    if let Some(reached) = attempt(hop).await {
-                        return Some(reached);
+                    match attempt(hop).await {
+                        Ok(reached) => return Some(reached),
+                        Err(failure) => drop(first.get_or_insert(failure)),
                     }
                 }
                 None
             };
-            if let Ok(Some(reached)) = tokio::time::timeout_at(end, round).await {
-                return Ok(reached);
-            }
-            if Instant::now() >= end {
-                return Err(Failure::Unavailable);
+            last = match tokio::time::timeout_at(end, round).await {
+                Ok(Some(reached)) => return Ok(reached),
+                Ok(None) => first,
+                Err(_) => first.or(last),
+            };
+            let is_limit = last.as_ref().is_some_and(|one| one.cause == Cause::Limit);
+            if is_limit || Instant::now() >= end {
+                return Err(last.unwrap_or_else(|| self.dead_end(id, scope)));
             }
             let _ = tokio::time::timeout(PAUSE, routes.changed()).await;
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use crate::meters::Entrypoint;
 
@@ -56,6 +57,7 @@ pub(crate) struct Newcomer {
     queue: usize,
     number: u64,
     evicted: oneshot::Receiver<()>,
+    until: Instant,
 }
 
 /// The namespace and the application whose shares count for the destination of this id.
@@ -98,7 +100,10 @@ impl Slots {
         }
         state.used += count;
         for holder in holders(id) {
-            *state.held.entry(holder.to_owned()).or_default() += count;
+            match state.held.get_mut(holder) {
+                Some(has) => *has += count,
+                None => drop(state.held.insert(holder.to_owned(), count)),
+            }
         }
         Some(Slot {
             slots: Arc::clone(self),
@@ -126,6 +131,7 @@ impl Slots {
             queue,
             number,
             evicted,
+            until: Instant::now() + GREETING_TIME,
         }
     }
 }
@@ -153,10 +159,15 @@ impl Newcomer {
     /// Waits until `greeting` has found the destination. `None` if that takes too long, or newer
     /// connections need the room.
     pub(crate) async fn greet<T>(mut self, greeting: impl Future<Output = T>) -> Option<T> {
+        self.wait(greeting).await
+    }
+
+    /// Like [`Self::greet`], for one of several steps. After `None`, the connection has to end.
+    pub(crate) async fn wait<T>(&mut self, greeting: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             greeted = greeting => Some(greeted),
-            _ = tokio::time::timeout(GREETING_TIME, &mut self.evicted) => None,
+            _ = tokio::time::timeout_at(self.until, &mut self.evicted) => None,
         }
     }
 }

@@ -10,7 +10,8 @@ use tokio::net::{TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
 use tokio_util::sync::CancellationToken;
 
 use crate::Gateway;
-use crate::meters::{Entrypoint, Failure, Metered};
+use crate::failure::Cause;
+use crate::meters::{Entrypoint, Metered};
 use crate::slots::Newcomer;
 
 /// The time after which a connection is probed. It ends when three probes are not answered.
@@ -67,6 +68,11 @@ pub(crate) async fn dial(at: impl ToSocketAddrs) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
+/// Treats a connection at another port like those at the port for HTTP.
+pub(crate) fn limit_unread(socket: &TcpStream) {
+    let _ = SockRef::from(socket).set_tcp_user_timeout(Some(UNREAD_TIME));
+}
+
 /// Makes a connection end with a reset, so that the other side cannot take it for complete.
 pub(crate) fn abort(socket: &TcpStream) {
     let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
@@ -84,10 +90,13 @@ impl Gateway {
         let gateway = Arc::clone(self);
         tokio::spawn(end.run_until_cancelled_owned(async move {
             loop {
-                let Ok((socket, from)) = listener.accept().await else {
-                    gateway.meters.fail(Failure::Limit);
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
+                let (socket, from) = match listener.accept().await {
+                    Ok(accepted) => accepted,
+                    Err(error) => {
+                        gateway.fail(None, Cause::Limit.with(error));
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                        continue;
+                    }
                 };
                 let client = Client {
                     stream: Metered::new(socket, &gateway.meters, entrypoint),

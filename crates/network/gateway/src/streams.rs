@@ -1,17 +1,23 @@
 //! Connections that are passed on as they are: TLS by its server name, public TCP by its port, and
-//! the connections of pods to the Services that their namespace has or is offered.
+//! the connections of pods to the Services that their namespace has or is offered. TLS for an `http`
+//! entry goes to `web` instead.
 
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use krake_model::traffic::Protocol;
 use krake_traffic::routes::{Routes, on_behalf_of};
-use tokio::io::AsyncReadExt as _;
+use rustls::server::{Accepted, Acceptor};
+use tracing::info;
 
-use crate::Gateway;
-use crate::meters::{Failure, Metered};
-use crate::reach::{Scope, carried, public};
+use crate::failure::{Cause, Failure};
+use crate::meters::Metered;
+use crate::reach::{Scope, carried, for_client, public};
 use crate::sockets::{self, Client};
+use crate::usage::app_of;
+use crate::{Gateway, proxies, web};
 
 /// The largest size of a TLS client's first message.
 const HELLO_BYTES_MAX: usize = 16 * 1024;
@@ -22,69 +28,101 @@ const NEWS_TIME: Duration = Duration::from_secs(5);
 /// Carries a connection to the destination of this id, or resets it. `first` has been read already.
 async fn carry(
     gateway: &Arc<Gateway>,
-    mut client: Metered,
+    (mut client, address): (Metered, IpAddr),
     found: Result<(String, Scope), Failure>,
     first: Vec<u8>,
 ) {
-    let carrying = async {
-        let (id, scope) = &found?;
-        let _slot = gateway.slots.take(id, 2).ok_or(Failure::Limit)?;
-        let reaching = gateway.reach(
-            id,
-            *scope,
-            |hop| async move { gateway.open(id, &hop).await },
-        );
-        let upstream = Box::pin(reaching).await?;
-        tokio::select! {
-            is_complete = upstream.carry(&mut client, first) => Ok(is_complete),
-            () = gateway.withdrawn(id) => Err(Failure::Forbidden),
+    let (id, scope) = match found {
+        Ok((id, scope)) => (for_client(&gateway.routes(), id, address), scope),
+        Err(failure) => {
+            gateway.fail(None, failure);
+            return sockets::abort(&client.socket);
         }
     };
-    match carrying.await {
+    let (id, counted, begun) = (&id, gateway.apps.of(&id), Instant::now());
+    counted.connections.fetch_add(1, Relaxed);
+    counted.received.fetch_add(first.len() as u64, Relaxed);
+    let carrying = async {
+        let _slot = gateway.slots.take(id, 2).ok_or(Cause::Limit)?;
+        let reaching = gateway.reach(id, scope, |hop| async move { gateway.open(id, &hop).await });
+        let upstream = Box::pin(reaching).await?;
+        tokio::select! {
+            is_complete = upstream.carry(&mut client, first, Some(&counted)) => Ok(is_complete),
+            () = gateway.withdrawn(id) => Err(Cause::Forbidden.with("the offer has ended")),
+        }
+    };
+    let carried: Result<bool, Failure> = carrying.await;
+    if gateway.config.access_log {
+        let cause = carried.as_ref().err().map(|one| one.cause.facts().code);
+        let (app, millis) = (app_of(id), begun.elapsed().as_millis());
+        info!(client = %address, millis, app, cause, "connection");
+    }
+    match carried {
         Ok(true) => return,
         // Many clients end with a reset of their own, which is no failure.
         Ok(false) => {}
-        Err(failure) => gateway.meters.fail(failure),
+        Err(failure) => gateway.fail(Some(id), failure),
     }
     sockets::abort(&client.socket);
 }
 
-/// Reads a TLS client's first message into `read`, and returns its server name.
-async fn server_name(client: &mut Metered, read: &mut Vec<u8>) -> Option<String> {
-    let mut acceptor = rustls::server::Acceptor::default();
-    while read.len() < HELLO_BYTES_MAX {
-        let before = read.len();
-        read.reserve(2048);
-        client
-            .read_buf(read)
-            .await
-            .ok()
-            .filter(|bytes| *bytes > 0)?;
-        let mut new = &read[before..];
+/// Reads a TLS client's first message. Its bytes stay in `ahead` of the connection.
+async fn hello(client: &mut Metered) -> Option<Accepted> {
+    let (mut acceptor, mut taken) = (Acceptor::default(), 0);
+    while taken < HELLO_BYTES_MAX {
+        if taken == client.ahead.len() {
+            client.look_ahead().await?;
+        }
+        // The handshake may go on with what the acceptor has, so it gets all that has come.
+        let mut new = &client.ahead[taken..];
         while !new.is_empty() {
-            acceptor.read_tls(&mut new).ok()?;
-            if let Some(accepted) = acceptor.accept().ok()? {
-                return accepted.client_hello().server_name().map(str::to_owned);
-            }
+            taken += acceptor.read_tls(&mut new).ok().filter(|read| *read > 0)?;
+        }
+        if let Some(accepted) = acceptor.accept().ok()? {
+            return Some(accepted);
         }
     }
     None
 }
 
 pub(crate) async fn serve_tls(gateway: Arc<Gateway>, mut client: Client) {
-    let mut hello = Vec::new();
-    let name = Box::pin(
-        client
-            .newcomer
-            .greet(server_name(&mut client.stream, &mut hello)),
-    )
-    .await;
-    let found = name.flatten().ok_or(Failure::BadRequest).and_then(|name| {
-        let routes = gateway.routes();
-        let id = public(&routes, &name, Protocol::Tls).ok_or(Failure::UnknownHost)?;
-        Ok((id.to_owned(), Scope::Public))
-    });
-    carry(&gateway, client.stream, found, hello).await;
+    let (stream, peer) = (&mut client.stream, client.address);
+    let greeting = async {
+        let address = proxies::client_of(&gateway.config, stream, peer).await?;
+        let hello = hello(stream).await.ok_or(Cause::BadRequest)?;
+        Ok((address, Box::new(hello)))
+    };
+    let greeted = Box::pin(client.newcomer.wait(greeting)).await;
+    let first = std::mem::take(&mut client.stream.ahead);
+    let found = match greeted.unwrap_or(Err(Cause::BadRequest)) {
+        Err(cause) => Err(cause.with(peer)),
+        Ok((address, hello)) => {
+            client.address = address;
+            let (routes, said) = (gateway.routes(), hello.client_hello());
+            let name = said
+                .server_name()
+                .unwrap_or_default()
+                .trim_end_matches('.')
+                .to_owned();
+            let https = || public(&routes, &name, Protocol::Http).filter(|way| way.https);
+            if let Some(way) = public(&routes, &name, Protocol::Tls) {
+                Ok((way.to.clone(), Scope::Public))
+            } else if let Some(way) = https().filter(|_| gateway.config.ends_tls()) {
+                if gateway.certificates.of(&name).is_none() {
+                    gateway.fail(Some(&way.to), Cause::NoCertificate.with(name));
+                    return sockets::abort(&client.stream.socket);
+                }
+                drop((routes, first));
+                return Box::pin(web::serve_https(gateway, client, *hello)).await;
+            } else if name.is_empty() {
+                Err(Cause::BadRequest.with(format_args!("{address} has sent no server name")))
+            } else {
+                Err(Cause::UnknownHost.with(name))
+            }
+        }
+    };
+    drop(client.newcomer);
+    carry(&gateway, (client.stream, client.address), found, first).await;
 }
 
 pub(crate) async fn serve_tcp(gateway: Arc<Gateway>, client: Client, port: u16) {
@@ -101,8 +139,8 @@ pub(crate) async fn serve_tcp(gateway: Arc<Gateway>, client: Client, port: u16) 
     };
     carry(
         &gateway,
-        client.stream,
-        found.ok_or(Failure::UnknownHost),
+        (client.stream, client.address),
+        found.ok_or_else(|| Cause::UnknownHost.with(format_args!("port {port}"))),
         Vec::new(),
     )
     .await;
@@ -142,8 +180,8 @@ pub(crate) async fn serve_pod(gateway: Arc<Gateway>, client: Client, key: Arc<st
     });
     carry(
         &gateway,
-        client.stream,
-        found.ok_or(Failure::Forbidden),
+        (client.stream, address),
+        found.ok_or_else(|| Cause::Forbidden.with(format_args!("{address} has called {key}"))),
         Vec::new(),
     )
     .await;

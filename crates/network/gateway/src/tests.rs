@@ -1,7 +1,9 @@
 //! Gateways with real sockets, and routes that the tests write.
 
 mod calls;
+mod https;
 mod several;
+mod web;
 mod zone;
 
 use std::collections::BTreeMap;
@@ -150,12 +152,8 @@ impl Net {
             ];
             routes.hosts.insert(
                 format!("{app}.test"),
-                ways.map(|(protocol, port)| Way {
-                    protocol,
-                    port,
-                    to: id.to_owned(),
-                })
-                .into(),
+                ways.map(|(protocol, port)| Way::new(protocol, port, id.to_owned()))
+                    .into(),
             );
             local
                 .endpoints

@@ -34,6 +34,7 @@ fn packet(name: &str, kind: RecordType) -> Vec<u8> {
 fn answer(packet: &[u8], linked: &str, room: usize) -> Option<Vec<u8>> {
     Zone {
         routes: &routes(),
+        board: &Default::default(),
         round_trip: &|name| Some(Duration::from_millis(linked.find(name)? as u64)),
     }
     .answer(packet, |_| room)

@@ -1,0 +1,439 @@
+//! Orders and renews the certificates that the routes ask for, one at a time.
+
+mod client;
+mod ledger;
+mod names;
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use instant_acme::{Account, Error};
+use krake_model::Timestamp;
+use krake_traffic::https::{Certificate, Validity, Wanted, covering};
+use krake_traffic::routes::{Poll, Routes};
+use parking_lot::Mutex;
+use tracing::{info, warn};
+
+use self::client::{Client, is_problem};
+use self::ledger::{HOUR, Ledger, Sharing};
+use crate::certificates::{Certificates, Held};
+use crate::config::Config;
+use crate::keys::write_private;
+use crate::{Gateway, now};
+
+/// The file with the ledger, beside the certificates.
+const LEDGER_FILE: &str = "orders.json";
+/// The time between two looks for work.
+const LOOK_TIME: Duration = Duration::from_secs(1);
+/// How long a gateway that starts waits for its links, which tell it who else orders.
+const START_MILLIS: i64 = 2000;
+/// The shortest and the longest pause before a name that waits, or a CA that does not answer, is
+/// tried again.
+const WAIT_MILLIS: (i64, i64) = (5000, 120_000);
+/// The most names without a certificate that a gateway keeps track of, and those of one namespace.
+const PENDING_MAX: (usize, usize) = (1000, 100);
+/// The longest text about a problem, in characters. It goes into the catalog.
+const PROBLEM_MAX: usize = 400;
+
+/// A gateway's dealings with its CA.
+pub(crate) struct Acme {
+    client: Client,
+    directory: PathBuf,
+    ledger: Mutex<Ledger>,
+    wanted: Mutex<Arc<BTreeMap<String, Wanted>>>,
+    /// Why the gateway has no account, or does not reach the CA.
+    problem: Mutex<Option<String>>,
+}
+
+fn read_json<T: serde::de::DeserializeOwned>(file: &Path) -> Option<T> {
+    let damaged =
+        |error: &_| warn!(file = %file.display(), %error, "the file is damaged, and is replaced");
+    serde_json::from_slice(&std::fs::read(file).ok()?)
+        .inspect_err(damaged)
+        .ok()
+}
+
+impl Acme {
+    /// Reads the ledger and the certificates in `directory`. `None` if ACME is off.
+    pub(crate) fn open(
+        config: &Config,
+        directory: PathBuf,
+        certificates: &Certificates,
+    ) -> anyhow::Result<Option<Self>> {
+        let Some(server) = config.acme_server() else {
+            return Ok(None);
+        };
+        let files =
+            std::fs::create_dir_all(&directory).and_then(|()| std::fs::read_dir(&directory));
+        let files = files.with_context(|| format!("cannot use {}", directory.display()))?;
+        for file in files.flatten().map(|entry| entry.path()) {
+            let name = file
+                .file_name()
+                .and_then(|name| name.to_str()?.strip_suffix(".pem"));
+            let Some(name) = name else { continue };
+            match Held::read(&std::fs::read(&file).unwrap_or_default()) {
+                Ok(held) => drop(
+                    certificates
+                        .ordered
+                        .write()
+                        .insert(name.replace('_', "*"), held),
+                ),
+                Err(why) => warn!("{} {why}; the gateway orders another", file.display()),
+            }
+        }
+        // The certificates of another CA serve until this one has replaced them.
+        let stored = read_json::<Ledger>(&directory.join(LEDGER_FILE));
+        let mut ledger = stored
+            .filter(|one| one.server == server)
+            .unwrap_or_default();
+        server.clone_into(&mut ledger.server);
+        Ok(Some(Self {
+            client: Client::new(config)?,
+            directory,
+            ledger: Mutex::new(ledger),
+            wanted: Mutex::default(),
+            problem: Mutex::default(),
+        }))
+    }
+
+    fn file_of(&self, name: &str) -> PathBuf {
+        self.directory
+            .join(format!("{}.pem", name.replace('*', "_")))
+    }
+
+    fn account_file(&self) -> PathBuf {
+        let server = blake3::hash(self.ledger.lock().server.as_bytes()).to_hex();
+        self.directory
+            .join(format!("account-{}.json", &server[..8]))
+    }
+
+    fn store(&self) -> anyhow::Result<()> {
+        let (file, bytes) = (
+            self.directory.join(LEDGER_FILE),
+            serde_json::to_vec(&*self.ledger.lock())?,
+        );
+        write_private(&file, &bytes).context("the gateway cannot write its data directory")
+    }
+
+    fn complain(&self, name: &str, problem: &str) {
+        let problem = Some(String::from_iter(problem.chars().take(PROBLEM_MAX)));
+        let mut ledger = self.ledger.lock();
+        let known = &mut ledger.names.entry(name.to_owned()).or_default().problem;
+        if std::mem::replace(known, problem.clone()) != problem {
+            warn!(name, problem, "the gateway gets no certificate");
+        }
+    }
+
+    /// Works out the names that need a certificate, and forgets the others once theirs have ended.
+    fn follow(&self, routes: &Routes, certificates: &Certificates) {
+        let (mut wanted, now) = (routes.wanted(&routes.own), now());
+        let mut ordered = certificates.ordered.write();
+        let ended = ordered.extract_if(.., |name, held| {
+            !held.is_valid(now) && !wanted.contains_key(name)
+        });
+        let ended = Vec::from_iter(ended);
+        let ordered = parking_lot::RwLockWriteGuard::downgrade(ordered);
+        let (given, mut pending, mut all) = (certificates.given.read(), HashMap::new(), 0);
+        wanted.retain(|name, one| {
+            if one
+                .hosts
+                .iter()
+                .all(|host| covering(&given, host).any(|held| held.is_valid(now)))
+            {
+                return false;
+            } else if ordered.contains_key(name) {
+                return true;
+            }
+            let own = pending.entry(one.namespace.clone()).or_insert(0);
+            let fits = all < PENDING_MAX.0 && *own < PENDING_MAX.1;
+            (all, *own) = (all + usize::from(fits), *own + 1);
+            fits
+        });
+        let keep = |name: &str| wanted.contains_key(name) || ordered.contains_key(name);
+        self.ledger.lock().prune(keep, now);
+        drop((given, ordered));
+        *self.wanted.lock() = Arc::new(wanted);
+        for (name, _) in ended {
+            let _ = std::fs::remove_file(self.file_of(&name));
+        }
+    }
+
+    /// Adds the state of the orders to a poll.
+    pub(crate) fn report(&self, certificates: &Certificates, poll: &mut Poll) {
+        let (wanted, now) = (Arc::clone(&self.wanted.lock()), now());
+        let (ordered, ledger) = (certificates.ordered.read(), self.ledger.lock());
+        let problem = self.problem.lock().clone();
+        let general = problem
+            .as_ref()
+            .map(|_| "the gateway cannot use its CA: an operator has to run `krakectl doctor`");
+        poll.https_problems.extend(problem);
+        let held = ordered.iter().filter(|(_, held)| held.is_valid(now));
+        for name in wanted.keys().chain(held.map(|(name, _)| name)) {
+            let (held, standing) = (
+                ordered.get(name),
+                ledger.names.get(name).cloned().unwrap_or_default(),
+            );
+            let valid = held.is_some_and(|held| held.is_valid(now));
+            let problem = standing
+                .problem
+                .or(general.filter(|_| !valid).map(str::to_owned));
+            let known = poll
+                .announcement
+                .certificates
+                .entry(name.clone())
+                .or_default();
+            *known = Certificate {
+                valid: valid || known.valid,
+                since: standing.since,
+                problem: problem.filter(|_| wanted.contains_key(name)),
+            };
+            let needed = held.filter(|_| wanted.contains_key(name));
+            poll.validities
+                .extend(needed.map(|held| (name.clone(), held.validity)));
+        }
+    }
+}
+
+/// When something is tried again. The pause grows.
+#[derive(Clone, Copy, Default)]
+struct Retry {
+    at: Timestamp,
+    pause: i64,
+}
+
+impl Retry {
+    fn put_off(&mut self) {
+        self.pause = (self.pause * 2).clamp(WAIT_MILLIS.0, WAIT_MILLIS.1);
+        self.at = now().plus_millis(self.pause);
+    }
+}
+
+/// When a certificate is renewed: as its CA advises, or else after two thirds of its time.
+fn renewal(validity: Validity, advised: Option<Timestamp>) -> Timestamp {
+    let time = validity.until.as_millis() - validity.from.as_millis();
+    let after = |percent: i64| validity.from.plus_millis(time / 100 * percent);
+    advised.map_or(after(67), |advised| advised.min(after(70)))
+}
+
+/// The task that orders.
+struct Orderer<'a> {
+    gateway: &'a Gateway,
+    acme: &'a Acme,
+    account: Option<Account>,
+    /// When the CA is tried again.
+    retry: Retry,
+    /// When the names that wait are checked again.
+    waiting: HashMap<String, Retry>,
+    /// When the CA wants each certificate renewed, and when it is asked again.
+    advice: HashMap<String, (Option<Timestamp>, Timestamp)>,
+}
+
+/// Keeps the gateway's certificates in line with its routes.
+pub(crate) async fn run(gateway: Arc<Gateway>) {
+    let Some(acme) = &gateway.acme else { return };
+    let mut orderer = Orderer {
+        gateway: &gateway,
+        acme,
+        account: None,
+        retry: Retry::default(),
+        waiting: HashMap::new(),
+        advice: HashMap::new(),
+    };
+    orderer.retry.at = now().plus_millis(START_MILLIS);
+    loop {
+        let routes = gateway.routes();
+        // Without routes, the gateway does not know which certificates it needs.
+        if !routes.own.is_empty() {
+            acme.follow(&routes, &gateway.certificates);
+        }
+        let mut has_worked = false;
+        if orderer.retry.at <= now() {
+            let worked = orderer.step(&routes).await;
+            let server = acme.ledger.lock().server.clone();
+            let problem = (worked.as_ref().err())
+                .map(|error| format!("`gateway.acme`: {server} cannot be used: {error:#}"));
+            if let Some(problem) = &problem {
+                warn!(problem, "the gateway orders no certificates");
+                orderer.retry.put_off();
+            } else {
+                orderer.retry = Retry::default();
+            }
+            (*acme.problem.lock(), has_worked) = (problem, worked.unwrap_or(false));
+        }
+        tokio::time::sleep(if has_worked {
+            LOOK_TIME / 20
+        } else {
+            LOOK_TIME
+        })
+        .await;
+    }
+}
+
+impl Orderer<'_> {
+    fn held(&self, name: &str) -> Option<Held> {
+        let is_renewal = self.acme.ledger.lock().is_renewal(name);
+        let held = self.gateway.certificates.ordered.read().get(name).cloned();
+        held.filter(|_| is_renewal)
+    }
+
+    /// The name that has waited longest for an order. Renewals come first, then the zone.
+    fn due<'a>(&self, wanted: &'a BTreeMap<String, Wanted>) -> Option<(&'a str, &'a Wanted)> {
+        let now = now();
+        let times = wanted.iter().filter_map(|(name, one)| {
+            let advised = self.advice.get(name).and_then(|(advised, _)| *advised);
+            let renews = self.held(name).map(|held| renewal(held.validity, advised));
+            let pause = self
+                .acme
+                .ledger
+                .lock()
+                .names
+                .get(name)
+                .map(|one| one.not_before);
+            let waits = self.waiting.get(name).map(|retry| retry.at);
+            let due = renews.max(pause).max(waits);
+            (due <= Some(now))
+                .then_some(((renews.is_none(), one.zone.is_none(), due), (&**name, one)))
+        });
+        times.min_by_key(|(order, _)| *order).map(|(_, due)| due)
+    }
+
+    /// Does one piece of work. Returns whether there was any, or why the CA cannot be used.
+    async fn step(&mut self, routes: &Routes) -> anyhow::Result<bool> {
+        let (gateway, acme) = (self.gateway, self.acme);
+        let account = match self.account.clone() {
+            Some(account) => account,
+            None => {
+                let (server, file) = (acme.ledger.lock().server.clone(), acme.account_file());
+                let account = acme.client.account(&gateway.config, &server, &file).await?;
+                self.account.insert(account).clone()
+            }
+        };
+        let wanted = Arc::clone(&acme.wanted.lock());
+        self.waiting.retain(|name, _| wanted.contains_key(name));
+        self.advice.retain(|name, _| wanted.contains_key(name));
+        let Some(due @ (name, _)) = self.due(&wanted) else {
+            return Ok(self.ask_advice(&account, &wanted).await);
+        };
+        let obstacle = {
+            let sharing = Sharing {
+                routes,
+                is_linked: &|name| gateway.peers.is_linked(name),
+                per_week: gateway.config.acme_per_week,
+            };
+            acme.ledger.lock().obstacle(due, &sharing, now())
+        };
+        if let Some(why) = gateway.astray(routes, due).await.or(obstacle) {
+            acme.complain(name, &why);
+            self.waiting.entry(name.to_owned()).or_default().put_off();
+            return Ok(true);
+        }
+        let ordered = self.order(&account, due).await;
+        gateway.board.post(&gateway.routes(), None);
+        if let Err(error) = ordered? {
+            acme.complain(name, &format!("the order has failed: {error:#}"));
+        }
+        acme.store().map(|()| true)
+    }
+
+    async fn ask_advice(&mut self, account: &Account, wanted: &BTreeMap<String, Wanted>) -> bool {
+        let is_old = |name: &&String| {
+            self.advice
+                .get(*name)
+                .is_none_or(|(_, next)| *next <= now())
+        };
+        let mut old = wanted.keys().filter(is_old);
+        let Some((name, held)) = old.find_map(|name| Some((name, self.held(name)?))) else {
+            return false;
+        };
+        let advice = client::advice(account, &held.key.cert[0]).await;
+        let pause = advice.map_or(i64::MAX, |(_, pause)| {
+            i64::try_from(pause.as_millis()).unwrap_or(i64::MAX)
+        });
+        let next = now().plus_millis(pause.clamp(HOUR / 60, 6 * HOUR));
+        self.advice
+            .insert(name.clone(), (advice.map(|(at, _)| at), next));
+        true
+    }
+
+    /// The outer error is about the CA, and the inner one about the name.
+    async fn order(
+        &mut self,
+        account: &Account,
+        due: (&str, &Wanted),
+    ) -> anyhow::Result<anyhow::Result<()>> {
+        let ((name, wanted), gateway, acme) = (due, self.gateway, self.acme);
+        let (before, old) = (acme.ledger.lock().clone(), self.held(name));
+        acme.ledger.lock().begin(name, &wanted.namespace, now());
+        if let Err(error) = acme.store() {
+            *acme.ledger.lock() = before;
+            return Err(error);
+        }
+        let (profile, old) = (
+            gateway.config.acme_profile.as_deref(),
+            old.as_ref().map(|old| &old.key.cert[0]),
+        );
+        let validated = match client::place(account, name, profile, old).await {
+            Ok(mut order) => client::validate(gateway, &mut order, due)
+                .await
+                .map(|()| order),
+            Err(error) if concerns_the_name(&error) => Err(error.into()),
+            Err(error) => {
+                *acme.ledger.lock() = before;
+                if is_problem(&error, ":accountDoesNotExist") {
+                    self.account = None;
+                    std::fs::remove_file(acme.account_file())?;
+                }
+                return Err(error.into());
+            }
+        };
+        let mut order = match validated {
+            Ok(order) => order,
+            Err(error) => {
+                let (mut ledger, after) =
+                    (acme.ledger.lock(), acme.client.retry_after.lock().take());
+                ledger.void(name);
+                let standing = ledger.names.entry(name.to_owned()).or_default();
+                standing.not_before = standing.not_before.max(after.unwrap_or_default());
+                return Ok(Err(error));
+            }
+        };
+        Ok(client::finish(&mut order, name)
+            .await
+            .and_then(|pem| self.install(name, &pem)))
+    }
+
+    fn install(&mut self, name: &str, pem: &str) -> anyhow::Result<()> {
+        let held = Held::read(pem.as_bytes()).map_err(|why| anyhow!("the CA's answer {why}"))?;
+        let Validity { from, until } = held.validity;
+        self.gateway
+            .certificates
+            .ordered
+            .write()
+            .insert(name.to_owned(), held);
+        (self.acme.ledger.lock()).succeed(name, until.as_millis() - from.as_millis(), now());
+        self.waiting.remove(name);
+        self.advice.remove(name);
+        info!(
+            name,
+            until = until.to_seconds_string(),
+            "the gateway has a new certificate"
+        );
+        write_private(&self.acme.file_of(name), pem.as_bytes())
+            .context("the gateway cannot store the certificate")
+    }
+}
+
+/// Whether the CA has refused an order that it might have taken for another name.
+fn concerns_the_name(error: &Error) -> bool {
+    let general = [
+        ":accountDoesNotExist",
+        ":badNonce",
+        ":invalidProfile",
+        ":serverInternal",
+    ];
+    matches!(error, Error::Api(problem) if problem.status.is_none_or(|status| status < 500))
+        && !general.iter().any(|kind| is_problem(error, kind))
+}

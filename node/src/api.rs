@@ -14,6 +14,7 @@ mod dashboard;
 mod definitions;
 mod dependents;
 mod faults;
+mod gateway_metrics;
 mod gateways;
 mod guard;
 mod headers;

@@ -1,5 +1,5 @@
-//! `/v1/gateways`: the gateways of this site ask for their routes here. Also their metrics, and
-//! the checks of all gateways for `krakectl doctor`.
+//! `/v1/gateways`: the gateways of this site ask for their routes here. Also the checks of
+//! all gateways for `krakectl doctor`.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -12,17 +12,13 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use http::{StatusCode, header};
 use krake_traffic::routes::{PROOF_LABEL, Routes};
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::registry::Registry;
 use serde_json::json;
 
 use super::json::{Answer, Path, ProblemJson, body_of, unwritten};
 use super::{ApiParts, ApiState};
 use crate::rpc::client::ask_within;
 use crate::rpc::{self, Reply};
-use crate::site::agent::{Agent, SiteBackend};
+use crate::site::agent::SiteBackend;
 
 /// The path of one backend's gateway.
 pub(super) const OF_BACKEND: &str = "/v1/gateways/{backend}";
@@ -105,66 +101,6 @@ pub(super) async fn list(State(shared): State<ApiState>) -> Answer {
     Ok(Json(
         json!({"items": Vec::from_iter(items), "own": Vec::from_iter(own)}),
     ))
-}
-
-/// Adds the counters that this site's gateways have reported last.
-pub(super) fn register(registry: &mut Registry, agent: &Agent) {
-    type Labelled<M> = Family<Vec<(&'static str, String)>, M>;
-    let [up, links, open] = [(); 3].map(|()| Labelled::<Gauge>::default());
-    let [accepted, received, sent, errors] = [(); 4].map(|()| Labelled::<Counter>::default());
-    for backend in agent
-        .backends()
-        .iter()
-        .filter(|backend| backend.gateway.routes().is_some())
-    {
-        let labels = |more: Option<(&'static str, &String)>| {
-            let all = [("backend", &backend.name)].into_iter().chain(more);
-            all.map(|(key, value)| (key, value.clone()))
-                .collect::<Vec<_>>()
-        };
-        let poll = backend.gateway.running();
-        up.get_or_create(&labels(None)).set(poll.is_some().into());
-        let Some(poll) = poll else { continue };
-        links
-            .get_or_create(&labels(None))
-            .set(poll.linked.len() as i64);
-        for (way, counts) in &poll.traffic {
-            let labels = labels(Some(("way", way)));
-            open.get_or_create(&labels).set(counts.open as i64);
-            accepted.get_or_create(&labels).inc_by(counts.accepted);
-            received.get_or_create(&labels).inc_by(counts.received);
-            sent.get_or_create(&labels).inc_by(counts.sent);
-        }
-        for (reason, count) in &poll.errors {
-            errors
-                .get_or_create(&labels(Some(("reason", reason))))
-                .inc_by(*count);
-        }
-    }
-    let registry = registry.sub_registry_with_prefix("gateway");
-    registry.register("up", "Whether the gateway asks this node for routes", up);
-    registry.register("links", "Other gateways with which it has a link", links);
-    registry.register(
-        "open_connections",
-        "Connections that are open at the gateway",
-        open,
-    );
-    registry.register(
-        "connections",
-        "Connections of the gateway, and DNS queries over UDP",
-        accepted,
-    );
-    registry.register(
-        "received_bytes",
-        "Bytes that the gateway has received",
-        received,
-    );
-    registry.register("sent_bytes", "Bytes that the gateway has sent", sent);
-    registry.register(
-        "errors",
-        "Connections and requests that the gateway has refused or could not serve",
-        errors,
-    );
 }
 
 /// The problems of all gateways and of their zone, each with what to do.

@@ -75,7 +75,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Response {
     let (limits, requests) = (&shared.limits, &shared.requests);
     let values = shared.parts.reporter.values();
     let mut registry = Registry::with_prefix("krake");
-    super::gateways::register(&mut registry, &shared.parts.agent);
+    super::gateway_metrics::register(&mut registry, &shared.parts.agent);
     super::transfers::register(&mut registry, &federation.catalog).await;
     match write(
         registry,
@@ -641,7 +641,7 @@ mod tests {
             .await
             .unwrap();
         host.read_barrier(&[group], PATIENCE).await.unwrap();
-        let mut registry = Registry::with_prefix("krake");
+        let mut registry = crate::api::gateway_metrics::tests::example();
         crate::api::transfers::register(&mut registry, &federation.catalog).await;
         let text = write(
             registry,

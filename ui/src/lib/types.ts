@@ -755,6 +755,40 @@ export interface Term {
  */
 export type Timestamp = string;
 
+/** The traffic of an application in the last minutes, summed over the gateways. */
+export interface Traffic {
+  /** Connections that gateways pass on as they are: TLS, TCP, and those of pods. */
+  connections: number;
+  /** Requests and connections that a gateway could not serve. */
+  errors: number;
+  /** The number of gateways in the sums. Without any, the sums say nothing. */
+  gateways: number;
+  /** The newest error, which may be older than the sums. */
+  lastError: TrafficError | null;
+  /** The minutes that the sums cover. */
+  minutes: number;
+  /** HTTP requests. */
+  requests: number;
+  /** Requests that the application itself has answered with 5xx. */
+  serverErrors: number;
+  /** The gateways that have not answered, or are too old to count. */
+  unanswered: string[];
+  /** The gateways that have too many applications to count this one by itself. */
+  uncounted: string[];
+}
+
+/** A request or a connection that a gateway could not serve. */
+export interface TrafficError {
+  /** When that was. */
+  at: Timestamp;
+  /** The cause, for programs. */
+  cause: string;
+  /** The name of the gateway. */
+  gateway: string;
+  /** The cause, for people. */
+  message: string;
+}
+
 /** What made the application's owner decide. */
 export type Trigger = 'SpecChanged' | 'ReportChanged' | 'SiteLost' | 'Timer' | 'ReservationRefused' | 'SiteFailed' | 'Plan';
 

@@ -8,6 +8,7 @@ pub mod decisions;
 pub mod doctor;
 pub mod revisions;
 pub mod status;
+pub mod traffic;
 pub mod transfers;
 #[cfg(test)]
 mod typescript;

@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use crate::dashboard::Update;
 use crate::decisions::{Plan, Why};
 use crate::revisions::Revisions;
+use crate::traffic::Traffic;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../ui/src/lib/types.ts");
 const COMMAND: &str = "KRAKE_WRITE=1 cargo test -p krake-answers typescript";
@@ -23,6 +24,7 @@ fn schemas() -> Map<String, Value> {
     generator.subschema_for::<Why>();
     generator.subschema_for::<Plan>();
     generator.subschema_for::<Revisions>();
+    generator.subschema_for::<Traffic>();
     generator.subschema_for::<Loss>();
     generator.subschema_for::<Report>();
     generator.subschema_for::<SiteHistory>();

@@ -40,6 +40,7 @@ mod status;
 mod tests;
 mod tls;
 mod tokens;
+mod traffic;
 pub(crate) mod transfers;
 mod turns;
 mod undo;
@@ -194,6 +195,7 @@ enum Way {
 
 const WHY: &str = "/v1/why/{namespace}/{app}";
 const REVISIONS: &str = "/v1/revisions/{namespace}/{app}";
+const TRAFFIC: &str = "/v1/traffic/{namespace}/{app}";
 const SIMULATE: &str = "/v1/simulate";
 const LEAVING: &str = "/v1/leaving/{site}";
 
@@ -226,6 +228,7 @@ fn guarded_routes(way: Way) -> Routes {
         (SIMULATE, post(simulate::simulate)),
         (WHY, get(plan::why)),
         (REVISIONS, get(revisions::list).post(undo::undo)),
+        (TRAFFIC, get(traffic::show)),
         (savings::PATH, get(savings::report)),
         (savings::OF_SITE, get(savings::site)),
         ("/v1/upgrade/finish", post(status::finish_upgrade)),

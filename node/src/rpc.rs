@@ -73,6 +73,9 @@ pub enum Request {
     /// To a node: which is the highest level that its program knows? The answer is
     /// [`Reply::NewestLevel`], or an error from a program that knows at most level 2.
     NewestLevel,
+    /// To a site: what have its gateways counted for this application? The answer is
+    /// [`Reply::Traffic`], or an error from an older program.
+    AskTraffic(AppKey),
 }
 
 /// A reply between members.
@@ -129,6 +132,8 @@ pub enum Reply {
     Findings(Vec<(String, String)>),
     /// The highest level that the program of the node knows.
     NewestLevel(u32),
+    /// JSON of a [`crate::site::agent::gateway_usage::Counted`] for each gateway, by its name.
+    Traffic(Vec<u8>),
 }
 
 /// A request for capacity at a site.
@@ -340,6 +345,18 @@ mod tests {
             members: Vec::new(),
         };
         is(&members, "010700000001050000000000000000000000");
+    }
+
+    #[test]
+    fn the_question_about_traffic_and_its_reply_are_these_bytes() {
+        is(
+            &Request::AskTraffic(AppKey::new("a", "shop")),
+            "0113000000010000000000000061040000000000000073686f70",
+        );
+        is(
+            &Reply::Traffic(b"{}".to_vec()),
+            "010f00000002000000000000007b7d",
+        );
     }
 
     fn requests_of_exchanges(reserve: &Reserve, fields: &str) {

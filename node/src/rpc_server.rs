@@ -83,6 +83,9 @@ impl Services {
             Request::NewestLevel => Reply::NewestLevel(level::NEWEST),
             Request::CheckBackends => Reply::Findings(self.agent.backend_findings().await),
             Request::CheckGateways => Reply::Findings(self.agent.gateway_findings()),
+            Request::AskTraffic(app) => {
+                Reply::Traffic(serde_json::to_vec(&self.agent.counted(&app)).unwrap_or_default())
+            }
             Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),
             Request::Release(release) => {
                 self.agent.release(&release);

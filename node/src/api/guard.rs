@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 
 use super::dashboard::events;
 use super::json::refuse;
-use super::{ApiState, LEAVING, REVISIONS, Shared, WHY, Way, backup, definitions, undo};
+use super::{ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, undo};
 use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
 use crate::audit;
@@ -159,7 +159,9 @@ fn right_for_path(request: &Request) -> Wanted {
         .get::<MatchedPath>()
         .map(MatchedPath::as_str)
     {
-        Some(WHY | REVISIONS) => Wanted::new("get", GROUP, "applications").of(&part(3), &part(4)),
+        Some(WHY | REVISIONS | TRAFFIC) => {
+            Wanted::new("get", GROUP, "applications").of(&part(3), &part(4))
+        }
         Some(LEAVING) => Wanted::new("patch", GROUP, "sites").of("", &part(3)),
         _ if request.method() == Method::HEAD => Wanted::new("get", "", path),
         _ => Wanted::new(&request.method().as_str().to_lowercase(), "", path),

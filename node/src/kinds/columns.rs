@@ -104,10 +104,10 @@ pub(super) fn application() -> Vec<Column> {
             |application| running(application, "site"),
         ),
         age(),
-        Column::new(
+        Column::computed(
             "Address",
-            ".status.addresses[0]",
-            "The first public name of the application.",
+            "The first public address of the application. One with HTTPS is preferred.",
+            |application| json!(krake_answers::traffic::address_of(application)),
         ),
         Column::new(
             "Standby",

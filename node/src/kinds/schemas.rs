@@ -25,7 +25,7 @@ fn application_status() -> Value {
         "description": "Addresses (host:port) at which each Service can be reached from outside the site."}});
     let mut status = free("The current state of the application. Only the federation writes it.");
     status["properties"] = json!({"addresses": {"type": "array", "items": {"type": "string"},
-        "description": "The public names of the application. Those for plain TCP have a port."},
+        "description": "The public names of the application. Those for plain TCP have a port. Those with a certificate follow once more, with https://."},
         "copies": {"type": "array", "items": copy,
         "description": "The copies of the application, one for each site that runs or still holds one."}});
     status

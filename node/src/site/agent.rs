@@ -10,6 +10,7 @@ mod copy_reports;
 mod exchange;
 pub mod gateway;
 mod gateway_checks;
+pub mod gateway_usage;
 mod inventory;
 mod jobs;
 mod leases;

@@ -45,6 +45,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     (WHY, "GET", "veaf"),
     (REVISIONS, "GET", "veaf"),
     (REVISIONS, "POST", "eaf"),
+    (TRAFFIC, "GET", "veaf"),
     (savings::PATH, "GET", ALL),
     (savings::OF_SITE, "GET", ALL),
     ("/v1/upgrade/finish", "POST", "f"),

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use krake_answers::doctor::{of_data, of_transfers};
+use krake_answers::traffic::Traffic;
 use krake_answers::transfers::facts;
 use serde_json::{Map, Value};
 
@@ -19,6 +21,8 @@ use crate::client::{Resource, encode};
 const INDENT: usize = 2;
 /// A map of at most this many scalars is shown as a row of a table.
 const COLUMNS_MAX: usize = 10;
+/// How long the traffic of an application may hold up the rest of its description.
+const TRAFFIC_TIME: Duration = Duration::from_secs(3);
 
 fn heading(key: &str) -> String {
     let mut text = String::new();
@@ -168,8 +172,8 @@ fn write_under(out: &mut String, label: &str, key: &str, value: &Value, depth: u
     }
 }
 
-/// The text for an object and its events.
-pub fn text(object: &Value, events: &[Value]) -> String {
+/// The text for an object, its traffic and its events.
+pub fn text(object: &Value, traffic: Option<&Traffic>, events: &[Value]) -> String {
     let mut out = String::new();
     let pick = |pointer: &str| object.pointer(pointer).cloned().unwrap_or_default();
     for (key, pointer) in [
@@ -205,6 +209,13 @@ pub fn text(object: &Value, events: &[Value]) -> String {
     for (key, value) in object.as_object().into_iter().flatten() {
         if !matches!(key.as_str(), "metadata" | "kind" | "apiVersion") {
             write_value(&mut out, key, value, 0);
+        }
+    }
+    let lines = traffic.map(|traffic| traffic.facts(object, super::decision::now()));
+    if let Some(lines) = lines.filter(|lines| !lines.is_empty()) {
+        out.push_str("Traffic:\n");
+        for (key, line) in lines {
+            write_value(&mut out, key, &line.into(), 1);
         }
     }
     if events.is_empty() {
@@ -245,6 +256,18 @@ async fn events(
     Ok(session.client.list(&path, false).await?.items)
 }
 
+/// The traffic of an Application. `None` after any failure: older nodes do not have the route.
+async fn traffic(session: &Session, object: &Value, consistency: Consistency) -> Option<Traffic> {
+    if object["kind"] != "Application" || object["apiVersion"] != "krake.dev/v1" {
+        return None;
+    }
+    let namespace = encode(object["metadata"]["namespace"].as_str()?);
+    let name = encode(object["metadata"]["name"].as_str()?);
+    let path = consistency.of(format!("/v1/traffic/{namespace}/{name}"));
+    let answer = tokio::time::timeout(TRAFFIC_TIME, session.client.get(&path)).await;
+    serde_json::from_value(answer.ok()?.ok()?).ok()
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -257,6 +280,7 @@ pub async fn run(session: &Session, arguments: &DescribeArgs) -> Outcome {
             let path = arguments.consistency.of(path);
             let object = session.client.get(&path).await?;
             let consistency = arguments.consistency;
+            let traffic = traffic(session, &object, consistency).await;
             let events = match events(session, &selection.resource, &object, consistency).await {
                 Err(failure) if failure.exit == Exit::Denied => {
                     session
@@ -267,9 +291,8 @@ pub async fn run(session: &Session, arguments: &DescribeArgs) -> Outcome {
                 events => events?,
             };
             let gap = if std::mem::take(&mut first) { "" } else { "\n" };
-            session
-                .ui
-                .out(&format!("{gap}{}", text(&object, &events)))?;
+            let text = text(&object, traffic.as_ref(), &events);
+            session.ui.out(&format!("{gap}{text}"))?;
         }
     }
     session.footer();
@@ -288,7 +311,7 @@ mod tests {
         let manifest = json!({"kind": odd, "metadata": {"name": odd}});
         let object = json!({"kind": "Application", "metadata": {"name": "shop", "annotations": {"note": odd}},
             "spec": {"source": {"manifests": [manifest]}, "text": odd}});
-        let text = text(&object, &[json!({"message": odd})]);
+        let text = text(&object, None, &[json!({"message": odd})]);
         assert!(!text.contains("\nStatus"), "{text}");
         assert!(text.contains("  note: a\\nStatus: fine\n"), "{text}");
     }
@@ -307,7 +330,27 @@ mod tests {
         let events = [
             json!({"lastTimestamp": "2026-01-01T00:00:05Z", "type": "Normal", "reason": "Placed", "message": "at dresden"}),
         ];
-        insta::assert_snapshot!(text(&object, &events));
+        insta::assert_snapshot!(text(&object, None, &events));
+    }
+
+    #[test]
+    fn the_traffic_of_an_application_comes_before_its_events() {
+        let error = json!({"at": "2999-01-01T00:00:00Z", "cause": "pod_refused",
+            "message": "the pod refused\nit", "gateway": "oslo"});
+        let traffic = json!({"minutes": 5, "gateways": 2, "requests": 120, "connections": 4,
+            "errors": 3, "serverErrors": 1, "lastError": error, "unanswered": ["paris"],
+            "uncounted": []});
+        let traffic: Traffic = serde_json::from_value(traffic).unwrap();
+        let expected = r"Traffic:
+  Period:        the last 5 minutes, at 2 gateways
+  Requests:      120
+  Connections:   4
+  Errors:        3 at gateways, 1 from the application (5xx)
+  Last error:    0s ago at the gateway of oslo: the pod refused\nit (pod_refused)
+  Not included:  paris (no answer)
+Events:          -
+";
+        assert_eq!(text(&json!({}), Some(&traffic), &[]), expected);
     }
 
     #[test]
@@ -316,7 +359,7 @@ mod tests {
         let copy = json!({"site": "oslo", "backend": "default", "namespace": "krake-default", "role": "active",
             "state": "Degraded", "ready": "1/2", "message": "1 of 2 pods are ready", "services": {"web": web},
             "since": "2026-01-01T00:00:00Z", "epoch": {"incarnation": 0, "term": 1, "index": 7}});
-        let text = text(&json!({"status": {"copies": [copy]}}), &[]);
+        let text = text(&json!({"status": {"copies": [copy]}}), None, &[]);
         let row = text.lines().find(|line| line.contains("oslo")).unwrap();
         assert!(row.contains("web=203.0.113.7:80,203.0.113.7:443"), "{text}");
         assert!(row.contains("1 of 2 pods are ready"), "{text}");

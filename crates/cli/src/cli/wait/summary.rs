@@ -1,5 +1,6 @@
 //! Shows the state of an object while a command waits.
 
+use krake_answers::traffic::address_of;
 use krake_answers::transfers::{activity, too_slow, transfer_of};
 use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::transfer::{COPYING, DATA_MOVED, Stage};
@@ -51,7 +52,7 @@ pub fn summary(object: &Value) -> String {
         .map(|condition| text(condition, "/message"))
         .unwrap_or_default();
     let address = if phase == "Running" {
-        text(object, "/status/addresses/0")
+        address_of(object).unwrap_or_default()
     } else {
         ""
     };

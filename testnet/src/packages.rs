@@ -179,6 +179,38 @@ pub fn installed_or_conda(
     installed(name).map_or_else(|| conda(package, &[package], progress)?.program(name), Ok)
 }
 
+/// Builds programs with Go, and returns their directory. `sources` are the names and texts of a
+/// module's files, and `programs` has the name and the package of each program.
+///
+/// # Errors
+/// When Go cannot be got, or the build fails.
+pub fn go(
+    name: &str,
+    sources: &[(&str, &str)],
+    programs: &[(&str, &str)],
+    progress: &Progress,
+) -> anyhow::Result<PathBuf> {
+    let build = |into: &Path| {
+        for (file, text) in sources {
+            std::fs::write(into.join(file), text)?;
+        }
+        for &(program, package) in programs {
+            let mut build = Command::new(installed_or_conda("go", "go-nocgo", progress)?);
+            build
+                .args(["build", "-mod=readonly", "-buildvcs=false", "-trimpath"])
+                .args(["-ldflags", "-s -w", "-o", program, package])
+                .current_dir(into)
+                .envs([("CGO_ENABLED", "0"), ("GOWORK", "off")])
+                .stdin(Stdio::null());
+            output_of(&mut build)
+                .context("check that the Go module proxy (GOPROXY) is reachable")?;
+        }
+        Ok(())
+    };
+    let pins: Vec<&str> = sources.iter().map(|(_, text)| *text).collect();
+    once(name, &pins, progress, build)
+}
+
 /// Gets packages with `apt-get`, and those of their dependencies that the machine lacks. Without
 /// `apt-get` the prefix is empty, so the machine's own programs are used.
 ///

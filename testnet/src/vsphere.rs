@@ -2,10 +2,9 @@
 //! the simulator forgets its machines when it ends.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use reqwest::Method;
 use serde_json::Value;
 
@@ -24,23 +23,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// The simulator's program. The first call on a machine builds it, which takes about a minute.
 fn program(progress: &Progress) -> anyhow::Result<PathBuf> {
-    let build = |into: &Path| {
-        for (name, text) in SOURCES {
-            std::fs::write(into.join(name), text)?;
-        }
-        let mut build = Command::new(packages::installed_or_conda("go", "go-nocgo", progress)?);
-        build
-            .args(["build", "-mod=readonly", "-buildvcs=false", "-trimpath"])
-            .args(["-ldflags", "-s -w", "-o", "vcsim", "."])
-            .current_dir(into)
-            .envs([("CGO_ENABLED", "0"), ("GOWORK", "off")])
-            .stdin(Stdio::null());
-        packages::output_of(&mut build)
-            .context("check that the Go module proxy (GOPROXY) is reachable")?;
-        Ok(())
-    };
-    let pins = SOURCES.map(|(_, text)| text);
-    Ok(packages::once("vcsim", &pins, progress, build)?.join("vcsim"))
+    Ok(packages::go("vcsim", &SOURCES, &[("vcsim", ".")], progress)?.join("vcsim"))
 }
 
 /// Starts the simulator, and waits until it answers. Its certificate, password, identity and

@@ -2,6 +2,7 @@
 //!
 //! Tests and benchmarks use [`Testnet`]; the program `krake-testnet` is a thin layer over it.
 
+mod certificates;
 pub mod client;
 pub mod containers;
 pub mod day;
@@ -22,6 +23,7 @@ pub mod state;
 mod testnet;
 pub mod vsphere;
 
+pub use certificates::DemoCertificate;
 pub use site::GatewayAddresses;
 pub use testnet::{
     CONTEXT, DEMO, Death, SITES, Site, Stopped, Testnet, UpOptions, demo_host, down, is_ready,

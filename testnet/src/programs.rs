@@ -43,11 +43,11 @@ impl Programs {
         output.is_ok_and(|output| output.status.success())
     }
 
-    /// Whether `krake-node` knows the key `real_names`. Older versions would refuse it.
-    pub(crate) fn has_real_names(&self) -> bool {
+    /// Whether `krake-node` knows a key of the configuration. Older versions refuse newer keys.
+    pub(crate) fn knows(&self, key: &str) -> bool {
         let mut keys = std::process::Command::new(&self.node);
         let output = keys.args(["config", "keys"]).output();
-        output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("real_names"))
+        output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains(key))
     }
 
     fn missing(&self) -> Vec<&'static str> {

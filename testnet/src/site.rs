@@ -12,7 +12,8 @@ use anyhow::{Context, bail};
 use serde_json::json;
 use toml::{Table, Value};
 
-pub use self::gateway::{GatewayAddresses, ZONE};
+pub use self::gateway::{GatewayAddresses, zone};
+use crate::certificates::{self, DemoCertificate};
 use crate::client::NodeClient;
 use crate::containers::relay::{self, Protocol};
 use crate::containers::{Cluster, Host, Tools};
@@ -238,6 +239,12 @@ impl Starter {
         NodeClient::new(site, &self.directory.socket(site))
     }
 
+    /// The certificate that the testnet gives to its public gateways, if there is one.
+    pub fn demo_certificate(&self, state: &State) -> Option<DemoCertificate> {
+        let files = DemoCertificate::of(&self.directory, state)?;
+        self.programs.knows(certificates::KEY).then_some(files)
+    }
+
     /// Writes the configuration files of a site's processes.
     ///
     /// # Errors
@@ -248,7 +255,13 @@ impl Starter {
         self.directory.create_socket_directory(name)?;
         // The program may have been replaced by an older one.
         let mut state = state.clone();
-        state.real_names = state.real_names && self.programs.has_real_names();
+        state.real_names = state.real_names && self.programs.knows("real_names");
+        if site.gateway.is_some_and(|gateway| !gateway.dials_out)
+            && let Some(files) = self.demo_certificate(&state)
+        {
+            let files = Value::from(vec![files.pair.display().to_string()]);
+            (state.settings).insert(certificates::KEY.to_owned(), files.to_string());
+        }
         let state = &state;
         let config = node_config(&self.directory, site, state)?;
         if let Some(own) = &site.gateway {

@@ -5,6 +5,7 @@
 //! DIR/lock              held while state.json is changed
 //! DIR/krakectl.toml     contexts for krakectl: `testnet`, and one for each site
 //! DIR/day.json, day.log the day that is played, and where applications ran in each hour
+//! DIR/ZONE-ca.crt       the CA of the demo application; ZONE.pem has its certificate and key
 //! DIR/sites/NAME/       node.toml, node.log, api.kubeconfig, data/ (of the node), cluster/,
 //!                       gateway.toml, gateway.log
 //! ```

@@ -159,7 +159,7 @@ impl Testnet {
         let state = directory.claim(|before| {
             let is_new = before.is_none();
             let mut state = prepare(&directory, before, &options)?;
-            state.real_names |= is_new && programs.has_real_names();
+            state.real_names |= is_new && programs.knows("real_names");
             assign_gateways(&directory, &mut state, &options, || programs.has_gateway())?;
             if let Some((table, length)) = &options.day {
                 let sites: Vec<&Profile> = state.sites.iter().map(|site| &site.profile).collect();

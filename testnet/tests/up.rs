@@ -249,8 +249,14 @@ async fn many_sites_on_one_machine_form_a_federation() {
 
 /// The page at a URL of the zone `localhost`, if a gateway answers with one.
 async fn page(url: &str) -> Option<String> {
+    page_trusting(url, None).await
+}
+
+/// Like [`page`], for a client that trusts the CA in a file.
+async fn page_trusting(url: &str, ca: Option<&Path>) -> Option<String> {
+    let read = |ca: &Path| reqwest::Certificate::from_pem(&std::fs::read(ca).unwrap()).unwrap();
     let client = reqwest::Client::builder()
-        .tls_certs_only([])
+        .tls_certs_only(ca.map(read))
         .no_proxy()
         .resolve("shop.default.localhost", ([127, 0, 0, 1], 0).into())
         .timeout(SOON)
@@ -290,6 +296,15 @@ async fn the_demo_answers_at_the_url_of_the_first_screen() {
     );
     assert!(first.contains("at site stockholm, port 8080"), "{first}");
 
+    // The printed command for HTTPS names a CA that makes a client trust the gateway.
+    let (_, command) = screen.split_once("  curl --cacert ").expect(&screen);
+    let (ca, secure) = command.lines().next().unwrap().rsplit_once(' ').unwrap();
+    let port = testnet.gateway("dresden").unwrap().tls.port();
+    assert_eq!(secure, format!("https://shop.default.localhost:{port}"));
+    let trusted = page_trusting(secure, Some(Path::new(ca))).await.unwrap();
+    assert!(trusted.contains("at site stockholm"), "{trusted}");
+    assert_eq!(page(secure).await, None);
+
     // A gateway outlives its node, and ends with its site.
     let gateway_of = |site: &str| {
         let state = directory.require().unwrap();
@@ -311,6 +326,10 @@ async fn the_demo_answers_at_the_url_of_the_first_screen() {
     testnet.metric("stockholm", "carbon", 900.0).await.unwrap();
     until("another site answers", async || {
         page(&url).await.filter(|page| !page.contains("stockholm"))
+    })
+    .await;
+    until("the restarted gateway answers HTTPS", async || {
+        page_trusting(secure, Some(Path::new(ca))).await
     })
     .await;
     assert_eq!(testnet.unexpected_deaths().unwrap(), []);

@@ -273,8 +273,19 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
         runs_at = why["decision"]["chosen"]["site"]
             .as_str()
             .map(ToOwned::to_owned);
-        if app["spec"]["expose"].get(0).is_some() {
-            url = demo_url(state, runs_at.as_deref());
+        if app["spec"]["expose"].get(0).is_some()
+            && let Some(gateway) = demo_gateway(state, runs_at.as_deref())
+        {
+            let host = demo_host(state);
+            url = Some(format!("http://{host}:{}", gateway.http.port()));
+            if let Some(files) = testnet.demo_certificate(state) {
+                let (ca, port) = (short(&files.ca), gateway.tls.port());
+                lines.extend([
+                    "It answers HTTPS, with a CA that only this testnet has:".to_owned(),
+                    format!("  curl --cacert {ca} https://{host}:{port}"),
+                    String::new(),
+                ]);
+            }
         }
     }
     if let Some(link) = dashboard(testnet, runs_at.as_deref()).await {
@@ -378,15 +389,15 @@ fn reach(directory: &Directory, state: &State, words: &Words) -> Vec<String> {
     lines
 }
 
-/// The URL of the demo application. If possible, it leads to the gateway of a site other than
+/// The gateway at which to call the demo application. If possible, it is that of a site other than
 /// `runs_at`, because a suggested command kills that one.
-fn demo_url(state: &State, runs_at: Option<&str>) -> Option<String> {
+fn demo_gateway(state: &State, runs_at: Option<&str>) -> Option<GatewayAddresses> {
     let public = state.sites.iter().filter_map(|site| {
         let is_killed = runs_at == Some(site.profile.name.as_str());
-        Some((is_killed, GatewayAddresses::of(site, state)?.http.port()))
+        Some((is_killed, GatewayAddresses::of(site, state)?))
     });
-    let (_, port) = public.min_by_key(|(is_killed, _)| *is_killed)?;
-    Some(format!("http://{}:{port}", demo_host(state)))
+    let (_, gateway) = public.min_by_key(|(is_killed, _)| *is_killed)?;
+    Some(gateway)
 }
 
 /// Writes an example that suits the testnet into its directory, because an installed program has no

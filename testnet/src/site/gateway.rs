@@ -1,6 +1,7 @@
 //! The gateway of a site: its addresses, configuration and process.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use crate::containers::relay::Protocol;
 use crate::process::{self, ProcessId};
 use crate::state::{Gateway, KubeKind, SiteState, State};
 
-/// The zone of the gateways. Clients resolve its names to the loopback address by themselves.
-pub const ZONE: &str = "localhost";
+/// The default zone. Clients resolve its names to the loopback address by themselves.
+const ZONE: &str = "localhost";
 /// The prefix of settings that only the gateway gets.
 pub(super) const SECTION: &str = "gateway.";
 /// The public ports for plain TCP.
@@ -62,6 +63,28 @@ impl GatewayAddresses {
         let answer = request.header(http::header::HOST, host).send().await?;
         Ok(answer.status())
     }
+
+    /// Like [`Self::get`], with HTTPS and the CA in this file.
+    pub(crate) async fn get_https(
+        &self,
+        host: &str,
+        ca: &Path,
+    ) -> anyhow::Result<http::StatusCode> {
+        let client = reqwest::Client::builder()
+            .tls_certs_only([reqwest::Certificate::from_pem(&std::fs::read(ca)?)?])
+            .no_proxy()
+            .resolve(host, self.tls)
+            .timeout(ANSWER_WITHIN)
+            .build()?;
+        let request = client.get(format!("https://{host}:{}/", self.tls.port()));
+        Ok(request.send().await?.status())
+    }
+}
+
+/// The zone of the gateways, which the user may have set.
+pub fn zone(state: &State) -> &str {
+    let zone = state.settings.get("gateway.zone");
+    zone.map_or(ZONE, |zone| zone.trim_matches(['"', '\'', '.']))
 }
 
 pub(super) fn loopback(port: u16) -> SocketAddr {

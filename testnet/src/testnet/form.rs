@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
 use super::{CONTEXT, DEMO, Testnet, UpOptions, is_ready};
+use crate::certificates::{self, DemoCertificate};
 use crate::client::NodeClient;
 use crate::day::Day;
 use crate::process::{LOOK, look_among, spawn_detached};
@@ -61,6 +62,11 @@ impl Testnet {
     ) -> anyhow::Result<Self> {
         self.starter.get_kubernetes(&self.progress).await?;
         let state = &self.create_network()?;
+        // A restart without the option still has the demo application, and keeps its certificate.
+        let has_demo = options.demo || DemoCertificate::of(&self.directory, state).is_some();
+        if has_demo && self.programs().knows(certificates::KEY) {
+            DemoCertificate::ensure(&self.directory, state)?;
+        }
         for site in &state.sites {
             self.starter.write_files(site, state)?;
         }

@@ -7,8 +7,9 @@ use futures::future::try_join_all;
 use serde_json::Value;
 
 use super::{NODE_PATIENCE, Testnet};
+use crate::certificates::DemoCertificate;
 use crate::process::{self, look_among};
-use crate::site::{GatewayAddresses, READY_PER_SITE, ZONE};
+use crate::site::{GatewayAddresses, READY_PER_SITE, zone};
 use crate::state::{SiteState, State, Wish};
 
 /// Time limit for the gateways to link, or to serve a new name.
@@ -16,9 +17,7 @@ const GATEWAYS_WITHIN: Duration = Duration::from_secs(90);
 
 /// The host name under which the gateways serve the demo application.
 pub fn demo_host(state: &State) -> String {
-    let zone = state.settings.get("gateway.zone");
-    let zone = zone.map_or(ZONE, |zone| zone.trim_matches(['"', '\'', '.']));
-    format!("shop.default.{zone}")
+    format!("shop.default.{}", zone(state))
 }
 
 impl Testnet {
@@ -29,6 +28,11 @@ impl Testnet {
     pub fn gateway(&self, site: &str) -> anyhow::Result<GatewayAddresses> {
         let addresses = self.site(site)?.gateway;
         addresses.with_context(|| format!("{site} has no gateway with public addresses"))
+    }
+
+    /// The certificate with which the gateways serve the demo application, if the testnet made one.
+    pub fn demo_certificate(&self, state: &State) -> Option<DemoCertificate> {
+        self.starter.demo_certificate(state)
     }
 
     /// Stops a site's gateway with SIGTERM, and starts it again. If it has public addresses, this
@@ -76,7 +80,7 @@ impl Testnet {
 
     /// Waits until the demo application answers at every gateway with public addresses.
     pub(super) async fn until_demo_answers(&self, state: &State) -> anyhow::Result<()> {
-        let host = demo_host(state);
+        let (host, certificate) = (demo_host(state), self.demo_certificate(state));
         let answers = async |site: &SiteState| {
             let Some(addresses) = GatewayAddresses::of(site, state) else {
                 return Ok(());
@@ -86,10 +90,14 @@ impl Testnet {
             if !has(&report["own"][0]["names"], &host) {
                 bail!("it does not serve {host}");
             }
-            match addresses.get(&host).await? {
-                status if status.is_success() => Ok(()),
-                status => bail!("it answers {status} for {host}"),
+            let mut status = addresses.get(&host).await?;
+            if let Some(files) = certificate.as_ref().filter(|_| status.is_success()) {
+                status = addresses.get_https(&host, &files.ca).await?;
             }
+            if !status.is_success() {
+                bail!("it answers {status} for {host}");
+            }
+            Ok(())
         };
         self.until_each("demo app answers", state, answers).await
     }
@@ -158,6 +166,33 @@ mod tests {
     use super::super::prepare::{assign_gateways, prepare};
     use super::*;
     use crate::state::Directory;
+
+    #[test]
+    fn the_demo_keeps_its_certificate_until_the_user_configures_tls() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::new(dir.path()).unwrap();
+        let mut options = UpOptions::new(dir.path()).sites(3).unwrap();
+        options.gateways = Some(true);
+        let mut state = prepare(&directory, None, &options).unwrap();
+        let ensure = |state: &State| {
+            DemoCertificate::ensure(&directory, state).unwrap();
+            DemoCertificate::of(&directory, state)
+        };
+        assert_eq!(ensure(&state), None);
+        assign_gateways(&directory, &mut state, &options, || true).unwrap();
+        assert_eq!(DemoCertificate::of(&directory, &state), None);
+        let pair = ensure(&state).unwrap().pair;
+        assert_eq!(pair.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        let first = std::fs::read(&pair).unwrap();
+        assert_eq!(std::fs::read(ensure(&state).unwrap().pair).unwrap(), first);
+        let mut set = |key: &str, value: &str| {
+            state.settings.insert(key.to_owned(), value.to_owned());
+            ensure(&state)
+        };
+        assert_ne!(set("gateway.zone", "apps.test").unwrap().pair, pair);
+        assert_eq!(set("gateway.acme", "https://ca.test/dir"), None);
+    }
 
     #[test]
     fn two_sites_that_only_dial_out_need_no_link() {

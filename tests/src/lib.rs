@@ -8,6 +8,7 @@
 mod api;
 pub mod apps;
 pub mod bad_manifests;
+pub mod chromium;
 pub mod contract;
 pub mod custom;
 pub mod differential;

@@ -2,19 +2,17 @@
 //! the files `*.spec.ts`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
-use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use krake_testnet::packages::debian;
-use krake_testnet::progress::Progress;
 use krake_testnet::state::Directory;
 use krake_tests::apps::ctl_with;
+use krake_tests::chromium::chromium;
 use krake_tests::lab::Running;
 use krake_tests::{Testnet, npm, openid, program, succeeded, wait_for};
-use serde_json::{Value, json};
+use serde_json::json;
 
 macro_rules! files {
     ($($name:literal),*) => { [$(($name, include_str!($name))),*] };
@@ -33,36 +31,6 @@ const FILES: &[(&str, &str)] = &files![
     "pages.spec.ts",
     "stream.spec.ts"
 ];
-
-/// Gets Chromium. Returns its path, and the environment in which it finds libraries and fonts.
-fn chromium(scratch: &Path) -> (Value, Value) {
-    let packages = ["chromium", "chromium-common", "fonts-dejavu-core"];
-    let prefix = debian("chromium", &packages, &Progress::default()).unwrap();
-    // Debian's `chromium` is a script that works only where it is installed.
-    let unpacked = prefix.0.join("usr/lib/chromium/chromium");
-    let path = match unpacked.exists() {
-        true => unpacked,
-        false => prefix.program("chromium").unwrap(),
-    };
-    let environment = prefix.environment();
-    let mut environment =
-        BTreeMap::from(environment.map(|(name, value)| (name, value.into_string().unwrap())));
-    let libraries = environment.get_mut("LD_LIBRARY_PATH").unwrap();
-    let sound: Vec<String> = libraries
-        .split(':')
-        .map(|one| format!(":{one}/pulseaudio"))
-        .collect();
-    libraries.extend(sound);
-    let fonts = format!(
-        "<fontconfig><dir>{}/usr/share/fonts</dir><dir>/usr/share/fonts</dir><cachedir>{}/fonts</cachedir></fontconfig>",
-        prefix.0.display(),
-        scratch.display()
-    );
-    let file = scratch.join("fonts.conf");
-    std::fs::write(&file, fonts).unwrap();
-    environment.insert("FONTCONFIG_FILE", file.display().to_string());
-    (json!(path), json!(environment))
-}
 
 /// Starts the OpenID provider, and makes it the issuer `campus`.
 fn provider(net: &Testnet, scratch: &Path) -> Running {

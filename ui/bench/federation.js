@@ -120,6 +120,7 @@ export const answers = [
   [/^\/v1\/report.*by=app/, report],
   [/^\/v1\/report/, { ...report, groups: report.groups.slice(0, 100) }],
   [/^\/v1\/why/, { decision, copies: applications[0].copies }],
+  [/^\/v1\/traffic/, { gateways: 0, unanswered: [], uncounted: [] }],
   [/^\/v1\/plan/, { decisions: [decision] }],
   [/^\/v1\/revisions/, { revisions: [{ number: 1, createdAt: ago(HOUR) }] }],
   [

@@ -29,6 +29,14 @@ test("each page shows data at its own URL, and is accessible", async ({ page }) 
   }
 });
 
+test("the page of an exposed application shows its traffic", async ({ page }) => {
+  await logInAsOperator(page);
+  await page.goto("/ui/apps/default/shop");
+  const traffic = page.getByRole("region", { name: "Traffic" });
+  await expect(traffic).toContainText(/requests?\s.*in the last 5 minutes/s);
+  await expectAccessible(page);
+});
+
 test("hostile names, labels and messages stay text", async ({ page }) => {
   const app = application("default", "hostile", { require: ["site is nowhere"] });
   app.metadata.annotations = { "kubernetes.io/change-cause": HOSTILE };

@@ -1,6 +1,7 @@
 <!-- @component Deletes an application, and never a later one of the same name. -->
 <script lang="ts">
   import { appPath, ask, keyOf, merge, send } from '../lib/api.svelte';
+  import { addresses } from '../lib/format';
   import { live } from '../lib/live.svelte';
   import { go, links } from '../lib/route.svelte';
   import type { AppObject } from '../lib/kubernetes';
@@ -54,7 +55,7 @@
     {#each known?.copies ?? [] as { site }, index (index)}
       <li>Its copy at <b>{site}</b> stops, and is removed.</li>
     {/each}
-    {#each known?.addresses ?? [] as address (address)}
+    {#each addresses(known?.addresses ?? []) as address (address)}
       <li>The address <b>{address}</b> no longer answers.</li>
     {/each}
   </ul>

@@ -70,3 +70,9 @@ export const tick = (time: number, span: number) =>
 /** A word of a shell command, quoted if necessary. */
 export const word = (text: string) =>
   /^[\w./:=@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+
+/** Public addresses, each host once. Those with HTTPS come first. */
+export const addresses = (all: string[]) => [
+  ...all.filter((one) => one.startsWith('https://')),
+  ...all.filter((one) => !one.startsWith('https://') && !all.includes(`https://${one}`)),
+];

@@ -16,6 +16,7 @@
   import Placement from './application/Placement.svelte';
   import Pods from './application/Pods.svelte';
   import Revisions from './application/Revisions.svelte';
+  import Traffic from './application/Traffic.svelte';
 
   let { namespace, name }: { namespace: string; name: string } = $props();
   const key = $derived({ namespace, name });
@@ -48,7 +49,7 @@
   {#if app.wishes}<p class="note">Wishes not met: <Prose text={app.wishes} /></p>{/if}
   <Jobs apps={[app]} />
   <Data {app} />
-  <Placement {app}><Revisions {app} /></Placement>
+  <Placement {app}><Traffic {app} /><Revisions {app} /></Placement>
   <History {app} />
   <div class="columns">
     <Pods {app} />

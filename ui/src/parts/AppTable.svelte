@@ -1,6 +1,7 @@
 <!-- @component Applications, a page at a time. -->
 <script lang="ts">
   import { keyOf } from '../lib/api.svelte';
+  import { addresses } from '../lib/format';
   import { ago, live } from '../lib/live.svelte';
   import { isCutOff, lastHeard } from '../lib/sites';
   import type { App } from '../lib/types';
@@ -38,7 +39,7 @@
         </Column>
         <Column heading="Ready" class="wide-only" {row}>{row.ready ?? '–'}</Column>
         <Column heading="Address" class="wide-only muted" {row}>
-          {row.addresses.join(', ') || '–'}
+          {addresses(row.addresses).join(', ') || '–'}
         </Column>
         <Column heading="Created" class="wide-only number muted" {row}>{ago(row.createdAt)}</Column>
       {/snippet}

@@ -3,7 +3,7 @@
   import type { Snippet } from 'svelte';
   import ScoreBars from '../../charts/ScoreBars.svelte';
   import { keyOf } from '../../lib/api.svelte';
-  import { moment } from '../../lib/format';
+  import { addresses, moment } from '../../lib/format';
   import { ago, live } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
   import { links, route } from '../../lib/route.svelte';
@@ -88,8 +88,12 @@
       </Loaded>
     </Card>
     <Card title="Address">
-      {#each app.addresses as address (address)}
-        <p><code class="chip">{address}</code></p>
+      {#each addresses(app.addresses) as address (address)}
+        {#if address.startsWith('https://') && !address.includes('*')}
+          <p><a href={address} target="_blank" rel="noreferrer">{address}</a></p>
+        {:else}
+          <p><code class="chip">{address}</code></p>
+        {/if}
       {:else}
         <p class="muted">
           It has no public address. Add <code>spec.expose</code> to publish a Service.

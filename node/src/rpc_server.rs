@@ -84,7 +84,7 @@ impl Services {
             Request::CheckBackends => Reply::Findings(self.agent.backend_findings().await),
             Request::CheckGateways => Reply::Findings(self.agent.gateway_findings()),
             Request::AskTraffic(app) => {
-                Reply::Traffic(serde_json::to_vec(&self.agent.counted(&app)).unwrap_or_default())
+                Reply::Traffic(serde_json::to_vec(&self.agent.traffic_of(&app)).unwrap_or_default())
             }
             Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),
             Request::Release(release) => {

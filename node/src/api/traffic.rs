@@ -66,7 +66,7 @@ async fn gather(parts: &ApiParts, app: &AppKey) -> Traffic {
         asked.push(ask_within(&federation.network, node, &request, ANSWER_TIME));
     }
     let replies = join_all(asked).await;
-    let mut counted = parts.agent.counted(app);
+    let mut counted = parts.agent.traffic_of(app);
     for reply in replies {
         if let Ok(Reply::Traffic(json)) = reply {
             let theirs = serde_json::from_slice::<BTreeMap<String, Counted>>(&json);

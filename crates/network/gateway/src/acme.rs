@@ -190,7 +190,11 @@ impl Acme {
                 since: standing.since,
                 problem: problem.filter(|_| wanted.contains_key(name)),
             };
-            let needed = held.filter(|_| wanted.contains_key(name));
+            // An expired certificate of a user's own host is that user's business.
+            let is_needed = wanted
+                .get(name)
+                .is_some_and(|one| valid || one.zone.is_some());
+            let needed = held.filter(|_| is_needed);
             poll.validities
                 .extend(needed.map(|held| (name.clone(), held.validity)));
         }

@@ -79,6 +79,11 @@ struct Net {
 
 impl Net {
     async fn start(open_files: usize) -> Self {
+        Self::with(open_files, &serde_json::json!({})).await
+    }
+
+    /// `more` has further keys of each gateway.
+    async fn with(open_files: usize, more: &serde_json::Value) -> Self {
         let mut net = Self {
             gateways: BTreeMap::new(),
             directory: tempfile::tempdir().unwrap(),
@@ -96,8 +101,9 @@ impl Net {
                 .then(|| format!("{ip}:17445"))
                 .into_iter()
                 .collect();
-            let config = serde_json::json!({"listen": listen, "http": [format!("{ip}:17080")], "tls": [format!("{ip}:17443")],
+            let mut config = serde_json::json!({"listen": listen, "http": [format!("{ip}:17080")], "tls": [format!("{ip}:17443")],
                 "tcp": format!("{ip}:17500-17500"), "pods": format!("{ip}:17600-17609")});
+            (config.as_object_mut().unwrap()).extend(more.as_object().unwrap().clone());
             let config: Config = serde_json::from_value(config).unwrap();
             let gateway =
                 Gateway::start(config, &net.directory.path().join(name), open_files).unwrap();
@@ -169,8 +175,15 @@ impl Net {
     }
 
     async fn run_at(&self, copy: &str) {
+        self.run_changed(copy, |_| ()).await;
+    }
+
+    /// Like [`Self::run_at`], with a change to the routes of each gateway.
+    async fn run_changed(&self, copy: &str, change: impl Fn(&mut Routes)) {
         for (name, (gateway, _)) in &self.gateways {
-            gateway.take(self.routes(name, copy)).await;
+            let mut routes = self.routes(name, copy);
+            change(&mut routes);
+            gateway.take(routes).await;
         }
     }
 
@@ -188,6 +201,13 @@ impl Net {
 
     async fn get(&self, name: &str, host: &str) -> String {
         ask(&mut self.connect(name, 17_080, 1), &format!("host: {host}")).await
+    }
+}
+
+/// Gives the local copy of `shop` these pods.
+fn set_pods(routes: &mut Routes, pods: &[SocketAddr]) {
+    if let Some(known) = routes.local.as_mut().unwrap().endpoints.get_mut(SHOP) {
+        *known = pods.to_vec();
     }
 }
 

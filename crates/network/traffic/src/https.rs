@@ -149,7 +149,14 @@ impl Directory {
                 problems.push(why.unwrap_or_else(|| "no gateway that its constraints allow ends TLS: an operator has to set `gateway.acme` or `gateway.certificates`".to_owned()));
             } else if !served.contains(&address) {
                 served.push(address);
-                gaps.extend(why);
+                let stuck = having.iter().find_map(|(name, gateway)| {
+                    let mut all = covering(&gateway.announcement.certificates, host);
+                    let why = all.find_map(|one| one.problem.as_ref())?;
+                    Some(format!(
+                        "the gateway of {name} cannot renew the certificate for {host}: {why}"
+                    ))
+                });
+                gaps.extend(stuck.or(why));
             }
         }
         let good = (!served.is_empty()).then(|| {

@@ -11,6 +11,7 @@ use krake_workload::services::{OFFER, Policy, Service};
 
 use crate::claims::{of_host, service_port};
 use crate::directory::{App, Apps, Directory};
+use crate::routes::{Destination, Way};
 
 /// A Service with its application.
 pub(crate) struct Offer<'a> {
@@ -100,13 +101,43 @@ pub(crate) struct Published<'a> {
     pub(crate) entrance: &'a Entrance,
     pub(crate) host: String,
     /// Whether the host is the name of the entrance in a zone.
-    pub(crate) is_given: bool,
+    is_given: bool,
     pub(crate) port: Result<Option<u16>, String>,
     /// Whether a `tls` entry has the host, which then takes its HTTPS.
     pub(crate) has_tls: bool,
 }
 
 impl Published<'_> {
+    /// The copies that serve it, and what their Services ask for.
+    pub(crate) fn destination(&self) -> Destination {
+        let serves = |one: &&Entrance| self.is_served_by(one);
+        let mut to = (self.app).having(|copy| copy.entrances.iter().any(|one| serves(&one)));
+        for at in &to.copies {
+            let Some((service, port)) = self.app.copy_at(at).and_then(|copy| {
+                let one = copy.entrances.iter().find(serves)?;
+                copy.service(&one.name).zip(one.port)
+            }) else {
+                continue;
+            };
+            to.affinity |= service.has_affinity;
+            if self.entrance.protocol == Protocol::Http && service.h2c_ports.contains(&port) {
+                to.h2c.insert(at.clone());
+            }
+        }
+        to
+    }
+
+    /// Its way to the destination of this id.
+    pub(crate) fn way(&self, port: Option<u16>, to: String) -> Way {
+        let has_aliases = self.is_given && self.entrance.https != Some(false);
+        Way {
+            https: self.wants_https(),
+            redirect: self.entrance.redirect,
+            aliases: Vec::from_iter(self.entrance.hosts.iter().filter(|_| has_aliases).cloned()),
+            ..Way::new(self.entrance.protocol, port, to)
+        }
+    }
+
     /// Whether gateways should end TLS for it.
     pub(crate) fn wants_https(&self) -> bool {
         self.port.is_ok() && self.entrance.https != Some(false) && !self.has_tls

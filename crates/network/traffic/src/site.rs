@@ -13,7 +13,7 @@ use crate::directory::{App, Apps, Directory, Gateway};
 use crate::namespace::{Offer, Withheld, kept_at, offers, published};
 use crate::offering::Offering;
 use crate::pod_names::{has_pod, unready};
-use crate::routes::{Destination, Local, Poll, Routes, Way};
+use crate::routes::{Destination, Local, Poll, Routes};
 
 /// An offered Service, and who needs its mirror at a backend.
 struct Offered<'a> {
@@ -225,27 +225,9 @@ impl Directory {
                         .filter(|_| has_ingress(wiring, app, own))
                         .map(|address| vec![*address]),
                 });
-                let mut to = app.having(|copy| copy.entrances.iter().any(|one| serves(&one)));
-                for at in &to.copies {
-                    let Some((service, port)) = app.copy_at(at).and_then(|copy| {
-                        let one = copy.entrances.iter().find(serves)?;
-                        copy.service(&one.name).zip(one.port)
-                    }) else {
-                        continue;
-                    };
-                    to.affinity |= service.has_affinity && knows_groups;
-                    if protocol == Protocol::Http && service.h2c_ports.contains(&port) {
-                        to.h2c.insert(at.clone());
-                    }
-                }
-                let to = add((host.name, app), part, to, here);
-                let has_aliases = host.is_given && entrance.https != Some(false);
-                let way = Way {
-                    https: host.wants_https(),
-                    redirect: entrance.redirect,
-                    aliases: Vec::from_iter(entrance.hosts.iter().filter(|_| has_aliases).cloned()),
-                    ..Way::new(protocol, port, to)
-                };
+                let mut to = host.destination();
+                to.affinity &= knows_groups;
+                let way = host.way(port, add((host.name, app), part, to, here));
                 let ways = routes.hosts.entry(host.host).or_default();
                 if ways.iter().all(|known| known.to != way.to) {
                     ways.push(way);

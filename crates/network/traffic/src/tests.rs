@@ -11,6 +11,7 @@ use crate::routes::{Announcement, CALLS_FORMAT, Poll};
 use crate::{App, Directory, Duty, Gateway, Located, Reach, Version};
 
 mod calls;
+mod https;
 mod namesakes;
 mod pod_names;
 mod versions;

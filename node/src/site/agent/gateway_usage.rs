@@ -41,7 +41,7 @@ impl Counted {
 
 impl Agent {
     /// The numbers of an application at each running gateway of this site, by the gateway's name.
-    pub fn counted(&self, app: &AppKey) -> BTreeMap<String, Counted> {
+    pub fn traffic_of(&self, app: &AppKey) -> BTreeMap<String, Counted> {
         let site = &self.inner.federation.site;
         let all = self.inner.backends.iter().filter_map(|backend| {
             let poll = backend.gateway.running()?;

@@ -8,7 +8,7 @@ pub mod server;
 pub mod several;
 mod speed;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -20,25 +20,26 @@ const OPEN_FILES: u64 = 40_000;
 pub enum Part {
     /// Moves and failovers in a testnet of three sites.
     Federation,
-    /// Speed and memory of two gateways without nodes.
+    /// Speed and memory of gateways without nodes.
     Proxies,
 }
 
-pub async fn run(only: Option<Part>) {
+pub async fn run(only: Option<Part>, before: Option<PathBuf>) {
     raise_open_files();
     if only != Some(Part::Proxies) {
         federation::run().await;
     }
     if only != Some(Part::Federation) {
-        network::run_proxies();
+        network::run_proxies(before);
     }
 }
 
 /// Measures speed and memory. The network namespace is new, so all ports are free.
-pub async fn in_namespace(node: &Path) {
+pub async fn in_namespace(node: &Path, before: Option<&Path>) {
     let _delay = network::set_up();
     server::start();
     speed::run(node).await;
+    speed::run_https(node, before).await;
     memory::run(node).await;
 }
 

@@ -548,6 +548,9 @@ struct Arguments {
     /// gateway: measure only this part [default: both]
     #[arg(long, value_name = "PART")]
     only: Option<gateway::Part>,
+    /// gateway: also compare plain HTTP with the krake-node of another build
+    #[arg(long, value_name = "FILE")]
+    before: Option<PathBuf>,
     #[command(flatten)]
     mover: mover::Flags,
     #[command(subcommand)]
@@ -576,6 +579,8 @@ enum Comparison {
     Proxies {
         /// The path of krake-node
         node: PathBuf,
+        /// That of another build
+        before: Option<PathBuf>,
     },
     /// The parts of the scenario `mover` that run in their own network namespace
     #[command(hide = true)]
@@ -667,7 +672,9 @@ async fn main() {
             rounds,
             shards,
         }) => return catalog::puts(&clients, &against, rounds, shards).await,
-        Some(Comparison::Proxies { node }) => return gateway::in_namespace(&node).await,
+        Some(Comparison::Proxies { node, before }) => {
+            return gateway::in_namespace(&node, before.as_deref()).await;
+        }
         Some(Comparison::Copies { setup }) => return mover::in_namespace(&setup).await,
         None => {}
     }
@@ -695,7 +702,7 @@ async fn main() {
             Scenario::Rest => rest::run().await,
             Scenario::Sources => sources::run().await,
             Scenario::Users => users::run().await,
-            Scenario::Gateway => gateway::run(arguments.only).await,
+            Scenario::Gateway => gateway::run(arguments.only, arguments.before.clone()).await,
             Scenario::Mover => mover::run(&arguments.mover).await,
             Scenario::Sites => gateway::several::run().await,
             Scenario::Idle => five(&mut shared).await.idle().await,

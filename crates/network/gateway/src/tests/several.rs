@@ -99,10 +99,13 @@ async fn a_step_that_hangs_is_overtaken_and_avoided() {
             if hangs {
                 std::future::pending::<()>().await;
             }
-            Some(hop)
+            Ok(hop)
         }
     };
-    let reached = net.at("a").race(SHOP, hops.clone(), &attempt).await;
+    let reached = net
+        .at("a")
+        .race(SHOP, hops.clone(), &attempt, &mut None)
+        .await;
     assert_eq!(reached.as_ref(), Some(&hops[1]));
     assert_eq!(net.first_hop("a"), hops[1]);
     net.share([&[], &b, &[]]).await;

@@ -106,6 +106,54 @@ fn names_lead_to_gateways_that_are_alive_and_allowed_with_the_own_site_first() {
     }
 }
 
+#[test]
+fn no_client_is_sent_to_a_gateway_that_lacks_a_certificate_of_others() {
+    let (shop, mut routes) = ("shop.default.apps.test", routes());
+    let way = &mut routes.hosts.get_mut(shop).unwrap()[0];
+    (way.https, way.aliases) = (true, vec!["www.example.org".to_owned()]);
+    let addresses = |routes: &Routes, linked: &str| {
+        let zone = Zone {
+            routes,
+            board: &Default::default(),
+            round_trip: &|name| linked.contains(name).then_some(Duration::ZERO),
+        };
+        let answer = zone.answer(&packet(&format!("{shop}."), RecordType::A), |_| 512);
+        let answer = Message::from_vec(&answer.unwrap()).unwrap();
+        String::from_iter(
+            answer
+                .answers
+                .iter()
+                .filter_map(|one| one.data.to_string().pop()),
+        )
+    };
+    assert_eq!(addresses(&routes, "bcd"), "312");
+    for (gateway, name, left) in [
+        ("a", "*.default.apps.test", "1"),
+        ("b", shop, "12"),
+        ("b", "www.example.org", "2"),
+    ] {
+        let all = &mut routes.gateways.get_mut(gateway).unwrap().certificates;
+        all.entry(name.to_owned()).or_default().valid = true;
+        assert_eq!(addresses(&routes, "bcd"), left);
+    }
+    assert_eq!(addresses(&routes, "cd"), "1");
+}
+
+#[test]
+fn the_bit_for_dnssec_is_copied() {
+    let mut query = Message::from_vec(&packet("apps.test.", RecordType::NS)).unwrap();
+    query.edns.get_or_insert_default().set_dnssec_ok(true);
+    let answer = answer(&query.to_vec().unwrap(), "", 512).unwrap();
+    assert!(
+        Message::from_vec(&answer)
+            .unwrap()
+            .edns
+            .unwrap()
+            .flags()
+            .dnssec_ok
+    );
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 

@@ -1,6 +1,7 @@
 //! The network namespace of the proxies, with a near and a far address of itself.
 
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::process::Command;
 
 use krake_testnet::packages::{Prefix, debian, output_of};
@@ -17,14 +18,12 @@ const DEVICE: &str = "far";
 /// After this time, all processes in the namespace of the proxies are killed.
 const LIMIT: &str = "600s";
 
-pub fn run_proxies() {
-    let packages = ["haproxy", "wrk", "iproute2"];
+pub fn run_proxies(before: Option<PathBuf>) {
+    let packages = ["haproxy", "wrk", "nghttp2-client", "iproute2"];
     let tools = debian("haproxy", &packages, &Progress::default()).unwrap();
-    run_inside(
-        &tools,
-        LIMIT,
-        &["proxies".into(), program("krake-node").into()],
-    );
+    let mut arguments = vec!["proxies".into(), program("krake-node").into()];
+    arguments.extend(before.map(OsString::from));
+    run_inside(&tools, LIMIT, &arguments);
 }
 
 /// Runs this program again in new namespaces. All processes in them end when it does, or after the

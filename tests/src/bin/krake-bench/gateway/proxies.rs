@@ -1,4 +1,4 @@
-//! Two gateways, or two HAProxy, in a row in front of the server.
+//! Gateways or HAProxy in front of the server: two in a row, or one that ends TLS.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,7 +22,7 @@ const DESTINATION: &str = "default/shop/shop:80";
 /// version 2 that rcgen generates.
 const ED25519_HEAD: [u8; 16] = *b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
-/// Two proxies with TLS 1.3 between them. Dropping the pair kills them.
+/// Two proxies with TLS 1.3 between them, or one alone. Dropping the pair kills them.
 pub struct Pair {
     /// The port of the first proxy for HTTP.
     pub http: u16,
@@ -132,6 +132,71 @@ impl Pair {
         pair.ready().await
     }
 
+    /// Starts one gateway that takes HTTP at the port `http`, and dials the server itself. With
+    /// `ends_tls`, it takes HTTPS at the next port.
+    pub async fn gateway(node: &Path, http: u16, ends_tls: bool) -> Self {
+        let mut pair = Self::new(http, http);
+        let [_, (own, _)] = GATEWAYS;
+        let mut routes = routes(own, BTreeMap::new(), 0, &[]);
+        let ways = routes.hosts.get_mut(HOST).unwrap();
+        ways.truncate(1);
+        ways[0].https = true;
+        let state = pair.files.path().join("gateways/default");
+        std::fs::create_dir_all(&state).unwrap();
+        std::fs::write(
+            state.join("routes.json"),
+            json!({"routes": routes}).to_string(),
+        )
+        .unwrap();
+        let (data, https, pem) = (pair.files.path().display(), http + 1, pair.certificate());
+        let mut config = format!(
+            "[site]\nname = '{own}'\n[node]\ndata_dir = '{data}'\n\
+             [gateway]\nlisten = []\nhttp = ['{NEAR}:{http}']\n"
+        );
+        if ends_tls {
+            config += &format!("tls = ['{NEAR}:{https}']\ncertificates = ['{pem}']\n");
+        }
+        let mut gateway = Command::new(node);
+        gateway.env("TOKIO_WORKER_THREADS", threads().to_string());
+        pair.spawn("first", gateway.args(["gateway", "--config"]), &config);
+        pair.ready().await
+    }
+
+    /// Starts one HAProxy that does the same.
+    pub async fn haproxy_ending_tls(http: u16) -> Self {
+        let mut pair = Self::new(http, http);
+        let (threads, https, pem, server) =
+            (threads(), http + 1, pair.certificate(), server::ADDRESS);
+        let config = format!(
+            "global
+                nbthread {threads}
+            listen web
+                mode http
+                timeout connect 5s
+                timeout client 60s
+                timeout server 60s
+                bind {NEAR}:{http}
+                bind {NEAR}:{https} ssl crt {pem} alpn h2,http/1.1
+                option forwardfor
+                http-reuse always
+                server pod {server}\n"
+        );
+        pair.spawn(
+            "first",
+            Command::new("haproxy").args(["-db", "-f"]),
+            &config,
+        );
+        pair.ready().await
+    }
+
+    /// Writes a certificate with a key on P-256, as gateways order them. Returns its file.
+    fn certificate(&self) -> String {
+        let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
+        let file = self.files.path().join("public.pem");
+        std::fs::write(&file, made.cert.pem() + &made.key_pair.serialize_pem()).unwrap();
+        file.display().to_string()
+    }
+
     /// Starts a command with a file that has `config` as its last argument.
     fn spawn(&mut self, name: &str, command: &mut Command, config: &str) {
         let file = self.files.path().join(name).with_extension("conf");
@@ -188,11 +253,8 @@ fn routes(
         copies: vec![second.to_owned()],
         ..Destination::default()
     };
-    let ways = [(Protocol::Http, None), (Protocol::Tcp, Some(tcp))].map(|(protocol, port)| Way {
-        protocol,
-        port,
-        to: DESTINATION.to_owned(),
-    });
+    let ways = [(Protocol::Http, None), (Protocol::Tcp, Some(tcp))]
+        .map(|(protocol, port)| Way::new(protocol, port, DESTINATION.to_owned()));
     let (mut ways, mut pods) = (
         Vec::from(ways),
         vec![(DESTINATION.to_owned(), server::ADDRESS)],
@@ -200,11 +262,7 @@ fn routes(
     for (port, address) in (tcp + 1..).zip(others) {
         let to = format!("default/shop/shop:{port}");
         pods.push((to.clone(), address));
-        ways.push(Way {
-            protocol: Protocol::Tcp,
-            port: Some(port),
-            to,
-        });
+        ways.push(Way::new(Protocol::Tcp, Some(port), to));
     }
     let mut local = Local::default();
     for (name, address) in pods.iter().filter(|_| own == second) {

@@ -1,4 +1,4 @@
-//! Requests and bytes a second through two gateways, in turn with two HAProxy.
+//! Requests and bytes a second through gateways, in turn with HAProxy.
 
 use std::path::Path;
 use std::process::Command;
@@ -47,6 +47,52 @@ pub async fn run(node: &Path) {
         let measure = async |pair: &Pair| stream(pair, slow_start).await;
         compare(&what, 0.8, [&gateways, &haproxy], measure).await;
     }
+}
+
+/// One proxy that ends TLS. `before` is the program of another build, for plain HTTP.
+pub async fn run_https(node: &Path, before: Option<&Path>) {
+    println!(
+        "\n| through one proxy, median (middle half) of {TURNS} turns | Krake | other | ratio |"
+    );
+    println!("| --- | --- | --- | --- |");
+    let gateway = Pair::gateway(node, 8180, true).await;
+    let haproxy = Pair::haproxy_ending_tls(9180).await;
+    for (what, flags) in [
+        (
+            "a full handshake each",
+            &["--h1", "--header=connection: close"][..],
+        ),
+        ("kept alive", &["--h1"]),
+        ("HTTP/2, 10 streams each", &["--max-concurrent-streams=10"]),
+    ] {
+        let what = format!("requests a second over TLS, {CLIENTS} clients, {what}, beside HAProxy");
+        let measure = async |pair: &Pair| secure_requests(pair, flags);
+        compare(&what, 1.0, [&gateway, &haproxy], measure).await;
+    }
+    let Some(before) = before else { return };
+    let before = Pair::gateway(before, 8280, false).await;
+    for connection in ["close", "keep-alive"] {
+        let what = format!("requests a second without TLS, `{connection}`, beside the other build");
+        let measure = async |pair: &Pair| requests(pair, connection);
+        compare(&what, 0.95, [&gateway, &before], measure).await;
+    }
+}
+
+/// Requests a second with TLS 1.3, X25519 and AES-128. No request may fail.
+fn secure_requests(pair: &Pair, flags: &[&str]) -> f64 {
+    let (port, mut h2load) = (pair.http + 1, Command::new("h2load"));
+    h2load
+        .args(["--tls13-ciphers=TLS_AES_128_GCM_SHA256", "--groups=X25519"])
+        .arg(format!("--clients={CLIENTS}"))
+        .arg(format!("--duration={}", TURN_TIME.as_secs()))
+        .arg(format!("--connect-to={NEAR}:{port}"))
+        .args(flags)
+        .arg(format!("https://{HOST}:{port}/"));
+    let report = output_of(&mut h2load).unwrap();
+    let is_good = report.contains(" 0 failed, 0 errored") && report.contains(" 0 4xx, 0 5xx");
+    assert!(is_good, "{report}");
+    let rate = report.split_once(" req/s,").unwrap().0.rsplit(' ').next();
+    rate.unwrap().parse().unwrap()
 }
 
 /// Prints one row. The pairs alternate in going first.

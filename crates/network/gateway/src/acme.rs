@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
-use instant_acme::{Account, Error};
+use instant_acme::{Account, Error, LetsEncrypt};
 use krake_model::Timestamp;
 use krake_traffic::https::{Certificate, Validity, Wanted, covering};
 use krake_traffic::routes::{Poll, Routes};
@@ -26,6 +26,8 @@ use crate::{Gateway, now};
 
 /// The file with the ledger, beside the certificates.
 const LEDGER_FILE: &str = "orders.json";
+/// The file with the account and its key.
+const ACCOUNT_FILE: &str = "account.json";
 /// The time between two looks for work.
 const LOOK_TIME: Duration = Duration::from_secs(1);
 /// How long a gateway that starts waits for its links, which tell it who else orders.
@@ -41,6 +43,8 @@ const PROBLEM_MAX: usize = 400;
 /// A gateway's dealings with its CA.
 pub(crate) struct Acme {
     client: Client,
+    /// The URL of the CA.
+    server: String,
     directory: PathBuf,
     ledger: Mutex<Ledger>,
     wanted: Mutex<Arc<BTreeMap<String, Wanted>>>,
@@ -56,44 +60,51 @@ fn read_json<T: serde::de::DeserializeOwned>(file: &Path) -> Option<T> {
         .ok()
 }
 
+/// The directory with the account, the ledger and the certificates of one CA.
+fn directory_of(root: &Path, server: &str) -> PathBuf {
+    root.join(&blake3::hash(server.as_bytes()).to_hex()[..8])
+}
+
+fn files_in(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten();
+    entries.flatten().map(|entry| entry.path())
+}
+
+fn read_certificate(file: PathBuf) -> Option<(String, Held)> {
+    let name = file.file_name()?.to_str()?.strip_suffix(".pem")?;
+    let held = Held::read(&std::fs::read(&file).unwrap_or_default());
+    let damaged = |why: &_| warn!("{} {why}; the gateway orders another", file.display());
+    Some((name.replace('_', "*"), held.inspect_err(damaged).ok()?))
+}
+
 impl Acme {
-    /// Reads the ledger and the certificates in `directory`. `None` if ACME is off.
+    /// Reads the ledger and the certificates below `root`. `None` if ACME is off.
     pub(crate) fn open(
         config: &Config,
-        directory: PathBuf,
+        root: &Path,
         certificates: &Certificates,
     ) -> anyhow::Result<Option<Self>> {
         let Some(server) = config.acme_server() else {
             return Ok(None);
         };
-        let files =
-            std::fs::create_dir_all(&directory).and_then(|()| std::fs::read_dir(&directory));
-        let files = files.with_context(|| format!("cannot use {}", directory.display()))?;
-        for file in files.flatten().map(|entry| entry.path()) {
-            let name = file
-                .file_name()
-                .and_then(|name| name.to_str()?.strip_suffix(".pem"));
-            let Some(name) = name else { continue };
-            match Held::read(&std::fs::read(&file).unwrap_or_default()) {
-                Ok(held) => drop(
-                    certificates
-                        .ordered
-                        .write()
-                        .insert(name.replace('_', "*"), held),
-                ),
-                Err(why) => warn!("{} {why}; the gateway orders another", file.display()),
-            }
-        }
-        // The certificates of another CA serve until this one has replaced them.
-        let stored = read_json::<Ledger>(&directory.join(LEDGER_FILE));
-        let mut ledger = stored
-            .filter(|one| one.server == server)
-            .unwrap_or_default();
-        server.clone_into(&mut ledger.server);
+        let directory = directory_of(root, server);
+        std::fs::create_dir_all(&directory)
+            .with_context(|| format!("cannot create {}", directory.display()))?;
+        // The certificates of an earlier CA serve until this one has replaced them, if clients
+        // trust it.
+        let staging = directory_of(root, LetsEncrypt::Staging.url());
+        let earlier = files_in(root).filter(|other| *other != directory && *other != staging);
+        let earlier = earlier
+            .flat_map(|other| files_in(&other))
+            .filter_map(read_certificate);
+        let earlier = earlier.filter(|(_, held)| held.is_valid(now()));
+        let own = files_in(&directory).filter_map(read_certificate);
+        certificates.ordered.write().extend(earlier.chain(own));
         Ok(Some(Self {
             client: Client::new(config)?,
+            server: server.to_owned(),
+            ledger: Mutex::new(read_json(&directory.join(LEDGER_FILE)).unwrap_or_default()),
             directory,
-            ledger: Mutex::new(ledger),
             wanted: Mutex::default(),
             problem: Mutex::default(),
         }))
@@ -102,12 +113,6 @@ impl Acme {
     fn file_of(&self, name: &str) -> PathBuf {
         self.directory
             .join(format!("{}.pem", name.replace('*', "_")))
-    }
-
-    fn account_file(&self) -> PathBuf {
-        let server = blake3::hash(self.ledger.lock().server.as_bytes()).to_hex();
-        self.directory
-            .join(format!("account-{}.json", &server[..8]))
     }
 
     fn store(&self) -> anyhow::Result<()> {
@@ -256,12 +261,13 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
         let mut has_worked = false;
         if orderer.retry.at <= now() {
             let worked = orderer.step(&routes).await;
-            let server = acme.ledger.lock().server.clone();
+            let server = &acme.server;
             let problem = (worked.as_ref().err())
                 .map(|error| format!("`gateway.acme`: {server} cannot be used: {error:#}"));
             if let Some(problem) = &problem {
                 warn!(problem, "the gateway orders no certificates");
                 orderer.retry.put_off();
+                orderer.retry.at = orderer.retry.at.max(acme.client.retry_after());
             } else {
                 orderer.retry = Retry::default();
             }
@@ -310,8 +316,8 @@ impl Orderer<'_> {
         let account = match self.account.clone() {
             Some(account) => account,
             None => {
-                let (server, file) = (acme.ledger.lock().server.clone(), acme.account_file());
-                let account = acme.client.account(&gateway.config, &server, &file).await?;
+                let file = acme.directory.join(ACCOUNT_FILE);
+                let account = (acme.client.account(&gateway.config, &acme.server, &file)).await?;
                 self.account.insert(account).clone()
             }
         };
@@ -369,7 +375,8 @@ impl Orderer<'_> {
         due: (&str, &Wanted),
     ) -> anyhow::Result<anyhow::Result<()>> {
         let ((name, wanted), gateway, acme) = (due, self.gateway, self.acme);
-        let (before, old) = (acme.ledger.lock().clone(), self.held(name));
+        let old = self.held(name);
+        let before = acme.ledger.lock().clone();
         acme.ledger.lock().begin(name, &wanted.namespace, now());
         if let Err(error) = acme.store() {
             *acme.ledger.lock() = before;
@@ -379,34 +386,38 @@ impl Orderer<'_> {
             gateway.config.acme_profile.as_deref(),
             old.as_ref().map(|old| &old.key.cert[0]),
         );
-        let validated = match client::place(account, name, profile, old).await {
-            Ok(mut order) => client::validate(gateway, &mut order, due)
-                .await
-                .map(|()| order),
-            Err(error) if concerns_the_name(&error) => Err(error.into()),
+        let (issued, may_count) = match client::place(account, name, profile, old).await {
+            Ok(mut order) => match client::validate(gateway, &mut order, due).await {
+                Ok(()) => {
+                    let issued = client::finish(&mut order, name).await;
+                    // A request whose answer is lost may have got a certificate.
+                    let is_refused =
+                        |error: &anyhow::Error| error.downcast_ref().is_some_and(concerns_the_name);
+                    let may_count = !issued.as_ref().is_err_and(is_refused);
+                    (issued, may_count)
+                }
+                Err(error) => (Err(error), false),
+            },
+            Err(error) if concerns_the_name(&error) => (Err(error.into()), false),
             Err(error) => {
                 *acme.ledger.lock() = before;
+                // The next try is for another name, in case this one is the cause after all.
+                (acme.ledger.lock()).put_off(
+                    name,
+                    now().plus_millis(self.retry.pause * 3 + WAIT_MILLIS.0 * 2),
+                );
                 if is_problem(&error, ":accountDoesNotExist") {
                     self.account = None;
-                    std::fs::remove_file(acme.account_file())?;
+                    std::fs::remove_file(acme.directory.join(ACCOUNT_FILE))?;
                 }
                 return Err(error.into());
             }
         };
-        let mut order = match validated {
-            Ok(order) => order,
-            Err(error) => {
-                let (mut ledger, after) =
-                    (acme.ledger.lock(), acme.client.retry_after.lock().take());
-                ledger.void(name);
-                let standing = ledger.names.entry(name.to_owned()).or_default();
-                standing.not_before = standing.not_before.max(after.unwrap_or_default());
-                return Ok(Err(error));
-            }
-        };
-        Ok(client::finish(&mut order, name)
-            .await
-            .and_then(|pem| self.install(name, &pem)))
+        if !may_count {
+            acme.ledger.lock().void(name);
+        }
+        acme.ledger.lock().put_off(name, acme.client.retry_after());
+        Ok(issued.and_then(|pem| self.install(name, &pem)))
     }
 
     fn install(&mut self, name: &str, pem: &str) -> anyhow::Result<()> {

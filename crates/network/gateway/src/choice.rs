@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use krake_traffic::routes::split_group;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -29,6 +30,11 @@ const AVOIDED_MAX: usize = 1000;
 #[derive(Default)]
 pub(crate) struct Avoided(Mutex<HashMap<(String, Hop), Instant>>);
 
+/// A step that fails does so for all groups of clients.
+fn key_of(id: &str, hop: &Hop) -> (String, Hop) {
+    (split_group(id).0.to_owned(), hop.clone())
+}
+
 impl Avoided {
     /// Moves the avoided steps to the end.
     pub(crate) fn put_last(&self, id: &str, hops: &mut [Hop]) {
@@ -37,7 +43,7 @@ impl Avoided {
             return;
         }
         hops.sort_by_cached_key(|hop| {
-            let used = avoided.get_mut(&(id.to_owned(), hop.clone()));
+            let used = avoided.get_mut(&key_of(id, hop));
             used.map(|used| *used = Instant::now()).is_some()
         });
     }
@@ -74,7 +80,7 @@ impl Gateway {
     }
 
     fn avoid(self: &Arc<Self>, id: &str, hop: &Hop) {
-        let (mut avoided, key) = (self.avoided.0.lock(), (id.to_owned(), hop.clone()));
+        let (mut avoided, key) = (self.avoided.0.lock(), key_of(id, hop));
         if avoided.len() >= AVOIDED_MAX || avoided.insert(key.clone(), Instant::now()).is_some() {
             return;
         }

@@ -221,7 +221,11 @@ impl Zone<'_> {
             return Some(texts.iter().map(record).collect());
         }
         if let Some(ways) = routes.hosts.get(name) {
-            let mut found = ways.iter().map(|way| self.gateways(name, way));
+            // The way that needs certificates has the fewest gateways.
+            let certified = ways
+                .iter()
+                .filter(|way| way.https || !way.aliases.is_empty());
+            let mut found = certified.chain(ways).map(|way| self.gateways(name, way));
             let mut gateways = found.find(|found| !found.is_empty()).unwrap_or_default();
             // An address says nothing about the port that the client will use.
             let takes_all = |name: &str| {

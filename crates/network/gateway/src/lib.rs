@@ -137,7 +137,7 @@ impl Gateway {
         let certificates = Arc::<Certificates>::default();
         (certificates.reload(&config.certificates)).map_err(anyhow::Error::msg)?;
         let gateway = Arc::new(Self {
-            acme: Acme::open(&config, directory.join("certificates"), &certificates)?,
+            acme: Acme::open(&config, &directory.join("certificates"), &certificates)?,
             tls: Arc::new(certificates.server()?),
             certificates,
             board: challenges::Board::default(),

@@ -19,7 +19,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use rustls::server::Accepted;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::StartHandshake;
 
 pub(crate) use self::pool::Pool;
@@ -36,8 +36,12 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The most streams of a connection with HTTP/2.
 const STREAMS_MAX: u32 = 100;
-/// The bytes that the other side of such a connection may send ahead, on all streams together.
-const WINDOW_BYTES: u32 = 1024 * 1024;
+/// The bytes that the other side of a stream may send ahead.
+const WINDOW_BYTES: u32 = 512 * 1024;
+/// So many streams whose pods read nothing hold up the other uploads of a client's connection.
+const WINDOWS_MAX: u32 = 8;
+/// How long a connection that is over a limit may take to end.
+const OVERRUN_TIME: Duration = Duration::from_secs(1);
 /// A connection ends when its client has taken back this many requests before their answer, and
 /// half of all.
 const RESETS_MAX: usize = 200;
@@ -58,8 +62,9 @@ struct Session {
     /// The requests whose answers have not ended.
     busy: Arc<AtomicUsize>,
     resets: AtomicUsize,
-    /// Tells of its first request, and then that it has had too many resets.
-    news: Notify,
+    has_asked: Notify,
+    /// Tells that it is over a limit.
+    overrun: Notify,
 }
 
 pub(crate) async fn serve(gateway: Arc<Gateway>, mut client: Client) {
@@ -123,14 +128,15 @@ impl Session {
             requests: AtomicUsize::new(0),
             busy: Arc::default(),
             resets: AtomicUsize::new(0),
-            news: Notify::new(),
+            has_asked: Notify::new(),
+            overrun: Notify::new(),
         }
     }
 
     fn count_reset(&self) {
         let resets = self.resets.fetch_add(1, Relaxed) + 1;
         if resets >= RESETS_MAX && resets * 2 >= self.requests.load(Relaxed) {
-            self.news.notify_one();
+            self.overrun.notify_one();
         }
     }
 
@@ -151,8 +157,8 @@ impl Session {
                 .max_pending_accept_reset_streams(STREAMS_MAX as usize)
                 .max_header_list_size(HEAD_BYTES_MAX as u32)
                 .max_send_buf_size(HEAD_BYTES_MAX)
-                .initial_connection_window_size(WINDOW_BYTES)
-                .initial_stream_window_size(WINDOW_BYTES / 2)
+                .initial_connection_window_size(WINDOW_BYTES * WINDOWS_MAX)
+                .initial_stream_window_size(WINDOW_BYTES)
                 .serve_connection(stream, service);
             let mut connection = Box::pin(connection);
             let end = http2::Connection::graceful_shutdown;
@@ -169,49 +175,55 @@ impl Session {
         }
     }
 
-    /// Returns when the connection has been idle for long, or has had too many resets.
-    async fn spent(&self) {
+    /// Returns when the connection has been idle for long.
+    async fn idle(&self) {
         let mut seen = None;
-        while timeout(IDLE_TIME, self.news.notified()).await.is_err() {
+        loop {
+            sleep(IDLE_TIME).await;
             let now = (self.busy.load(Relaxed) == 0).then(|| self.requests.load(Relaxed));
             if now.is_some() && std::mem::replace(&mut seen, now) == now {
                 return;
             }
         }
-        self.gateway.fail(
-            None,
-            Cause::Limit.with("a client has reset too many streams"),
-        );
     }
 
+    /// Runs a connection. `end` makes it take no more requests.
     async fn drive<C: Future<Output = hyper::Result<()>>>(
         &self,
         mut connection: Pin<&mut C>,
         end: impl FnOnce(Pin<&mut C>),
         newcomer: Newcomer,
     ) {
+        let gateway = &self.gateway;
+        // How long the open requests may go on. A client can ignore that the connection ends.
         let over = async {
-            let has_asked = newcomer.greet(self.news.notified()).await.is_some();
-            if has_asked {
-                self.gateway.stop.run_until_cancelled(self.spent()).await;
-            }
-            has_asked
-        };
-        let is_bad = tokio::select! {
-            biased;
-            ended = &mut connection => ended.is_err_and(|error| error.is_parse()),
-            has_asked = over => {
-                end(connection.as_mut());
-                match has_asked {
-                    true => drop(connection.await),
-                    // A browser may have opened it ahead of time, and learns that it has ended.
-                    false => drop(connection.now_or_never()),
+            if newcomer.greet(self.has_asked.notified()).await.is_none() {
+                // A browser may have made a connection ahead of time.
+                if self.server_name.is_none() {
+                    gateway.fail(None, Cause::BadRequest);
                 }
-                !has_asked && self.server_name.is_none()
+                return Duration::ZERO;
+            }
+            tokio::select! {
+                () = gateway.stop.cancelled() => IDLE_TIME,
+                () = self.idle() => IDLE_TIME,
+                () = self.overrun.notified() => {
+                    gateway.fail(None, Cause::Limit.with("a client's connection is ended"));
+                    OVERRUN_TIME
+                }
             }
         };
-        if is_bad {
-            self.gateway.fail(None, Cause::BadRequest);
+        tokio::select! {
+            biased;
+            ended = &mut connection => {
+                if let Some(error) = ended.err().filter(hyper::Error::is_parse) {
+                    gateway.fail(None, Cause::BadRequest.with(error));
+                }
+            }
+            time = over => {
+                end(connection.as_mut());
+                let _ = timeout(time, connection).await;
+            }
         }
     }
 }

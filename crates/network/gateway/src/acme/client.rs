@@ -38,7 +38,7 @@ pub(super) struct Client {
     http: reqwest::Client,
     external: Option<Arc<ExternalAccountKey>>,
     /// The time before which the CA has last said not to ask again.
-    pub(super) retry_after: Arc<Mutex<Option<Timestamp>>>,
+    retry_after: Arc<Mutex<Option<Timestamp>>>,
 }
 
 fn read(key: &str, file: &Path) -> anyhow::Result<String> {
@@ -79,6 +79,11 @@ impl Client {
             external: external.transpose()?,
             retry_after: Arc::default(),
         })
+    }
+
+    /// The time before which the CA wants no more requests like the last one.
+    pub(super) fn retry_after(&self) -> Timestamp {
+        self.retry_after.lock().take().unwrap_or_default()
     }
 
     /// The account that is stored in `file`, or a new one.
@@ -212,7 +217,15 @@ pub(super) async fn finish(order: &mut Order, name: &str) -> anyhow::Result<Stri
     wish.distinguished_name = rcgen::DistinguishedName::new();
     let request = wish.serialize_request(&key)?;
     order.finalize_csr(request.der()).await?;
-    let chain = order.poll_certificate(&WAITING).await?;
+    // The CA counts the certificate, whether or not it arrives.
+    let mut chain = order.poll_certificate(&WAITING).await;
+    for pause in [1, 5, 30].map(Duration::from_secs) {
+        if chain.is_err() && order.state().status != OrderStatus::Invalid {
+            tokio::time::sleep(pause).await;
+            chain = order.poll_certificate(&WAITING).await;
+        }
+    }
+    let chain = chain?;
     Ok(format!("{}\n{chain}", key.serialize_pem()))
 }
 

@@ -46,8 +46,6 @@ struct Placed {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Ledger {
-    /// The URL of the CA.
-    pub(super) server: String,
     pub(super) names: BTreeMap<String, Standing>,
     orders: Vec<Placed>,
 }
@@ -112,7 +110,9 @@ impl Ledger {
         let within = |time| (self.orders.iter()).filter(move |one| now < one.at.plus_millis(time));
         let domain = domain_of(name);
         let issued = within(WEEK).filter(|one| !one.has_failed && domain_of(&one.name) == domain);
-        let gateways = sharing.routes.gateways.values().filter(|one| one.acme);
+        // Operators turn ACME on one after the other, so the first must leave room.
+        let gateways = sharing.routes.gateways.values();
+        let gateways = gateways.filter(|one| one.acme || one.public.contains_key(&Protocol::Tls));
         let share = (sharing.per_week / gateways.count().max(1)).max(1);
         let of_name = OF_NAME_MAX.max(sharing.per_week / 10);
         Some(if self.is_renewal(name) {
@@ -166,6 +166,12 @@ impl Ledger {
         if let Some(last) = self.orders.last_mut().filter(|_| is_first) {
             last.has_failed = true;
         }
+    }
+
+    /// Puts the next order of a name off, as the CA has asked.
+    pub(super) fn put_off(&mut self, name: &str, until: Timestamp) {
+        let standing = self.names.entry(name.to_owned()).or_default();
+        standing.not_before = standing.not_before.max(until);
     }
 
     /// Forgets what no limit counts any more, except the standing of the names to `keep`.

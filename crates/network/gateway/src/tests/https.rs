@@ -140,6 +140,11 @@ async fn a_connection_that_is_reused_for_another_name_never_reaches_the_wrong_ap
             .status(),
         200
     );
+    let head = Request::head("https://blog.test/")
+        .body(Empty::new())
+        .unwrap();
+    let body = sender.send_request(head).await.unwrap().into_body();
+    assert!(body.collect().await.unwrap().to_bytes().is_empty());
     assert!(echoes(secure.net.connect("b", 17_443, 1), &hello("blog.test")).await);
 
     let (mut stream, mut answer) = (secure.tls("a", b"http/1.1").await, String::new());
@@ -217,7 +222,9 @@ async fn a_client_that_resets_most_of_its_streams_loses_its_connection() {
     };
     tokio::time::timeout(LIMIT, resetting).await.unwrap();
     until("all have ended", || slots.is_idle()).await;
-    assert_eq!(secure.net.at("a").poll().causes["limit"], 1);
+    let poll = secure.net.at("a").poll();
+    assert_eq!(poll.causes["limit"], 1);
+    assert!(poll.usage["default/shop"].requests[3] >= 200);
 }
 
 #[tokio::test]

@@ -183,3 +183,21 @@ async fn unusual_answers_pass_and_a_pod_can_refuse_an_upload_before_it_is_sent()
         "{answer}"
     );
 }
+
+#[tokio::test]
+async fn connections_that_get_only_the_gateway_s_own_answers_have_a_limit() {
+    let (net, mut held) = (Net::start(100).await, Vec::new());
+    net.run_at("a").await;
+    for _ in 0..90 {
+        let mut stream = net.connect("a", 17_080, 1);
+        let request = b"GET /healthz HTTP/1.1\r\nhost: a\r\n\r\n";
+        stream.write_all(request).await.unwrap();
+        assert!(head(&mut stream).await.unwrap().contains(" 200 "));
+        held.push(stream);
+    }
+    until("some are closed", || {
+        net.at("a").poll().traffic["http"].open == 64
+    })
+    .await;
+    assert!(net.get("a", "shop.test").await.contains("pod: a"));
+}

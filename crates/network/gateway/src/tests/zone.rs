@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use krake_traffic::routes::Routes;
+use krake_model::traffic::Protocol;
+use krake_traffic::routes::{Routes, Way};
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -111,6 +112,11 @@ fn no_client_is_sent_to_a_gateway_that_lacks_a_certificate_of_others() {
     let (shop, mut routes) = ("shop.default.apps.test", routes());
     let way = &mut routes.hosts.get_mut(shop).unwrap()[0];
     (way.https, way.aliases) = (true, vec!["www.example.org".to_owned()]);
+    let tcp = Way::new(Protocol::Tcp, Some(22), "shop".to_owned());
+    routes.hosts.get_mut(shop).unwrap().insert(0, tcp);
+    for one in routes.gateways.values_mut() {
+        one.public.insert(Protocol::Tcp, one.dns.clone());
+    }
     let addresses = |routes: &Routes, linked: &str| {
         let zone = Zone {
             routes,

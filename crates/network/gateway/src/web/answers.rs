@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::uri::Authority;
-use http::{Request, Response, StatusCode, Version};
+use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
@@ -22,6 +22,8 @@ use crate::usage::Counted;
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 /// Where a load balancer asks whether the gateway works.
 const HEALTH_PATH: &str = "/healthz";
+/// The gateway's own answers have the share of an application with this id.
+const OWN_ID: &str = "_gateway/_gateway/";
 
 /// What becomes of a request.
 enum Verdict {
@@ -71,31 +73,49 @@ impl Session {
                 path: head.uri.path().to_owned(),
             })
         });
-        let answered = match self.judge(host.as_ref(), &head) {
-            Ok(Verdict::Own(response)) => Ok(response),
+        let is_head = head.method == Method::HEAD;
+        let own = match self.judge(host.as_ref(), &head) {
             Ok(Verdict::Forward(id)) => {
-                let id = for_client(&self.gateway.routes.borrow(), id, client);
+                let id: Arc<str> = for_client(&self.gateway.routes.borrow(), id, client).into();
                 let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| is_upgrade);
                 let counted = self.gateway.apps.of(&id);
                 let request = Upload::request(head, body, &counted);
+                exchange.to = Some((Arc::clone(&id), Arc::clone(&counted)));
                 let answered = match self.admit(&id, version, &mut exchange) {
                     Some(()) => {
-                        (self.forward((&id, &counted), request, upgrade, &mut exchange)).await
+                        (self.forward((&id, counted), request, upgrade, &mut exchange)).await
                     }
                     None => Err(Cause::Limit.into()),
                 };
-                exchange.to = Some((id, counted));
-                answered
+                match answered {
+                    Ok(response) => return exchange.answer(response, None),
+                    Err(failure) => Err(failure),
+                }
             }
+            Ok(Verdict::Own(response)) => Ok(response),
             Err(cause) => Err(cause.with(host.as_ref().map_or("", Authority::host))),
         };
-        match answered {
-            Ok(response) => exchange.answer(response, None),
-            Err(failure) => {
-                let cause = failure.cause;
-                self.gateway.fail(exchange.id(), failure);
-                exchange.answer(error_page(cause, version), Some(cause))
-            }
+        let cause = own.as_ref().err().map(|failure| failure.cause);
+        let mut response = own.unwrap_or_else(|failure| {
+            let page = error_page(failure.cause, version);
+            self.gateway.fail(exchange.id(), failure);
+            page
+        });
+        if is_head && version == Version::HTTP_2 {
+            *response.body_mut() = Either::Right(Full::default());
+        }
+        if cause.is_none() || version == Version::HTTP_2 {
+            self.admit_own();
+        }
+        exchange.answer(response, cause)
+    }
+
+    /// Counts a connection that stays open, if it has had only the gateway's own answers.
+    fn admit_own(&self) {
+        let mut slot = self.slot.lock();
+        *slot = slot.take().or_else(|| self.gateway.slots.take(OWN_ID, 1));
+        if slot.is_none() {
+            self.overrun.notify_one();
         }
     }
 
@@ -167,7 +187,7 @@ impl Session {
 
     async fn forward(
         &self,
-        (id, counted): (&str, &Arc<Counted>),
+        (id, counted): (&str, Arc<Counted>),
         request: Request<Upload>,
         upgrade: Option<OnUpgrade>,
         exchange: &mut Exchange,
@@ -184,7 +204,7 @@ impl Session {
         // The connections end as those of HTTP, and give their sockets back.
         self.slot.lock().take();
         let slot = self.gateway.slots.take(id, 2).ok_or(Cause::Limit)?;
-        let (server, counted) = (hyper::upgrade::on(&mut response), Arc::clone(counted));
+        let server = hyper::upgrade::on(&mut response);
         tokio::spawn(async move {
             let (_slot, (client, server)) = (slot, tokio::try_join!(client, server).ok()?);
             let server = Upstream {

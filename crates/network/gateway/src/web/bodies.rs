@@ -26,6 +26,8 @@ use crate::usage::{Counted, app_of};
 
 /// How long a body waits for a pod's `100 Continue`. Not every server sends it.
 const CONTINUE_TIME: Duration = Duration::from_secs(1);
+/// The status of a request whose client has left before the answer, as in nginx.
+const CLIENT_LEFT: u16 = 499;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -135,7 +137,7 @@ pub(super) struct Exchange {
     session: Arc<Session>,
     begun: Instant,
     /// The id of its destination, and the counters of that.
-    pub(super) to: Option<(String, Arc<Counted>)>,
+    pub(super) to: Option<(Arc<str>, Arc<Counted>)>,
     /// A stream of HTTP/2 counts like a socket.
     pub(super) slot: Option<Slot>,
     pub(super) connection: Option<Connection>,
@@ -149,7 +151,7 @@ impl Exchange {
     pub(super) fn begin(session: &Arc<Session>) -> Self {
         session.busy.fetch_add(1, Relaxed);
         if session.requests.fetch_add(1, Relaxed) == 0 {
-            session.news.notify_one();
+            session.has_asked.notify_one();
         }
         Self {
             session: Arc::clone(session),
@@ -192,6 +194,9 @@ impl Drop for Exchange {
         session.busy.fetch_sub(1, Relaxed);
         if self.status.is_none() {
             session.count_reset();
+            if let Some((_, counted)) = &self.to {
+                counted.answer(CLIENT_LEFT, true, self.begun.elapsed());
+            }
         }
         if let Some(asked) = &self.asked {
             info!(
@@ -200,8 +205,7 @@ impl Drop for Exchange {
                 host = asked.host,
                 path = asked.path,
                 version = ?asked.version,
-                // nginx's number for a client that has left before the answer.
-                status = self.status.unwrap_or(499),
+                status = self.status.unwrap_or(CLIENT_LEFT),
                 bytes = self.sent,
                 millis = self.begun.elapsed().as_millis(),
                 app = self.id().map(app_of),

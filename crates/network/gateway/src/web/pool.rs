@@ -69,7 +69,7 @@ impl Connection {
     }
 
     /// Keeps it for another request to the destination of this id, as soon as it can take one.
-    pub(super) fn give_back(mut self, gateway: &Arc<Gateway>, id: String) {
+    pub(super) fn give_back(mut self, gateway: &Arc<Gateway>, id: Arc<str>) {
         if self.is_ready() {
             gateway.pool.put(id, self);
         } else if let Ok(runtime) = tokio::runtime::Handle::try_current() {
@@ -114,7 +114,7 @@ type Unanswered = (Failure, Option<Box<Request<Upload>>>);
 
 /// The connections that wait for a request, by the id of their destination and their first step.
 #[derive(Default)]
-pub(crate) struct Pool(Mutex<HashMap<String, HashMap<Hop, Vec<Connection>>>>);
+pub(crate) struct Pool(Mutex<HashMap<Arc<str>, HashMap<Hop, Vec<Connection>>>>);
 
 impl Pool {
     fn take(
@@ -131,7 +131,7 @@ impl Pool {
         std::iter::from_fn(|| idle.pop_if(fits)).find(|one| one.is_usable(now))
     }
 
-    fn put(&self, id: String, mut connection: Connection) {
+    fn put(&self, id: Arc<str>, mut connection: Connection) {
         connection.idle_since = Instant::now();
         let mut pool = self.0.lock();
         let idle = pool.entry(id).or_default().entry(connection.hop.clone());

@@ -256,12 +256,12 @@ impl Gateway {
         }
     }
 
-    /// Calls `attempt` with the steps towards a copy, again and again until one works. The failure
-    /// is that of the best step.
+    /// Calls `attempt` with the steps towards a copy, again and again until one works. `hops` are
+    /// those of the first round. The failure is that of the best step.
     pub(crate) async fn reach<T, F: Future<Output = Result<T, Failure>>>(
         self: &Arc<Self>,
         id: &str,
-        scope: Scope,
+        (scope, mut hops): (Scope, Vec<Hop>),
         attempt: impl Fn(Hop) -> F,
     ) -> Result<T, Failure> {
         let (mut routes, end) = (self.routes.subscribe(), Instant::now() + WAIT_TIME);
@@ -271,7 +271,7 @@ impl Gateway {
                 (routes.borrow().destination(id)).is_some_and(|(_, to)| to.several.is_some());
             let mut first = None;
             let round = async {
-                let hops = self.hops(id, scope);
+                let hops = std::mem::take(&mut hops);
                 if is_several {
                     return self.race(id, hops, &attempt, &mut first).await;
                 }
@@ -293,6 +293,7 @@ impl Gateway {
                 return Err(last.unwrap_or_else(|| self.dead_end(id, scope)));
             }
             let _ = tokio::time::timeout(PAUSE, routes.changed()).await;
+            hops = self.hops(id, scope);
         }
     }
 }

@@ -44,7 +44,10 @@ async fn carry(
     counted.received.fetch_add(first.len() as u64, Relaxed);
     let carrying = async {
         let _slot = gateway.slots.take(id, 2).ok_or(Cause::Limit)?;
-        let reaching = gateway.reach(id, scope, |hop| async move { gateway.open(id, &hop).await });
+        let first_round = (scope, gateway.hops(id, scope));
+        let reaching = gateway.reach(id, first_round, |hop| async move {
+            gateway.open(id, &hop).await
+        });
         let upstream = Box::pin(reaching).await?;
         tokio::select! {
             is_complete = upstream.carry(&mut client, first, Some(&counted)) => Ok(is_complete),

@@ -78,13 +78,19 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, mut client: Client) {
         Ok(greeted) => greeted,
         Err(cause) => return gateway.fail(None, cause.with(client.address)),
     };
-    let (here, ports) = (client.stream.socket.local_addr(), &gateway.config.tls);
-    let same = |at: &&std::net::SocketAddr| here.as_ref().is_ok_and(|here| here.ip() == at.ip());
-    let tls_port = ports
-        .iter()
-        .find(same)
-        .or(ports.first())
-        .map(|at| at.port());
+    let tls_port = match &gateway.config.tls[..] {
+        [] => None,
+        [only] => Some(only.port()),
+        all => {
+            let here = client.stream.socket.local_addr().map(|at| at.ip()).ok();
+            Some(
+                all.iter()
+                    .find(|at| Some(at.ip()) == here)
+                    .unwrap_or(&all[0])
+                    .port(),
+            )
+        }
+    };
     let session = Session {
         tls_port,
         ..Session::new(gateway, address)
@@ -160,6 +166,7 @@ impl Session {
                 .initial_connection_window_size(WINDOW_BYTES * WINDOWS_MAX)
                 .initial_stream_window_size(WINDOW_BYTES)
                 .serve_connection(stream, service);
+            // On the heap, so that a connection with HTTP/1 has no room for it.
             let mut connection = Box::pin(connection);
             let end = http2::Connection::graceful_shutdown;
             self.drive(connection.as_mut(), end, newcomer).await;

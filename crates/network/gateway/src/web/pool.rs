@@ -32,8 +32,8 @@ const REUSE_TIME: Duration = Duration::from_secs(4);
 const FRESH_TIME: Duration = Duration::from_millis(500);
 /// How often a request is sent, if its connection fails and it is safe to send it again.
 const TRIES_MAX: usize = 4;
-/// The most fields of an answer.
-const FIELDS_MAX: usize = 256;
+/// The most fields of an answer. The parser prepares room for all of them each time.
+const FIELDS_MAX: usize = 128;
 
 enum Sender {
     One(http1::SendRequest<Upload>),
@@ -188,8 +188,8 @@ impl Gateway {
     async fn connect(
         self: &Arc<Self>,
         id: &str,
-        hop: Hop,
         version: Version,
+        hop: Hop,
     ) -> Result<Connection, Failure> {
         use hyper::rt::Executor as _;
 
@@ -238,19 +238,26 @@ impl Gateway {
         let is_upgrade = request.headers().contains_key(header::UPGRADE);
         let mut tried = 0;
         loop {
+            let version = move |hop: &Hop| match is_upgrade {
+                true => Version::HTTP_11,
+                false => version_at(&self.routes.borrow(), id, hop),
+            };
+            // If one connection of a copy has failed, the others are probably dead, too.
+            let idle = move |hop: &Hop| {
+                (tried == 0).then(|| self.pool.take(id, hop, version(hop), idle_max))?
+            };
             let attempt = move |hop: Hop| async move {
-                let version = match is_upgrade {
-                    true => Version::HTTP_11,
-                    false => version_at(&self.routes.borrow(), id, &hop),
-                };
-                // If one connection of a copy has failed, the others are probably dead, too.
-                let idle = (tried == 0).then(|| self.pool.take(id, &hop, version, idle_max));
-                match idle.flatten() {
+                match idle(&hop) {
                     Some(idle) => Ok(idle),
-                    None => Box::pin(self.connect(id, hop, version)).await,
+                    None => self.connect(id, version(&hop), hop).await,
                 }
             };
-            let mut connection = self.reach(id, Scope::Public, attempt).await?;
+            let hops = self.hops(id, Scope::Public);
+            let mut connection = match hops.first().and_then(idle) {
+                Some(idle) => idle,
+                // On the heap, because most requests do not need it.
+                None => Box::pin(self.reach(id, (Scope::Public, hops), attempt)).await?,
+            };
             let again = only_reads.then(|| {
                 let mut again = Request::new(Upload::default());
                 (*again.method_mut(), *again.uri_mut(), *again.version_mut()) = (

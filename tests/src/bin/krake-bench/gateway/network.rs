@@ -16,7 +16,7 @@ pub const FAR: &str = "10.78.0.2";
 pub const ROUND_TRIP_MS: u32 = 50;
 const DEVICE: &str = "far";
 /// After this time, all processes in the namespace of the proxies are killed.
-const LIMIT: &str = "600s";
+const LIMIT: &str = "1200s";
 
 pub fn run_proxies(before: Option<PathBuf>) {
     let packages = ["haproxy", "wrk", "nghttp2-client", "iproute2"];

@@ -14,6 +14,8 @@ use crate::measure::{median, middle_half};
 
 const TURNS: usize = 5;
 const TURN_TIME: Duration = Duration::from_secs(2);
+/// So many turns can show a difference of 5 %.
+const TURNS_FINE: usize = 15;
 /// The number of concurrent HTTP clients.
 const CLIENTS: usize = 32;
 
@@ -33,7 +35,7 @@ pub async fn run(node: &Path) {
         let haproxy = Pair::haproxy(NEAR, reuse).await;
         let what = format!("requests a second, {CLIENTS} clients, {what}, `http-reuse {reuse}`");
         let measure = async |pair: &Pair| requests(pair, connection);
-        compare(&what, goal, [&gateways, &haproxy], measure).await;
+        compare(&what, (goal, TURNS), [&gateways, &haproxy], measure).await;
     }
     drop(gateways);
     let delayed = format!("{ROUND_TRIP_MS} ms round trip");
@@ -45,36 +47,42 @@ pub async fn run(node: &Path) {
         let haproxy = Pair::haproxy(between, "safe").await;
         let what = format!("MB/s of one stream, {what}");
         let measure = async |pair: &Pair| stream(pair, slow_start).await;
-        compare(&what, 0.8, [&gateways, &haproxy], measure).await;
+        compare(&what, (0.8, TURNS), [&gateways, &haproxy], measure).await;
     }
 }
 
 /// One proxy that ends TLS. `before` is the program of another build, for plain HTTP.
 pub async fn run_https(node: &Path, before: Option<&Path>) {
     println!(
-        "\n| through one proxy, median (middle half) of {TURNS} turns | Krake | other | ratio |"
+        "\n| through one proxy, median (middle half) of {TURNS_FINE} turns | Krake | other | ratio |"
     );
     println!("| --- | --- | --- | --- |");
     let gateway = Pair::gateway(node, 8180, true).await;
     let haproxy = Pair::haproxy_ending_tls(9180).await;
+    let time = &*format!("--duration={}", TURN_TIME.as_secs());
     for (what, flags) in [
+        // With a duration, h2load does not end while it makes new connections.
         (
             "a full handshake each",
-            &["--h1", "--header=connection: close"][..],
+            &["--h1", "--header=connection: close", "--requests=3000"][..],
         ),
-        ("kept alive", &["--h1"]),
-        ("HTTP/2, 10 streams each", &["--max-concurrent-streams=10"]),
+        ("kept alive", &["--h1", time]),
+        (
+            "HTTP/2, 10 streams each",
+            &["--max-concurrent-streams=10", time],
+        ),
     ] {
         let what = format!("requests a second over TLS, {CLIENTS} clients, {what}, beside HAProxy");
         let measure = async |pair: &Pair| secure_requests(pair, flags);
-        compare(&what, 1.0, [&gateway, &haproxy], measure).await;
+        compare(&what, (1.0, TURNS_FINE), [&gateway, &haproxy], measure).await;
     }
     let Some(before) = before else { return };
+    let gateway = Pair::gateway(node, 8380, false).await;
     let before = Pair::gateway(before, 8280, false).await;
     for connection in ["close", "keep-alive"] {
         let what = format!("requests a second without TLS, `{connection}`, beside the other build");
         let measure = async |pair: &Pair| requests(pair, connection);
-        compare(&what, 0.95, [&gateway, &before], measure).await;
+        compare(&what, (0.95, TURNS_FINE), [&gateway, &before], measure).await;
     }
 }
 
@@ -84,7 +92,6 @@ fn secure_requests(pair: &Pair, flags: &[&str]) -> f64 {
     h2load
         .args(["--tls13-ciphers=TLS_AES_128_GCM_SHA256", "--groups=X25519"])
         .arg(format!("--clients={CLIENTS}"))
-        .arg(format!("--duration={}", TURN_TIME.as_secs()))
         .arg(format!("--connect-to={NEAR}:{port}"))
         .args(flags)
         .arg(format!("https://{HOST}:{port}/"));
@@ -96,9 +103,14 @@ fn secure_requests(pair: &Pair, flags: &[&str]) -> f64 {
 }
 
 /// Prints one row. The pairs alternate in going first.
-async fn compare(what: &str, goal: f64, pairs: [&Pair; 2], measure: impl AsyncFn(&Pair) -> f64) {
+async fn compare(
+    what: &str,
+    (goal, turns): (f64, usize),
+    pairs: [&Pair; 2],
+    measure: impl AsyncFn(&Pair) -> f64,
+) {
     let mut rates = [Vec::new(), Vec::new()];
-    for turn in 0..TURNS {
+    for turn in 0..turns {
         for index in [turn % 2, 1 - turn % 2] {
             rates[index].push(measure(pairs[index]).await);
         }

@@ -452,3 +452,41 @@ fn concerns_the_name(error: &Error) -> bool {
     matches!(error, Error::Api(problem) if problem.status.is_none_or(|status| status < 500))
         && !general.iter().any(|kind| is_problem(error, kind))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_and_orders_outlast_a_restart_and_another_ca_but_those_of_staging_do_not() {
+        let root = tempfile::tempdir().unwrap();
+        let made = rcgen::generate_simple_self_signed(["*.a.test".to_owned()]).unwrap();
+        let ca_file = root.path().join("ca.crt");
+        std::fs::write(&ca_file, made.cert.pem()).unwrap();
+        let open = |server: &str| {
+            let config = Config {
+                acme: Some(server.to_owned()),
+                acme_ca_file: Some(ca_file.clone()),
+                ..Config::default()
+            };
+            let certificates = Certificates::default();
+            let acme = Acme::open(&config, root.path(), &certificates)
+                .unwrap()
+                .unwrap();
+            let is_renewal = acme.ledger.lock().is_renewal("*.a.test");
+            (acme, (certificates.of("x.a.test").is_some(), is_renewal))
+        };
+        let issue = |acme: Acme| {
+            let pem = made.key_pair.serialize_pem() + &made.cert.pem();
+            std::fs::write(acme.file_of("*.a.test"), pem).unwrap();
+            acme.ledger.lock().succeed("*.a.test", HOUR, now());
+            acme.store().unwrap();
+        };
+        issue(open("letsencrypt-staging").0);
+        assert_eq!(open("letsencrypt-staging").1, (true, true));
+        assert_eq!(open("letsencrypt").1, (false, false));
+        issue(open("letsencrypt").0);
+        assert_eq!(open("https://ca.test").1, (true, false));
+        assert_eq!(open("letsencrypt").1, (true, true));
+    }
+}

@@ -114,7 +114,9 @@ type Unanswered = (Failure, Option<Box<Request<Upload>>>);
 
 /// The connections that wait for a request, by the id of their destination and their first step.
 #[derive(Default)]
-pub(crate) struct Pool(Mutex<HashMap<Arc<str>, HashMap<Hop, Vec<Connection>>>>);
+pub(crate) struct Pool(Mutex<HashMap<Arc<str>, ByHop>>);
+
+type ByHop = HashMap<Hop, Vec<Connection>>;
 
 impl Pool {
     fn take(

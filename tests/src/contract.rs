@@ -25,9 +25,9 @@ use tokio::sync::Semaphore;
 
 use self::support::{Site, WITHIN};
 
-/// How many cases share an embedded cluster. Each has a driver with about 20 connections, and the
-/// cluster refuses more than 512.
-const EMBEDDED_AT_ONCE: usize = 16;
+/// How many cases share a cluster. Each has a driver with many connections: the embedded cluster
+/// refuses more than 512, and a real one on two cores answers too late.
+const AT_ONCE: usize = 16;
 
 type Running = Pin<Box<dyn Future<Output = Result<()>> + Send>>;
 type Case = (&'static str, fn(Site) -> Running);
@@ -137,7 +137,7 @@ const CASES: &[Case] = cases![
 /// # Panics
 /// When cases fail, with their names and errors.
 pub async fn run(kubeconfig: &Path) {
-    run_all(kubeconfig, CASES, EMBEDDED_AT_ONCE).await;
+    run_all(kubeconfig, CASES).await;
 }
 
 /// Runs every case on a real cluster.
@@ -145,14 +145,13 @@ pub async fn run(kubeconfig: &Path) {
 /// # Panics
 /// When cases fail, with their names and errors.
 pub async fn run_on_real(kubeconfig: &Path) {
-    let all = [CASES, REAL_CASES].concat();
-    run_all(kubeconfig, &all, all.len()).await;
+    run_all(kubeconfig, &[CASES, REAL_CASES].concat()).await;
 }
 
 /// Runs the cases whose names contain `KRAKE_CASE`, or all of them without that variable.
-async fn run_all(kubeconfig: &Path, all: &[Case], at_once: usize) {
+async fn run_all(kubeconfig: &Path, all: &[Case]) {
     let wanted = std::env::var("KRAKE_CASE").unwrap_or_default();
-    let turns = Arc::new(Semaphore::new(at_once));
+    let turns = Arc::new(Semaphore::new(AT_ONCE));
     let mut cases = tokio::task::JoinSet::new();
     for &(name, case) in all.iter().filter(|(name, _)| name.contains(&wanted)) {
         let site = Site {

@@ -7,7 +7,7 @@ use krake_spec::definitions::Definitions;
 use krake_workload::digest;
 
 use crate::decide::SiteState;
-use crate::window::{Start, Window};
+use crate::window::{SPREAD_MS, Start, Window};
 
 /// The seed of a Job's [`Window`].
 pub fn seed(app: AppUid, job: &str) -> u64 {
@@ -67,7 +67,7 @@ impl Waiting<'_> {
         let best = best?;
         let next = self.at(&best.target.site, best.at);
         // Gains are measured against a start now, so they vanish as the chosen time comes.
-        let near = now.plus_millis(window.duration.as_millis() as i64 / 10);
+        let near = now.plus_millis(window.duration.as_millis() as i64 / 10 + SPREAD_MS as i64);
         let is_same = |before: &&JobStatus| {
             before.site == next.site
                 && (before.start == next.start || before.start.max(next.start) <= near)

@@ -18,7 +18,7 @@ pub const GAIN_MIN: f64 = 0.001;
 /// The time to pull images and start pods, in milliseconds.
 const STARTING_MS: u64 = 5 * 60_000;
 /// Equal Jobs start within this time, in milliseconds.
-const SPREAD_MS: u64 = 10 * 60_000;
+pub(crate) const SPREAD_MS: u64 = 10 * 60_000;
 
 /// The time in which a Job has to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,11 +136,13 @@ pub fn best_start<'a>(
     let outlook = &chosen.site.outlook;
     let at = match outlook.forecasts.values().next() {
         Some(forecast) => {
-            // A Job that has waited for the present hour keeps its place in it.
-            let has_waited = chosen.from == now && window.submitted < forecast.start;
+            // A Job that has waited for the present hour keeps its place in it. The site's report
+            // may still be that of the hour before.
+            let hour = forecast.time_of(forecast.hour_of(now));
+            let has_waited = chosen.from == now && window.submitted < hour;
             let offset = window.offset(forecast);
             let at = match (has_waited, chosen.from > now) {
-                (true, _) => forecast.start.plus_millis(offset),
+                (true, _) => hour.plus_millis(offset),
                 (false, true) => chosen.from.plus_millis(offset),
                 (false, false) => now,
             };
@@ -269,6 +271,15 @@ mod tests {
             let planned = start(&[("a", NOON)], &window, at(0.5)).at;
             assert_eq!(start(&[("a", NOON)], &window, at(4.0)).at, planned);
             assert_eq!(start(&[("a", NOON)], &window, planned).at, planned);
+            let (late, weights) = (site("a", NOON, at(3.9)), [("carbon".into(), 1.0)].into());
+            let again = best_start(
+                &[&late],
+                &weights,
+                &Definitions::default(),
+                &window,
+                at(4.0),
+            );
+            assert_eq!(again.unwrap().at, planned);
             planned.millis_since(at(4.0)) / 60_000
         });
         let minutes: BTreeSet<u64> = minutes.collect();

@@ -15,7 +15,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use krake_tests::apps::{app, ctl, ctl_with, node, runs_only_at, serving_at, until};
 use krake_tests::chromium::chromium;
-use krake_tests::{curl, run_within, succeeded, wait_for, while_asking};
+use krake_tests::{curl, run_within, signal, succeeded, wait_for, while_asking};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::world::{World, gateways};
@@ -201,11 +202,25 @@ fn a_move_and_renewals_cost_no_request(world: &World) {
     });
 }
 
-fn renewals_go_on_while_a_gateway_is_dead(world: &World) {
+fn a_gateway_that_restarts_needs_no_ca(world: &World) {
+    let ca = world.pebble.running.child.id();
+    signal(ca, Signal::SIGSTOP);
+    world.restart_gateways(&["dresden"]);
+    wait_for("the stored certificate is served", SOON, || {
+        world.page(OWN, world.address("dresden")).ok()
+    });
+    signal(ca, Signal::SIGCONT);
+    world.until_dns_names(SHOP, &SITES);
+}
+
+fn renewals_go_on_with_a_dead_gateway_and_no_majority(world: &World) {
     let others = ["dresden", "paris"];
     without_a_failed_request(world, &others, || {
         world.kill_gateway("stockholm");
         world.until_dns_names(SHOP, &others);
+        for site in ["stockholm", "dresden"] {
+            world.net.run(&["chaos", "kill", site, "--node-only"]);
+        }
         until_renewed(world, serials(world, &others));
     });
 }
@@ -234,7 +249,8 @@ fn exposed_applications_get_https_and_keep_it() {
         let said = succeeded(&ctl(&world.net, "describe app shop"));
         said.contains("Traffic:").then_some(())
     });
-    renewals_go_on_while_a_gateway_is_dead(world);
+    a_gateway_that_restarts_needs_no_ca(world);
+    renewals_go_on_with_a_dead_gateway_and_no_majority(world);
     // Chromium comes last, because its start takes the processor from the renewals.
     chromium_loads_the_page(world, browser);
 

@@ -78,7 +78,7 @@ impl World {
         for site in SITES {
             world.configure(site, http, pod_proxy);
         }
-        world.restart_gateways();
+        world.restart_gateways(&SITES);
         world
     }
 
@@ -100,12 +100,12 @@ impl World {
         std::fs::write(file, toml::to_string(&config).unwrap()).unwrap();
     }
 
-    fn restart_gateways(&self) {
+    pub(crate) fn restart_gateways(&self, sites: &[&str]) {
         self.runtime.block_on(async {
             let progress = Progress::default();
             let testnet = krake_testnet::Testnet::open(self.directory.clone(), &progress);
             let testnet = testnet.await.unwrap();
-            for site in SITES {
+            for site in sites {
                 testnet.restart_gateway(site).await.unwrap();
             }
         });

@@ -30,6 +30,8 @@ const LEDGER_FILE: &str = "orders.json";
 const ACCOUNT_FILE: &str = "account.json";
 /// The time between two looks for work.
 const LOOK_TIME: Duration = Duration::from_secs(1);
+/// The time after which the wanted names are worked out again for the same routes.
+const FOLLOW_MILLIS: u64 = 10_000;
 /// How long a gateway that starts waits for its links, which tell it who else orders.
 const START_MILLIS: i64 = 2000;
 /// The shortest and the longest pause before a name that waits, or a CA that does not answer, is
@@ -234,6 +236,9 @@ struct Orderer<'a> {
     account: Option<Account>,
     /// When the CA is tried again.
     retry: Retry,
+    /// The name whose order has last found the CA unusable. While it pauses, nothing shows that the
+    /// CA is back.
+    unanswered: Option<String>,
     /// When the names that wait are checked again.
     waiting: HashMap<String, Retry>,
     /// When the CA wants each certificate renewed, and when it is asked again.
@@ -248,30 +253,39 @@ pub(crate) async fn run(gateway: Arc<Gateway>) {
         acme,
         account: None,
         retry: Retry::default(),
+        unanswered: None,
         waiting: HashMap::new(),
         advice: HashMap::new(),
     };
     orderer.retry.at = now().plus_millis(START_MILLIS);
+    let mut followed = (gateway.routes(), Timestamp::default());
     loop {
         let routes = gateway.routes();
+        let is_due =
+            !Arc::ptr_eq(&routes, &followed.0) || now().millis_since(followed.1) >= FOLLOW_MILLIS;
         // Without routes, the gateway does not know which certificates it needs.
-        if !routes.own.is_empty() {
+        if is_due && !routes.own.is_empty() {
             acme.follow(&routes, &gateway.certificates);
+            followed = (Arc::clone(&routes), now());
         }
         let mut has_worked = false;
         if orderer.retry.at <= now() {
-            let worked = orderer.step(&routes).await;
-            let server = &acme.server;
-            let problem = (worked.as_ref().err())
-                .map(|error| format!("`gateway.acme`: {server} cannot be used: {error:#}"));
-            if let Some(problem) = &problem {
-                warn!(problem, "the gateway orders no certificates");
-                orderer.retry.put_off();
-                orderer.retry.at = orderer.retry.at.max(acme.client.retry_after());
-            } else {
-                orderer.retry = Retry::default();
+            match orderer.step(&routes).await {
+                Ok(worked) => {
+                    has_worked = worked;
+                    if orderer.unanswered.is_none() {
+                        (*acme.problem.lock(), orderer.retry) = (None, Retry::default());
+                    }
+                }
+                Err(error) => {
+                    let server = &acme.server;
+                    let problem = format!("`gateway.acme`: {server} cannot be used: {error:#}");
+                    warn!(problem, "the gateway orders no certificates");
+                    *acme.problem.lock() = Some(problem);
+                    orderer.retry.put_off();
+                    orderer.retry.at = orderer.retry.at.max(acme.client.retry_after());
+                }
             }
-            (*acme.problem.lock(), has_worked) = (problem, worked.unwrap_or(false));
         }
         tokio::time::sleep(if has_worked {
             LOOK_TIME / 20
@@ -324,6 +338,7 @@ impl Orderer<'_> {
         let wanted = Arc::clone(&acme.wanted.lock());
         self.waiting.retain(|name, _| wanted.contains_key(name));
         self.advice.retain(|name, _| wanted.contains_key(name));
+        self.unanswered.take_if(|name| !wanted.contains_key(name));
         let Some(due @ (name, _)) = self.due(&wanted) else {
             return Ok(self.ask_advice(&account, &wanted).await);
         };
@@ -342,6 +357,7 @@ impl Orderer<'_> {
         }
         let ordered = self.order(&account, due).await;
         gateway.board.post(&gateway.routes(), None);
+        self.unanswered = ordered.is_err().then(|| name.to_owned());
         if let Err(error) = ordered? {
             acme.complain(name, &format!("the order has failed: {error:#}"));
         }

@@ -84,6 +84,10 @@ fn unauthorized(why: impl Into<String>) -> ApiError {
     ApiError::new(401, "Unauthorized", why)
 }
 
+fn without_state() -> ApiError {
+    ApiError::unavailable("this node does not have the federation's state yet; try again")
+}
+
 impl Access {
     /// Reads the directory, and follows its changes in the current runtime.
     pub fn start(catalog: Catalog, federation: &str) -> Self {
@@ -154,8 +158,28 @@ impl Access {
         }
     }
 
+    /// Lets a node that has just started learn whether its socket is limited.
+    ///
+    /// # Errors
+    /// 503 while the node has no state of the federation.
+    pub(crate) async fn await_state(&self) -> Result<(), ApiError> {
+        if self.catalog.host.staleness(GroupId::META).age.is_none() {
+            self.catch_up().await;
+        }
+        self.admin_hash().map(drop).ok_or_else(without_state)
+    }
+
+    /// The operator of this name, at its node's socket.
+    pub fn operator(&self, name: String) -> Caller {
+        let principal = match self.directory().limits_operators {
+            true => Principal::user(name, Vec::new()),
+            false => Principal::unlimited(name),
+        };
+        self.caller(principal, Proof::Socket)
+    }
+
     /// A client that has proved to be this principal.
-    pub fn caller(&self, principal: Principal, proof: Proof) -> Caller {
+    fn caller(&self, principal: Principal, proof: Proof) -> Caller {
         Caller {
             principal,
             proof,
@@ -188,10 +212,7 @@ impl Access {
         bearer: &str,
         chain: &[CertificateDer<'static>],
     ) -> Result<Caller, ApiError> {
-        let Some(admin) = self.admin_hash() else {
-            let text = "this node does not have the federation's state yet; try again";
-            return Err(ApiError::unavailable(text));
-        };
+        let admin = self.admin_hash().ok_or_else(without_state)?;
         if crate::admin_token::matches(bearer, &admin) {
             let principal = Principal::unlimited(ADMIN.to_owned());
             return Ok(self.caller(principal, Proof::AdminToken(admin)));
@@ -272,6 +293,11 @@ impl Caller {
         CURRENT.scope(self, work).await
     }
 
+    /// Whether it stands for many programs and people, as the admin token and a socket do.
+    pub fn is_shared(&self) -> bool {
+        self.principal.unlimited || self.proof == Proof::Socket
+    }
+
     /// Whether the caller may do something.
     pub fn may(&self, wanted: &Wanted) -> bool {
         self.principal.unlimited || self.access.directory().allows(&self.principal, wanted)
@@ -282,10 +308,14 @@ impl Caller {
     /// # Errors
     /// 403, in the words of Kubernetes.
     pub fn require(&self, wanted: &Wanted) -> Result<(), ApiError> {
-        match self.may(wanted) {
-            true => Ok(()),
-            false => Err(forbidden(&self.principal, wanted)),
+        if self.may(wanted) {
+            return Ok(());
         }
+        let mut error = forbidden(&self.principal, wanted);
+        if self.proof == Proof::Socket {
+            error.message.push_str(". This federation limits each socket to its own site: give the token of a user who has this right with --token-file");
+        }
+        Err(error)
     }
 
     /// Checks that the proof is still good. Returns its end, if it has one.
@@ -299,6 +329,9 @@ impl Caller {
         match &self.proof {
             Proof::AdminToken(hash) if self.access.admin_hash().is_some_and(|now| now != *hash) => {
                 Err("the admin token was replaced".to_owned())
+            }
+            Proof::Socket if self.principal.unlimited && directory.limits_operators => {
+                Err("the socket was limited to its site".to_owned())
             }
             Proof::Socket | Proof::AdminToken(_) => Ok(None),
             Proof::Issuer(name) if directory.issuers.contains_key(name) => Ok(None),

@@ -23,6 +23,7 @@ mod limits;
 mod live_status;
 mod manifests;
 mod offload;
+mod operators;
 mod plan;
 mod pods;
 mod problems;
@@ -116,6 +117,8 @@ pub struct ApiParts {
     pub adoptions: Arc<Adoptions>,
     /// The pods, Jobs and claims of all sites.
     pub dependents: Arc<Dependents>,
+    /// The file in which a founder has the admin token.
+    pub admin_token_file: std::path::PathBuf,
     /// The file with the start and the end of the day that a testnet plays.
     pub day_file: Option<std::path::PathBuf>,
 }
@@ -232,6 +235,7 @@ fn guarded_routes(way: Way) -> Routes {
         (savings::PATH, get(savings::report)),
         (savings::OF_SITE, get(savings::site)),
         ("/v1/upgrade/finish", post(status::finish_upgrade)),
+        (operators::PATH, post(operators::set)),
         (
             "/v1/tokens",
             get(tokens::list_tokens).post(tokens::create_token),

@@ -14,6 +14,7 @@ pub mod restore;
 pub mod setup;
 pub mod site_metrics;
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -28,10 +29,15 @@ const ANSWER_TIME: Duration = Duration::from_secs(30);
 const READ_TIME: Duration = Duration::from_secs(3);
 
 /// Posts a request to the running node over its Unix socket.
-async fn ask_node(config: &Config, path: &str, body: &Value) -> anyhow::Result<Value> {
+async fn ask_node(
+    config: &Config,
+    path: &str,
+    body: &Value,
+    token: Option<&str>,
+) -> anyhow::Result<Value> {
     let http = socket_client(config).timeout(ANSWER_TIME).build()?;
     let request = http.post(format!("http://node{path}")).json(body);
-    answer(config, request).await
+    answer(config, logged_in(request, token)).await
 }
 
 /// Reads something that the running node knows, over its Unix socket.
@@ -45,6 +51,29 @@ async fn read_node(config: &Config, path: &str) -> anyhow::Result<Value> {
 fn socket_client(config: &Config) -> ClientBuilder {
     let http = reqwest::Client::builder().no_proxy().tls_certs_only([]);
     http.unix_socket(config.socket_path())
+}
+
+/// Adds a token to a request. A socket that is limited to its site may need one.
+fn logged_in(request: RequestBuilder, token: Option<&str>) -> RequestBuilder {
+    match token {
+        Some(token) => request.bearer_auth(token),
+        None => request,
+    }
+}
+
+/// Reads the token of `--token-file`.
+///
+/// # Errors
+/// When the file cannot be read, or holds something else.
+pub fn token_in(file: &Path) -> anyhow::Result<String> {
+    let name = file.display();
+    let text = std::fs::read_to_string(file);
+    let text = text.with_context(|| format!("--token-file: cannot read {name}"))?;
+    let token = text.trim_start_matches('\u{feff}').trim();
+    if token.is_empty() || !token.chars().all(|c| c.is_ascii_graphic()) {
+        bail!("--token-file: {name} does not hold one token");
+    }
+    Ok(token.to_owned())
 }
 
 /// The reason in the body of a refusal. Older nodes answer with a `Status` of Kubernetes.

@@ -643,13 +643,18 @@ impl DataDir {
         Ok(boot)
     }
 
+    /// The file in which a founder has the admin token.
+    pub fn admin_token_file(&self) -> PathBuf {
+        self.path.join("admin.token")
+    }
+
     /// Stores the founder's admin token, mode 0600.
     ///
     /// # Errors
     /// When it cannot be written.
     pub fn store_admin_token(&self, token: &str) -> Result<PathBuf, DataDirError> {
         self.write("admin.token", format!("{token}\n").as_bytes())?;
-        Ok(self.path.join("admin.token"))
+        Ok(self.admin_token_file())
     }
 }
 

@@ -63,6 +63,8 @@ features! {
     IgnoredFields = 3,
     /// Volumes that outlast their application.
     KeptVolumes = 2,
+    /// Sockets that are limited to their own site.
+    LimitedOperators = 3,
     /// Applications that consist of virtual machines.
     Machines = 2,
     /// Services that are offered to other namespaces.

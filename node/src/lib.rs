@@ -23,6 +23,7 @@ pub mod level;
 pub mod membership;
 mod namespaces;
 pub mod open_files;
+mod operators;
 pub mod owner;
 mod plain;
 pub mod quota;

@@ -18,7 +18,7 @@ use krake_node::commands::guard::guard;
 use krake_node::commands::leave::{Ask, Left, leave};
 use krake_node::commands::restore::{Restored, restore};
 use krake_node::commands::setup::ThisNode;
-use krake_node::commands::{admin_token, backup, gateway, mover, rejoin, site_metrics};
+use krake_node::commands::{admin_token, backup, gateway, mover, rejoin, site_metrics, token_in};
 use krake_node::datadir::DataDir;
 use krake_node::membership::joining::{self, token_of};
 use krake_setup::{SetupArguments, setup};
@@ -116,6 +116,8 @@ enum Command {
     /// Use this when the old token was lost or exposed: it is no longer valid afterwards. The node
     /// must be running; any node of the federation will do.
     AdminToken {
+        #[command(flatten)]
+        login: Login,
         /// Any configuration key, as --KEY VALUE
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,
@@ -254,6 +256,19 @@ struct LeaveArguments {
     flags: Vec<String>,
 }
 
+#[derive(Debug, Args)]
+struct Login {
+    /// File with an administrator's token; needed if operators are limited to their sites
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+impl Login {
+    fn token(&self) -> anyhow::Result<Option<String>> {
+        self.token_file.as_deref().map(token_in).transpose()
+    }
+}
+
 /// Arguments of `adopt` and `release`.
 #[derive(Debug, Args)]
 struct NamespaceArguments {
@@ -262,6 +277,8 @@ struct NamespaceArguments {
     /// The backend, if several of the site have this namespace
     #[arg(long, value_name = "NAME")]
     backend: Option<String>,
+    #[command(flatten)]
+    login: Login,
     /// Show the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -426,7 +443,9 @@ async fn change_hands(
     verb: Verb,
     given: &NamespaceArguments,
 ) -> anyhow::Result<()> {
+    let login = given.login.token()?;
     let wish = Wish {
+        login: login.as_deref(),
         verb,
         namespace: &given.namespace,
         backend: given.backend.as_deref(),
@@ -627,9 +646,10 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
         Command::Release(given) => {
             runtime.block_on(change_hands(arguments.config, Verb::Release, &given))?
         }
-        Command::AdminToken { flags } => {
+        Command::AdminToken { login, flags } => {
             let config = load(arguments.config, &flags)?;
-            let token = runtime.block_on(admin_token::replace(&config))?;
+            let token =
+                runtime.block_on(admin_token::replace(&config, login.token()?.as_deref()))?;
             say(format_args!("{token}"));
         }
         Command::Metrics { given } => runtime.block_on(tell_metrics(arguments.config, &given))?,

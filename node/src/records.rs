@@ -76,6 +76,8 @@ pub const NEXT_REPLICA: &str = "next-replica";
 pub const NO_REPLICA: u64 = 0;
 /// The meta group's key of the admin token's hash.
 pub const ADMIN_HASH: &str = "admin-token";
+/// The meta group's key that says whether each socket is limited to its site. Absent: no.
+pub const OPERATORS_LIMITED: &str = "operators-limited";
 /// Prefix of members.
 pub const MEMBERS: &str = "members/";
 /// Prefix of invitations.

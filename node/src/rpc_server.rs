@@ -30,6 +30,8 @@ pub struct Services {
     pub owner: Owner,
     /// Takes the copy reports for that owner.
     pub reports: mpsc::Sender<CopyReport>,
+    /// The file in which a founder has the admin token.
+    pub admin_token_file: std::path::PathBuf,
     /// Serves the pods of this site.
     pub pods: SitePods,
     /// The runtime for requests to the node, which may take long. The network delivers them on a
@@ -81,7 +83,12 @@ impl Services {
                 Reply::Backends(self.agent.backends_with(&app, &names).await)
             }
             Request::NewestLevel => Reply::NewestLevel(level::NEWEST),
-            Request::CheckBackends => Reply::Findings(self.agent.backend_findings().await),
+            Request::CheckBackends => {
+                let mut findings = self.agent.backend_findings().await;
+                let (site, file) = (&self.federation.site, &self.admin_token_file);
+                findings.extend(crate::operators::finding(catalog, site, file));
+                Reply::Findings(findings)
+            }
             Request::CheckGateways => Reply::Findings(self.agent.gateway_findings()),
             Request::AskTraffic(app) => {
                 Reply::Traffic(serde_json::to_vec(&self.agent.traffic_of(&app)).unwrap_or_default())

@@ -443,6 +443,7 @@ async fn compose(
     let api = Api::start(
         config,
         ApiParts {
+            admin_token_file: data.admin_token_file(),
             day_file: config.testnet.day_file.clone(),
             federation: federation.clone(),
             service,
@@ -465,6 +466,7 @@ async fn compose(
         agent: agent.clone(),
         owner: owner.clone(),
         reports: owner_sender,
+        admin_token_file: data.admin_token_file(),
         pods: own_pods,
         work: Handle::current(),
     });
@@ -475,10 +477,8 @@ async fn compose(
     tasks.spawn("follower", follower.run());
     start_upkeep(&tasks, &federation);
     let (marked, level) = watch::channel(level::FIRST);
-    tasks.spawn(
-        "level",
-        upgrade::follow(federation.catalog.clone(), Arc::clone(data), marked),
-    );
+    let marking = upgrade::follow(federation.catalog.clone(), Arc::clone(data), marked);
+    tasks.spawn("level", marking);
     tokio::spawn(own_record::publish(
         federation.clone(),
         config.clone(),

@@ -127,7 +127,7 @@ static WATCHED: LazyLock<Vec<String>> = LazyLock::new(|| {
 
 /// Other records in the meta group. They are followed so that a quiet watch of sites gets their
 /// revisions, too.
-const META_RECORDS: [&str; 7] = [
+const META_RECORDS: [&str; 8] = [
     crate::level::KEY,
     records::MEMBERS,
     records::LEAVING,
@@ -135,6 +135,7 @@ const META_RECORDS: [&str; 7] = [
     records::TOKENS,
     records::NEXT_REPLICA,
     records::ADMIN_HASH,
+    records::OPERATORS_LIMITED,
 ];
 
 impl std::fmt::Debug for CatalogStore {

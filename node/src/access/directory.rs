@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use krake_access::identity::{IssuerSpec, Principal, UserSpec};
 use krake_access::rbac::{Binding, Policy, Role, Wanted};
+use krake_access::roles::bindings_of_socket;
 use krake_login::Vouched;
 use krake_model::{GroupId, Timestamp};
 use parking_lot::Mutex;
@@ -14,12 +15,14 @@ use crate::catalog::Catalog;
 use crate::kinds::access::{
     CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ISSUERS, ROLE_BINDINGS, ROLES, USERS,
 };
-use crate::{custom, records};
+use crate::{custom, operators, records};
 
 /// The keys that a directory depends on.
-pub(super) const PREFIXES: [&str; 9] = [
+pub(super) const PREFIXES: [&str; 11] = [
     custom::PREFIX,
     records::ADMIN_HASH,
+    records::OPERATORS_LIMITED,
+    records::MEMBERS,
     "users/",
     "issuers/",
     "roles/",
@@ -40,6 +43,8 @@ pub struct Directory {
     pub policy: Policy,
     /// The issuers by name.
     pub issuers: BTreeMap<String, IssuerSpec>,
+    /// Whether each socket has only the rights to its own site.
+    pub limits_operators: bool,
     /// The users by the hashes of their tokens, with the end of each token.
     pub(super) tokens: HashMap<String, (Principal, Timestamp)>,
     pub(super) disabled: BTreeSet<String>,
@@ -69,6 +74,10 @@ impl Directory {
             [ROLE_BINDINGS, CLUSTER_ROLE_BINDINGS].map(|one| all::<Binding>(catalog, one));
         let bindings = bindings.into_iter().flatten();
         let bindings = bindings.map(|((namespace, _), binding)| (namespace, binding));
+        let limits_operators = operators::are_limited(catalog);
+        let limited = catalog.members().into_iter().filter(|_| limits_operators);
+        let of_sockets = limited.flat_map(|member| bindings_of_socket(&member.site.name));
+        let bindings = bindings.chain(of_sockets.map(|binding| (String::new(), binding)));
         let issuers = all::<Object<IssuerSpec>>(catalog, ISSUERS).into_iter();
         let kinds = custom::definitions(catalog).into_iter();
         let kinds = Vec::from_iter(kinds.map(|(name, _)| name));
@@ -77,6 +86,7 @@ impl Directory {
             issuers: issuers
                 .map(|((_, name), issuer)| (name, issuer.spec))
                 .collect(),
+            limits_operators,
             tokens: HashMap::new(),
             disabled: BTreeSet::new(),
             vouched: Mutex::default(),

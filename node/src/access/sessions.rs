@@ -5,13 +5,13 @@ use std::time::Instant;
 use krake_kube_api::ApiError;
 use krake_login::sessions::Credential;
 
-use super::{Access, Caller, Proof, unauthorized};
+use super::{Access, Caller, unauthorized};
 use crate::clock::now;
 
 impl Access {
     async fn holder(&self, credential: &Credential) -> Result<Caller, ApiError> {
         match credential {
-            Credential::Operator(principal) => Ok(self.caller(principal.clone(), Proof::Socket)),
+            Credential::Operator(principal) => Ok(self.operator(principal.name.clone())),
             Credential::Shown(bearer, chain) => self.of_credential(bearer, chain).await,
             Credential::OpenId(login) => {
                 self.of_credential(&login.id_token(now()).await, &[]).await

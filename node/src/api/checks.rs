@@ -91,6 +91,11 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     let told = crate::shares::findings(&federation.catalog)
         .into_iter()
         .chain(gateways)
+        .chain(crate::operators::finding(
+            &federation.catalog,
+            &federation.site,
+            &shared.parts.admin_token_file,
+        ))
         .chain(super::transfers::findings(federation));
     findings.extend(told.map(|(problem, help)| Finding { problem, help }));
     findings.extend(backends);
@@ -114,7 +119,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     ))
 }
 
-/// The findings that sites have about their backends.
+/// The findings that sites have about their backends and their files.
 async fn of_backends(shared: &ApiState) -> Vec<Finding> {
     let federation = &shared.parts.federation;
     let (old, unheard) = (

@@ -13,7 +13,7 @@ use axum::response::Response;
 use futures::StreamExt as _;
 use http::{HeaderMap, Method, StatusCode, header};
 use krake_access::audit::{Record, Verdict};
-use krake_access::identity::Principal;
+use krake_access::identity::operator_of;
 use krake_access::rbac::{self, Wanted};
 use krake_access::roles;
 use krake_kube_api::serve::Peer;
@@ -25,7 +25,9 @@ use parking_lot::Mutex;
 
 use super::dashboard::events;
 use super::json::refuse;
-use super::{ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, undo};
+use super::{
+    ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, operators, undo,
+};
 use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
 use crate::audit;
@@ -170,9 +172,15 @@ fn right_for_path(request: &Request) -> Wanted {
 
 /// The other right with which a site's operator may list the applications at that site.
 fn right_of_operator(asked: &Asked) -> Option<Wanted> {
-    let site = asked.fields.required("status.copies.site")?;
+    let mut fields = roles::FIELDS_OF_SITE.iter();
+    let site = fields.find_map(|field| asked.fields.required(field))?;
     let wanted = Wanted::new(&asked.verb, GROUP, roles::APPLICATIONS_OF_SITE).of("", site);
     is_for_apps(Some(asked)).then_some(wanted)
+}
+
+/// Whether a request changes something that not every socket may change.
+fn acts_beyond_its_node(wanted: &Wanted) -> bool {
+    !["get", "list", "watch"].contains(&wanted.verb.as_str()) && !roles::is_of_every_socket(wanted)
 }
 
 fn is_for_apps(asked: Option<&Asked>) -> bool {
@@ -246,7 +254,7 @@ pub(super) fn require_same_origin(headers: &HeaderMap) -> Result<(), ApiError> {
 }
 
 /// Lets a request pass if its caller has the right to it. At the socket, the file mode has admitted
-/// the site's operator already.
+/// the site's operator already, and a token counts only where that may not be enough.
 pub(super) async fn admit(
     State((shared, way)): State<(ApiState, Way)>,
     mut request: Request,
@@ -265,14 +273,18 @@ pub(super) async fn admit(
     let is_audited = parts.federation.has_access();
     let token = bearer(request.headers());
     let is_attempt = !token.is_empty() || !peer.certificates.is_empty();
+    if way == Way::Socket
+        && acts_beyond_its_node(&wanted)
+        && let Err(error) = parts.access.await_state().await
+    {
+        return refuse(uri.path(), error);
+    }
+    let needs_login = || parts.access.directory().limits_operators || uri.path() == operators::PATH;
     let caller = match way {
-        Way::Socket => {
-            let name = format!("krake:operator:{}", parts.federation.site);
-            Ok(parts
-                .access
-                .caller(Principal::unlimited(name), Proof::Socket))
+        Way::Socket if token.is_empty() || !needs_login() => {
+            Ok(parts.access.operator(operator_of(&parts.federation.site)))
         }
-        Way::Tcp => parts.access.authenticate(token, &peer.certificates).await,
+        _ => parts.access.authenticate(token, &peer.certificates).await,
     };
     let caller = match caller {
         Ok(caller) => Arc::new(caller),

@@ -176,9 +176,8 @@ pub async fn limit(State(limits): State<Limits>, request: Request, next: Next) -
         (limits.changing, "requests that change something")
     };
     let admitted = request.extensions().get::<Arc<Admitted>>().cloned();
-    // The admin token and the socket are not one user: programs and operators share them.
-    let principal = admitted.as_ref().map(|one| &one.caller.principal);
-    let user = principal.filter(|one| !one.unlimited).map(|one| &*one.name);
+    let caller = admitted.as_ref().map(|one| &one.caller);
+    let user = (caller.filter(|one| !one.is_shared())).map(|one| &*one.principal.name);
     let too_many = |what: &'static str, lack| {
         limits.refused.get_or_create(&[("class", what)]).inc();
         let why = match (lack, user) {

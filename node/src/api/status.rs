@@ -15,8 +15,8 @@ use super::json::{Answer, ProblemJson, unavailable};
 use super::live_status::shown_state;
 use crate::catalog::Catalog;
 use crate::federation::Federation;
-use crate::level;
 use crate::membership::upgrade::{self, Unfinished};
+use crate::{level, operators};
 use krake_owner::world::World as _;
 
 pub(super) async fn livez(State(shared): State<ApiState>) -> Response {
@@ -109,6 +109,7 @@ pub(super) fn of(federation: &Federation) -> Answer {
         "federation": {"name": federation.genesis.name, "id": id, "shards": federation.genesis.shard_count},
         "level": level::of(&federation.catalog),
         "newestLevel": level::NEWEST,
+        "operatorsLimited": operators::are_limited(&federation.catalog),
         "servedBy": &*federation.site,
         "isolated": moment.isolated(),
         "catalogAgeSeconds": federation.catalog.age().map(|age| age.as_secs_f64()),

@@ -3,6 +3,7 @@
 mod apart;
 mod custom;
 mod dashboard;
+mod operators;
 mod plain;
 mod requests;
 mod rights;
@@ -109,6 +110,7 @@ impl Node {
         let own = SitePods::new("oslo".into(), Vec::new(), BTreeSet::new(), access.clone());
         let service = run::service(&federation, &store, &agent, &defaults);
         let parts = ApiParts {
+            admin_token_file: data.admin_token_file(),
             day_file: None,
             adoptions: crate::adoption::Adoptions::new(&federation, &agent, &service, &store),
             access,

@@ -11,9 +11,9 @@ use crate::api::admin_token::PATH;
 /// every node.
 ///
 /// # Errors
-/// When the node does not run, or has no majority.
-pub async fn replace(config: &Config) -> anyhow::Result<String> {
-    let answer = ask_node(config, PATH, &json!({})).await?;
+/// When the node does not run, has no majority, or needs an administrator's token as `login`.
+pub async fn replace(config: &Config, login: Option<&str>) -> anyhow::Result<String> {
+    let answer = ask_node(config, PATH, &json!({}), login).await?;
     let token = answer["token"].as_str();
     Ok(token.context("the node's answer has no token")?.to_owned())
 }

@@ -30,6 +30,8 @@ pub struct Wish<'a> {
     pub dry_run: bool,
     /// Whether the command waits until the node has finished.
     pub wait: bool,
+    /// An administrator's token, if the socket is limited to its site.
+    pub login: Option<&'a str>,
 }
 
 impl Wish<'_> {
@@ -55,6 +57,7 @@ impl Wish<'_> {
 async fn send(config: &Config, wish: &Wish<'_>, order: &Order) -> anyhow::Result<Plan> {
     let http = super::socket_client(config).timeout(PLAN_TIME).build()?;
     let request = http.post(format!("http://node{PREFIX}{}", wish.namespace));
+    let request = super::logged_in(request, wish.login);
     let plan: Plan = serde_json::from_value(super::answer(config, request.json(order)).await?)?;
     if !plan.obstacles.is_empty() {
         bail!(

@@ -2,9 +2,11 @@
 
 mod stakes;
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
+use krake_access::roles::FIELDS_OF_SITE;
 use krake_answers::transfers::{failure, line, too_slow, transfer_of};
 use krake_config::Config;
 use krake_kube_api::error::escaped;
@@ -241,7 +243,7 @@ fn hold_of(app: &Value, site: &str, handovers: Option<&Handovers>) -> Option<Hol
 /// Why applications are still at `site`, and what the operator can do. Empty if none is.
 async fn held_by(http: &reqwest::Client, site: &str) -> anyhow::Result<Vec<String>> {
     let handovers = handovers(http).await?;
-    let held = apps(http, |app| {
+    let held = apps(http, site, |app| {
         Some((key_of(app), hold_of(app, site, handovers.as_ref())?))
     })
     .await?;
@@ -252,7 +254,15 @@ async fn held_by(http: &reqwest::Client, site: &str) -> anyhow::Result<Vec<Strin
             continue;
         }
         let url = format!("http://node/v1/why/{}/{}", key.namespace, key.name);
-        let why = body_of(http.get(url).send().await?).await?;
+        let answer = http.get(url).send().await?;
+        if answer.status() == reqwest::StatusCode::FORBIDDEN {
+            lines.push(indented(
+                key,
+                "its users see the reason with `krakectl why`",
+            ));
+            continue;
+        }
+        let why = body_of(answer).await?;
         let reason = why.pointer("/decision/reason").and_then(Value::as_str);
         lines.push(indented(key, reason.unwrap_or("no decision yet")));
     }
@@ -270,23 +280,32 @@ async fn held_by(http: &reqwest::Client, site: &str) -> anyhow::Result<Vec<Strin
     Ok(lines)
 }
 
-/// What `pick` returns for the applications.
+/// What `pick` returns for the applications. A limited operator gets only those at `site`.
 async fn apps<T>(
     http: &reqwest::Client,
+    site: &str,
     pick: impl Fn(&Value) -> Option<T>,
 ) -> anyhow::Result<Vec<T>> {
-    let (mut found, mut next) = (Vec::new(), String::new());
-    loop {
-        let page = format!("applications?limit={PAGE}&continue={next}");
+    let (mut found, mut pages) = (BTreeMap::new(), vec![(String::new(), String::new())]);
+    while let Some((selector, next)) = pages.pop() {
+        let page = format!("applications?limit={PAGE}{selector}&continue={next}");
         let url = format!("http://node/apis/{GROUP}/{VERSION}/{page}");
-        let list = body_of(http.get(url).send().await?).await?;
-        let apps = list["items"].as_array().into_iter().flatten();
-        found.extend(apps.filter_map(&pick));
-        match list["metadata"]["continue"].as_str() {
-            None | Some("") => return Ok(found),
-            Some(token) => token.clone_into(&mut next),
+        let answer = http.get(url).send().await?;
+        if answer.status() == reqwest::StatusCode::FORBIDDEN && selector.is_empty() {
+            let first = |field| (format!("&fieldSelector={field}%3D{site}"), String::new());
+            pages.extend(FIELDS_OF_SITE.map(first));
+            continue;
         }
+        let list = body_of(answer).await?;
+        let apps = list["items"].as_array().into_iter().flatten();
+        found.extend(apps.filter_map(|app| Some((key_of(app), pick(app)?))));
+        let next = list["metadata"]["continue"].as_str();
+        pages.extend(
+            next.filter(|next| !next.is_empty())
+                .map(|next| (selector, next.to_owned())),
+        );
     }
+    Ok(found.into_values().collect())
 }
 
 /// What the operator has to confirm. `None` if no application has data at `site`.
@@ -297,7 +316,7 @@ async fn effect(
     force: bool,
 ) -> anyhow::Result<Option<String>> {
     let handovers = if force { None } else { handovers(http).await? };
-    let stakes = apps(http, |app| Stake::of(app, site, handovers.as_ref())).await?;
+    let stakes = apps(http, site, |app| Stake::of(app, site, handovers.as_ref())).await?;
     let what = if is_leaving {
         format!("{site} is leaving already, and will no longer wait for its applications")
     } else {

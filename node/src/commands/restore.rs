@@ -107,7 +107,10 @@ pub async fn restore(config: &Config, paths: &[PathBuf]) -> anyhow::Result<Resto
             ..member.clone()
         })
         .collect();
-    let mut changed = BTreeMap::from([(GroupId::META, changes(&backup, &own, &others, &members))]);
+    let mut of_meta = changes(&backup, &own, &others, &members);
+    // With `false`, a federation that has lost every administrator's login gets its rights back.
+    of_meta.extend((config.federation.limit_operators).map(crate::operators::set_limited));
+    let mut changed = BTreeMap::from([(GroupId::META, of_meta)]);
     let replaced = members
         .iter()
         .find(|member| member.site.name == own.site.name && member.node != own.node);

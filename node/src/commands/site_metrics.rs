@@ -37,7 +37,7 @@ pub async fn set(config: &Config, values: &[String]) -> anyhow::Result<()> {
         bail!("no metric is given: write NAME=NUMBER, such as carbon=412.5");
     }
     let body = json!({"metrics": metrics});
-    ask_node(config, PATH, &body).await.map(drop)
+    ask_node(config, PATH, &body, None).await.map(drop)
 }
 
 /// A configured metric, as a test found it.

@@ -146,6 +146,12 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
         ),
     ];
     operations.extend(crate::built_in::at_founding(&genesis));
+    operations.extend(
+        config
+            .federation
+            .limit_operators
+            .map(crate::operators::set_limited),
+    );
     host.propose(GroupId::META, Command::new(operations), PATIENCE)
         .await
         .map_err(|error| failure_of(&host, error))?;

@@ -47,6 +47,7 @@ fn found_on_a_terminal(directory: &Path, port: u16) {
     for (shown, answer) in [
         ("Invitation", "new"),
         ("Name of the federation [krake]", ""),
+        ("one organisation [yes]", ""),
         ("Name of this site", "Oslo"),
         ("is not a site name", "oslo"),
         ("Organisation", "example.org"),

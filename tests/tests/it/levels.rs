@@ -120,6 +120,7 @@ fn a_federation_of_0_5_0_keeps_its_defaults_until_one_command_changes_them() {
     let net = stored("0.5.0");
     let defaults = || succeeded(&ctl(&net, "get placementdefaults default -o json"));
     refused(&ctl(&net, "upgrade defaults"), &["needs level 3"]);
+    refused(&ctl(&net, "operators limit"), &["needs level 3"]);
     succeeded(&ctl(&net, "upgrade finish"));
     let old = defaults();
     assert!(

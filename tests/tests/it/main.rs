@@ -37,6 +37,7 @@ mod roles;
 mod savings;
 mod several;
 mod simulate;
+mod sockets;
 mod stored;
 mod volumes;
 mod watch;

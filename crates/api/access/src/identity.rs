@@ -16,6 +16,11 @@ pub const SERVER_NAME: &str = "api.krake.internal";
 /// The path at which every node tells anybody its [`Entrance`].
 pub const ENTRANCE_PATH: &str = "/v1/login";
 
+/// The name of clients at the socket of a site's node.
+pub fn operator_of(site: &str) -> String {
+    format!("krake:operator:{site}")
+}
+
 /// Whether only nodes may give out this name of a user or group.
 pub fn is_reserved(name: &str) -> bool {
     name.starts_with("system:") || name.starts_with("krake:")
@@ -28,7 +33,7 @@ pub struct Principal {
     pub name: String,
     /// The groups that it belongs to.
     pub groups: Vec<String>,
-    /// Whether it needs no role: it has the admin token, or is a site's operator at the socket.
+    /// Whether it needs no role: it has the admin token, or is at a socket that is not limited.
     pub unlimited: bool,
 }
 

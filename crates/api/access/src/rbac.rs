@@ -131,7 +131,7 @@ impl fmt::Display for Wanted {
 }
 
 impl Rule {
-    fn allows(&self, wanted: &Wanted) -> bool {
+    pub(crate) fn allows(&self, wanted: &Wanted) -> bool {
         let has = |list: &[String], word: &str| list.iter().any(|one| one == word || one == ALL);
         if !has(&self.verbs, &wanted.verb) {
             return false;
@@ -280,6 +280,14 @@ impl Policy {
         grants.sort();
         grants.dedup();
         grants
+    }
+
+    /// The users and groups that have a role in the whole federation.
+    pub fn holders(&self, role: &str) -> Vec<&str> {
+        let is_it = |(grant, _): &Granted| grant.namespace.is_empty() && grant.role == role;
+        let all = self.users.iter().chain(&self.groups);
+        let holding = all.filter(|(_, granted)| granted.iter().any(is_it));
+        holding.map(|(name, _)| name.as_str()).collect()
     }
 
     /// The rules that count for a principal in a namespace.

@@ -4,19 +4,27 @@ use std::collections::BTreeSet;
 
 use krake_model::kinds::{Descriptor, Holder, KINDS, KRAKE};
 
-use crate::identity::AUTHENTICATED;
-use crate::rbac::{ALL, Binding, Reference, Rule};
+use crate::identity::{AUTHENTICATED, operator_of};
+use crate::rbac::{ALL, Binding, Reference, Rule, Wanted};
 
 /// The role of every user, whatever its bindings are.
 pub const BASIC: &str = "basic-user";
 /// The role for looking after the federation. With `:SITE` behind it, it also controls that site.
 pub const SITE_OPERATOR: &str = "site-operator";
+/// The role that the operator of each site has beside that of its site, while operators are limited.
+const SOCKET: &str = "krake:socket";
 /// The role with all rights.
 pub const FEDERATION_ADMIN: &str = "federation-admin";
 /// The roles that are meant for one namespace.
 pub const OF_NAMESPACES: [&str; 3] = ["view", "edit", "admin"];
 /// The resource that stands for the applications at one site, in all namespaces.
 pub const APPLICATIONS_OF_SITE: &str = "sites/applications";
+/// The fields by which the operator of a site selects them.
+pub const FIELDS_OF_SITE: [&str; 3] = [
+    "status.copies.site",
+    "status.standby.site",
+    "status.transfer.from",
+];
 
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "update", "patch", "delete", "deletecollection"];
@@ -121,6 +129,19 @@ pub fn built_in(name: &str) -> Option<Vec<Rule>> {
                 "/v1/consensus/peers",
             ],
         )]),
+        // Each of these paths is about the node that answers.
+        SOCKET => Some(vec![
+            paths(
+                "get",
+                &[
+                    "/v1/adoptions/*",
+                    "/v1/backup",
+                    "/v1/gateways",
+                    "/v1/handover",
+                ],
+            ),
+            paths(ALL, &["/v1/gateways/*", "/v1/metrics", "/v1/testnet/*"]),
+        ]),
         FEDERATION_ADMIN => Some(vec![objects(&[ALL], ALL, &[ALL]), paths(ALL, &[ALL])]),
         _ => {
             let site = name.strip_prefix(SITE_OPERATOR)?.strip_prefix(':')?;
@@ -199,13 +220,28 @@ fn basic() -> Vec<Rule> {
 
 /// The binding that gives [`BASIC`] to every user.
 pub(crate) fn basic_binding() -> Binding {
+    binding("Group", AUTHENTICATED, BASIC)
+}
+
+/// The bindings of a site's socket, while operators are limited.
+pub fn bindings_of_socket(site: &str) -> [Binding; 2] {
+    [SOCKET, &of_site(site)].map(|role| binding("User", &operator_of(site), role))
+}
+
+/// Whether the socket of each node has this right, also while operators are limited.
+pub fn is_of_every_socket(wanted: &Wanted) -> bool {
+    let rules = [SOCKET, BASIC].into_iter().filter_map(built_in);
+    rules.flatten().any(|rule| rule.allows(wanted))
+}
+
+fn binding(kind: &str, subject: &str, role: &str) -> Binding {
     let reference = |kind: &str, name: &str| Reference {
         kind: kind.to_owned(),
         name: name.to_owned(),
         api_group: None,
     };
     Binding {
-        subjects: vec![reference("Group", AUTHENTICATED)],
-        role_ref: reference("ClusterRole", BASIC),
+        subjects: vec![reference(kind, subject)],
+        role_ref: reference("ClusterRole", role),
     }
 }

@@ -1,5 +1,6 @@
 //! Lists applications across namespaces, as far as the user may.
 
+use krake_access::roles::FIELDS_OF_SITE;
 use krake_model::AppKey;
 use serde_json::Value;
 
@@ -29,11 +30,26 @@ pub async fn around(session: &Session, sites: &[&str]) -> Result<Vec<Value>, Cli
         Err(error) if error.is_forbidden() && !sites.is_empty() => {}
         all => return all,
     }
+    at_sites(sites, async |path| local(session, &path).await).await
+}
+
+/// The applications that have a copy, a standby or data at `sites`. `list` reads a collection.
+pub async fn at_sites(
+    sites: &[&str],
+    list: impl AsyncFn(String) -> Result<Vec<Value>, ClientError>,
+) -> Result<Vec<Value>, ClientError> {
+    let path = Resource::applications().collection(None);
     let mut apps = std::collections::BTreeMap::new();
     for site in sites {
-        let path = format!("{path}?fieldSelector=status.copies.site%3D{}", encode(site));
-        let there = local(session, &path).await?;
-        apps.extend(there.into_iter().map(|app| (key_of(&app), app)));
+        for (index, field) in FIELDS_OF_SITE.iter().enumerate() {
+            let path = format!("{path}?fieldSelector={field}%3D{}", encode(site));
+            let there = match list(path).await {
+                // An older node knows only the first field.
+                Err(error) if error.is_forbidden() && index > 0 => continue,
+                there => there?,
+            };
+            apps.extend(there.into_iter().map(|app| (key_of(&app), app)));
+        }
     }
     Ok(apps.into_values().collect())
 }

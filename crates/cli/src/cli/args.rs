@@ -14,6 +14,7 @@ use super::dashboard::DashboardArgs;
 use super::format::{Format, nameless};
 use super::login::LoginArgs;
 use super::moves::MoveArgs;
+use super::operators::OperatorsCommand;
 use super::pods::exec::ExecArgs;
 use super::pods::forward::ForwardArgs;
 use super::pods::logs::LogsArgs;
@@ -191,6 +192,9 @@ pub enum Command {
     /// Manage invitations for new sites
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Limit the operators of sites to their own site, or end that
+    #[command(subcommand)]
+    Operators(OperatorsCommand),
     /// Complete a rolling upgrade of the nodes
     #[command(subcommand)]
     Upgrade(UpgradeCommand),

@@ -14,6 +14,7 @@ use super::applications::{around, key_of, local};
 use super::args::TableOutput;
 use super::decision::now;
 use super::exit::Exit;
+use super::login::Identity;
 use super::report::{Failure, Outcome};
 use super::session::Session;
 use crate::client::{ClientError, FederationStatus, Request, Resource};
@@ -73,8 +74,8 @@ async fn containers(session: &Session) -> Outcome<Vec<Finding>> {
 }
 
 /// Applications that lack their data, and those that stay at drained sites. A user who may not list
-/// all applications learns of those in the current namespace. The notes are about standbys and
-/// moves with data, also those that are well.
+/// all applications learns of those at its sites and in the current namespace. The notes are about
+/// standbys and moves with data, also those that are well.
 async fn data_and_drains(session: &Session) -> Outcome<(Vec<Finding>, Vec<String>)> {
     let mut drained = local(session, SITES).await?;
     drained.retain(|site| site["spec"]["draining"] == true);
@@ -84,7 +85,12 @@ async fn data_and_drains(session: &Session) -> Outcome<(Vec<Finding>, Vec<String
     let apps = match around(session, &names.collect::<Vec<_>>()).await {
         Err(error) if error.is_forbidden() => {
             let own = Resource::applications().collection(Some(&session.namespace));
-            local(session, &own).await
+            let mut apps = unless_refused(local(session, &own).await)?;
+            let identity = Identity::of(&session.client).await?;
+            apps.extend(unless_refused(around(session, &identity.sites()).await)?);
+            apps.sort_by_cached_key(key_of);
+            apps.dedup_by_key(|app| key_of(app));
+            Ok(apps)
         }
         all => all,
     };

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use krake_access::roles::FIELDS_OF_SITE;
 use krake_model::application::CONTAINER_TROUBLE;
 use serde_json::{Value, json};
 
+use super::applications::key_of;
 use super::args::GetArgs;
 use super::exit::Exit;
 use super::format::Format;
@@ -89,17 +91,16 @@ fn name_of(item: &Value) -> &str {
     name.and_then(Value::as_str).unwrap_or_default()
 }
 
-fn query(arguments: &GetArgs, name: Option<&str>) -> String {
+fn query(arguments: &GetArgs, field: Option<String>) -> String {
     let mut pairs = Vec::new();
     if let Some(selector) = &arguments.selector {
         pairs.push(format!("labelSelector={}", encode(selector)));
     }
-    let by_name = name.map(|name| format!("metadata.name={name}"));
     let fields: Vec<String> = arguments
         .field_selector
         .iter()
         .cloned()
-        .chain(by_name)
+        .chain(field)
         .collect();
     if !fields.is_empty() {
         pairs.push(format!("fieldSelector={}", encode(&fields.join(","))));
@@ -119,11 +120,13 @@ fn collection(
 ) -> String {
     let namespace = (!arguments.all_namespaces).then_some(session.namespace.as_str());
     let path = resource.collection(namespace);
-    let path = format!("{path}{}", query(arguments, name));
+    let by_name = name.map(|name| format!("metadata.name={name}"));
+    let path = format!("{path}{}", query(arguments, by_name));
     arguments.consistency.of(path)
 }
 
-/// Lists objects. A user who may not list those of all namespaces gets those of its own.
+/// Lists objects. A user who may not list those of all namespaces gets those of its own, and
+/// the applications at the sites that it operates.
 async fn list(
     session: &Session,
     resource: &Resource,
@@ -141,11 +144,25 @@ async fn list(
         listed => return Ok(listed?),
     };
     let mut all: Option<Listing> = None;
-    for namespace in Identity::of(client).await?.namespaces() {
+    let identity = Identity::of(client).await?;
+    let mut parts = Vec::from_iter(
+        identity
+            .namespaces()
+            .into_iter()
+            .map(|one| (Some(one), None)),
+    );
+    for site in identity
+        .sites()
+        .iter()
+        .filter(|_| resource.kind == "Application")
+    {
+        parts.extend(FIELDS_OF_SITE.map(|field| (None, Some(format!("{field}={site}")))));
+    }
+    for (namespace, field) in parts {
         let path = format!(
             "{}{}",
-            resource.collection(Some(namespace)),
-            query(arguments, None)
+            resource.collection(namespace),
+            query(arguments, field)
         );
         match (
             client.list(&arguments.consistency.of(path), table).await,
@@ -156,7 +173,10 @@ async fn list(
             (first, None) => all = Some(first?),
         }
     }
-    all.ok_or_else(|| refusal.into())
+    let (mut all, mut seen) = (all.ok_or(refusal)?, std::collections::BTreeSet::new());
+    all.items
+        .retain(|item| seen.insert(key_of(item.get("object").unwrap_or(item))));
+    Ok(all)
 }
 
 /// Runs the command.

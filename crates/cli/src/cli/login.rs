@@ -83,6 +83,14 @@ impl Identity {
         all
     }
 
+    /// The sites that the user operates.
+    pub fn sites(&self) -> Vec<&str> {
+        let prefix = roles::of_site("");
+        let all = self.roles.iter();
+        all.filter_map(|grant| grant.role.strip_prefix(&prefix))
+            .collect()
+    }
+
     fn rights(&self) -> String {
         let roles = self.roles.iter().filter(|grant| grant.role != roles::BASIC);
         let roles = roles.map(|Grant { namespace, role }| match namespace.as_str() {

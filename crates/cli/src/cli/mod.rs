@@ -22,6 +22,7 @@ mod login;
 mod manage;
 mod moves;
 mod oidc;
+mod operators;
 mod output;
 mod pods;
 #[cfg(test)]
@@ -188,6 +189,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Confirm(arguments) => confirm::run(session, arguments).await,
         Command::Start(arguments) => start::run(session, arguments).await,
         Command::Rollout(command) => rollout::run(session, command).await,
+        Command::Operators(command) => operators::run(session, command).await,
         Command::Upgrade(UpgradeCommand::Finish) => upgrade::finish(session).await,
         Command::Upgrade(UpgradeCommand::Defaults) => upgrade::defaults(session).await,
         Command::Wait(arguments) => wait::run(session, arguments).await,

@@ -334,6 +334,8 @@ pub struct FederationConfig {
     pub name: String,
     /// The number of shards of a new federation.
     pub shards: u16,
+    /// Whether a new or restored federation limits each socket to its site.
+    pub limit_operators: Option<bool>,
 }
 
 impl Default for FederationConfig {
@@ -341,6 +343,7 @@ impl Default for FederationConfig {
         Self {
             name: "krake".to_owned(),
             shards: 16,
+            limit_operators: None,
         }
     }
 }

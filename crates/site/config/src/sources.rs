@@ -138,6 +138,10 @@ const OF_NODE: &[(&str, &str)] = &[
         "Shards of a new federation's catalog; the number can never change (krake-node init)",
     ),
     (
+        "federation.limit_operators",
+        "Limit each node's socket to its own site (krake-node init and restore); default: no, or as in the backup",
+    ),
+    (
         "defaults.detect_after",
         "Silence after which a site counts as lost. Use the same defaults at every site: a node applies its own to the applications of the groups that it leads",
     ),

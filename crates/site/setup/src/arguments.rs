@@ -11,6 +11,10 @@ pub struct SetupArguments {
     /// Found a new federation with this name
     #[arg(long, value_name = "NAME")]
     pub(crate) found: Option<String>,
+    /// With --found: whether all sites belong to one organisation. With no, each node's socket is
+    /// limited to its own site [default: yes]
+    #[arg(long, value_name = "yes|no", conflicts_with = "join")]
+    pub(crate) one_organisation: Option<String>,
     /// Name of the site: permanent, and unique in the federation
     #[arg(long)]
     pub(crate) name: Option<String>,

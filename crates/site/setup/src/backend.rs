@@ -6,7 +6,7 @@ use toml::{Table, Value};
 
 use crate::arguments::SetupArguments;
 use crate::cluster::Cluster;
-use crate::dialogue::{Dialogue, Question};
+use crate::dialogue::{Dialogue, Question, yes_or_no};
 use crate::files::Files;
 use crate::machine::Machine;
 use crate::site::{Draft, Entry};
@@ -77,11 +77,7 @@ fn ask_real_names(dialogue: &mut Dialogue, given: &SetupArguments) -> anyhow::Re
     }
     let text = "Real names for namespaces (shop, not krake-shop), as many charts need; users then choose names in this cluster";
     let question = Question::new(text, "--real-names", given.real_names.as_deref());
-    dialogue.ask(&question.proposing(Some("yes")), |answer| match answer {
-        "yes" | "y" | "true" => Ok(true),
-        "no" | "n" | "false" => Ok(false),
-        _ => bail!("write yes or no"),
-    })
+    dialogue.ask(&question.proposing(Some("yes")), yes_or_no)
 }
 
 /// A key of the backend, with its question.

@@ -47,6 +47,14 @@ pub(crate) fn show(text: &str) {
     let _ = std::io::stderr().write_all(text.as_bytes());
 }
 
+pub(crate) fn yes_or_no(answer: &str) -> anyhow::Result<bool> {
+    match answer {
+        "yes" | "y" | "true" => Ok(true),
+        "no" | "n" | "false" => Ok(false),
+        _ => bail!("write yes or no"),
+    }
+}
+
 fn read(prompt: &str) -> anyhow::Result<String> {
     show(prompt);
     let mut line = String::new();

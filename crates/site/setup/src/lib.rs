@@ -28,6 +28,9 @@ use self::files::Files;
 use self::machine::Machine;
 use self::site::{Draft, Entry};
 
+/// What the founder of a federation with limited operators has to know.
+const LIMITED: &str = "each operator manages only its own site. For users, invitations and applications, give krakectl the admin token with --token-file; keep it outside the data directory.\nThis prevents mistakes and casual access: an operator can still read all of the catalog on its disk, and write it with a changed program";
+
 /// The steps of a setup that only a node can do.
 pub trait Node {
     /// Reads an invitation, given as a token or as `@FILE`. Returns the token, and the only site
@@ -77,6 +80,9 @@ pub async fn setup(
 
     let mut dialogue = Dialogue::new(given.yes);
     let entry = site::ask_entry(node, &mut dialogue, given)?;
+    if let Entry::Found(_) = entry {
+        site::ask_organisation(&mut dialogue, given, &mut draft)?;
+    }
     site::ask_site(&mut dialogue, given, &entry, &mut draft)?;
     grid::ask_zone(&mut dialogue, given, &mut draft)?;
     grid::ask_provider(&mut dialogue, given, &machine, &mut draft)?;
@@ -161,6 +167,9 @@ async fn enter(
             let token_file = node.found(&config).await?;
             say(&format!("federation {name} created"));
             say(&format!("admin token: {}", token_file.display()));
+            if config.federation.limit_operators == Some(true) {
+                say(LIMITED);
+            }
         }
         Entry::Join { token, .. } => {
             say("joining …");

@@ -12,7 +12,7 @@ use toml::{Table, Value};
 
 use crate::Node;
 use crate::arguments::SetupArguments;
-use crate::dialogue::{Dialogue, Question};
+use crate::dialogue::{Dialogue, Question, show, yes_or_no};
 use crate::guesses;
 use crate::machine::{Machine, SYSTEM_SOCKET, check_api, check_peer_ports};
 
@@ -119,6 +119,30 @@ pub(crate) fn ask_entry(
         ensure!(!name.is_empty(), "the federation needs a name");
         Ok(Entry::Found(name.to_owned()))
     })
+}
+
+/// Asks a founder whether operators are limited to their sites. A script without the flag gets no
+/// limit.
+pub(crate) fn ask_organisation(
+    dialogue: &mut Dialogue,
+    given: &SetupArguments,
+    draft: &mut Draft,
+) -> anyhow::Result<()> {
+    let given = given.one_organisation.as_deref();
+    if given.is_none() {
+        if !dialogue.is_interactive() {
+            return Ok(());
+        }
+        show(
+            "In one organisation, each site's operator has all rights. Otherwise an operator manages\nonly its own site, and all else needs an administrator's login.\n",
+        );
+    }
+    let text = "Do all sites belong to one organisation";
+    let question = Question::new(text, "--one-organisation", given);
+    match dialogue.ask(&question.proposing(Some("yes")), yes_or_no)? {
+        true => Ok(()),
+        false => draft.put("federation.limit_operators", true),
+    }
 }
 
 pub(crate) fn ask_site(

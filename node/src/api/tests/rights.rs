@@ -23,7 +23,7 @@ const USERS: [(char, &str, bool); 6] = [
 const ALL: &str = "nveasf";
 
 /// Each route, a method, and who may use it for what is named `own`. For other names, only `f` may.
-const ROUTES: &[(&str, &str, &str)] = &[
+pub(super) const ROUTES: &[(&str, &str, &str)] = &[
     ("/livez", "GET", ALL),
     ("/healthz", "GET", ALL),
     ("/readyz", "GET", ALL),
@@ -49,6 +49,7 @@ const ROUTES: &[(&str, &str, &str)] = &[
     (savings::PATH, "GET", ALL),
     (savings::OF_SITE, "GET", ALL),
     ("/v1/upgrade/finish", "POST", "f"),
+    ("/v1/operators", "POST", "f"),
     (LEAVING, "DELETE", "sf"),
     ("/v1/checks", "GET", "sf"),
     ("/v1/consensus", "GET", "sf"),

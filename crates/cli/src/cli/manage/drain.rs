@@ -11,14 +11,14 @@ use krake_model::decision::Outcome as Decided;
 use krake_workload::needs::stays_at_drained_site;
 use serde_json::Value;
 
-use crate::cli::applications::key_of;
+use crate::cli::applications::{at_sites, key_of};
 use crate::cli::exit::Exit;
 use crate::cli::output::progress::Board;
 use crate::cli::report::{Failure, Outcome, Report};
 use crate::cli::session::Session;
 use crate::cli::status::LOOK_AGAIN;
 use crate::cli::wait::{Deadline, condition, summary};
-use crate::client::{FederationStatus, GroupStatus, Resource, Watch, WatchEventKind, encode};
+use crate::client::{FederationStatus, GroupStatus, Resource, Watch, WatchEventKind};
 
 /// How long a drain waits by default, after the last progress of a copy.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -152,11 +152,18 @@ fn needed_votes(status: &FederationStatus, site: &str) -> Option<String> {
     }
 }
 
+/// The applications at sites, for their operator. No single watch that it may use shows both the
+/// copies and the last pass of a transfer.
+async fn of_operator(session: &Session, sites: &[String]) -> Outcome<Vec<Value>> {
+    let list = async |path: String| Ok(session.client.list(&path, false).await?.items);
+    Ok(at_sites(&Vec::from_iter(sites.iter().map(String::as_str)), list).await?)
+}
+
 async fn follow(
     session: &Session,
     resource: &Resource,
     sites: &[String],
-    watch: &mut Watch,
+    watch: &mut Option<Watch>,
     rest: &mut Rest,
     deadline: &Deadline,
 ) -> Outcome {
@@ -175,6 +182,15 @@ async fn follow(
         if sites.iter().all(|site| there_stays(rest, site)) {
             break;
         }
+        let Some(watch) = watch else {
+            tokio::time::sleep(LOOK_AGAIN).await;
+            let before = std::mem::take(rest);
+            for app in of_operator(session, sites).await? {
+                deadline.note(before.get(&key_of(&app)), &app);
+                take(rest, sites, app, true);
+            }
+            continue;
+        };
         loop {
             let event = watch.next().await?;
             let is_there = event.kind != WatchEventKind::Deleted;
@@ -256,16 +272,12 @@ pub(super) async fn finish(
 ) -> Outcome {
     let deadline = Deadline::new(timeout, TIMEOUT);
     let path = Resource::applications().collection(None);
-    let (listing, mut watch) = match (session.client.watch(&path, false).await, sites) {
-        // A site's operator may see the applications at that site only.
-        (Err(error), [site]) if error.is_forbidden() => {
-            let path = format!("{path}?fieldSelector=status.copies.site%3D{}", encode(site));
-            session.client.watch(&path, false).await?
-        }
-        (all, _) => all?,
+    let (apps, mut watch) = match session.client.watch(&path, false).await {
+        Err(error) if error.is_forbidden() => (of_operator(session, sites).await?, None),
+        all => all.map(|(listing, watch)| (listing.items, Some(watch)))?,
     };
     let mut rest = Rest::new();
-    for app in listing.items {
+    for app in apps {
         take(&mut rest, sites, app, true);
     }
     let named = rest.keys().take(EXPLAINED_MAX).cloned().collect();

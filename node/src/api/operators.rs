@@ -1,0 +1,56 @@
+//! `/v1/operators`: limits each socket to its own site, or ends that.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use http::StatusCode;
+use krake_access::roles::FEDERATION_ADMIN;
+use krake_kube_api::ApiError;
+use krake_model::GroupId;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::ApiState;
+use super::guard::Admitted;
+use super::json::{ProblemJson, body_of, written};
+use crate::access::Proof;
+use crate::catalog::PATIENCE;
+use crate::level::Feature;
+use crate::operators::set_limited;
+use crate::store::write_error;
+
+pub(super) const PATH: &str = "/v1/operators";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Setting {
+    limited: bool,
+}
+
+pub(super) async fn set(
+    State(shared): State<ApiState>,
+    Extension(admitted): Extension<Arc<Admitted>>,
+    request: Request,
+) -> Result<Response, ProblemJson> {
+    let Setting { limited } = body_of(request).await?;
+    let (catalog, access) = (&shared.parts.federation.catalog, &shared.parts.access);
+    if limited && admitted.caller.proof == Proof::Socket {
+        let text = "only an administrator's login can limit the sockets, because they lose their rights: use `krakectl login`, or give the admin token with --token-file";
+        return Err(ApiError::forbidden(text).into());
+    }
+    access.catch_up().await;
+    if !Feature::LimitedOperators.is_allowed(catalog) {
+        let text = format!("this setting {}", Feature::LimitedOperators.needs());
+        return Err(ProblemJson::new(StatusCode::CONFLICT, "krake::level", text));
+    }
+    let command = crate::audit::command(vec![set_limited(limited)], "");
+    let committed = catalog.host.propose(GroupId::META, command, PATIENCE).await;
+    let committed = committed.map_err(|error| write_error(&error))?;
+    access.catch_up().await;
+    let directory = access.directory();
+    let administrators = directory.policy.holders(FEDERATION_ADMIN);
+    let answer = json!({"limited": limited, "administrators": administrators});
+    Ok(written(committed.revision, answer))
+}

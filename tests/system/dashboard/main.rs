@@ -63,7 +63,14 @@ fn the_dashboard_works_in_a_browser() {
     let scratch = tempfile::tempdir().unwrap();
     let specs = npm::install("dashboard-tests", FILES);
     let (chromium, environment) = chromium(scratch.path());
-    let net = Testnet::up(&["--sites", "3", "--demo", "--set", "testnet.hour=2s"]);
+    let net = Testnet::up(&[
+        "--sites",
+        "3",
+        "--demo",
+        "--gateways",
+        "--set",
+        "testnet.hour=2s",
+    ]);
     let link = format!("{}/ui/#ticket=", net.sites()[0].api);
     assert!(net.dashboard().unwrap().starts_with(&link));
     let provider = provider(&net, scratch.path());

@@ -310,12 +310,10 @@ impl Lab {
             flood.child.try_wait().unwrap()
         });
         let said = flood.said();
-        let count = |code: &str| said.lines().filter(|line| *line == code).count();
-        // On a busy machine, curl needs longer for its 250 handshakes than the node waits.
-        assert_eq!(count("401") + count("000"), 2000, "{said}");
-        assert!(count("401") >= 1500, "{said}");
+        let refusals = said.lines().filter(|line| *line == "401");
+        assert_eq!(refusals.count(), 2000, "{said}");
         // Each of its connections waits a second for nearly every answer.
-        assert!(begun.elapsed() > Duration::from_secs((count("401") as u64 - 60) / 250));
+        assert!(begun.elapsed() > Duration::from_secs(7));
     }
 
     /// The ID token that `krakectl` has stored.

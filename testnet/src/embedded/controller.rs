@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use krake_kube_api::store::{Read, revision_of};
 use krake_kube_api::{Event, EventKind, Kind, MemoryStore, Registry, Store};
 use serde_json::Value;
@@ -21,6 +21,8 @@ use super::view::View;
 const EVENTS_AT_ONCE: usize = 512;
 /// The most steps between two chances for requests to run.
 const STEPS_AT_ONCE: usize = 32;
+/// Time after which a step is repeated that found the name of its new object taken.
+const NAME_TAKEN: SignedDuration = SignedDuration::from_millis(200);
 
 pub(crate) struct Controller {
     store: Arc<MemoryStore>,
@@ -264,12 +266,22 @@ impl Controller {
             }
         }
         for write in outcome.writes {
-            if let Err(error) = self.make(write, &clock).await {
+            match self.make(write, &clock).await {
+                Ok(()) => {}
+                // It may be left from a deleted owner of the same name. Its end then concerns only
+                // that owner, so no event would lead to this step again.
+                Err(error) if error.reason == "AlreadyExists" => {
+                    let again = clock.now + NAME_TAKEN;
+                    let wake = self.wakes.entry(key.clone()).or_insert(again);
+                    *wake = again.min(*wake);
+                }
                 // Another client changed the object first: the step is repeated on the new state.
-                debug!(?key, %error, "a change of the simulation was refused");
-                self.due.insert(key.clone());
-                tokio::task::yield_now().await;
-                return;
+                Err(error) => {
+                    debug!(?key, %error, "a change of the simulation was refused");
+                    self.due.insert(key.clone());
+                    tokio::task::yield_now().await;
+                    return;
+                }
             }
         }
     }
@@ -278,12 +290,7 @@ impl Controller {
         match write {
             Write::Create { resource, object } => {
                 let object = admission::complete(object, &clock.text);
-                let result = self.store.create(&bare(&resource), object).await;
-                match result {
-                    // The step before created the object, but its event is not processed yet.
-                    Err(error) if error.reason == "AlreadyExists" => Ok(()),
-                    other => other.map(|_| ()),
-                }
+                self.store.create(&bare(&resource), object).await.map(drop)
             }
             Write::Update { key, object } => self.update(&key, object).await,
             Write::Delete {
@@ -332,5 +339,51 @@ impl Controller {
         }
         self.store.update(&bare(&key.0), object, revision).await?;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::simulate::tests::{template, workload};
+    use super::*;
+
+    /// Runs all steps that are due.
+    async fn settle(controller: &mut Controller) {
+        controller.follow();
+        while let Some(key) = controller.due.pop_first() {
+            controller.one(&key).await;
+            controller.follow();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_deployment_that_is_created_again_before_its_old_set_is_gone_gets_a_new_one() {
+        let default = json!({"metadata": {"name": "default", "uid": "default"}});
+        let objects = vec![(resource("", "namespaces"), default)];
+        let store = Arc::new(MemoryStore::new(None, 0, objects));
+        let mut controller = Controller::new(store, Arc::default());
+        let clock = Clock::at(Timestamp::now());
+        let deployments = resource("apps", "deployments");
+        let object = workload("Deployment", 1, &template("web", json!({}), "100m"));
+        let web = key(&deployments, &object);
+        let create = || Write::Create {
+            resource: deployments.clone(),
+            object: object.clone(),
+        };
+        controller.make(create(), &clock).await.unwrap();
+        settle(&mut controller).await;
+        let old = Arc::clone(controller.view.get(&web).unwrap());
+
+        controller.remove(&web, revision_of(&old)).await.unwrap();
+        controller.make(create(), &clock).await.unwrap();
+        settle(&mut controller).await;
+        controller.wake(Timestamp::now() + NAME_TAKEN);
+        settle(&mut controller).await;
+
+        let new = controller.view.get(&web).unwrap();
+        assert_ne!(uid(new), uid(&old));
+        assert_eq!(controller.view.controlled(new, "replicasets").len(), 1);
     }
 }

@@ -14,8 +14,12 @@ use nix::sys::signal::Signal;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Time between two checks of a state that is waited for.
+/// The least time between two checks of a state that is waited for.
 const LOOK: Duration = Duration::from_millis(50);
+/// The most time between two such checks.
+const LOOK_MAX: Duration = Duration::from_millis(400);
+/// The most applications whose status a failing test shows.
+const SHOWN_APPLICATIONS: usize = 6;
 /// Time between two checks of a program that should end soon.
 const LOOK_AT_PROGRAM: Duration = Duration::from_millis(10);
 
@@ -303,11 +307,29 @@ impl Testnet {
             .output()
             .expect("krakectl can be started")
     }
+
+    /// A line for each application, as the first node that answers sees it. Those that do not run
+    /// come first.
+    fn states(&self) -> String {
+        let mut sites = self.up.sites.iter();
+        let list = sites.find_map(|site| site.get(&["applications", "-A"]));
+        let list = list.unwrap_or_default();
+        let mut apps: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
+        apps.sort_by_key(|app| app["status"]["phase"] == "Running");
+        let lines = apps.into_iter().take(SHOWN_APPLICATIONS).map(|app| {
+            let (name, status) = (&app["metadata"]["name"], &app["status"]);
+            let conditions = status["conditions"].as_array().into_iter().flatten();
+            let messages: Value = conditions.map(|one| one["message"].clone()).collect();
+            format!("{name} {} {messages} {}", status["phase"], status["copies"])
+        });
+        lines.collect::<Vec<_>>().join("\n")
+    }
 }
 
 impl Drop for Testnet {
     fn drop(&mut self) {
         if std::thread::panicking() {
+            eprintln_block("applications", &self.states());
             for site in &self.up.sites {
                 let log = std::fs::read_to_string(&site.log).unwrap_or_default();
                 let lines: Vec<&str> = log.lines().rev().take(30).collect();
@@ -404,6 +426,7 @@ pub fn run_within(command: &mut Command, limit: Duration) -> Output {
 pub fn wait_for<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
+        let begun = Instant::now();
         if let Some(found) = look() {
             return found;
         }
@@ -412,7 +435,8 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option
             "waited {} s for: {what}",
             limit.as_secs()
         );
-        std::thread::sleep(LOOK);
+        // A check that starts a program must leave the processor to what it waits for.
+        std::thread::sleep((begun.elapsed() * 2).clamp(LOOK, LOOK_MAX));
     }
 }
 

@@ -8,19 +8,15 @@ use krake_tests::succeeded;
 /// The crates that cargo would compile for this selection, each with its features.
 fn crates(selection: &str, edges: &str) -> BTreeSet<String> {
     let mut tree = krake_testnet::programs::cargo();
-    tree.args([
-        "tree",
-        "--frozen",
-        "--no-dedupe",
-        "--prefix=none",
-        "--format={p} [{f}]",
-    ])
-    .args([selection, "--edges", edges])
-    .current_dir(env!("CARGO_MANIFEST_DIR"));
+    tree.args(["tree", "--frozen", "--prefix=none", "--format={p} [{f}]"])
+        .args([selection, "--edges", edges])
+        .current_dir(env!("CARGO_MANIFEST_DIR"));
     let output = tree.output().unwrap();
     succeeded(&output);
     let text = String::from_utf8(output.stdout).unwrap();
-    text.lines().map(str::to_owned).collect()
+    // A crate that was listed before has a star in place of its dependencies.
+    let lines = text.lines().map(|line| line.trim_end_matches(" (*)"));
+    lines.map(str::to_owned).collect()
 }
 
 #[test]

@@ -232,6 +232,7 @@ mod tests {
                 term,
                 voters: BTreeSet::new(),
                 learners: BTreeSet::new(),
+                is_joint: false,
                 failed: false,
             };
             (status.group, status)

@@ -375,6 +375,7 @@ impl Core {
                 term,
                 voters: group.voters(),
                 learners: group.learners(),
+                is_joint: group.is_joint(),
                 failed: true,
             };
             self.failed.insert(*id, status);

@@ -242,6 +242,7 @@ impl Group {
             term: self.raw.raft.term,
             voters: self.voters(),
             learners: self.learners(),
+            is_joint: self.is_joint(),
             failed: false,
         }
     }

@@ -41,6 +41,8 @@ pub struct GroupStatus {
     pub voters: BTreeSet<u64>,
     /// Replicas that follow without a vote.
     pub learners: BTreeSet<u64>,
+    /// Whether the voters are being changed, so that a majority of the earlier ones is needed, too.
+    pub is_joint: bool,
     /// The replica on this node failed. It takes no part until the node opens its files again, and
     /// the other fields show the state at that time.
     pub failed: bool,

@@ -497,6 +497,7 @@ mod tests {
                 term: 3,
                 voters: BTreeSet::from([1, 2, 3]),
                 learners: BTreeSet::new(),
+                is_joint: false,
                 failed: false,
             },
             commit: 9,

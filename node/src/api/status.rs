@@ -89,6 +89,7 @@ pub(super) fn of(federation: &Federation) -> Answer {
                 "term": group.map_or(0, |group| group.term),
                 "voters": voters.map(name).collect::<Vec<_>>(),
                 "learners": learners.map(name).collect::<Vec<_>>(),
+                "changesVoters": group.is_some_and(|group| group.is_joint),
                 "entries": entries,
                 "bytes": bytes,
             })

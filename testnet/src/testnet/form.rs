@@ -259,24 +259,23 @@ impl Testnet {
         voters: usize,
         step: &Step,
     ) -> anyhow::Result<()> {
-        // In a larger federation each node has only some of the groups, so ask several.
+        // A leader is ahead of the others. Its loss stops a group until they know of their votes.
         let clients = state
             .sites
             .iter()
             .map(|site| self.client(&site.profile.name))
             .collect::<anyhow::Result<Vec<_>>>()?;
         loop {
-            let mut grown = BTreeSet::new();
-            for client in clients.iter().take(8) {
-                if let Ok(status) = client.get("/v1/status").await {
-                    grown.extend(grown_groups(&status, voters));
-                }
-                if grown.len() >= groups {
-                    break;
+            let mut votes = BTreeMap::<String, usize>::new();
+            for client in &clients {
+                let status = client.get("/v1/status").await.unwrap_or_default();
+                for group in grown_groups(&status, voters) {
+                    *votes.entry(group).or_default() += 1;
                 }
             }
-            step.set(grown.len());
-            if grown.len() >= groups {
+            let grown = votes.values().filter(|count| **count >= voters).count();
+            step.set(grown);
+            if grown >= groups {
                 return Ok(());
             }
             tokio::time::sleep(look_among(self.starter.site_count) * 2).await;
@@ -353,12 +352,17 @@ fn complete_sites(list: &Value) -> usize {
         .map_or(0, |items| items.iter().filter(complete).count())
 }
 
-/// The groups in a node's status that have a leader and `voters` voters.
+/// The groups in a node's status that have a leader and `voters` voters, with that node
+/// among them and no change under way.
 fn grown_groups(status: &Value, voters: usize) -> Vec<String> {
     let groups = status["groups"].as_array().into_iter().flatten();
     groups
         .filter(|group| {
-            group["leader"].is_string() && group["voters"].as_array().map_or(0, Vec::len) == voters
+            let all = group["voters"].as_array().map_or(&[][..], Vec::as_slice);
+            group["leader"].is_string()
+                && group["changesVoters"] != true
+                && all.len() == voters
+                && all.contains(&status["servedBy"])
         })
         .filter_map(|group| group["group"].as_str().map(ToOwned::to_owned))
         .collect()
@@ -375,10 +379,12 @@ mod tests {
         let site = |state: &str, healthy: bool| json!({"status": {"state": state, "backends": {"default": {"healthy": healthy}}}});
         let list = json!({"items": [site("Alive", true), site("Alive", false), site("Lost", true), site("Draining", true), {}]});
         assert_eq!(complete_sites(&list), 2);
-        let status = json!({"groups": [
+        let status = json!({"servedBy": "b", "groups": [
             {"group": "meta", "leader": "a", "voters": ["a", "b", "c"]},
             {"group": "0", "leader": null, "voters": ["a", "b", "c"]},
             {"group": "1", "leader": "a", "voters": ["a"]},
+            {"group": "2", "leader": "a", "voters": ["a", "b", "c"], "changesVoters": true},
+            {"group": "3", "leader": "a", "voters": ["a", "c", "d"]},
         ]});
         assert_eq!(grown_groups(&status, 3), ["meta"]);
         assert_eq!(

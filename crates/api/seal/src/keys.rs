@@ -1,0 +1,113 @@
+//! The keys of a namespace. It gets another one whenever a holder is removed, and keeps the earlier
+//! ones to open what they have sealed.
+
+use aws_lc_rs::aead::{AES_256_GCM_SIV, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ed25519_dalek::VerifyingKey;
+use krake_model::NodeId;
+use rustls::crypto::aws_lc_rs::hpke::DH_KEM_X25519_HKDF_SHA256_AES_256 as HPKE;
+use rustls::crypto::hpke::{EncapsulatedSecret, Hpke as _, HpkePublicKey};
+use serde_json::Value;
+
+use crate::signed::Signer;
+
+/// The beginning of a sealed value. The whole text is valid base64, as clients expect of Secrets.
+const PREFIX: &str = "krake+sealed+v1+";
+/// The first byte of a sealed text that was base64. The others are JSON.
+const WAS_BASE64: u8 = 0;
+const KEY_BYTES: usize = 32;
+
+/// The keys of a namespace, oldest first. A key's position is its *epoch*.
+#[derive(Clone)]
+pub struct Keys(Vec<[u8; KEY_BYTES]>);
+
+impl std::fmt::Debug for Keys {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Keys").finish_non_exhaustive()
+    }
+}
+
+impl Keys {
+    pub(crate) fn new(first: [u8; KEY_BYTES]) -> Self {
+        Self(vec![first])
+    }
+
+    pub(crate) fn push(&mut self, next: [u8; KEY_BYTES]) {
+        self.0.push(next);
+    }
+
+    /// The epoch of the newest key. The steps of a seal are limited, so it fits.
+    pub(crate) const fn epoch(&self) -> u8 {
+        (self.0.len() - 1) as u8
+    }
+
+    /// Encrypts the keys with HPKE (RFC 9180), for the X25519 form of an Ed25519 key.
+    pub(crate) fn wrap(&self, to: &NodeId, seal: &NodeId) -> Option<String> {
+        let public = VerifyingKey::from_bytes(to.as_bytes()).ok();
+        let public = public.filter(|key| !key.is_weak())?.to_montgomery();
+        let public = HpkePublicKey(public.to_bytes().to_vec());
+        let sealed = HPKE.seal(seal.as_bytes(), &[], self.0.as_flattened(), &public);
+        let (secret, text) = sealed.ok()?;
+        Some(STANDARD.encode([secret.0, text].concat()))
+    }
+
+    pub(crate) fn unwrap(wrapped: &str, own: &Signer, seal: &NodeId) -> Option<Self> {
+        let bytes = STANDARD.decode(wrapped).ok()?;
+        let (secret, text) = bytes.split_at_checked(KEY_BYTES)?;
+        let secret = EncapsulatedSecret(secret.to_vec());
+        let private = own.0.to_scalar_bytes().to_vec().into();
+        let all = HPKE.open(&secret, seal.as_bytes(), &[], text, &private);
+        let keys = all.ok()?.as_chunks().0.to_vec();
+        (!keys.is_empty()).then_some(Self(keys))
+    }
+
+    fn derived(&self, epoch: u8, purpose: &str) -> Option<[u8; KEY_BYTES]> {
+        Some(blake3::derive_key(purpose, self.0.get(usize::from(epoch))?))
+    }
+
+    fn cipher(&self, epoch: u8) -> Option<LessSafeKey> {
+        let key = self.derived(epoch, "krake sealed values 1")?;
+        let key = UnboundKey::new(&AES_256_GCM_SIV, &key);
+        key.ok().map(LessSafeKey::new)
+    }
+
+    /// A keyed hash for the tags of objects.
+    pub(crate) fn tagger(&self, epoch: u8) -> Option<blake3::Hasher> {
+        let key = self.derived(epoch, "krake sealed tags 1")?;
+        Some(blake3::Hasher::new_keyed(&key))
+    }
+
+    /// Seals a value. Under the same field name, it always gives the same text.
+    pub(crate) fn seal(&self, field: &str, value: &Value) -> Option<String> {
+        // The values of Secrets are base64, and would otherwise grow by a third.
+        let mut text = match value.as_str().and_then(|text| STANDARD.decode(text).ok()) {
+            Some(bytes) => [&[WAS_BASE64][..], &bytes].concat(),
+            None => value.to_string().into_bytes(),
+        };
+        let epoch = self.epoch();
+        let mut hash = blake3::Hasher::new_keyed(&self.derived(epoch, "krake sealed nonces 1")?);
+        hash.update(blake3::hash(field.as_bytes()).as_bytes());
+        let nonce: [u8; NONCE_LEN] = *hash.update(&text).finalize().as_bytes().first_chunk()?;
+        let once = Nonce::assume_unique_for_key(nonce);
+        let cipher = self.cipher(epoch)?;
+        (cipher.seal_in_place_append_tag(once, Aad::empty(), &mut text)).ok()?;
+        let all = [&[epoch][..], &nonce, &text].concat();
+        Some(format!("{PREFIX}{}", STANDARD.encode(all)))
+    }
+
+    /// Opens what [`Self::seal`] has made. `None` for any other value.
+    pub(crate) fn open(&self, value: &Value) -> Option<Value> {
+        let mut all = STANDARD
+            .decode(value.as_str()?.strip_prefix(PREFIX)?)
+            .ok()?;
+        let (epoch, rest) = all.split_first_mut()?;
+        let (nonce, text) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
+        let once = Nonce::assume_unique_for_key(*nonce);
+        let text = self.cipher(*epoch)?.open_in_place(once, Aad::empty(), text);
+        match &*text.ok()? {
+            [WAS_BASE64, bytes @ ..] => Some(STANDARD.encode(bytes).into()),
+            json => serde_json::from_slice(json).ok(),
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! Sealed namespaces trust their *holders*, and nothing in the catalog. The reasons are in
+//! `docs/adr/0023-sealed-namespaces.md`.
+//!
+//! - [`signed`]: signatures with the keys of nodes, and with the recovery key
+//! - [`seal`]: the record with the holders, the tokens and the wrapped keys
+//! - [`keys`]: the keys of a namespace, which seal values and tag objects
+//! - [`values`]: which values of an object are sealed
+//! - [`whole`]: what a holder signs at each write
+//! - [`custody`]: which holder has the newest data of an application
+//! - [`token`]: the texts that users keep
+
+pub mod custody;
+pub mod keys;
+pub mod seal;
+pub mod signed;
+#[cfg(test)]
+mod tests;
+pub mod token;
+pub mod values;
+pub mod whole;

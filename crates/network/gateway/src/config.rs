@@ -344,6 +344,8 @@ impl Config {
             format: Some(CALLS_FORMAT),
             acme: self.acme.is_some(),
             certificates: BTreeMap::new(),
+            sealed: std::collections::BTreeSet::new(),
+            signature: None,
             links: match self.advertise.is_empty() || self.listen.is_empty() {
                 true => self
                     .listen

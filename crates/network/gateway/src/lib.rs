@@ -313,6 +313,7 @@ impl Gateway {
             usage: self.apps.usage(),
             ..Poll::default()
         };
+        poll.announcement.sealed = routes.sealed.keys().cloned().collect();
         self.certificates.report(&mut poll);
         if let Some(acme) = &self.acme {
             acme.report(&self.certificates, &mut poll);

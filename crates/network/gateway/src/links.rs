@@ -121,7 +121,7 @@ impl Control {
 /// Another gateway.
 pub(crate) struct Peer {
     pub(crate) name: String,
-    key: String,
+    pub(crate) key: String,
     addresses: Mutex<Vec<String>>,
     control: watch::Sender<Control>,
     round_trip: Mutex<Option<Duration>>,
@@ -467,8 +467,9 @@ impl Peer {
                     .filter(|_| !gateway.stop.is_cancelled());
                 // A gateway that only passes a stream on need not know its destination.
                 let is_relay = matches!(onward, Onward::To(_));
+                let is_allowed = gateway.routes().may_come_from(&id, &self.key);
                 let hops = match onward {
-                    _ if slot.is_none() => Vec::new(),
+                    _ if slot.is_none() || !is_allowed => Vec::new(),
                     Onward::No => gateway.hops(&id, Scope::Local),
                     Onward::To(name) => vec![Hop::Gateway(name.into(), Onward::No)],
                     Onward::Anywhere if *gateway.is_current.borrow() => {
@@ -484,6 +485,11 @@ impl Peer {
                     Onward::Anywhere => Vec::new(),
                 };
                 let mut cause = slot.is_none().then_some(Cause::RemoteLimit);
+                if !is_allowed {
+                    let why = format_args!("{} is no gateway of a holder of {id:?}", self.name);
+                    gateway.fail(None, Cause::Forbidden.with(why));
+                    cause = Some(Cause::Forbidden);
+                }
                 for hop in hops {
                     match gateway.open(&id, &hop).await {
                         Ok(upstream) => {

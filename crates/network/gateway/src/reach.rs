@@ -153,7 +153,8 @@ impl Gateway {
         let relay = |onward: Onward| {
             let mut linked = self.peers.linked();
             linked.retain(|peer| {
-                scope == Scope::Private || !destination.excluded.contains(&peer.name)
+                (scope == Scope::Private || !destination.excluded.contains(&peer.name))
+                    && routes.may_pass_to(id, &peer.key)
             });
             let peer = linked.get(turn.checked_rem(linked.len())?)?;
             Some(Hop::Gateway(peer.name.as_str().into(), onward))
@@ -215,6 +216,9 @@ impl Gateway {
                     .peers
                     .named(name)
                     .ok_or_else(|| Cause::NoLink.with(hop))?;
+                if !self.routes().may_pass_to(id, &peer.key) {
+                    return Err(Cause::Forbidden.with(format_args!("{hop} is no holder's")));
+                }
                 let opened = Box::pin(peer.open(self, id, onward)).await;
                 opened.map_err(|cause| cause.with(hop))
             }

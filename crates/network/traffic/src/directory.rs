@@ -16,7 +16,7 @@ use krake_workload::possible::Content;
 use crate::doors::Door;
 use crate::duty::Duty;
 use crate::offering::{Offering, Version};
-use crate::routes::{Announcement, CALLS_FORMAT, Destination, Several};
+use crate::routes::{Announcement, CALLS_FORMAT, Destination, Sealed, Several};
 use crate::serving;
 
 /// The name of the gateway of a backend, which is also its label in the zone.
@@ -319,6 +319,8 @@ pub struct Directory {
     pub real_names: Arc<BTreeMap<String, Arc<RealNames>>>,
     /// The holder of each public host name and port: see [`crate::claims`].
     pub claims: Arc<BTreeMap<String, String>>,
+    /// The gateways that sealed namespaces trust.
+    pub sealed: Arc<Sealed>,
 }
 
 impl Directory {
@@ -348,6 +350,16 @@ impl Directory {
         self.namespaces.iter().flat_map(|(namespace, apps)| {
             apps.iter()
                 .map(move |(name, app)| (AppKey::new(namespace, name), &**app))
+        })
+    }
+
+    /// The namespaces that the gateway `own` may serve. Sealed ones must trust it.
+    pub(crate) fn served_by<'a>(
+        &'a self,
+        own: &'a str,
+    ) -> impl Iterator<Item = (&'a String, &'a Arc<Apps>)> {
+        self.namespaces.iter().filter(move |(namespace, _)| {
+            (self.sealed.get(*namespace)).is_none_or(|trusted| trusted.contains_key(own))
         })
     }
 

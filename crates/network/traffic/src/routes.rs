@@ -81,7 +81,23 @@ pub struct Announcement {
     /// The certificates that it has or wants, by a host name or a wildcard.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub certificates: BTreeMap<String, Certificate>,
+    /// The namespaces that it knows from [`Routes::sealed`], and so guards.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub sealed: BTreeSet<String>,
+    /// Its node's signature of [`Self::statement`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signature: Option<String>,
 }
+
+impl Announcement {
+    /// What sealed namespaces rely on, of the gateway with this name.
+    pub fn statement(&self, name: &str) -> String {
+        serde_json::json!([name, self.key, self.pods, self.ingress, self.sealed]).to_string()
+    }
+}
+
+/// For each sealed namespace that a site holds, the keys of its holders' gateways by their names.
+pub type Sealed = BTreeMap<String, BTreeMap<String, String>>;
 
 /// A gateway's request for routes, with its state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,9 +169,24 @@ pub struct Routes {
     pub mirrored: BTreeMap<String, String>,
     /// What the backend has. `None` if the node does not know yet: the last state stays.
     pub local: Option<Local>,
+    /// The only gateways that carry the traffic of these namespaces.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sealed: Sealed,
 }
 
 impl Routes {
+    /// Whether a stream with this id may go to the gateway with this key. The id need not have a
+    /// destination: a relay may not know it.
+    pub fn may_pass_to(&self, id: &str, key: &str) -> bool {
+        let trusted = self.sealed.get(id.split('/').next().unwrap_or_default());
+        trusted.is_none_or(|trusted| trusted.values().any(|one| one == key))
+    }
+
+    /// The same for a stream that comes from that gateway. Any gateway may bring public traffic.
+    pub fn may_come_from(&self, id: &str, key: &str) -> bool {
+        id.matches('/').count() == 2 || self.may_pass_to(id, key)
+    }
+
     /// The destination of an id, with its key. `None` also if the id has a caller to which the
     /// destination is not offered.
     pub fn destination<'a>(&self, id: &'a str) -> Option<(&'a str, &Destination)> {

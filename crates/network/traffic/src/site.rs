@@ -130,7 +130,7 @@ impl Directory {
             return Mirrors::new();
         };
         let mut mirrors = Mirrors::new();
-        for (namespace, apps) in &self.namespaces {
+        for (namespace, apps) in self.served_by(own) {
             let offered = self.offered(namespace, apps, own).into_iter();
             for needed in offered.filter(|one| one.is_needed) {
                 let Offer { app, service, .. } = needed.offer;
@@ -175,6 +175,7 @@ impl Directory {
             gateways: gateways
                 .map(|(name, one)| (name.clone(), one.announcement.clone()))
                 .collect(),
+            sealed: (*self.sealed).clone(),
             ..Routes::default()
         };
         let announced = routes.gateways.get(own).cloned().unwrap_or_default();
@@ -185,7 +186,7 @@ impl Directory {
             let found = wiring?.endpoints.get(&(app.uid, service.to_owned(), port));
             found.cloned()
         };
-        for (namespace, apps) in &self.namespaces {
+        for (namespace, apps) in self.served_by(own) {
             let mut add = |(name, app): (&str, &App),
                            part: String,
                            to: Destination,

@@ -52,3 +52,39 @@ async fn a_gateway_learns_which_of_the_pods_that_it_mirrors_are_unready() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn only_the_gateways_of_holders_send_pass_on_or_get_a_sealed_call() {
+    let net = Net::start(1000).await;
+    let as_call = |routes: &mut Routes| {
+        let (id, local) = ("default/shop/pods/shop:80", routes.local.as_mut().unwrap());
+        let pods = local.endpoints.remove(SHOP);
+        local
+            .endpoints
+            .extend(pods.map(|pods| (id.to_owned(), pods)));
+        let destination = routes.destinations[SHOP].clone();
+        routes.destinations.insert(id.to_owned(), destination);
+        routes
+            .mirrored
+            .insert("default/shop:80".to_owned(), id.to_owned());
+    };
+    net.run_changed("c", as_call).await;
+    // `b` calls `c` through `a`. Each gateway checks the next one, and the last one.
+    for (checking, stranger) in [("b", "a"), ("a", "b"), ("a", "c"), ("c", "a")] {
+        for is_holder in [false, true] {
+            let mut routes = net.routes(checking, "c");
+            as_call(&mut routes);
+            let all = routes
+                .gateways
+                .iter()
+                .filter(|(name, _)| is_holder || *name != stranger);
+            let keys = all
+                .map(|(name, one)| (name.clone(), one.key.clone()))
+                .collect();
+            routes.sealed.insert("default".to_owned(), keys);
+            net.at(checking).take(routes).await;
+            let passes = echoes(net.connect("b", 17_600, 2), b"x").await;
+            assert_eq!(passes, is_holder, "{checking} {stranger}");
+        }
+    }
+}

@@ -7,6 +7,7 @@ pub mod admission;
 pub mod custom;
 mod directory;
 mod providers;
+pub(crate) mod sealed;
 pub mod sessions;
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use krake_access::identity::{ADMIN, Principal};
-use krake_access::rbac::Wanted;
+use krake_access::rbac::{Grant, Wanted};
 use krake_access::token;
 use krake_kube_api::{ApiError, Rights};
 use krake_login::sessions::{End, Sessions, is_session};
@@ -31,6 +32,7 @@ use self::providers::Providers;
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::records;
+use crate::sealed::{Holding, Seals};
 
 /// How long a watch waits for the newest rights. Without a majority, the known ones count.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
@@ -52,6 +54,18 @@ pub enum Proof {
     Token(String),
     /// The issuer with this name vouches for it.
     Issuer(String),
+    /// It has the token with this hash, of a sealed namespace.
+    Sealed(String),
+}
+
+impl Proof {
+    /// The hash of the token of a sealed namespace.
+    pub fn sealed_hash(&self) -> Option<&str> {
+        match self {
+            Self::Sealed(hash) => Some(hash),
+            _ => None,
+        }
+    }
 }
 
 impl std::fmt::Display for Proof {
@@ -59,7 +73,7 @@ impl std::fmt::Display for Proof {
         match self {
             Self::Socket => f.write_str("socket"),
             Self::AdminToken(_) => f.write_str("admin token"),
-            Self::Token(hash) => write!(f, "token {}", token::id(hash)),
+            Self::Token(hash) | Self::Sealed(hash) => write!(f, "token {}", token::id(hash)),
             Self::Issuer(name) => write!(f, "issuer {name}"),
         }
     }
@@ -75,6 +89,7 @@ pub struct Access {
     /// Each question is answered when the directory has all changes of this node's replica.
     questions: mpsc::Sender<oneshot::Sender<()>>,
     providers: Arc<Providers>,
+    pub(crate) seals: Arc<Seals>,
     sessions: Arc<Sessions>,
     /// The runtime that checks signatures. Requests arrive on a thread that all connections share.
     work: Handle,
@@ -90,19 +105,21 @@ fn without_state() -> ApiError {
 
 impl Access {
     /// Reads the directory, and follows its changes in the current runtime.
-    pub fn start(catalog: Catalog, federation: &str) -> Self {
+    pub fn start(catalog: Catalog, federation: &str, seals: &Arc<Seals>) -> Self {
         let mut changes = catalog.host.watch(&directory::PREFIXES);
         let (sender, directory) = watch::channel(Arc::new(Directory::read(&catalog)));
         let (questions, mut asked) = mpsc::channel(QUESTIONS_MAX);
         let access = Self {
             questions,
             providers: Arc::new(Providers::new(catalog.clone())),
+            seals: Arc::clone(seals),
             sessions: Arc::default(),
             catalog: catalog.clone(),
             federation: federation.into(),
             directory,
             work: Handle::current(),
         };
+        let mut tokens = seals.changes();
         tokio::spawn(async move {
             loop {
                 tokio::select! {
@@ -115,6 +132,8 @@ impl Access {
                         changes = changes.resubscribe();
                         sender.send_replace(Arc::new(Directory::read(&catalog)));
                     }
+                    // Long requests check their tokens again.
+                    Ok(()) = tokens.changed() => sender.send_modify(|_| ()),
                     question = asked.recv() => match question {
                         Some(question) => drop(question.send(())),
                         None => return,
@@ -184,6 +203,7 @@ impl Access {
             principal,
             proof,
             session: None,
+            holding: None,
             access: self.clone(),
         }
     }
@@ -197,6 +217,9 @@ impl Access {
         bearer: &str,
         chain: &[CertificateDer<'static>],
     ) -> Result<Caller, ApiError> {
+        if let Some((namespace, _)) = krake_seal::token::read(bearer) {
+            return self.of_sealed(bearer, namespace).await;
+        }
         match is_session(bearer) {
             true => self.of_session(bearer).await,
             false => self.of_credential(bearer, chain).await,
@@ -244,6 +267,10 @@ impl Access {
             }
             // A certificate is no secret, so it must never be taken for a token.
             ("", [own, ..]) => blake3::keyed_hash(&[1; 32], own),
+            _ if krake_seal::token::read(bearer).is_some() => {
+                let text = "the dashboard takes no token of a sealed namespace: use krakectl";
+                return Err(unauthorized(text));
+            }
             _ if bearer.split('.').count() == 3 => blake3::hash(bearer.as_bytes()),
             _ => {
                 let text = "the token is not the federation's admin token, and not that of a user";
@@ -279,6 +306,8 @@ pub struct Caller {
     pub proof: Proof,
     /// The end of the session in which it asks.
     session: Option<End>,
+    /// The sealed namespace whose user it is.
+    holding: Option<Arc<Holding>>,
     access: Access,
 }
 
@@ -300,7 +329,25 @@ impl Caller {
 
     /// Whether the caller may do something.
     pub fn may(&self, wanted: &Wanted) -> bool {
-        self.principal.unlimited || self.access.directory().allows(&self.principal, wanted)
+        if let Some(holding) = &self.holding {
+            let namespace = sealed::seen_from(holding, &wanted.namespace);
+            let wanted = wanted.clone().of(namespace, &wanted.name);
+            return sealed::POLICY.allows(&self.principal, &wanted);
+        }
+        (self.principal.unlimited || self.access.directory().allows(&self.principal, wanted))
+            && self.sealed_against(wanted).is_none()
+    }
+
+    /// Its roles.
+    pub fn grants(&self) -> Vec<Grant> {
+        let Some(holding) = &self.holding else {
+            return self.access.directory().policy.grants(&self.principal);
+        };
+        let mut grants = sealed::POLICY.grants(&self.principal);
+        for grant in grants.iter_mut().filter(|one| !one.namespace.is_empty()) {
+            grant.namespace.clone_from(&holding.namespace);
+        }
+        grants
     }
 
     /// Checks that the caller may do something.
@@ -312,7 +359,12 @@ impl Caller {
             return Ok(());
         }
         let mut error = forbidden(&self.principal, wanted);
-        if self.proof == Proof::Socket {
+        if let Some(holders) = self.sealed_against(wanted) {
+            let holders = holders.join(", ");
+            error.message += &format!(
+                ". The namespace is sealed: this needs one of its own tokens, at one of its holders ({holders})"
+            );
+        } else if self.proof == Proof::Socket {
             error.message.push_str(". This federation limits each socket to its own site: give the token of a user who has this right with --token-file");
         }
         Err(error)
@@ -323,7 +375,10 @@ impl Caller {
         if self.session.as_ref().is_some_and(End::has_come) {
             return Err("the session has ended".to_owned());
         }
-        if !self.principal.unlimited && directory.disabled.contains(&self.principal.name) {
+        if !self.principal.unlimited
+            && self.holding.is_none()
+            && directory.disabled.contains(&self.principal.name)
+        {
             return Err(format!("the user {} is disabled", self.principal.name));
         }
         match &self.proof {
@@ -336,14 +391,15 @@ impl Caller {
             Proof::Socket | Proof::AdminToken(_) => Ok(None),
             Proof::Issuer(name) if directory.issuers.contains_key(name) => Ok(None),
             Proof::Issuer(name) => Err(format!("the issuer {name} was removed")),
-            Proof::Token(hash) => match directory.tokens.get(hash) {
-                Some((_, end)) if *end <= now() => {
-                    let end = end.to_seconds_string();
-                    Err(format!("the token expired at {end}: ask for a new one"))
-                }
-                Some((principal, end)) if *principal == self.principal => Ok(Some(*end)),
-                _ => Err("the token was revoked".to_owned()),
-            },
+            Proof::Token(hash) => {
+                let token = directory.tokens.get(hash);
+                let own = token.filter(|(principal, _)| *principal == self.principal);
+                until(own.map(|(_, end)| *end))
+            }
+            Proof::Sealed(hash) => {
+                let held = self.holding.as_ref().map(|holding| holding.held());
+                until(held.and_then(|held| Some(held.token(hash)?.expires_at)))
+            }
         }
     }
 
@@ -370,6 +426,17 @@ impl Caller {
                 Some(()) = OptionFuture::from(self.session.as_ref().map(End::comes)) => return,
             }
         }
+    }
+}
+
+/// Checks the end of a token. It has none if it was revoked.
+fn until(end: Option<Timestamp>) -> Result<Option<Timestamp>, String> {
+    match end.ok_or("the token was revoked")? {
+        end if end <= now() => Err(format!(
+            "the token expired at {}: ask for a new one",
+            end.to_seconds_string()
+        )),
+        end => Ok(Some(end)),
     }
 }
 
@@ -414,7 +481,11 @@ impl Rights for Caller {
 
     fn rules(&self, namespace: &str) -> Option<Vec<Value>> {
         let directory = self.access.directory();
-        let rules = directory.policy.rules(&self.principal, namespace);
+        let (policy, namespace) = match &self.holding {
+            Some(holding) => (&*sealed::POLICY, sealed::seen_from(holding, namespace)),
+            None => (&directory.policy, namespace),
+        };
+        let rules = policy.rules(&self.principal, namespace);
         (!self.principal.unlimited).then(|| rules.map(|rule| json!(rule)).collect())
     }
 }

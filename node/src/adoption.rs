@@ -9,7 +9,7 @@ mod plan;
 mod release;
 mod survey;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ use crate::federation::Federation;
 use crate::frozen::{self, Freeze, Stage};
 use crate::level::Feature;
 use crate::records;
+use crate::sealed::Holding;
 use crate::site::agent::{Agent, SiteBackend};
 use crate::store::CatalogStore;
 
@@ -58,6 +59,8 @@ pub struct Adoptions {
     /// Held by a request, so that its record is not taken for that of an interrupted one.
     turn: tokio::sync::Mutex<()>,
     memory: Mutex<BTreeMap<String, Memory>>,
+    /// The namespaces that the operator has named since the start, until their records end.
+    ordered: Mutex<BTreeSet<String>>,
     wake: Notify,
 }
 
@@ -96,6 +99,7 @@ impl Adoptions {
             store: Arc::clone(store),
             turn: tokio::sync::Mutex::default(),
             memory: Mutex::default(),
+            ordered: Mutex::default(),
             wake: Notify::new(),
         })
     }
@@ -147,6 +151,12 @@ impl Adoptions {
         if !Feature::Adoption.is_allowed(catalog) {
             return Ok(Plan::refused(format!("this {}", Feature::Adoption.needs())));
         }
+        if self.federation.seals.holders(catalog, namespace).is_some() {
+            return Ok(Plan::refused("it is sealed".to_owned()));
+        }
+        if !order.dry_run {
+            self.ordered.lock().insert(namespace.to_owned());
+        }
         if let Some((freeze, _)) = frozen::of(catalog, namespace) {
             let at = &freeze.target.site;
             match (freeze.stage, order.verb) {
@@ -173,6 +183,7 @@ impl Adoptions {
         if plan.outcome == Outcome::UnderWay {
             self.memory.lock().remove(namespace);
             self.catch_up(&[frozen::group(catalog, namespace)]).await?;
+            self.ordered.lock().insert(namespace.to_owned());
             self.wake.notify_one();
         }
         Ok(plan)
@@ -248,6 +259,11 @@ impl Adoptions {
         let is_own = *self.federation.site == *freeze.target.site;
         let backend = is_own.then(|| self.backend(&freeze.target.backend));
         let backend = backend.transpose()?;
+        if is_own && freeze.stage != Stage::TakingOver && !self.believes(namespace, &freeze) {
+            bail!(
+                "this site holds sealed namespaces, and continues only when its operator repeats the command"
+            );
+        }
         match (freeze.stage, backend) {
             (Stage::Copying, _) => self.undo(namespace, (&freeze, &entry), backend).await?,
             (Stage::TakingOver, Some(backend)) => {
@@ -260,7 +276,23 @@ impl Adoptions {
         }
         self.propose(group, vec![delete(frozen::key(namespace))])
             .await?;
+        self.ordered.lock().remove(namespace);
         self.catch_up(&[group]).await
+    }
+
+    /// Whether a record may change the cluster. Any member can write one, which would reach into
+    /// sealed namespaces.
+    fn believes(&self, namespace: &str, freeze: &Freeze) -> bool {
+        let seals = &self.federation.seals;
+        let is_in = |name: &str| freeze.place.strip_suffix(name).map(str::len);
+        let names_another = |one: &Arc<Holding>| {
+            is_in(&one.namespace)
+                .is_some_and(|before| is_in(namespace).is_none_or(|own| before <= own))
+        };
+        seals.is_empty()
+            || self.ordered.lock().contains(namespace)
+                && !seals.all().iter().any(names_another)
+                && freeze.apps.values().all(|uid| seals.app_of(*uid).is_none())
     }
 
     /// Deletes the records of a release in the shards of its applications.

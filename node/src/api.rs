@@ -31,6 +31,7 @@ mod prometheus;
 mod request_metrics;
 mod revisions;
 mod savings;
+mod seals;
 pub mod server;
 mod sessions;
 mod shares;
@@ -235,6 +236,10 @@ fn guarded_routes(way: Way) -> Routes {
         (savings::PATH, get(savings::report)),
         (savings::OF_SITE, get(savings::site)),
         ("/v1/upgrade/finish", post(status::finish_upgrade)),
+        (
+            seals::PATH,
+            get(seals::show).post(seals::create).patch(seals::change),
+        ),
         (operators::PATH, post(operators::set)),
         (
             "/v1/tokens",
@@ -274,6 +279,7 @@ fn guarded_routes(way: Way) -> Routes {
             ),
             ("/v1/testnet/block", post(faults::block)),
             ("/v1/testnet/metric", post(faults::metric)),
+            ("/v1/testnet/misbehave", post(faults::misbehave)),
         ]);
     }
     routes
@@ -356,11 +362,10 @@ async fn kinds(
         }
         _ => None,
     };
-    other
-        .as_ref()
-        .unwrap_or(&shared.parts.service)
-        .handle(request)
-        .await
+    match other {
+        Some(other) => other.handle(request).await,
+        None => shared.handle(&admitted, request).await,
+    }
 }
 
 async fn catalog(

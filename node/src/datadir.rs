@@ -10,7 +10,7 @@
 //! - `admin.token`: only at the founder, with mode 0600.
 //! - `left`: when the node left its federation.
 //!
-//! The catalog and the site's ledger are beside them.
+//! The catalog, the site's ledger and `seals/` are beside them.
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -503,6 +503,23 @@ impl DataDir {
         Ok(Identity {
             key: SigningKey::from_bytes(&seed),
         })
+    }
+
+    /// The id of the node whose key is in a directory. The node may be running.
+    ///
+    /// # Errors
+    /// When there is no key, or it is unreadable or damaged.
+    pub fn node_id(path: &Path) -> anyhow::Result<NodeId> {
+        let file = path.join("node.key");
+        let unusable = |why: &dyn std::fmt::Display| {
+            anyhow::anyhow!(
+                "{}: {why}. A node gets its key from `init` or `join`, and only its user reads it",
+                file.display()
+            )
+        };
+        let seed = Zeroizing::new(std::fs::read(&file).map_err(|error| unusable(&error))?);
+        let key = SigningKey::try_from(seed.as_slice()).map_err(|_| unusable(&"it is damaged"))?;
+        Ok(Identity { key }.node())
     }
 
     /// The membership of the node, and the genesis record of its federation. `None` before `init`

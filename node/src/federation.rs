@@ -26,6 +26,7 @@ pub use self::moment::Moment;
 use crate::catalog::Catalog;
 use crate::formats;
 use crate::kinds::spec_of;
+use crate::sealed::Seals;
 
 /// What a node reports about a cluster that it has not asked yet.
 pub const NOT_ASKED: &str = "it has not been asked yet";
@@ -54,6 +55,8 @@ pub struct Federation {
     pub giving_votes: Arc<Mutex<BTreeSet<NodeId>>>,
     /// How applications are reached.
     pub traffic: Arc<traffic::Traffic>,
+    /// The sealed namespaces that this node holds.
+    pub seals: Arc<Seals>,
 }
 
 impl std::fmt::Debug for Federation {

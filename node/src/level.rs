@@ -77,6 +77,8 @@ features! {
     ServiceAccounts = 2,
     /// CustomResourceDefinitions, and their objects as plain objects.
     CustomResources = 3,
+    /// Sealed namespaces.
+    Seals = 3,
     /// Moves with data, and standbys.
     Transfers = 3,
     /// Jobs that wait for a better hour, and `ttlAfterFinished`.

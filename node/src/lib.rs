@@ -35,6 +35,7 @@ pub mod rpc;
 pub mod rpc_server;
 pub mod run;
 pub mod savings;
+pub mod sealed;
 mod shares;
 pub mod site;
 pub mod store;

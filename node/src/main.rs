@@ -122,6 +122,12 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,
     },
+    /// Print the site's name and its node's id, which users need for `krakectl seal`
+    Id {
+        /// Any configuration key, as --KEY VALUE
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<String>,
+    },
     /// Set current metrics of the site, such as `carbon=412.5 price=0.11`, or `test` its sources
     ///
     /// `krake-node metrics test` asks every source of the site once, and prints the values
@@ -651,6 +657,11 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
             let token =
                 runtime.block_on(admin_token::replace(&config, login.token()?.as_deref()))?;
             say(format_args!("{token}"));
+        }
+        Command::Id { flags } => {
+            let config = load(arguments.config, &flags)?;
+            let id = krake_node::datadir::DataDir::node_id(&config.node.data_dir)?;
+            say(format_args!("{}={id}", config.site.name));
         }
         Command::Metrics { given } => runtime.block_on(tell_metrics(arguments.config, &given))?,
         Command::Backup { file, flags } => {

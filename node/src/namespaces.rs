@@ -46,6 +46,24 @@ struct Known {
     is_written: bool,
 }
 
+/// Checks that a namespace has nothing but rights and quotas.
+pub(crate) fn may_seal(catalog: &Catalog, namespace: &str) -> Result<(), String> {
+    let one = |plural| one_in(catalog, plural, namespace).map(|name| format!("{plural}/{name}"));
+    let content = stored::example(catalog, namespace)
+        .or_else(|| one("applications"))
+        .or_else(|| one(crate::volumes::PLURAL))
+        .or_else(|| crate::frozen::of(catalog, namespace).map(|_| "an adoption".to_owned()));
+    match content {
+        _ if namespace == DEFAULT => {
+            Err("all users share the namespace default: choose another name".to_owned())
+        }
+        Some(what) => Err(format!(
+            "only an empty namespace can be sealed, and {namespace} has {what}: choose a new name"
+        )),
+        None => Ok(()),
+    }
+}
+
 /// The name of an application or a volume in a namespace, if there is one.
 pub(crate) fn one_in(catalog: &Catalog, plural: &str, namespace: &str) -> Option<String> {
     let prefix = format!("{plural}/{namespace}/");

@@ -6,4 +6,5 @@ pub(crate) mod composer;
 pub(crate) mod ingresses;
 mod limits;
 pub(crate) mod releases;
+mod sealed;
 pub(crate) mod stored;

@@ -23,6 +23,8 @@
 //! - `issuer-keys/ISSUER`, in the meta group: the signing keys of an OpenID provider.
 //! - `gateways/NODE/BACKEND`, in the meta group: the gateway of a backend.
 //! - `claims/…`, in the meta group: the holders of public host names and ports.
+//! - `seals/NAMESPACE`, in the meta group, and `wholes/…`: what the holders of a sealed namespace
+//!   have signed. Its roles and bindings are in the shard of its plain objects.
 //! - `savings/…`: the history of energy, carbon and cost.
 
 pub use krake_model::assignment::{
@@ -116,6 +118,20 @@ pub const SAVINGS_DAYS: &str = "savings/days/";
 pub const SAVINGS_RUNS: &str = "savings/runs/";
 /// Prefix of the watts of sites that have set any, followed by the site's name.
 pub const SAVINGS_WATTS: &str = "savings/watts/";
+/// Prefix of the seals of namespaces.
+pub const SEALS: &str = "seals/";
+/// Prefix of the wholes of sealed applications.
+pub const WHOLES: &str = "wholes/";
+
+/// Key of the seal of a namespace.
+pub fn seal_key(namespace: &str) -> String {
+    format!("{SEALS}{namespace}")
+}
+
+/// Key of the whole of a sealed application.
+pub fn whole_key(app: &AppKey) -> String {
+    format!("{WHOLES}{}/{}", app.namespace, app.name)
+}
 
 /// Key of a backend's gateway.
 pub fn gateway_key(node: &NodeId, backend: &str) -> String {

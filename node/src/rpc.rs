@@ -76,6 +76,9 @@ pub enum Request {
     /// To a site: what have its gateways counted for this application? The answer is
     /// [`Reply::Traffic`], or an error from an older program.
     AskTraffic(AppKey),
+    /// To a holder of a sealed namespace: the JSON of a question. The answer is [`Reply::Sealed`].
+    /// Only from level 3.
+    Sealed(Vec<u8>),
 }
 
 /// A reply between members.
@@ -134,6 +137,8 @@ pub enum Reply {
     NewestLevel(u32),
     /// JSON of a [`crate::site::agent::gateway_usage::Counted`] for each gateway, by its name.
     Traffic(Vec<u8>),
+    /// The JSON of a holder's answer.
+    Sealed(Vec<u8>),
 }
 
 /// A request for capacity at a site.
@@ -345,6 +350,12 @@ mod tests {
             members: Vec::new(),
         };
         is(&members, "010700000001050000000000000000000000");
+    }
+
+    #[test]
+    fn a_question_to_a_holder_and_its_reply_are_these_bytes() {
+        is(&Request::Sealed(vec![7]), "0114000000010000000000000007");
+        is(&Reply::Sealed(vec![7]), "0110000000010000000000000007");
     }
 
     #[test]

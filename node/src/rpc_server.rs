@@ -93,6 +93,7 @@ impl Services {
             Request::AskTraffic(app) => {
                 Reply::Traffic(serde_json::to_vec(&self.agent.traffic_of(&app)).unwrap_or_default())
             }
+            Request::Sealed(question) => self.agent.answer_holder(from, &question).await,
             Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),
             Request::Release(release) => {
                 self.agent.release(&release);
@@ -199,9 +200,11 @@ impl Handler for NodeHandler {
         }
     }
 
-    fn tunnel(&self, _: NodeId, tunnel: tokio::io::DuplexStream) {
+    fn tunnel(&self, from: NodeId, tunnel: tokio::io::DuplexStream) {
         if let Some(services) = self.services.get() {
-            services.work.spawn(services.pods.clone().serve(tunnel));
+            services
+                .work
+                .spawn(services.pods.clone().serve(from, tunnel));
         }
     }
 

@@ -46,6 +46,7 @@ use crate::restart;
 use crate::rpc::client::NetworkTransport;
 use crate::rpc_server::{NodeHandler, Services};
 use crate::savings;
+use crate::sealed::{self, Seals};
 use crate::site::agent::{Agent, SiteBackend};
 use crate::site::ledger::Ledger;
 use crate::site::pods::SitePods;
@@ -119,6 +120,17 @@ async fn open_backend(
     Ok(Arc::new(backend))
 }
 
+/// The labels of each backend, as constraints see them.
+fn labels(config: &Config) -> sealed::Labels {
+    let site = json!({"metadata": {"name": config.site.name}, "spec": config.site_record()});
+    let of_backend = |backend: &BackendConfig| {
+        let mut labels = krake_spec::site::labels_of(&site);
+        labels.extend(backend.labels.clone());
+        (backend.name.clone(), labels)
+    };
+    config.backends.iter().map(of_backend).collect()
+}
+
 fn peer_addresses(config: &Config) -> anyhow::Result<Vec<SocketAddr>> {
     config
         .peers
@@ -161,6 +173,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
     let identity = Arc::new(data.identity(rand::random)?);
     data.check_own(&stored, identity.node(), &config.site.name)?;
     let boot = data.next_boot()?;
+    let seals = Arc::new(Seals::open(data.path(), &identity.seed(), labels(&config))?);
     // Before the node acknowledges anything, because kubeconfigs may be wrong and ports taken.
     let mut backends = Vec::new();
     for backend in &config.backends {
@@ -220,6 +233,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
         judged: Arc::default(),
         giving_votes: Arc::default(),
         traffic: Arc::default(),
+        seals,
     };
     let mut node = compose(
         &config, &data, stored, &identity, boot, federation, backends, &handler, io,
@@ -396,6 +410,8 @@ fn start_upkeep(tasks: &Tasks, federation: &Federation) {
     tasks.spawn("departure", departure::let_go(federation.clone()));
     tasks.spawn("namespaces", namespaces::keep(federation.catalog.clone()));
     tasks.spawn("health_log", health_log::keep(federation.clone()));
+    let (seals, catalog) = (Arc::clone(&federation.seals), federation.catalog.clone());
+    tasks.spawn("seals", sealed::keep(seals, catalog));
     tokio::spawn(built_in::keep(federation.clone()));
 }
 
@@ -414,7 +430,7 @@ async fn compose(
     let ledger = Ledger::open(&data.path().join("site.redb"))?;
     let (owner_sender, owner_reports) = mpsc::channel(4096);
     let id = federation.genesis.federation_id()?.to_string();
-    let access = Access::start(federation.catalog.clone(), &id);
+    let access = Access::start(federation.catalog.clone(), &id, &federation.seals);
     let (site, closed) = (Arc::clone(&federation.site), without_shells(config));
     let own_pods = SitePods::new(site, backends.clone(), closed, access.clone());
     let dependents = Arc::new(Dependents::new(federation.clone(), own_pods.clone()));
@@ -491,7 +507,7 @@ async fn compose(
     tasks.spawn("dependents", dependents.forget());
     tasks.spawn("adoptions", adoptions.keep());
     agent.start(&tasks);
-    crate::plain::composer::start(&tasks, &federation.catalog, &store);
+    crate::plain::composer::start(&tasks, &federation, &store);
     let reports = crate::reflect::start(&tasks, federation.catalog.clone(), owner_reports);
     owner.start(&tasks, reports);
     traffic::start(&tasks, &federation, &owner);

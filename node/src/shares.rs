@@ -28,7 +28,7 @@ const MANAGERS_MAX: usize = 16;
 /// The namespaces that a finding names.
 const NAMED_MAX: usize = 3;
 /// The records of a shard whose keys go on with a namespace, beside plain objects.
-const IN_SHARDS: [&str; 9] = [
+const IN_SHARDS: [&str; 12] = [
     "applications",
     "assign",
     "bundles",
@@ -36,8 +36,11 @@ const IN_SHARDS: [&str; 9] = [
     "events",
     "placements",
     "revisions",
+    "rolebindings",
+    "roles",
     "slots",
     "volumes",
+    "wholes",
 ];
 
 /// The bytes of this node's replica of a group.

@@ -7,6 +7,7 @@ mod follow;
 pub(crate) mod history;
 pub(crate) mod notes;
 mod room;
+pub(crate) mod sealed;
 #[cfg(test)]
 mod tests;
 
@@ -68,7 +69,10 @@ struct WithUsage(Arc<Quotas>, Arc<dyn Overlay>);
 
 impl Overlay for WithUsage {
     fn add(&self, plural: &str, object: &mut Value) {
-        notes::hide(plural, object);
+        // A holder needs the note to check the tag, and hides it afterwards.
+        if !krake_seal::whole::has_tag(object) {
+            notes::hide(plural, object);
+        }
         match plural {
             QUOTAS => object["status"] = self.0.status(object),
             _ => self.1.add(plural, object),
@@ -127,7 +131,8 @@ static WATCHED: LazyLock<Vec<String>> = LazyLock::new(|| {
 
 /// Other records in the meta group. They are followed so that a quiet watch of sites gets their
 /// revisions, too.
-const META_RECORDS: [&str; 8] = [
+const META_RECORDS: [&str; 9] = [
+    records::SEALS,
     crate::level::KEY,
     records::MEMBERS,
     records::LEAVING,
@@ -440,6 +445,63 @@ impl CatalogStore {
         }
     }
 
+    async fn list_in(
+        &self,
+        groups: Vec<GroupId>,
+        (kind, scope): (&Kind, Scope<'_>),
+        freshness: Freshness,
+    ) -> Result<Listing, ApiError> {
+        let range = Range::of(kind, scope);
+        let as_it_is = match freshness {
+            Freshness::Any => true,
+            Freshness::AtLeast(revision) => self.has(&groups, revision),
+            Freshness::Latest => false,
+        };
+        let (found, revision) = match groups[..] {
+            [group] => {
+                self.freshen(&groups, freshness).await?;
+                let (listed, revision) = self.catalog.host.list_part(group, range.part());
+                (vec![listed], revision)
+            }
+            // `kubectl rollout status` asks for any state of one object, right after it has changed
+            // it. This node's list over all shards may be a second old.
+            _ if as_it_is && derived::has(kind) && scope.name.is_some() => {
+                match tokio::time::timeout(CUT_TIME, self.cut(&groups, range.part())).await {
+                    Ok(Ok(found)) => found,
+                    _ => self.local(&groups, range.part()).await?,
+                }
+            }
+            _ if as_it_is => self.local(&groups, range.part()).await?,
+            _ => self.cut(&groups, range.part()).await?,
+        };
+        self.check_kept(freshness)?;
+        Ok(self.listing(kind, scope, found, revision))
+    }
+
+    async fn list_in_as_of(
+        &self,
+        groups: Vec<GroupId>,
+        (kind, scope): (&Kind, Scope<'_>),
+        revision: u64,
+    ) -> Result<Listing, ApiError> {
+        let at = Revision::from_number(revision);
+        self.reach(&groups, at).await?;
+        let range = Range::of(kind, scope);
+        let found = self.list_at(&groups, range.part(), at).await;
+        let found = found.map_err(|error| ApiError::gone(error.to_string()))?;
+        Ok(self.listing(kind, scope, found, at))
+    }
+
+    fn events_in(&self, groups: &[GroupId]) -> &EventLog {
+        self.wanted.notify_one();
+        if let [group] = groups
+            && let Some(events) = self.group_events.get(group)
+        {
+            return events;
+        }
+        &self.events
+    }
+
     /// With `uses_reserve`, even a full group accepts the write.
     async fn propose(
         &self,
@@ -462,12 +524,23 @@ impl CatalogStore {
     /// namespace, and an application also its quotas.
     pub(crate) async fn put(
         &self,
+        writer: (&Kind, Writer),
+        object: Value,
+        replaces: Option<Revision>,
+    ) -> Result<Arc<Value>, ApiError> {
+        self.put_with(writer, object, replaces, None).await
+    }
+
+    /// The same, in a sealed namespace with the group and the write of the object's whole.
+    async fn put_with(
+        &self,
         (kind, writer): (&Kind, Writer),
         mut object: Value,
         replaces: Option<Revision>,
+        whole: Option<(GroupId, Operation)>,
     ) -> Result<Arc<Value>, ApiError> {
-        let (namespace, name) = names(&object);
-        let group = self.group(kind, namespace.as_deref(), &name);
+        let ((namespace, name), (group, whole)) = (names(&object), whole.unzip());
+        let group = group.unwrap_or_else(|| self.group(kind, namespace.as_deref(), &name));
         let app = AppKey::new(namespace.unwrap_or_default(), &name);
         let key = records::object_key(&resource(kind), &app.namespace, &name);
         if let ("sites" | QUOTAS, Some(map)) = (&*resource(kind), object.as_object_mut()) {
@@ -476,7 +549,7 @@ impl CatalogStore {
         if resource(kind) == "namespaces" && krake_plain::is_deleted(&object) {
             object["status"]["phase"] = "Terminating".into();
         }
-        if replaces.is_some() {
+        if replaces.is_some() && whole.is_none() {
             self.restore_note(kind, group, &key, &mut object);
         }
         let value = stored(&mut object);
@@ -508,7 +581,8 @@ impl CatalogStore {
                     return Err(ApiError::unavailable(text));
                 }
             };
-            let mut operations = vec![catalog::put(&key, value.clone(), expect)];
+            let mut operations = Vec::from_iter(whole.clone());
+            operations.push(catalog::put(&key, value.clone(), expect));
             operations.extend(fit.history.clone());
             operations.extend(permit.iter().map(|permit| permit.fence.clone()));
             match (
@@ -520,7 +594,8 @@ impl CatalogStore {
                     return Ok(self.written(group, key, value.len(), object, revision));
                 }
                 // Another write has moved the fence, which has ended this claim.
-                (Err(ProposeError::Conflict { key: failed, .. }), _) if failed != key => {}
+                (Err(ProposeError::Conflict { key: failed, .. }), _)
+                    if failed != key && !failed.starts_with(records::WHOLES) => {}
                 (Err(error), None) => break error,
                 (Err(error), Some(permit)) => {
                     self.quotas.end(&app, permit.fence).await;
@@ -529,6 +604,11 @@ impl CatalogStore {
             }
         };
         Err(match (error, replaces) {
+            (ProposeError::Conflict { key: failed, .. }, _)
+                if failed.starts_with(records::WHOLES) =>
+            {
+                sealed::overtaken()
+            }
             (ProposeError::Conflict { .. }, None) => {
                 ApiError::already_exists(&kind.group, &kind.plural, &name)
             }
@@ -712,31 +792,8 @@ impl Store for CatalogStore {
         scope: Scope<'_>,
         freshness: Freshness,
     ) -> Result<Listing, ApiError> {
-        let (groups, range) = (self.groups(kind, scope), Range::of(kind, scope));
-        let as_it_is = match freshness {
-            Freshness::Any => true,
-            Freshness::AtLeast(revision) => self.has(&groups, revision),
-            Freshness::Latest => false,
-        };
-        let (found, revision) = match groups[..] {
-            [group] => {
-                self.freshen(&groups, freshness).await?;
-                let (listed, revision) = self.catalog.host.list_part(group, range.part());
-                (vec![listed], revision)
-            }
-            // `kubectl rollout status` asks for any state of one object, right after it has changed
-            // it. This node's list over all shards may be a second old.
-            _ if as_it_is && derived::has(kind) && scope.name.is_some() => {
-                match tokio::time::timeout(CUT_TIME, self.cut(&groups, range.part())).await {
-                    Ok(Ok(found)) => found,
-                    _ => self.local(&groups, range.part()).await?,
-                }
-            }
-            _ if as_it_is => self.local(&groups, range.part()).await?,
-            _ => self.cut(&groups, range.part()).await?,
-        };
-        self.check_kept(freshness)?;
-        Ok(self.listing(kind, scope, found, revision))
+        let groups = self.groups(kind, scope);
+        self.list_in(groups, (kind, scope), freshness).await
     }
 
     async fn list_as_of(
@@ -746,12 +803,7 @@ impl Store for CatalogStore {
         revision: u64,
     ) -> Result<Listing, ApiError> {
         let groups = self.groups(kind, scope);
-        let at = Revision::from_number(revision);
-        self.reach(&groups, at).await?;
-        let range = Range::of(kind, scope);
-        let found = self.list_at(&groups, range.part(), at).await;
-        let found = found.map_err(|error| ApiError::gone(error.to_string()))?;
-        Ok(self.listing(kind, scope, found, at))
+        self.list_in_as_of(groups, (kind, scope), revision).await
     }
 
     fn staleness(&self, kind: &Kind, scope: Scope<'_>) -> Option<Staleness> {
@@ -769,7 +821,8 @@ impl Store for CatalogStore {
         expected: u64,
     ) -> Result<Arc<Value>, ApiError> {
         if account::is_implied(&object) {
-            return self.replace_implied(kind, object).await;
+            let store = |account| self.put((kind, Writer::Client), account, None);
+            return account::replace_implied(kind, object, store).await;
         }
         let replaces = Some(Revision::from_number(expected));
         let written = self.put((kind, Writer::Client), object, replaces).await?;
@@ -799,12 +852,6 @@ impl Store for CatalogStore {
     }
 
     fn events(&self, kind: &Kind, scope: Scope<'_>) -> &EventLog {
-        self.wanted.notify_one();
-        if let [group] = self.groups(kind, scope)[..]
-            && let Some(events) = self.group_events.get(&group)
-        {
-            return events;
-        }
-        &self.events
+        self.events_in(&self.groups(kind, scope))
     }
 }

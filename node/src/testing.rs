@@ -18,6 +18,7 @@ use crate::federation::Federation;
 use crate::membership::{catalog_path, info_of, joining, owner_of};
 use crate::rpc::client::NoTransport;
 use crate::rpc_server::NodeHandler;
+use crate::sealed::Seals;
 
 /// The longest time that a test waits for something. Bookmarks are the slowest.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
@@ -111,6 +112,7 @@ pub(crate) async fn open(directory: &Path, boot: u64) -> Federation {
         judged: Arc::default(),
         giving_votes: Arc::default(),
         traffic: Arc::default(),
+        seals: Arc::new(Seals::open(directory, &identity.seed(), BTreeMap::new()).unwrap()),
     }
 }
 

@@ -10,13 +10,16 @@ use std::time::{Duration, Instant};
 
 use krake_consensus::Batch;
 use krake_model::{AppKey, GroupId};
-use krake_traffic::Directory;
+use krake_seal::signed::Purpose;
+use krake_traffic::routes::Sealed;
+use krake_traffic::{Directory, Gateway};
 use tokio::sync::broadcast::error::RecvError;
 
 use self::reading::read;
 use crate::federation::Federation;
 use crate::owner::controller::Owner;
 use crate::records;
+use crate::sealed::Holding;
 use crate::tasks::Tasks;
 
 /// The shortest pause between two updates, in which further changes gather.
@@ -45,12 +48,37 @@ impl Changed {
             self.all |= batch.reset;
             self.meta |= batch.group == GroupId::META;
             let keys = batch.changes.iter().map(|change| &change.key);
-            let keys = keys
-                .filter(|key| key.starts_with(APPLICATIONS) || key.starts_with(records::ASSIGN));
+            let keys = keys.filter(|key| {
+                [APPLICATIONS, records::ASSIGN, records::WHOLES]
+                    .iter()
+                    .any(|one| key.starts_with(one))
+            });
             self.apps
                 .extend(keys.filter_map(|key| records::app_of_key(key)));
         }
     }
+}
+
+/// The gateways that the holders of each sealed namespace have signed for it.
+fn trusted(federation: &Federation) -> Sealed {
+    let all = federation.seals.all();
+    if all.is_empty() {
+        return Sealed::new();
+    }
+    let mut gateways = federation.gateways();
+    gateways.retain(|name, (target, Gateway { announcement, .. })| {
+        let signature = announcement.signature.as_deref().unwrap_or_default();
+        Purpose::Gateway.verifies(&target.node, &announcement.statement(name), signature)
+    });
+    let of = |holding: &Arc<Holding>| {
+        let (held, namespace) = (holding.held(), &holding.namespace);
+        let own = gateways.iter().filter(|(_, (target, one))| {
+            held.seal.has(&target.node) && one.announcement.sealed.contains(namespace)
+        });
+        let own = own.map(|(name, (_, one))| (name.clone(), one.announcement.key.clone()));
+        (namespace.clone(), own.collect())
+    };
+    all.iter().map(of).collect()
 }
 
 /// Reads what has changed. Returns the namespaces whose reach may be another one, or `None` if the
@@ -91,6 +119,19 @@ fn update(
         let real_names = federation.real_names();
         is_new |= real_names != *directory.real_names;
         directory.real_names = Arc::new(real_names);
+        let sealed = trusted(federation);
+        // What was read before a namespace was sealed is not signed.
+        let is_fresh = |ns: &String| sealed.contains_key(ns) && !directory.sealed.contains_key(ns);
+        let unsigned = directory
+            .apps()
+            .map(|(key, _)| key)
+            .filter(|key| is_fresh(&key.namespace));
+        for key in Vec::from_iter(unsigned) {
+            directory.set(&key, None);
+            changed.apps.insert(key);
+        }
+        is_new |= sealed != *directory.sealed;
+        directory.sealed = Arc::new(sealed);
     }
     let (mut namespaces, mut partners) = (BTreeSet::new(), BTreeSet::new());
     for key in changed.apps {
@@ -129,11 +170,13 @@ async fn follow(federation: Federation, owner: Owner) {
     let prefixes = [
         APPLICATIONS,
         records::ASSIGN,
+        records::WHOLES,
         records::GATEWAYS,
         records::CLAIMS,
         "sites/",
     ];
     let mut rounds = federation.catalog.host.watch(&prefixes);
+    let mut seals = federation.seals.changes();
     let (mut directory, mut changed) = (
         Directory::default(),
         Changed {
@@ -160,6 +203,7 @@ async fn follow(federation: Federation, owner: Owner) {
             tokio::select! {
                 biased;
                 () = &mut pause, if has_news => break,
+                Ok(()) = seals.changed() => changed.all = true,
                 round = rounds.recv() => match round {
                     Ok(round) => changed.add(&round),
                     Err(RecvError::Lagged(_)) => changed.all = true,

@@ -83,6 +83,11 @@ impl<K: Clone + Hash + Ord> WorkQueue<K> {
         self.busy.contains(key)
     }
 
+    /// The keys on which tasks work.
+    pub(crate) fn busy(&self) -> impl Iterator<Item = &K> {
+        self.busy.iter()
+    }
+
     /// Forgets when keys are due, except for those that `is_kept`.
     pub(crate) fn retain_due(&mut self, is_kept: impl Fn(&K) -> bool) {
         self.due.retain(|key, _| is_kept(key));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use krake_access::identity::{IssuerSpec, UserSpec, is_reserved};
-use krake_access::rbac::{self, Binding, Role, Rule, Wanted};
+use krake_access::rbac::{self, Binding, Policy, Role, Rule, Wanted};
 use krake_access::{quota, roles, token};
 use krake_consensus::Part;
 use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
@@ -21,7 +21,7 @@ use krake_workload::{secrets, shipped};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Caller, Directory};
+use super::{Caller, Directory, sealed};
 use crate::admission::{KrakeAdmission, full_names, ignored, jobs, moves, traffic};
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
@@ -333,28 +333,32 @@ impl AccessAdmission {
     async fn check_escalation(
         &self,
         exempt: Wanted,
-        rules: impl FnOnce(&Directory) -> Option<Arc<[Rule]>> + Send,
+        rules: impl FnOnce(&Policy) -> Option<Arc<[Rule]>> + Send,
     ) -> Result<(), ApiError> {
         let Some(caller) = Caller::current().filter(|caller| !caller.may(&exempt)) else {
             return Ok(());
         };
-        // The role may have been created a moment ago, at any node.
-        self.catch_up().await?;
-        let directory = Directory::read(&self.federation.catalog);
-        let why = match rules(&directory) {
-            None => format!("there is no role {:?}: create it first", exempt.name),
-            Some(rules) => {
-                match directory
-                    .policy
-                    .lacks(&caller.principal, &exempt.namespace, &rules)
-                {
-                    None => return Ok(()),
-                    Some(right) => format!(
-                        "User {:?} cannot give a right that it does not have: {right}",
-                        caller.principal.name
-                    ),
-                }
+        let directory;
+        let (policy, namespace) = match caller.holding() {
+            // Its Roles are checked when they are written.
+            Some(_) if exempt.verb == "bind" && exempt.resource == ROLES => return Ok(()),
+            Some(_) => (&*sealed::POLICY, sealed::OWN),
+            None => {
+                // The role may have been created a moment ago, at any node.
+                self.catch_up().await?;
+                directory = Directory::read(&self.federation.catalog);
+                (&directory.policy, exempt.namespace.as_str())
             }
+        };
+        let why = match rules(policy) {
+            None => format!("there is no role {:?}: create it first", exempt.name),
+            Some(rules) => match policy.lacks(&caller.principal, namespace, &rules) {
+                None => return Ok(()),
+                Some(right) => format!(
+                    "User {:?} cannot give a right that it does not have: {right}",
+                    caller.principal.name
+                ),
+            },
         };
         Err(ApiError::forbidden(why))
     }
@@ -433,7 +437,7 @@ impl AccessAdmission {
                     CLUSTER_ROLES
                 };
                 let exempt = Wanted::new("bind", rbac::GROUP, plural).of(&namespace, &role.name);
-                self.check_escalation(exempt, |known| known.policy.role(&namespace, &role))
+                self.check_escalation(exempt, |known| known.role(&namespace, &role))
                     .await
             }
         }

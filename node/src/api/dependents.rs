@@ -110,7 +110,7 @@ impl Call<'_> {
     }
 
     async fn by_catalog(self, request: Request) -> Response {
-        self.shared.parts.service.handle(request).await
+        self.shared.handle(self.admitted, request).await
     }
 
     /// Asks the sites, and returns the warnings about those that do not answer.

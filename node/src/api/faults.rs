@@ -5,11 +5,17 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{Request, State};
 use http::StatusCode;
+use krake_access::identity::Principal;
+use krake_consensus::{Command, Expect, Operation};
+use krake_model::{AppKey, GroupId, NodeId};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::json::{Answer, ProblemJson, body_of};
+use super::json::{Answer, ProblemJson, body_of, unavailable};
 use super::{ApiState, Shared};
+use crate::catalog::{Catalog, PATIENCE, put};
+use crate::rpc::client::ask_within;
+use crate::{records, rpc};
 
 fn faults_only(shared: &Shared) -> Result<(), ProblemJson> {
     if shared.faults {
@@ -70,5 +76,60 @@ pub(super) async fn metric(State(shared): State<ApiState>, request: Request) -> 
     set.map_err(|detail| {
         ProblemJson::new(StatusCode::BAD_REQUEST, "krake::invalid-metrics", detail)
     })?;
+    Ok(Json(answer))
+}
+
+/// What a member with a changed program can do. Tests of sealed namespaces need it.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+enum Misdeed {
+    /// Read the records under a prefix, in all groups.
+    List(String),
+    /// Write or delete records in one command, in the shard of an application or else in `meta`.
+    Write(Option<AppKey>, BTreeMap<String, Option<Value>>),
+    /// Ask a node for a path of its pods, in the name of any principal.
+    Enter(NodeId, Principal, String),
+    /// Ask a node what only holders may.
+    Ask(NodeId, Value),
+}
+
+pub(super) async fn misbehave(State(shared): State<ApiState>, request: Request) -> Answer {
+    faults_only(&shared)?;
+    let (federation, catalog) = (&shared.parts.federation, &shared.parts.federation.catalog);
+    let answer = match body_of(request).await? {
+        Misdeed::List(prefix) => {
+            let groups = Catalog::all_groups(catalog.shards);
+            let read = catalog.host.read_barrier(&groups, PATIENCE).await;
+            read.map_err(unavailable)?;
+            let all = groups
+                .into_iter()
+                .flat_map(|group| catalog.read_all::<Value>(group, &prefix));
+            Value::from_iter(all.map(|(key, value, _)| (key, value)))
+        }
+        Misdeed::Write(app, all) => {
+            let all = all.into_iter().map(|(key, value)| match value {
+                Some(value) => put(key, records::write(&value), Expect::Any),
+                None => Operation::Delete {
+                    key,
+                    expect: Expect::Any,
+                },
+            });
+            let group = app.map_or(GroupId::META, |app| catalog.group_of(&app));
+            let written = catalog
+                .host
+                .propose(group, Command::new(all.collect()), PATIENCE);
+            written.await.map_err(unavailable)?;
+            Value::Null
+        }
+        Misdeed::Enter(node, principal, path) => {
+            let sites = &shared.parts.dependents.sites;
+            json!(sites.read::<Value>(node, Some(&principal), &path).await)
+        }
+        Misdeed::Ask(node, question) => {
+            let request = rpc::Request::Sealed(question.to_string().into_bytes());
+            let reply = ask_within(&federation.network, node, &request, PATIENCE).await;
+            format!("{reply:?}").into()
+        }
+    };
     Ok(Json(answer))
 }

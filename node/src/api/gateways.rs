@@ -46,9 +46,11 @@ fn refused(why: String) -> ProblemJson {
 
 pub(super) async fn poll(
     State(shared): State<ApiState>,
+    axum::Extension(admitted): axum::Extension<std::sync::Arc<super::guard::Admitted>>,
     Path(backend): Path<String>,
     request: Request,
 ) -> Result<Response, ProblemJson> {
+    let is_local = admitted.caller.proof == crate::access::Proof::Socket;
     let (backend, poll) = (
         backend_of(&shared.parts, &backend)?,
         body_of(request).await?,
@@ -57,7 +59,7 @@ pub(super) async fn poll(
         match shared
             .parts
             .agent
-            .poll_gateway(backend, poll)
+            .poll_gateway(backend, poll, is_local)
             .await
             .map_err(refused)?
         {
@@ -96,7 +98,7 @@ pub(super) async fn list(State(shared): State<ApiState>) -> Answer {
             .keys()
             .filter(|_| routes.version == poll.has)
             .collect();
-        Some(json!({"backend": backend.name, "linked": poll.linked, "names": names}))
+        Some(json!({"backend": backend.name, "linked": poll.linked, "names": names, "sealed": routes.sealed}))
     });
     Ok(Json(
         json!({"items": Vec::from_iter(items), "own": Vec::from_iter(own)}),

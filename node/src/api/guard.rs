@@ -26,13 +26,14 @@ use parking_lot::Mutex;
 use super::dashboard::events;
 use super::json::refuse;
 use super::{
-    ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, operators, undo,
+    ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, operators, seals,
+    undo,
 };
 use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
 use crate::audit;
 use crate::kinds::GROUP;
-use crate::kinds::access::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES};
+use crate::kinds::access::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
 use crate::kinds::plain::OF_ROLES;
 use crate::site::pods::right_to;
 
@@ -164,6 +165,10 @@ fn right_for_path(request: &Request) -> Wanted {
         Some(WHY | REVISIONS | TRAFFIC) => {
             Wanted::new("get", GROUP, "applications").of(&part(3), &part(4))
         }
+        Some(seals::PATH) if request.method().is_safe() => {
+            Wanted::new("get", "", "namespaces").of(&part(3), &part(3))
+        }
+        Some(seals::PATH) => Wanted::new("create", rbac::GROUP, ROLE_BINDINGS).of(&part(3), ""),
         Some(LEAVING) => Wanted::new("patch", GROUP, "sites").of("", &part(3)),
         _ if request.method() == Method::HEAD => Wanted::new("get", "", path),
         _ => Wanted::new(&request.method().as_str().to_lowercase(), "", path),
@@ -279,7 +284,11 @@ pub(super) async fn admit(
     {
         return refuse(uri.path(), error);
     }
-    let needs_login = || parts.access.directory().limits_operators || uri.path() == operators::PATH;
+    let needs_login = || {
+        parts.access.directory().limits_operators
+            || uri.path() == operators::PATH
+            || krake_seal::token::read(token).is_some()
+    };
     let caller = match way {
         Way::Socket if token.is_empty() || !needs_login() => {
             Ok(parts.access.operator(operator_of(&parts.federation.site)))
@@ -369,7 +378,7 @@ fn allow(admitted: &Arc<Admitted>, request: &mut Request) -> Result<(), ApiError
     }
     let extensions = request.extensions_mut();
     if is_for_apps(admitted.asked.as_ref()) && admitted.secrets.is_none() {
-        extensions.insert(Hide(secrets::hide));
+        extensions.insert(Hide(Arc::new(secrets::hide)));
     }
     extensions.insert(Arc::clone(caller) as Arc<dyn Rights>);
     extensions.insert(Arc::clone(admitted) as Arc<dyn Permit>);

@@ -72,9 +72,23 @@ pub(super) async fn plan(State(shared): State<ApiState>, request: Request) -> An
     }
     let federation = &shared.parts.federation;
     let moment = federation.moment();
+    let keys = Caller::current().and_then(|caller| caller.holding()?.held().keys.clone());
     let mut questions = Vec::new();
     for (index, object) in request.applications.iter().enumerate() {
-        questions.push(question(&shared.parts, &moment, index, object)?);
+        // Sites are asked with the manifests, so these are sealed first.
+        let sealed = keys.as_ref().map(|keys| {
+            let mut object = object.clone();
+            object.as_object_mut()?.remove("apiVersion");
+            object["kind"] = "Application".into();
+            keys.sealed(object)
+        });
+        let sealed = sealed.map(Option::unwrap_or_default);
+        questions.push(question(
+            &shared.parts,
+            &moment,
+            index,
+            sealed.as_ref().unwrap_or(object),
+        )?);
     }
     let answers = questions.into_iter().map(|question| {
         let parts = &shared.parts;
@@ -361,7 +375,7 @@ fn checked(
     let spec: ApplicationSpec = serde_json::from_value(spec)
         .map_err(|error| invalid(Vec::new(), format!("applications[{index}].spec: {error}")))?;
     let definitions = parts.federation.definitions();
-    let resolved =
+    let mut resolved =
         validate(&spec, &app.namespace, &definitions, &parts.defaults).map_err(|errors| {
             let list: Vec<Value> = errors
                 .iter()
@@ -374,6 +388,8 @@ fn checked(
                 .join("\n");
             invalid(list, format!("{app}: {detail}"))
         })?;
+    let sites = (parts.federation.seals).sites(&parts.federation.catalog, &app.namespace);
+    crate::sealed::confine(&mut resolved.0, sites);
     Ok((spec, resolved))
 }
 

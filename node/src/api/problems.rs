@@ -94,6 +94,10 @@ const PAGES: &[(&str, &str)] = &[
         "A request to join is not signed by the node that sent it.",
     ),
     (
+        "seal",
+        "The namespace cannot be sealed, or its seal cannot be changed in this way. Nothing was changed, and the detail says why. krakectl seal NAMESPACE shows its holders and tokens.",
+    ),
+    (
         "site-taken",
         "The federation has a site of this name. Set another site.name; when this is that site with a new key, first krakectl delete site NAME --force elsewhere.",
     ),

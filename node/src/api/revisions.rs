@@ -7,7 +7,7 @@ use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
 use krake_model::several::{Bundle, Coordination};
 use krake_spec::expose::for_earlier;
-use krake_workload::history::{History, overrides_digest};
+use krake_workload::history::{History, Revision, digest_of, overrides_digest};
 use krake_workload::secrets;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ use super::json::{Answer, Path, ProblemJson, unread};
 use crate::access::Caller;
 use crate::access::admission::reading_secrets;
 use crate::catalog::Catalog;
-use crate::kinds::spec_of;
+use crate::kinds::{manifests_of, spec_of};
 use crate::level;
 use crate::records;
 use crate::store::history::history_of;
@@ -54,7 +54,22 @@ pub(super) async fn list(
         .read(&[group], freshness(query.as_deref())?)
         .await
         .map_err(unread)?;
-    let Some((object, _)) = catalog.read::<Value>(group, &records::app_key(&app)) else {
+    let caller = Caller::current();
+    let holding = caller.as_ref().and_then(|caller| caller.holding());
+    let found = match holding {
+        None => (catalog.read::<Value>(group, &records::app_key(&app)))
+            .map(|(object, _)| (history_of(catalog, &app, &object), object)),
+        // `rollout undo` would make a user write one of them.
+        Some(holding) => holding.view(catalog, &app, |view| {
+            let object = view.application()?;
+            let history = history_of(catalog, &app, &object);
+            Some((
+                view.whole.believe_history(history, manifests_of(&object)),
+                object,
+            ))
+        }),
+    };
+    let Some((mut history, object)) = found else {
         let detail = format!("there is no application {app}");
         return Err(ProblemJson::new(
             StatusCode::NOT_FOUND,
@@ -73,18 +88,25 @@ pub(super) async fn list(
             detail,
         ));
     }
-    let hides =
-        Caller::current().is_some_and(|caller| !caller.may(&reading_secrets(&app.namespace)));
-    let (mut history, spec) = (history_of(catalog, &app, &object), spec_of(&object).0);
-    if let Some(newest) = history.revisions.last_mut() {
+    let hides = (caller.iter()).any(|caller| !caller.may(&reading_secrets(&app.namespace)));
+    let (keys, spec) = (
+        holding.and_then(|one| one.held().keys.clone()),
+        spec_of(&object).0,
+    );
+    let is_newest =
+        |one: &&mut Revision| holding.is_none() || one.digest == digest_of(&spec.source.manifests);
+    if let Some(newest) = history.revisions.last_mut().filter(is_newest) {
         newest.overrides.clone_from(&spec.overrides);
     }
     let ready = last_ready(catalog, &app, &object, &history);
     let revisions = history.revisions.iter().map(|revision| {
         let manifests = history.manifests(revision, &spec.source.manifests);
         let expose = for_earlier(&spec, manifests.as_deref().unwrap_or(&[]), &revision.expose);
-        let whole =
-            json!({"spec": {"source": {"manifests": manifests}, "overrides": revision.overrides}});
+        let mut whole = json!({"kind": "Application",
+            "spec": {"source": {"manifests": manifests}, "overrides": revision.overrides}});
+        if let Some(keys) = &keys {
+            whole = keys.opened(whole);
+        }
         let hidden = hides.then(|| secrets::hide(&whole)).flatten();
         let mut shown = json!(revision);
         shown["hidden"] = hidden.is_some().into();

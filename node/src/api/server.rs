@@ -10,6 +10,7 @@ use anyhow::{Context, bail};
 use krake_access::identity::NodeApi;
 use krake_config::Config;
 use krake_kube_api::serve::{Certificate, serve_socket, serve_with};
+use krake_seal::signed::{Purpose, about_api};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -53,11 +54,14 @@ impl Api {
             .store(!certificate.names_its_authority(), Ordering::Relaxed);
         let certificates = Certificates::load(config, &certificate)?;
         let addresses = config.api_addresses().into_iter();
+        let signer = &shared.parts.federation.seals.own.signer;
+        let about = about_api(&config.site.name, &certificates.authority);
         let published = NodeApi {
             urls: addresses
                 .map(|address| format!("https://{address}"))
                 .collect(),
             certificate_authority: certificates.authority.clone(),
+            signed_by: Some((signer.id(), signer.sign(Purpose::Api, &about))),
         };
         let tls = certificates.acceptors()?;
         tokio::spawn(certificates.follow());

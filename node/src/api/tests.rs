@@ -106,7 +106,7 @@ impl Node {
         let defaults = run::defaults(&Config::default());
         let store = CatalogStore::new(federation.catalog.clone(), Arc::new(federation.clone()));
         let id = federation.genesis.federation_id().unwrap().to_string();
-        let access = Access::start(federation.catalog.clone(), &id);
+        let access = Access::start(federation.catalog.clone(), &id, &federation.seals);
         let own = SitePods::new("oslo".into(), Vec::new(), BTreeSet::new(), access.clone());
         let service = run::service(&federation, &store, &agent, &defaults);
         let parts = ApiParts {

@@ -18,7 +18,7 @@ use http::{HeaderValue, Method, StatusCode, Uri, header};
 use krake_access::rbac::Wanted;
 use krake_answers::revisions::{Revisions, Undo};
 use krake_kube_api::service::failure;
-use krake_kube_api::{ApiError, Freshness};
+use krake_kube_api::{ApiError, Freshness, Store};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -52,9 +52,9 @@ pub(super) fn patched(uri: &Uri) -> Option<Uri> {
 }
 
 /// Sends a merge patch with all that the guard has attached to the request.
-async fn merge(shared: &ApiState, head: &Parts, patch: &Value) -> Response {
+async fn merge(shared: &ApiState, admitted: &Admitted, head: &Parts, patch: &Value) -> Response {
     let request = Request::from_parts(head.clone(), Body::from(patch.to_string()));
-    shared.parts.service.handle(request).await
+    shared.handle(admitted, request).await
 }
 
 pub(super) async fn undo(
@@ -79,7 +79,8 @@ pub(super) async fn undo(
     let history = revisions::list(State(Arc::clone(&shared)), path, RawQuery(None)).await?;
     let history: Revisions = serde_json::from_value(history.0)
         .map_err(|error| ApiError::internal(format!("the history cannot be read: {error}")))?;
-    let (store, kind) = (&shared.parts.service.store, kinds::application());
+    let (sealed, kind) = (shared.sealed_store(&admitted), kinds::application());
+    let store = (sealed.as_ref()).map_or(&*shared.parts.service.store, |own| own as &dyn Store);
     let app = store.get(&kind, Some(&namespace), &name, Freshness::Latest);
     let app = app.await.map_err(unread)?;
     // A revision that has come back has a new number. The client that repeats its request must
@@ -94,7 +95,7 @@ pub(super) async fn undo(
         .find(wanted.revision)
         .map_err(|text| ProblemJson::new(StatusCode::NOT_FOUND, "krake::not-found", text))?;
     if history.is_newest(revision) {
-        return Ok(merge(&shared, &head, &json!({})).await);
+        return Ok(merge(&shared, &admitted, &head, &json!({})).await);
     }
     let mut undo = Undo::new(&app, revision).map_err(ApiError::forbidden)?;
     if let Some(expected) = wanted.metadata {
@@ -103,9 +104,9 @@ pub(super) async fn undo(
             undo.change["metadata"]["uid"] = uid.into();
         }
     }
-    let changed = merge(&shared, &head, &undo.change).await;
+    let changed = merge(&shared, &admitted, &head, &undo.change).await;
     if asked.is_dry_run || !changed.status().is_success() {
         return Ok(changed);
     }
-    Ok(merge(&shared, &head, &undo.managers).await)
+    Ok(merge(&shared, &admitted, &head, &undo.managers).await)
 }

@@ -34,14 +34,11 @@ pub(super) async fn entrance(State(shared): State<ApiState>) -> Json<Entrance> {
     })
 }
 
-pub(super) async fn whoami(
-    State(shared): State<ApiState>,
-    Extension(admitted): Extension<Arc<Admitted>>,
-) -> Json<Value> {
+pub(super) async fn whoami(Extension(admitted): Extension<Arc<Admitted>>) -> Json<Value> {
     let principal = &admitted.caller.principal;
     let mut answer = json!(principal);
     answer["credential"] = admitted.caller.proof.to_string().into();
-    answer["roles"] = json!(shared.parts.access.directory().policy.grants(principal));
+    answer["roles"] = json!(admitted.caller.grants());
     Json(answer)
 }
 

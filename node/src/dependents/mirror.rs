@@ -17,7 +17,7 @@ use super::sites::Sites;
 use crate::clock::now;
 use crate::kinds::access::APP_LABEL;
 use crate::site::pods::Listed;
-use crate::store::{derived, notes};
+use crate::store::{derived, notes, sealed};
 use crate::{catalog, records};
 
 /// The revisions of mirrors are above this one. Those of the catalog stay below it until 2058.
@@ -85,7 +85,20 @@ impl Mirror {
         let stored = groups.flat_map(|group| catalog.host.list(group, &prefix).0);
         let shown = derived::has(kind).then(|| derived::list(catalog, kind, within(namespace)));
         let all = stored.chain(shown.into_iter().flat_map(|listed| listed.entries));
-        let mut all = Vec::from_iter(all.filter_map(|(key, entry)| catalog::parse(&key, &entry)));
+        let read = |(key, entry): (String, _)| {
+            let object: Value = catalog::parse(&key, &entry)?;
+            let seals = &self.sites.federation.seals;
+            let Some(holding) = &seals.get(&records::object_names(&key).0) else {
+                return Some(object);
+            };
+            let reader = sealed::Reader {
+                catalog,
+                holding,
+                opens: false,
+            };
+            reader.shown(&kind.plural, &object)
+        };
+        let mut all = Vec::from_iter(all.filter_map(read));
         for object in &mut all {
             notes::hide(&kind.plural, object);
         }
@@ -161,6 +174,11 @@ impl Mirror {
                 failed: vec![(String::new(), why)],
             });
             for (backend, app, mut object) in listed.objects {
+                // A user's shell would otherwise open at the node that claims the pod.
+                let holding = self.sites.federation.seals.get(&app.namespace);
+                if holding.is_some_and(|holding| !holding.held().seal.has(&node)) {
+                    continue;
+                }
                 object["apiVersion"] = self.kind.api_version().into();
                 object["kind"] = self.of.name().into();
                 let origin = Origin {

@@ -90,7 +90,7 @@ impl Sites {
         let request = request.map_err(|error| error.to_string())?;
         let tunnel = if node == self.federation.own {
             let (near, far) = tokio::io::duplex(256 * 1024);
-            tokio::spawn(self.own.clone().serve(far));
+            tokio::spawn(self.own.clone().serve(node, far));
             near
         } else {
             self.federation.network.tunnel(node).await?

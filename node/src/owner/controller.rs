@@ -147,6 +147,7 @@ impl Owner {
             records::VOLUMES,
             records::DEPARTED,
             records::GATEWAYS,
+            records::SEALS,
         ];
         let mut batches = host.watch(&[&others[..], &DEFINITIONS].concat());
         loop {
@@ -179,7 +180,7 @@ impl Owner {
             }
             if DEFINITIONS
                 .iter()
-                .chain([&records::GATEWAYS])
+                .chain([&records::GATEWAYS, &records::SEALS])
                 .any(|prefix| batch.touches(prefix))
             {
                 self.change(|owned| owned.decide_all(true));

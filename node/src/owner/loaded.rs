@@ -45,6 +45,8 @@ pub(super) struct Loaded {
     pub(super) is_released: bool,
     /// What the policy was resolved with.
     definitions: Arc<Definitions>,
+    /// The holders of its namespace, if that is sealed.
+    holders: Vec<String>,
 }
 
 impl Loaded {
@@ -196,8 +198,11 @@ pub(super) fn load(
     let (group, key) = (catalog.group_of(app), records::app_key(app));
     let entry = catalog.host.get(group, &key)?;
     let definitions = federation.definitions();
+    let holders = federation.seals.sites(catalog, &app.namespace);
     let is_unchanged = |before: &Loaded| {
-        before.entry.modified == entry.modified && Arc::ptr_eq(&before.definitions, &definitions)
+        before.entry.modified == entry.modified
+            && before.holders == holders
+            && Arc::ptr_eq(&before.definitions, &definitions)
     };
     if let Some(before) = before.filter(is_unchanged) {
         return before.read_rest(federation, group);
@@ -222,6 +227,7 @@ pub(super) fn load(
             .require
             .insert(0, Constraint::Unsupported(unsupported(&error)));
     }
+    crate::sealed::confine(&mut policy, holders.clone());
     let app = read(federation, app, &object, &spec, (policy, needs))?;
     let is_released = app.deleting && !has_finalizer(&object, FINALIZER);
     Loaded {
@@ -232,6 +238,7 @@ pub(super) fn load(
         several: None,
         is_released,
         definitions,
+        holders,
     }
     .read_rest(federation, group)
 }

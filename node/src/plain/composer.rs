@@ -1,4 +1,5 @@
 //! Writes the plain objects of each namespace into its Application, at the leader of their shard.
+//! In a sealed namespace each holder does that instead, because the result needs a signature.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,13 +26,15 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::{admission, stored};
+use super::{admission, sealed, stored};
 use crate::catalog::{self, Catalog, PATIENCE, put};
 use crate::clock::now;
 use crate::custom;
+use crate::federation::Federation;
 use crate::frozen;
 use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
 use crate::records::{self, OBJECTS};
+use crate::sealed::{Holding, Seals};
 use crate::store::{CatalogStore, Writer};
 use crate::tasks::Tasks;
 
@@ -54,6 +57,7 @@ const RIGHTS: [&str; 2] = ["roles/", "rolebindings/"];
 
 struct Composer {
     catalog: Catalog,
+    seals: Arc<Seals>,
     store: Arc<CatalogStore>,
     applications: Kind,
     /// For each namespace that needs a look: since when, and when it is due.
@@ -62,9 +66,10 @@ struct Composer {
 }
 
 /// Starts the tasks, which run until the program ends.
-pub(crate) fn start(tasks: &Tasks, catalog: &Catalog, store: &Arc<CatalogStore>) {
+pub(crate) fn start(tasks: &Tasks, federation: &Federation, store: &Arc<CatalogStore>) {
     let composer = Arc::new(Composer {
-        catalog: catalog.clone(),
+        catalog: federation.catalog.clone(),
+        seals: Arc::clone(&federation.seals),
         store: Arc::clone(store),
         applications: kinds::application(),
         waiting: Mutex::default(),
@@ -92,6 +97,11 @@ impl Composer {
     fn leads(&self, namespace: &str) -> bool {
         let group = self.catalog.group_of(&app_of(namespace));
         self.catalog.host.leads(group)
+    }
+
+    /// The holding of a sealed namespace, if this node can sign for it.
+    fn holding(&self, namespace: &str) -> Option<Arc<Holding>> {
+        (self.seals.get(namespace)).filter(|holding| holding.held().keys.is_some())
     }
 
     /// Plans a look at a namespace. A look that is planned already waits, too.
@@ -130,11 +140,15 @@ impl Composer {
     }
 
     fn take(&self, batch: &Batch) {
-        if batch.group != GroupId::META && !self.catalog.host.leads(batch.group) {
+        let is_led = batch.group == GroupId::META || self.catalog.host.leads(batch.group);
+        if !is_led && self.seals.is_empty() {
             return;
         }
         for change in batch.changes.iter() {
             let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
+            if !is_led && self.holding(&namespace).is_none() {
+                continue;
+            }
             if key.starts_with(APPLICATIONS) && name == APP {
                 self.look_after(namespace, Duration::ZERO);
             } else if key.starts_with(NAMESPACES) {
@@ -142,6 +156,7 @@ impl Composer {
             } else if key.starts_with(custom::PREFIX) {
                 self.look_at_kind(&name);
             } else if RIGHTS.iter().any(|prefix| key.starts_with(prefix))
+                || (key.starts_with(records::WHOLES) && name == APP)
                 || (records::is_written(key) && is_news(change))
             {
                 self.look_after(namespace, QUIET);
@@ -158,11 +173,15 @@ impl Composer {
             RIGHTS[0],
             RIGHTS[1],
             custom::PREFIX,
+            records::WHOLES,
         ]);
         let (mut status, mut led) = (host.status(), BTreeSet::new());
+        let mut seals = self.seals.changes();
         status.mark_changed();
+        seals.mark_changed();
         loop {
             let has_missed = tokio::select! {
+                _ = seals.changed() => !self.seals.is_empty(),
                 round = batches.recv() => match round {
                     Ok(round) => {
                         round.iter().for_each(|batch| self.take(batch));
@@ -184,6 +203,13 @@ impl Composer {
             };
             for group in led.iter().filter(|_| has_missed) {
                 self.look_at_all(*group);
+            }
+            for holding in if has_missed {
+                self.seals.all()
+            } else {
+                Vec::new()
+            } {
+                self.look_after(holding.namespace.clone(), QUIET);
             }
         }
     }
@@ -208,7 +234,7 @@ impl Composer {
     }
 
     async fn look_or_retry(&self, namespace: String) {
-        if self.leads(&namespace)
+        if (self.leads(&namespace) || self.holding(&namespace).is_some())
             && let Err(error) = self.look(&namespace).await
         {
             debug!(namespace, %error, "the plain objects are composed later");
@@ -234,6 +260,12 @@ impl Composer {
             read.await?;
             is_ending = stored::is_ending(catalog, namespace);
         }
+        // A deletion needs no signature: it stops the copies, and they keep their volumes.
+        if !is_ending && self.seals.holders(catalog, namespace).is_some() {
+            return self.look_at_sealed(namespace).await;
+        } else if !self.leads(namespace) {
+            return Ok(());
+        }
         let mut contents = Contents {
             objects: stored::parse(&entries)?,
             rights: stored::rights(catalog, namespace)?,
@@ -244,18 +276,37 @@ impl Composer {
             let objects = entries.iter().zip(&contents.objects);
             let living = objects.filter(|(_, object)| !is_deleted(object));
             let deletions = living.map(|(stored, object)| deletion(stored, object));
-            let deletions = deletions.collect::<Result<Vec<_>, _>>()?;
+            let mut deletions = deletions.collect::<Result<Vec<_>, _>>()?;
+            deletions.extend(sealed::rights(catalog, namespace).iter().map(removal));
             if !deletions.is_empty() {
                 return self.propose(namespace, &deletions).await;
             }
         }
+        mark_optional(catalog, &entries, &mut contents.objects);
+        self.compose(namespace, &contents, None).await
+    }
+
+    async fn look_at_sealed(&self, namespace: &str) -> anyhow::Result<()> {
+        if let Some(holding) = self.holding(namespace)
+            && let Some(contents) = sealed::contents(&self.catalog, &holding).await?
+        {
+            self.compose(namespace, &contents, Some(&holding)).await?;
+        }
+        Ok(())
+    }
+
+    async fn compose(
+        &self,
+        namespace: &str,
+        contents: &Contents,
+        holding: Option<&Holding>,
+    ) -> anyhow::Result<()> {
         if contents.objects.iter().all(krake_plain::is_default_account) {
-            let derived = stored::entries(catalog, namespace, |kind| !kind.is_written);
+            let derived = stored::entries(&self.catalog, namespace, |kind| !kind.is_written);
             self.propose(namespace, &Vec::from_iter(derived.iter().map(removal)))
                 .await?;
         }
-        mark_optional(catalog, &entries, &mut contents.objects);
-        match compose::next(namespace, &contents, &now().to_seconds_string()) {
+        match compose::next(namespace, contents, &now().to_seconds_string()) {
             Step::Nothing => Ok(()),
             Step::Create(mut new) => {
                 new["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
@@ -263,15 +314,15 @@ impl Composer {
                 // Without manifests it keeps every limit, and can show why they are held back.
                 let mut empty = new.clone();
                 empty["spec"]["source"]["manifests"] = json!([]);
-                let written = self.write(new, None).await;
+                let written = self.write(new, None, holding).await;
                 if written.as_ref().is_err_and(is_held_back) {
-                    self.write(empty, None).await?;
+                    self.write(empty, None, holding).await?;
                 }
                 Ok(written?)
             }
             Step::Update(new) => {
                 let old = contents.application.as_ref();
-                let written = self.write(new, old).await;
+                let written = self.write(new, old, holding).await;
                 if let (Err(error), Some(old)) = (&written, old)
                     && is_held_back(error)
                 {
@@ -283,7 +334,12 @@ impl Composer {
     }
 
     /// Stores the Application as a client would, so with its history and within its quotas.
-    async fn write(&self, mut new: Value, old: Option<&Value>) -> Result<(), ApiError> {
+    async fn write(
+        &self,
+        mut new: Value,
+        old: Option<&Value>,
+        holding: Option<&Holding>,
+    ) -> Result<(), ApiError> {
         let (count, bytes) = (manifests_of(&new).len(), Content::of(&new).bytes());
         if count > PLAIN_OBJECTS_MAX || bytes > MANIFEST_BYTES_MAX {
             return Err(ApiError::forbidden(format!(
@@ -294,8 +350,16 @@ impl Composer {
             new["metadata"]["annotations"][CHANGED_BY] = USER.into();
         }
         let replaces = old.map(|old| Revision::from_number(revision_of(old)));
-        let written = (self.store).put((&self.applications, Writer::Composer), new, replaces);
-        written.await.map(drop)
+        let (store, kind) = (&self.store, &self.applications);
+        let written = match holding {
+            Some(own) => {
+                store
+                    .put_signed((own, kind, Writer::Composer), new, (replaces, None))
+                    .await
+            }
+            None => store.put((kind, Writer::Composer), new, replaces).await,
+        };
+        written.map(drop)
     }
 
     /// Says in an event why the sites do not get the newest objects.

@@ -7,10 +7,12 @@
 mod apart;
 mod callees;
 mod copy_reports;
+mod custody;
 mod exchange;
 pub mod gateway;
 mod gateway_checks;
 pub mod gateway_usage;
+mod holders;
 mod inventory;
 mod jobs;
 mod leases;
@@ -18,6 +20,7 @@ mod probe;
 mod reconcile;
 mod released;
 mod removal;
+mod sealed;
 #[cfg(test)]
 mod tests;
 mod transfers;
@@ -25,7 +28,7 @@ mod usage;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ed25519_dalek::SigningKey;
@@ -149,6 +152,8 @@ struct Work {
     unheard: BTreeMap<GroupId, BTreeSet<AppKey>>,
     /// Applications that must not share this site with others.
     apart: apart::Apart,
+    /// The namespace that is being sealed. Nothing may start in it meanwhile.
+    sealing: Weak<String>,
 }
 
 /// The agent. Cheap to clone.

@@ -286,6 +286,12 @@ impl Ledger {
         self.state.lock().book.entries.get(uid).cloned()
     }
 
+    /// The name of the application in that entry.
+    pub fn app_of(&self, uid: &AppUid) -> Option<AppKey> {
+        let state = self.state.lock();
+        state.book.entries.get(uid).map(|known| known.app.clone())
+    }
+
     /// Whether an application is assigned to a backend.
     pub fn runs(&self, uid: &AppUid, backend: &str) -> bool {
         let state = self.state.lock();

@@ -16,7 +16,8 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use axum::routing::{any, get};
 use axum::{Json, Router};
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
@@ -25,18 +26,23 @@ use krake_access::rbac::Wanted;
 use krake_driver::{Backend, BackendError, Code};
 use krake_kube_api::ApiError;
 use krake_kube_api::service::failure;
+use krake_model::NodeId;
 use krake_workload::list as items;
 use serde_json::Value;
 use tokio::io::DuplexStream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, copy_buf, split};
+use tower::ServiceExt as _;
 use tracing::info;
 
 pub use self::dependents::{Listed, Order};
 use super::agent::SiteBackend;
+use crate::access::sealed::users_of;
 use crate::access::{Access, forbidden};
 
 /// The header with the principal, as JSON in hexadecimal digits.
 pub const PRINCIPAL: &str = "krake-principal";
+/// The header with the node at the other end of the tunnel. This node writes it.
+const ASKER: &str = "krake-asker";
 /// The parts of a pod that let a user into it.
 pub const SHELLS: [&str; 3] = ["exec", "attach", "portforward"];
 /// The size of the buffers with which bytes are passed on.
@@ -185,9 +191,18 @@ impl SitePods {
         Self(router.with_state(Arc::new(site)))
     }
 
-    /// Answers the request in a tunnel.
-    pub async fn serve(self, tunnel: DuplexStream) {
-        let (tunnel, service) = (TokioIo::new(tunnel), TowerToHyperService::new(self.0));
+    /// Answers the request in a tunnel from a node.
+    pub async fn serve(self, from: NodeId, tunnel: DuplexStream) {
+        let Ok(from) = HeaderValue::from_str(&from.to_string()) else {
+            return;
+        };
+        let service = self
+            .0
+            .map_request(move |mut request: http::Request<Incoming>| {
+                request.headers_mut().insert(ASKER, from.clone());
+                request
+            });
+        let (tunnel, service) = (TokioIo::new(tunnel), TowerToHyperService::new(service));
         let talk = hyper::server::conn::http1::Builder::new().serve_connection(tunnel, service);
         // The other node notices a broken tunnel itself.
         let _ = talk.with_upgrades().await;
@@ -216,6 +231,26 @@ impl Site {
                 "the request names no user, or no part of a pod",
             ));
         };
+        if let Some(holding) = self.access.seals.get(namespace) {
+            // Only a holder can have checked a token of the namespace.
+            let asker = headers
+                .get(ASKER)
+                .and_then(|text| text.to_str().ok()?.parse().ok());
+            let is_holder = asker.is_some_and(|node: NodeId| holding.held().seal.has(&node));
+            if is_holder && principal.name.starts_with(&users_of(namespace)) {
+                return Ok(principal);
+            }
+            if right.resource != "events" {
+                let asker = asker.map(|node| node.to_string()).unwrap_or_default();
+                holding.report(format_args!(
+                    "a request of node {asker} to {}",
+                    right.of(namespace, "")
+                ));
+            }
+            return Err(ApiError::forbidden(format!(
+                "the namespace {namespace} is sealed: this needs one of its own tokens, at a holder"
+            )));
+        }
         let directory = self.access.directory();
         let wanted =
             shown_names(name, &self.name, backend).map(|name| right.clone().of(namespace, &name));

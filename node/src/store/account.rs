@@ -13,7 +13,6 @@ use krake_model::{GroupId, Revision};
 use krake_plain::{DEFAULT_ACCOUNT, derived, is_default_account, is_deleted};
 use serde_json::{Value, json};
 
-use super::{CatalogStore, Writer};
 use crate::catalog::Catalog;
 use crate::records;
 
@@ -27,7 +26,7 @@ pub(crate) fn is_implied(object: &Value) -> bool {
     is_default_account(object) && revision_of(object) == IMPLIED.number()
 }
 
-fn entry(catalog: &Catalog, namespace: &str) -> (String, Entry) {
+pub(super) fn entry(catalog: &Catalog, namespace: &str) -> (String, Entry) {
     let key = records::object_key(PLURAL, namespace, DEFAULT_ACCOUNT);
     let mut account = json!({"apiVersion": "v1", "kind": "ServiceAccount",
         "metadata": {"name": DEFAULT_ACCOUNT, "namespace": namespace, "uid": derived::uid(&key)}});
@@ -61,23 +60,21 @@ pub(super) fn implied(catalog: &Catalog, kind: &Kind, scope: Scope<'_>) -> Vec<(
         .collect()
 }
 
-impl CatalogStore {
-    /// Stores a client's change of an implied account. Its deletion stores nothing.
-    ///
-    /// The result has a new UID. After a deletion, kubectl waits while an object has the old one.
-    pub(super) async fn replace_implied(
-        &self,
-        kind: &Kind,
-        mut account: Value,
-    ) -> Result<Arc<Value>, ApiError> {
-        account["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
-        if is_deleted(&account) {
-            return Ok(Arc::new(account));
-        }
-        account["metadata"]["creationTimestamp"] = crate::clock::now().to_seconds_string().into();
-        match self.put((kind, Writer::Client), account, None).await {
-            Err(error) if error.reason == "AlreadyExists" => Err(modified(kind, DEFAULT_ACCOUNT)),
-            written => written,
-        }
+/// Has `store` write a client's change of an implied account. Its deletion stores nothing.
+///
+/// The result has a new UID. After a deletion, kubectl waits while an object has the old one.
+pub(super) async fn replace_implied<F: Future<Output = Result<Arc<Value>, ApiError>>>(
+    kind: &Kind,
+    mut account: Value,
+    store: impl FnOnce(Value) -> F,
+) -> Result<Arc<Value>, ApiError> {
+    account["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
+    if is_deleted(&account) {
+        return Ok(Arc::new(account));
+    }
+    account["metadata"]["creationTimestamp"] = crate::clock::now().to_seconds_string().into();
+    match store(account).await {
+        Err(error) if error.reason == "AlreadyExists" => Err(modified(kind, DEFAULT_ACCOUNT)),
+        written => written,
     }
 }

@@ -69,6 +69,19 @@ fn object(kind: &Kind, manifest: &Value, application: &Value, is_ready: bool) ->
     Some(object)
 }
 
+/// One object of an Application, with the revision of that.
+pub(super) fn of(application: &Value, plural: &str, name: &str) -> Option<Value> {
+    let kind = SERVED
+        .iter()
+        .find(|kind| kind.plural == plural && has(kind))?;
+    let mut all = derived::manifests(application);
+    let (.., manifest) = all.find(|one| (one.0.plural, one.1) == (plural, name))?;
+    let is_ready = DerivedFrom::deserialize(application).is_ok_and(|own| own.is_ready());
+    let mut object = object(kind, manifest, application, is_ready)?;
+    object["metadata"]["resourceVersion"] = application["metadata"]["resourceVersion"].clone();
+    Some(object)
+}
+
 fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => {

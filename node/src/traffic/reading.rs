@@ -2,22 +2,26 @@
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use krake_model::application::{CopyState, CopyStatus, LastReady};
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_model::several::Bundle;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
+use krake_seal::whole::Whole;
 use krake_traffic::{App, Duty, Located, Records, Version, doors, gateway_name};
 use krake_workload::history::History;
 use krake_workload::hosts;
 use krake_workload::possible::{self, Content};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::federation::Federation;
 use crate::kinds::spec_of;
 use crate::records;
+use crate::sealed::View;
 
 /// What is read of every change of an application. Its spec is read only when it is new.
 #[derive(Deserialize)]
@@ -47,6 +51,8 @@ struct Stored<'a> {
     federation: &'a Federation,
     key: &'a AppKey,
     json: &'a [u8],
+    /// Its whole, in a sealed namespace.
+    whole: Option<&'a Whole>,
     spec: OnceCell<ApplicationSpec>,
     history: OnceCell<Option<History>>,
 }
@@ -65,12 +71,20 @@ impl Records for Stored<'_> {
     }
 
     fn history(&self) -> Option<&History> {
-        let read = || self.record(&records::history_key(self.key));
+        let read = || {
+            let history = self.record(&records::history_key(self.key))?;
+            Some(match self.whole {
+                Some(whole) => whole.believe_history(history, &self.spec().source.manifests),
+                None => history,
+            })
+        };
         self.history.get_or_init(read).as_ref()
     }
 
     fn bundle(&self, digest: &str) -> Option<Bundle> {
-        self.record(&(records::bundles_prefix(self.key) + digest))
+        let bundle: Bundle = self.record(&(records::bundles_prefix(self.key) + digest))?;
+        let is_signed = |whole: &Whole| whole.has_revision(&bundle.manifests, &bundle.overrides);
+        self.whole.is_none_or(is_signed).then_some(bundle)
     }
 
     fn labels(&self, target: &Target) -> BTreeMap<String, String> {
@@ -82,10 +96,21 @@ impl Records for Stored<'_> {
 pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -> Option<App> {
     let (catalog, group) = (&federation.catalog, federation.catalog.group_of(key));
     let (AppChange { metadata, status }, entry) = catalog.read(group, &records::app_key(key))?;
+    let (mut json, mut whole) = (entry.value.clone(), None);
+    if let Some(holding) = federation.seals.get(&key.namespace) {
+        let read = |view: &View<'_>| Some((view.application()?, Arc::clone(&view.whole)));
+        let signed = holding.view(catalog, key, read);
+        let is_same = |(one, _): &(Value, _)| one["metadata"]["uid"] == metadata.uid.to_string();
+        let Some(signed) = signed.filter(is_same) else {
+            return known.cloned();
+        };
+        (json, whole) = (records::write(&signed.0), Some(signed.1));
+    }
     let stored = Stored {
         federation,
         key,
-        json: &entry.value,
+        json: &json,
+        whole: whole.as_deref(),
         spec: OnceCell::new(),
         history: OnceCell::new(),
     };
@@ -110,7 +135,7 @@ pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -
     app.ruled_earlier.clear();
     app.doors.clear();
     if metadata.generation > 1 && ready.is_some() {
-        let object = serde_json::from_slice(&entry.value).unwrap_or_default();
+        let object = serde_json::from_slice(&json).unwrap_or_default();
         for one in possible::earlier(&object, || stored.history().cloned()) {
             let content = Content::new(&one.manifests, &one.overrides);
             app.ruled_earlier.extend(hosts::anywhere(&content));

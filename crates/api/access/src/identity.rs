@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use krake_model::Timestamp;
+use krake_model::{NodeId, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -168,6 +168,10 @@ pub struct NodeApi {
     pub urls: Vec<String>,
     /// The certificate (PEM) that signs the node's own for [`SERVER_NAME`].
     pub certificate_authority: String,
+    /// The node's id, and its signature of the site's name and that certificate. A client that
+    /// knows the id need not believe the catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signed_by: Option<(NodeId, String)>,
 }
 
 impl NodeApi {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use krake_model::kinds::{Descriptor, Holder, KINDS, KRAKE};
+use krake_model::kinds::{Descriptor, Holder, KINDS, KRAKE, RBAC};
 
 use crate::identity::{AUTHENTICATED, operator_of};
-use crate::rbac::{ALL, Binding, Reference, Rule, Wanted};
+use crate::rbac::{ALL, Binding, Policy, Reference, Rule, Wanted};
 
 /// The role of every user, whatever its bindings are.
 pub const BASIC: &str = "basic-user";
@@ -221,6 +221,30 @@ fn basic() -> Vec<Rule> {
 /// The binding that gives [`BASIC`] to every user.
 pub(crate) fn basic_binding() -> Binding {
     binding("Group", AUTHENTICATED, BASIC)
+}
+
+/// The rights of the users of a sealed namespace. Each is in the group with the name of its role.
+pub fn of_sealed(namespace: &str) -> Policy {
+    let bound = OF_NAMESPACES.map(|role| (namespace.to_owned(), binding("Group", role, role)));
+    Policy::new([], bound)
+}
+
+/// Whether a principal of the federation can have a right in a sealed namespace. It may read what
+/// every member can, and stop applications.
+pub fn passes_seal(
+    Wanted {
+        verb,
+        group,
+        resource,
+        ..
+    }: &Wanted,
+) -> bool {
+    match (group.as_str(), resource.as_str()) {
+        ("", "namespaces" | "resourcequotas") | (RBAC, _) => true,
+        ("", "secrets" | "pods/log") => false,
+        (KRAKE, "applications") if verb.starts_with("delete") => true,
+        _ => READ.contains(&verb.as_str()),
+    }
 }
 
 /// The bindings of a site's socket, while operators are limited.

@@ -168,7 +168,7 @@ pub(crate) struct Target {
 impl Target {
     /// An object without what the client may not see. `None` if it may see all of it.
     fn hidden(&self, object: &Value) -> Option<Value> {
-        self.hide.and_then(|Hide(hide)| hide(object))
+        self.hide.as_ref().and_then(|Hide(hide)| hide(object))
     }
 
     /// The objects that a list or watch with this selector can return.
@@ -244,7 +244,7 @@ impl Service {
         let mut target = self
             .resolve(&segments)
             .ok_or_else(|| ApiError::no_such_path(&path))?;
-        target.hide = parts.extensions.get().copied();
+        target.hide = parts.extensions.get().cloned();
         // A deletion finds nothing, so clients can uninstall what was refused.
         if let Some(advice) = self.registry.advice(&target.kind)
             && !matches!(parts.method, Method::GET | Method::DELETE)

@@ -29,7 +29,7 @@ use self::machine::Machine;
 use self::site::{Draft, Entry};
 
 /// What the founder of a federation with limited operators has to know.
-const LIMITED: &str = "each operator manages only its own site. For users, invitations and applications, give krakectl the admin token with --token-file; keep it outside the data directory.\nThis prevents mistakes and casual access: an operator can still read all of the catalog on its disk, and write it with a changed program";
+const LIMITED: &str = "each operator manages only its own site. For users, invitations and applications, give krakectl the admin token with --token-file; keep it outside the data directory.\nThis prevents mistakes and casual access: an operator can still read all that is not sealed on its disk, and write it with a changed program";
 
 /// The steps of a setup that only a node can do.
 pub trait Node {

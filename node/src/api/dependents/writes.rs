@@ -245,8 +245,9 @@ impl Call<'_> {
                 )));
             }
         }
+        let is_sealed = self.admitted.caller.holding().is_some();
         let deleted = self.send(origin, text(object, "name"), &order).await?;
-        if self.mirror.of == DependentKind::Claim && !order.dry_run {
+        if self.mirror.of == DependentKind::Claim && !order.dry_run && !is_sealed {
             // If this fails, the site notices by itself within half a minute.
             let _ = volumes::note_deletion(&federation.catalog, self.names().0, &order.uid).await;
         }

@@ -158,7 +158,7 @@ async fn a_viewer_finds_no_secret_in_the_application_or_its_history() {
     let node = Node::with_plain_objects().await;
     let parts = &node.shared.parts;
     let tasks = crate::tasks::Tasks::default();
-    crate::plain::composer::start(&tasks, &parts.federation.catalog, &parts.store);
+    crate::plain::composer::start(&tasks, &parts.federation, &parts.store);
     let secrets = format!("{CORE}/secrets");
     let secret = core("Secret", "db", "data", &json!({"password": "c3dvcmRmaXNo"}));
     node.create(&secrets, &secret).await;

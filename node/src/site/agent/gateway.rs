@@ -9,9 +9,10 @@ use bytes::Bytes;
 use krake_consensus::{Command, Expect, Operation};
 use krake_model::traffic::Mirrors;
 use krake_model::{AppKey, GroupId};
+use krake_seal::signed::Purpose;
 use krake_traffic::arrivals::Arrivals;
-use krake_traffic::gateway_name;
 use krake_traffic::routes::Poll;
+use krake_traffic::{Directory, gateway_name};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -115,18 +116,25 @@ impl Agent {
         (key, record.map(|(record, _)| record))
     }
 
-    /// Takes the poll of a gateway, and waits a moment for routes that it does not have.
+    /// Takes the poll of a gateway, and waits a moment for routes that it does not have. The node
+    /// vouches only for one that `is_local`, because the catalog can give anyone a token.
     ///
     /// # Errors
     /// Why the gateway is refused.
     pub async fn poll_gateway(
         &self,
         backend: &SiteBackend,
-        poll: Poll,
+        mut poll: Poll,
+        is_local: bool,
     ) -> Result<Option<Bytes>, String> {
         if !level::Feature::Gateways.is_allowed(&self.inner.federation.catalog) {
             return Err(format!("a gateway {}", level::Feature::Gateways.needs()));
         }
+        let (federation, own) = (&self.inner.federation, &mut poll.announcement);
+        own.signature = (is_local && !own.sealed.is_empty()).then(|| {
+            let statement = own.statement(&gateway_name(&federation.site, &backend.name));
+            (federation.seals.own.signer).sign(Purpose::Gateway, &statement)
+        });
         let (state, poll) = (&backend.gateway, Arc::new(poll));
         let before = state.running();
         if before
@@ -145,8 +153,11 @@ impl Agent {
         {
             state.announced.notify_one();
         }
-        if before.is_none_or(|before| before.ports != poll.ports || before.unready != poll.unready)
-        {
+        if before.is_none_or(|before| {
+            before.ports != poll.ports
+                || before.unready != poll.unready
+                || before.announcement.signature != poll.announcement.signature
+        }) {
             state.has_ports.notify_one();
         }
         let mut routes = state.routes.subscribe();
@@ -219,6 +230,29 @@ impl Agent {
         }
     }
 
+    /// The directory without what would lead the traffic of a sealed namespace astray: applications
+    /// that claim the identity of its own, and an own gateway that is not the one of `poll`.
+    fn screened(&self, mut directory: Directory, own: &str, poll: Option<&Poll>) -> Directory {
+        if directory.sealed.is_empty() {
+            return directory;
+        }
+        let impostors = directory
+            .apps()
+            .filter(|(key, app)| self.is_impostor(key, app.uid));
+        for key in Vec::from_iter(impostors.map(|(key, _)| key)) {
+            directory.set(&key, None);
+        }
+        let recorded = directory.gateways.get(own).map(|one| &one.announcement);
+        if let Some((poll, recorded)) = poll.map(|poll| &poll.announcement).zip(recorded)
+            && (poll.signature.is_none() || poll.pods != recorded.pods)
+        {
+            for trusted in Arc::make_mut(&mut directory.sealed).values_mut() {
+                trusted.remove(own);
+            }
+        }
+        directory
+    }
+
     /// Computes routes and mirrors whenever the directory or the backend changes.
     pub(super) async fn route_gateway(self, backend: Arc<SiteBackend>) {
         let (federation, state) = (&self.inner.federation, &backend.gateway);
@@ -252,6 +286,7 @@ impl Agent {
                     .await
                     .ok()
                     .and_then(Result::ok);
+                let directory = self.screened(directory.clone(), &own, poll.as_deref());
                 let mut routes = directory.routes(&own, wiring.as_ref());
                 let local = routes.local.as_mut();
                 let controllers = Vec::from_iter(gateway.announcement.ingress.values().copied());

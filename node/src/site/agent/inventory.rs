@@ -167,10 +167,10 @@ impl Agent {
         }
     }
 
-    /// What the operator should mend at the backends of this site, each with what to do.
+    /// What this site has refused, and what is wrong at its backends, each with what to do.
     pub async fn backend_findings(&self) -> Vec<(String, String)> {
         let site = &self.inner.federation.site;
-        let (mut findings, mut rights) = (Vec::new(), Vec::new());
+        let (mut findings, mut rights) = (self.inner.federation.seals.findings(site), Vec::new());
         let backends = self.inner.backends.iter();
         for backend in backends.filter(|one| one.inventory.lock().is_ok()) {
             let (name, driver) = (&backend.name, &backend.driver);
@@ -215,9 +215,9 @@ impl Agent {
         let workload = Arc::new(Workload {
             uid: request.uid,
             exclusive: self.is_exclusive(&app).then_some(0),
+            components: self.for_trial(&app, components)?,
             app,
             epoch: Epoch::default(),
-            components,
             has_started: false,
             pause_token: None,
             is_copied: false,

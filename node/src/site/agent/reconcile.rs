@@ -30,13 +30,16 @@ use crate::site::ledger::Offer;
 pub(super) const COUNTED_WITHIN_MS: i64 = 30_000;
 /// The shortest pause after an error that is not temporary.
 const FAILED_PAUSE: Duration = Duration::from_secs(5);
-/// The pause between two looks at an application that is being released.
+/// The pause between two looks at an application that is being released or sealed.
 const RELEASE_PAUSE: Duration = Duration::from_secs(1);
 
 impl Agent {
     /// Brings an application in line with the catalog. Returns the pause before the next attempt,
     /// if one is needed without a change.
     pub(super) async fn reconcile(&self, app: &AppKey) -> Option<Duration> {
+        if self.is_being_sealed(app) {
+            return Some(RELEASE_PAUSE);
+        }
         let orders = self.orders(app).await;
         // This is checked after the orders are read, because those may follow from the release.
         if self.is_being_released(app) {
@@ -62,7 +65,12 @@ impl Agent {
                 Order::Remove(removal) => pauses.extend(self.remove(app, uid, removal).await),
                 Order::Report => pauses.extend(self.tell(app, uid).await),
                 Order::Leave => self.leave(app, uid),
-                Order::Refuse(assignment, why) => self.tell_unread(&assignment, why).await,
+                Order::Refuse(assignment, why) => {
+                    self.tell_unread(&assignment, why).await;
+                    // A signature may arrive without a new assignment.
+                    let holding = self.inner.federation.seals.get(&app.namespace);
+                    pauses.extend(holding.map(|_| self.pause(app).max(FAILED_PAUSE)));
+                }
                 Order::Wait => {}
             }
         }
@@ -113,30 +121,56 @@ impl Agent {
         let (ledger, catalog) = (&self.inner.ledger, &self.inner.federation.catalog);
         let held = self.held(app);
         let mut records = self.records(app)?;
-        if !records.unassigned(&held).is_empty() {
-            let group = [catalog.group_of(app)];
-            catalog
-                .host
-                .read_barrier(&group, PATIENCE)
-                .await
-                .map_err(|error| error.to_string())?;
+        let holding = self.inner.federation.seals.get(&app.namespace);
+        let is_unread = records.application.iter().any(|one| one.unread.is_some());
+        if !records.unassigned(&held).is_empty() || is_unread && holding.is_some() {
+            let read = match &holding {
+                Some(holding) => holding.catch_up(catalog, app).await,
+                None => (catalog
+                    .host
+                    .read_barrier(&[catalog.group_of(app)], PATIENCE)
+                    .await)
+                    .map(drop),
+            };
+            read.map_err(|error| error.to_string())?;
             records = self.records(app)?;
         }
-        Ok((
+        let (mut orders, mut duties) = (
             records.orders(&held, |uid| ledger.get(uid)),
             records.duties(),
-        ))
+        );
+        orders.retain(|(uid, _)| !self.is_impostor(app, *uid));
+        duties.retain(|duty| !self.is_impostor(app, duty.assignment.uid));
+        self.unseal(app, &records, &mut orders, &mut duties).await?;
+        Ok((orders, duties))
     }
 
-    /// Reads the records of an application. The tombstone comes last, because the owner writes it
-    /// when it deletes the others.
+    /// Reads the records of an application, as far as this site believes them.
     pub(super) fn records(&self, app: &AppKey) -> Result<Records, String> {
+        let federation = &self.inner.federation;
+        let Some(holding) = federation.seals.get(&app.namespace) else {
+            return self.stored_records(app);
+        };
+        holding.view(&federation.catalog, app, |view| {
+            Ok(self.believe((&holding, view), self.stored_records(app)?))
+        })
+    }
+
+    /// The tombstone is read last, because the owner writes it when it deletes the others.
+    fn stored_records(&self, app: &AppKey) -> Result<Records, String> {
         let federation = &self.inner.federation;
         let (catalog, group) = (&federation.catalog, federation.catalog.group_of(app));
         // Read first, so that the assignment that ends the waiting is not missed.
         let mut slots = catalog.assignments(app)?.into_iter();
         let is_awaited = slots.any(|(_, slot, _)| self.is_awaited_by(&slot));
         let assign = catalog.assignment_at(app, federation.own)?;
+        // The key decides which seal counts, and this name into which namespace the objects go.
+        if let Some((other, _)) = assign.as_ref().filter(|(assign, _)| assign.app != *app) {
+            if let Some(holding) = federation.seals.get(&other.app.namespace) {
+                holding.report(format_args!("an assignment of {app} into the namespace"));
+            }
+            return Err(format!("its assignment names {}", other.app));
+        }
         let object = catalog.find::<Value>(group, &records::app_key(app))?;
         let mut application = object.and_then(|(object, _)| application_of(&object));
         let falls_back = assign
@@ -467,7 +501,7 @@ async fn look(backend: &SiteBackend, uid: AppUid) -> Answer {
     Ok((identity, backend.driver.observe_one(uid).await?))
 }
 
-fn application_of(object: &Value) -> Option<Application> {
+pub(super) fn application_of(object: &Value) -> Option<Application> {
     let (metadata, (spec, unread)) = (&object["metadata"], spec_of(object));
     let disposal = match keeps_volumes(object) {
         true => Disposal::Keep(KeptReason::Deleted),

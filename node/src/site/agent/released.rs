@@ -10,7 +10,7 @@ use super::{Agent, SiteBackend};
 use crate::frozen;
 
 /// How often a release looks whether the agent still works on an application.
-const IDLE_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const IDLE_PAUSE: Duration = Duration::from_millis(50);
 
 impl Agent {
     /// Whether the agent must neither apply nor remove an application.

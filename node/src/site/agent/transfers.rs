@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ed25519_dalek::{SigningKey, VerifyingKey};
 use krake_agent::transfers::Duty;
-use krake_driver::{BackendError, Code, HeldTransfer, Side, TransferOrder, Workload};
+use krake_driver::{BackendError, Code, HeldTransfer, Side, TransferOrder, Transfers, Workload};
+use krake_model::ids::is_dns_label;
 use krake_model::transfer::{Problem, Stage, Transfer, TransferReport};
 use krake_model::volume::{Keeping, KeptReason};
 use krake_model::{AppKey, AppUid, NodeId};
@@ -37,11 +38,40 @@ const SEARCH_ROUNDS: u32 = 20;
 #[derive(Debug, Default)]
 pub(super) struct TransferState {
     /// The transfers of which the backend has something, by id.
-    held: Mutex<BTreeMap<String, HeldTransfer>>,
+    pub(super) held: Mutex<BTreeMap<String, HeldTransfer>>,
+    /// When the sender of each sealed one was last asked for its claims.
+    asked: Mutex<BTreeMap<String, Instant>>,
     /// Those whose received volumes this process has kept.
     kept: Mutex<BTreeSet<String>>,
     /// Whether the backend takes part in transfers, or why not. `None`: that is not known.
     pub(super) ability: Mutex<Option<Result<(), String>>>,
+}
+
+impl TransferState {
+    /// Whether it is time to ask the sender of a sealed transfer again.
+    pub(super) fn is_due(&self, id: &str) -> bool {
+        let mut asked = self.asked.lock();
+        asked.retain(|_, at| at.elapsed() < ABILITY_INTERVAL);
+        !asked.contains_key(id) && asked.insert(id.to_owned(), Instant::now()).is_none()
+    }
+
+    /// Checks that an id is not that of another application's transfer. Backends know only the id.
+    async fn check_id(&self, driver: &dyn Transfers, duty: &Duty) -> Result<(), BackendError> {
+        let (id, own) = (&duty.transfer.id, &duty.assignment);
+        if !self.held.lock().contains_key(id) {
+            for held in driver.held().await? {
+                self.held.lock().entry(held.id.clone()).or_insert(held);
+            }
+        }
+        let is_own = |held: &HeldTransfer| (&held.app, held.uid) == (&own.app, own.uid);
+        match is_dns_label(id) && self.held.lock().get(id).is_none_or(is_own) {
+            true => Ok(()),
+            false => Err(BackendError::new(
+                Code::Forbidden,
+                "the transfer has the id of another one",
+            )),
+        }
+    }
 }
 
 /// A secret that only two nodes can compute, each from its own key and the id of the other. No key
@@ -129,10 +159,22 @@ impl Agent {
         let driver = backend.driver.transfers();
         let driver = driver.ok_or_else(|| backend.driver.lacks("transfers"))?;
         let (id, state) = (&transfer.id, &backend.transfers);
+        let seals = &self.inner.federation.seals;
+        if !seals.is_empty() {
+            state.check_id(driver, duty).await?;
+        }
         let known = state.held.lock().get(id).map(|held| held.epoch);
         let obeyed = self.inner.ledger.get(&assignment.uid).map(|one| one.epoch);
         if known.max(obeyed) > Some(assignment.epoch) || self.waits_for_news(&assignment.app) {
             return Err(BackendError::new(Code::Outdated, "its node is catching up"));
+        }
+        let holding = seals.get(&assignment.app.namespace);
+        let (mut grant, mut may_connect) = (None, true);
+        match &holding {
+            Some(_) if state.kept.lock().contains(id) && duty.keeps() => {}
+            Some(holding) if duty.keeps() => grant = Some(self.may_keep(holding, duty).await?),
+            Some(holding) => may_connect = self.may_transfer((holding, backend), duty).await?,
+            None => {}
         }
         let mut workload = workload_of(assignment);
         // Unlike a move, a standby has no reservation that has checked the site's policy.
@@ -150,7 +192,11 @@ impl Agent {
             if !state.kept.lock().contains(id) {
                 let mut kept = backend.kept.lock().await;
                 *kept = None;
-                driver.end(id, Some(&keeping(backend, &workload))).await?;
+                let time = self.keep_for(backend, &assignment.app);
+                driver.end(id, Some(&keeping(time, &workload))).await?;
+                if let Some((grant, holding)) = grant.zip(holding) {
+                    grant.note(&holding, &assignment.app, &backend.name).await?;
+                }
                 state.kept.lock().insert(id.clone());
                 self.inner.volumes.notify_one();
                 info!(app = %assignment.app, from = %transfer.from, "its volumes have arrived");
@@ -164,7 +210,12 @@ impl Agent {
             Side::Sends => &transfer.to,
             Side::Receives => &transfer.from,
         };
-        let secret = shared_secret(&self.inner.key, &other.node, id);
+        let node = if may_connect {
+            other.node
+        } else {
+            self.inner.federation.own
+        };
+        let secret = shared_secret(&self.inner.key, &node, id);
         workload.pause_token = transfer.refresh.map(|_| self.pause_token(assignment.uid));
         let order = TransferOrder {
             transfer: transfer.clone(),
@@ -173,7 +224,11 @@ impl Agent {
             secret: secret.ok_or_else(|| refused(format!("the key of {other} is invalid")))?,
             doors: doors_of(backend, duty).unwrap_or_default(),
         };
-        driver.transfer(&order).await
+        let report = driver.transfer(&order).await?;
+        if let Some(holding) = &holding {
+            Self::note_transfer(holding, duty, &report).await?;
+        }
+        Ok(report)
     }
 
     /// Removes what is left of the transfers of an application that are not among `duties`.
@@ -220,6 +275,9 @@ impl Agent {
         else {
             return Ok(());
         };
+        if let Some(holding) = self.inner.federation.seals.get(&held.app.namespace) {
+            self.may_discard(&holding, held).await?;
+        }
         driver
             .end(&held.id, None)
             .await
@@ -269,9 +327,8 @@ impl Agent {
 }
 
 /// The note for the volumes that a backend has received.
-fn keeping(backend: &SiteBackend, workload: &Workload) -> Keeping {
+fn keeping(time: Option<Duration>, workload: &Workload) -> Keeping {
     let since = now();
-    let time = backend.keep_volumes_for;
     Keeping {
         app: workload.app.clone(),
         uid: workload.uid,

@@ -61,6 +61,13 @@ async fn claims_of(
 }
 
 impl Agent {
+    /// How long the volumes of an application are kept. Any member can remove a sealed one, so its
+    /// volumes have no end.
+    pub(super) fn keep_for(&self, backend: &SiteBackend, app: &AppKey) -> Option<Duration> {
+        let holding = self.inner.federation.seals.get(&app.namespace);
+        backend.keep_volumes_for.filter(|_| holding.is_none())
+    }
+
     /// Changes the volumes of a copy as `decide` says. `claims` are those of the copy. Unless it
     /// `is_new`, the kept volumes are read again only if the known ones call for a change.
     async fn change_volumes(
@@ -70,7 +77,7 @@ impl Agent {
         is_new: bool,
         decide: impl Fn(&Volumes<'_>) -> Result<Vec<VolumeChange>, BackendError>,
     ) -> Result<(), BackendError> {
-        let keep_for = backend.keep_volumes_for;
+        let keep_for = self.keep_for(backend, &assignment.app);
         let decide = |kept: &[KeptVolume]| {
             decide(&Volumes {
                 assignment,
@@ -111,8 +118,11 @@ impl Agent {
         }
         let catalog = &self.inner.federation.catalog;
         let key = records::object_key("persistentvolumeclaims", &app.namespace, &claim.name);
-        let stored = catalog.read::<Value>(catalog.group_of(app), &key);
-        stored.is_some_and(|(claim, _)| krake_plain::is_deleted(&claim) && !is_protected(&claim))
+        let stored = match self.inner.federation.seals.get(&app.namespace) {
+            Some(holding) => holding.view(catalog, app, |view| view.signed(&key)),
+            None => (catalog.read::<Value>(catalog.group_of(app), &key)).map(|(claim, _)| claim),
+        };
+        stored.is_some_and(|claim| krake_plain::is_deleted(&claim) && !is_protected(&claim))
     }
 
     /// Keeps the claims that the next manifests lack, and decides about kept ones that they name.
@@ -123,6 +133,11 @@ impl Agent {
         is_new: bool,
     ) -> Result<(), BackendError> {
         let (federation, assignment) = (&self.inner.federation, &run.assignment);
+        let holding = federation.seals.get(&assignment.app.namespace);
+        if let Some(holding) = &holding {
+            self.end_last_passes(holding, backend, &assignment.app)
+                .await?;
+        }
         let wanted = Claims::of(&assignment.manifests);
         let (mut claims, is_adopted) = claims_of(backend, assignment).await?;
         // The apply deletes the claims that are not kept.
@@ -131,7 +146,14 @@ impl Agent {
             return Ok(());
         }
         let copy = (assignment, &claims[..]);
-        let reuse = match run.reuse {
+        let (mut reuse, mut grant) = (run.reuse, None);
+        if let Some(holding) = &holding {
+            let allowed = self
+                .may_start((holding, backend), (run, &wanted), is_new)
+                .await?;
+            (reuse, grant) = (allowed.0, Some(allowed.1));
+        }
+        let reuse = match reuse {
             // An owner of version 0.4 does not say where the newest data is.
             Reuse::Inherited if !federation.not_reading(formats::VOLUMES).is_empty() => Reuse::Last,
             // The site remembers the machines, so the driver knows whether they are missing.
@@ -148,7 +170,11 @@ impl Agent {
         }
         let decide =
             |volumes: &Volumes<'_>| volumes.before_apply(&wanted, reuse, is_new, &federation.site);
-        self.change_volumes(backend, copy, is_new, decide).await
+        self.change_volumes(backend, copy, is_new, decide).await?;
+        match grant.zip(holding) {
+            Some((grant, holding)) => grant.note(&holding, &assignment.app, &backend.name).await,
+            None => Ok(()),
+        }
     }
 
     /// Keeps the volumes of a copy that is being removed.
@@ -208,11 +234,15 @@ impl Agent {
         };
         // A site that joins again has another node id.
         let is_here = |at: &Target| at.site == target.site && at.backend == backend;
-        let published: Vec<Published> = all
+        let mut published: Vec<Published> = all
             .iter()
             .filter(|one| is_here(&one.spec.target))
             .cloned()
             .collect();
+        for object in published.iter_mut().filter(|object| object.is_deleted) {
+            let mut own = kept.iter().filter(|one| object.spec.volume.is(one));
+            object.is_deleted = own.all(|volume| self.may_delete(&target, volume));
+        }
         let is_needed = |volume: &KeptVolume| {
             let mut assigned = self.inner.ledger.at(backend).into_iter();
             assigned.any(|one| {

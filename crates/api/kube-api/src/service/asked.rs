@@ -3,6 +3,8 @@
 //! The path is read by the same functions that answer the request, so the check of rights and the
 //! answer cannot disagree about what it names.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use http::{Method, Uri};
 use serde_json::Value;
@@ -13,8 +15,18 @@ use crate::selector::FieldSelector;
 
 /// A request extension that removes from objects what the client may not see. The function returns
 /// `None` for an object that has nothing to hide. Selectors see what the client sees.
-#[derive(Debug, Clone, Copy)]
-pub struct Hide(pub fn(&Value) -> Option<Value>);
+/// A list leaves out an object for which it returns `null`.
+#[derive(Clone)]
+pub struct Hide(pub Arc<Hider>);
+
+/// The function of [`Hide`].
+pub type Hider = dyn Fn(&Value) -> Option<Value> + Send + Sync;
+
+impl std::fmt::Debug for Hide {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Hide").finish_non_exhaustive()
+    }
+}
 
 /// A request extension, in an `Arc`, that a watch asks before it sends changes.
 #[async_trait]

@@ -1,0 +1,302 @@
+//! Takes from the records of a sealed application all that its users have not signed, before the
+//! agent decides. An owner still chooses the sites, the times and one of the signed revisions.
+
+use std::collections::BTreeMap;
+
+use krake_agent::orders::{Application, Order, Records};
+use krake_agent::transfers::Duty;
+use krake_agent::volumes::Disposal;
+use krake_driver::{BackendError, Code};
+use krake_model::assignment::Assigned;
+use krake_model::several::{JobsAt, Variant};
+use krake_model::volume::KeptReason;
+use krake_model::{AppKey, AppUid, ApplicationSpec};
+use krake_seal::values::has_secrets;
+use krake_seal::whole::of_application;
+use krake_spec::home::Home;
+use krake_workload::machines::is_machine;
+use krake_workload::scalers::scalers_of;
+use krake_workload::shipped::{self, is_shipped};
+use krake_workload::title;
+use krake_workload::variant::source_digest;
+use serde_json::{Value, json};
+
+use super::Agent;
+use super::reconcile::application_of;
+use crate::kinds::manifests_of;
+use crate::sealed::{Holding, View, recorded};
+
+/// Why a site that is no holder runs nothing of a sealed namespace.
+const NO_HOLDER: &str = "the namespace is sealed, and this site is no holder";
+const UNSIGNED: &str = "no user of the sealed namespace has signed this version";
+/// The label of the namespaces that a driver has created or adopted.
+const NAMESPACE_LABEL: &str = "krake.dev/namespace";
+
+/// Closes the namespace to the pods of other applications. Those of the site's operator pass.
+fn policy(app: &AppKey, manifests: &[Value]) -> Value {
+    let of_site =
+        json!({"matchExpressions": [{"key": NAMESPACE_LABEL, "operator": "DoesNotExist"}]});
+    let mut policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": format!("krake-seal-{}", app.name)},
+        "spec": {"podSelector": {}, "policyTypes": ["Ingress"],
+            "ingress": [{"from": [{"podSelector": {}}, {"namespaceSelector": of_site}]}]}});
+    if manifests.iter().all(is_shipped) {
+        policy["metadata"]["annotations"][shipped::OBJECT] = "seal".into();
+    }
+    policy
+}
+
+/// The manifests that an assignment may mean.
+fn candidates(application: &Application) -> Vec<Value> {
+    let newest = &application.spec.source.manifests;
+    let mut all = newest.clone();
+    if let Some(history) = &application.history {
+        let earlier = history.revisions.iter();
+        all.extend(
+            earlier
+                .filter_map(|one| history.manifests(one, newest))
+                .flatten(),
+        );
+    }
+    all.extend(
+        application
+            .bundle
+            .iter()
+            .flat_map(|one| one.manifests.clone()),
+    );
+    all
+}
+
+impl Agent {
+    /// The variant that the spec gives a backend of this site. `told` is the owner's.
+    fn variant(
+        &self,
+        application: &Application,
+        backend: &str,
+        told: Option<Variant>,
+    ) -> Option<Variant> {
+        let (federation, spec) = (&self.inner.federation, &application.spec);
+        let bundle = application.bundle.as_ref();
+        let overrides = bundle.map_or(&spec.overrides, |one| &one.overrides);
+        let mut variant = told.or_else(|| (!overrides.is_empty()).then(Variant::default))?;
+        let labels = federation.seals.labels.get(backend).cloned();
+        let labels = labels.unwrap_or_default();
+        let is_meant = |text: &String| {
+            Home::parse(text, &BTreeMap::new())
+                .is_ok_and(|one| one.is_at(&federation.site, &labels))
+        };
+        let all = 0..overrides.len();
+        variant.overrides =
+            Vec::from_iter(all.filter(|at| overrides[*at].sites.iter().all(is_meant)));
+        let placement = spec.placement.clone().unwrap_or_default();
+        variant.without_jobs &= is_at_several(spec) && placement.jobs != Some(JobsAt::Each);
+        let divides = placement.replicas.is_some_and(|how| how != "each");
+        let manifests = bundle.map_or(&spec.source.manifests, |one| &one.manifests);
+        variant.shares.retain(|name, share| {
+            let own = manifests.iter().find(|one| title(one) == *name);
+            let most = own.map(|one| one["spec"]["replicas"].as_u64().unwrap_or(1));
+            divides && Some(u64::from(*share)) <= most
+        });
+        Some(variant)
+    }
+
+    /// Keeps of an assignment what an owner may decide.
+    fn believe_assignment(&self, application: &Application, assign: &mut Assigned) {
+        let (own, site) = (self.inner.federation.own, &self.inner.federation.site);
+        let all = candidates(application);
+        let jobs = all.iter().filter(|one| one["kind"] == "Job");
+        let jobs = Vec::from_iter(jobs.map(source_digest));
+        assign.carry_over.completed.retain(|one| jobs.contains(one));
+        assign.replicas.retain(|name, _| {
+            let mut named = all.iter().filter(|one| title(one) == *name);
+            named.any(|one| scalers_of(one, &all).next().is_some())
+        });
+        if let Some(copy) = assign.copies.iter_mut().find(|one| one.target.node == own) {
+            copy.target.site = site.to_string();
+            let told = assign.variant.take().map(|told| *told);
+            assign.variant = (self.variant(application, &copy.target.backend, told)).map(Box::new);
+        }
+        for one in assign.transfers.iter_mut().filter(|one| one.to.node == own) {
+            one.to.site = site.to_string();
+            one.variant = self.variant(application, &one.to.backend, one.variant.take());
+        }
+    }
+
+    /// The records of an application, as far as its whole bears them out. If it does not bear out
+    /// the Application, that is one which this site cannot read.
+    pub(super) fn believe(
+        &self,
+        (holding, view): (&Holding, &View<'_>),
+        mut records: Records,
+    ) -> Records {
+        let (whole, claimed) = (&view.whole, records.application.take());
+        let has_word = |uid| whole.deletes(&of_application(uid));
+        for tombstone in &mut records.tombstones {
+            tombstone.deletes_volumes &= has_word(tombstone.uid);
+        }
+        let Some(mut claimed) = claimed else {
+            return records;
+        };
+        let signed = view.application().as_ref().and_then(application_of);
+        let bundle = claimed.bundle.take();
+        let is_signed =
+            (bundle.iter()).all(|one| whole.has_revision(&one.manifests, &one.overrides));
+        let mut application = match signed.filter(|_| is_signed) {
+            Some(signed) => signed,
+            None => Application {
+                spec: ApplicationSpec::default(),
+                unread: Some(
+                    view.held
+                        .keys
+                        .as_ref()
+                        .map_or(NO_HOLDER, |_| UNSIGNED)
+                        .to_owned(),
+                ),
+                history: None,
+                ..claimed.clone()
+            },
+        };
+        application.bundle = bundle;
+        if application.deletion == Some(Disposal::Delete) && !has_word(application.uid) {
+            application.deletion = Some(Disposal::Keep(KeptReason::Deleted));
+            if whole.has_data_since.is_some() {
+                let name = &whole.app.name;
+                holding.report(format_args!(
+                    "the deletion of the volumes of {name}, for which no user has asked"
+                ));
+            }
+        }
+        // With overrides, an earlier revision comes as a bundle.
+        let history = claimed
+            .history
+            .filter(|_| application.spec.overrides.is_empty());
+        application.history = history.map(|history| {
+            let mut history = whole.believe_history(history, &application.spec.source.manifests);
+            history.revisions.retain(|one| one.overrides.is_empty());
+            history
+        });
+        if let Some((assign, _)) = &mut records.assign {
+            self.believe_assignment(&application, assign);
+        }
+        records.application = Some(application);
+        records
+    }
+
+    /// Whether another application has this identity here. Backends know copies only by it.
+    pub(super) fn is_impostor(&self, app: &AppKey, uid: AppUid) -> bool {
+        let seals = &self.inner.federation.seals;
+        if seals.is_empty() {
+            return false;
+        }
+        let owners = [seals.app_of(uid), self.inner.ledger.app_of(&uid)];
+        let other = owners.into_iter().flatten().find(|other| other != app);
+        if let Some(holding) = other.as_ref().and_then(|other| seals.get(&other.namespace)) {
+            holding.report(format_args!(
+                "{app}, which claims the identity of an application"
+            ));
+        }
+        other.is_some()
+    }
+
+    /// Opens the manifests of a sealed application, and adds the NetworkPolicy. If it is not signed,
+    /// or this site is no holder, nothing of it starts or is sent.
+    pub(super) async fn unseal(
+        &self,
+        app: &AppKey,
+        records: &Records,
+        orders: &mut [(AppUid, Order)],
+        duties: &mut Vec<Duty>,
+    ) -> Result<(), String> {
+        let federation = &self.inner.federation;
+        let holding = federation.seals.get(&app.namespace);
+        if let Some(holding) = &holding {
+            // No earlier whole counts after a restart either.
+            let saved = holding.save(&app.name, |_| ()).await;
+            saved.map_err(|error| format!("{error:#}"))?;
+        } else if recorded(&federation.catalog, &app.namespace).is_none() {
+            return Ok(());
+        }
+        let unread = records
+            .application
+            .as_ref()
+            .and_then(|one| one.unread.as_deref());
+        let keys = holding.as_ref().and_then(|one| one.held().keys.clone());
+        let Some(keys) = keys.filter(|_| unread.is_none()) else {
+            duties.clear();
+            for (_, order) in orders {
+                if let Order::Run(run) = order {
+                    let why = unread.unwrap_or(NO_HOLDER).to_owned();
+                    *order = Order::Refuse(Box::new(run.assignment.clone()), why);
+                }
+                if let (Order::Refuse(..), Some(UNSIGNED), Some(holding)) =
+                    (order, unread, &holding)
+                {
+                    holding.report(format_args!(
+                        "a version of {} that no user has signed",
+                        app.name
+                    ));
+                }
+            }
+            return Ok(());
+        };
+        let open = |all: &mut Vec<Value>| all.iter_mut().for_each(|one| keys.open_for_site(one));
+        (duties.iter_mut()).for_each(|duty| open(&mut duty.assignment.manifests));
+        for (_, order) in orders {
+            if let Order::Run(run) = order {
+                let manifests = &mut run.assignment.manifests;
+                open(manifests);
+                let policy = policy(app, manifests);
+                // Machines have firewalls of their own.
+                if !manifests.iter().all(is_machine) && !manifests.contains(&policy) {
+                    manifests.insert(0, policy);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The manifests with which a backend tries out a new copy. Only signed ones are opened, because
+    /// a cluster's refusal may quote a value.
+    pub(super) fn for_trial(
+        &self,
+        app: &AppKey,
+        mut manifests: Vec<Value>,
+    ) -> Result<Vec<Value>, BackendError> {
+        let federation = &self.inner.federation;
+        let Some(holders) = federation
+            .seals
+            .holders(&federation.catalog, &app.namespace)
+        else {
+            return Ok(manifests);
+        };
+        let holding = federation.seals.get(&app.namespace);
+        let holding = holding.filter(|_| holders.values().any(|node| *node == federation.own));
+        let holding = holding.ok_or_else(|| BackendError::new(Code::Forbidden, NO_HOLDER))?;
+        let (signed, held) = holding.view(&federation.catalog, app, |view| {
+            (
+                view.application().unwrap_or_default(),
+                std::sync::Arc::clone(&view.held),
+            )
+        });
+        manifests.retain_mut(|one| {
+            if !has_secrets(one) {
+                return true;
+            }
+            let own = manifests_of(&signed)
+                .iter()
+                .find(|own| title(own) == title(one));
+            let Some((own, keys)) = own.zip(held.keys.as_ref()) else {
+                return false;
+            };
+            one.clone_from(own);
+            keys.open_for_site(one);
+            true
+        });
+        Ok(manifests)
+    }
+}
+
+pub(super) fn is_at_several(spec: &ApplicationSpec) -> bool {
+    let sites = spec.placement.as_ref().and_then(|one| one.sites.as_ref());
+    sites.is_some_and(|sites| *sites != 1)
+}

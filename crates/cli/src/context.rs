@@ -13,10 +13,11 @@
 //!
 //! The file contains no secrets, only paths. `krakectl login` writes its files to `logins/` beside it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use krake_seal::seal::Holders;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -58,6 +59,22 @@ pub struct Context {
     /// File with a login at an OpenID provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_file: Option<PathBuf>,
+    /// The sealed namespace whose holders the servers are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed: Option<Sealed>,
+}
+
+/// What a context has pinned of a sealed namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Sealed {
+    /// The namespace.
+    pub namespace: String,
+    /// The addresses of its federation. A command that would use one for the namespace uses this
+    /// context.
+    pub instead_of: BTreeSet<String>,
+    /// Its holders.
+    pub holders: Holders,
 }
 
 /// Replaces a file atomically, and creates its directory. Only the user can read it.
@@ -181,6 +198,17 @@ impl ContextFile {
         };
         let text = toml::to_string(self).map_err(|error| write(std::io::Error::other(error)))?;
         write_private(path, text.as_bytes())
+    }
+
+    /// The contexts of the sealed namespaces in the federation with these addresses, by namespace.
+    pub fn sealed_at(&self, servers: &[String]) -> BTreeMap<&str, &Context> {
+        let all = self.contexts.values().filter_map(|context| {
+            let sealed = context.sealed.as_ref()?;
+            let is_known =
+                |one: &String| sealed.instead_of.contains(one) || context.servers.contains(one);
+            (servers.iter().any(is_known)).then_some((sealed.namespace.as_str(), context))
+        });
+        all.collect()
     }
 
     /// The context `name`, or the current one; `None` if neither is set.

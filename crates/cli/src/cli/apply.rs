@@ -69,6 +69,7 @@ pub async fn read_for(session: &Session, files: &Files) -> Outcome<Vec<Document>
     let (namespace, fixed) = (session.namespace.clone(), session.namespace_fixed);
     let documents = blocking(move || read(&files, &namespace, fixed)).await?;
     for document in &documents {
+        session.client.check_namespace(document.namespace())?;
         for note in &document.notes {
             session.ui.note(note);
         }

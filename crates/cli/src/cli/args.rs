@@ -182,6 +182,12 @@ pub enum Command {
     /// Manage users, their tokens and their roles
     #[command(subcommand)]
     User(UserCommand),
+    /// Make a namespace trust only the sites that you name, or show its holders and tokens
+    ///
+    /// Only these holders read its Secrets and run its applications, and only its own tokens change
+    /// it. It must be empty, and stays sealed. The first call prints the recovery key. A later one
+    /// with --to adds and removes holders.
+    Seal(super::seal::SealArgs),
     /// Show who wrote what, opened a shell, or was refused
     Audit(AuditArgs),
     /// Estimate the energy, carbon and cost of applications, and what placement has saved

@@ -16,6 +16,7 @@ use super::args::Global;
 use super::exit::Exit;
 use super::oidc::Login;
 use super::output::{Ui, to_yaml};
+use super::pins::{Door, only};
 use super::report::{Failure, Outcome, Report};
 use super::session::{self, Session, read_pem};
 use super::terminal::Mode;
@@ -116,7 +117,8 @@ pub async fn entrance(client: &Client) -> Result<Entrance, ClientError> {
     client.send(&Request::get(ENTRANCE_PATH)).await?.json()
 }
 
-fn authorities(entrance: &Entrance) -> String {
+/// The CAs of all its nodes.
+pub fn authorities(entrance: &Entrance) -> String {
     let nodes = entrance.nodes.iter();
     nodes
         .map(|(_, api)| api.certificate_authority.as_str())
@@ -124,7 +126,7 @@ fn authorities(entrance: &Entrance) -> String {
 }
 
 /// Settings that trust these CAs of nodes, at any address.
-fn trusting(authorities: &str) -> Tls {
+pub fn trusting(authorities: &str) -> Tls {
     Tls {
         authorities: Some(authorities.into()),
         server_name: Some(SERVER_NAME.to_owned()),
@@ -132,8 +134,38 @@ fn trusting(authorities: &str) -> Tls {
     }
 }
 
-fn untrusted(message: String) -> Report {
+/// The error for a node that is not the one that the user means.
+pub fn untrusted(message: String) -> Report {
     Report::new(Exit::Denied, "untrusted", message)
+}
+
+/// The addresses of its nodes, for a user who reaches one at `url`. The loopback address of another
+/// machine is of no use.
+pub fn addresses(entrance: &Entrance, url: &str) -> Vec<String> {
+    let is_near = |url: &str| {
+        let host = url.split_once("://").map_or(url, |(_, host)| host);
+        ["127.", "[::1]", "localhost:", "/"]
+            .iter()
+            .any(|near| host.starts_with(near))
+    };
+    let all = entrance.nodes.iter().flat_map(|(_, api)| api.urls.clone());
+    all.filter(|other| is_near(url) || !is_near(other))
+        .collect()
+}
+
+/// The path of a file of a context, relative to the context file.
+fn file_of(context: &str, ending: &str) -> PathBuf {
+    format!("logins/{}.{ending}", crate::client::encode(context)).into()
+}
+
+/// Writes a file of the context with this name, and returns its path in the context file.
+///
+/// # Errors
+/// When it cannot be written.
+pub fn store((path, name): (&Path, &str), ending: &str, bytes: &[u8]) -> Outcome<Option<PathBuf>> {
+    let own = file_of(name, ending);
+    write_private(&path.with_file_name(&own), bytes)?;
+    Ok(Some(own))
 }
 
 async fn ask(ui: Ui, question: &str, mode: Option<Mode>) -> Outcome<String> {
@@ -164,6 +196,10 @@ async fn first_contact(
             ..Tls::default()
         },
     );
+    // Such a token names the node to trust.
+    if session::given_token(global)?.is_some_and(|one| krake_seal::token::read(&one).is_some()) {
+        return Ok(read(&here, &blind).await?);
+    }
     let fingerprint = match given {
         Some(given) => given.to_lowercase(),
         None => {
@@ -232,6 +268,13 @@ async fn credential(
     arguments: &LoginArgs,
     entrance: &Entrance,
 ) -> Outcome<Credential> {
+    let given = session::given_token(global)?;
+    if let Some(token) = given
+        .clone()
+        .filter(|one| krake_seal::token::read(one).is_some())
+    {
+        return Ok(Credential::Token(token));
+    }
     if let Some((certificate, key)) = arguments
         .client_certificate
         .as_ref()
@@ -242,7 +285,7 @@ async fn credential(
         ));
     }
     let is_for_issuer = arguments.issuer.is_some() || arguments.flow.is_some();
-    if let (Some(token), false) = (session::given_token(global)?, is_for_issuer) {
+    if let (Some(token), false) = (given, is_for_issuer) {
         return Ok(Credential::Token(token));
     }
     if arguments.token || entrance.issuers.is_empty() && !is_for_issuer {
@@ -305,16 +348,29 @@ pub async fn run(global: &Global, ui: Ui, arguments: &LoginArgs) -> Outcome {
     let path = session::config_path(global)?;
     let mut file = ContextFile::load(&path)?;
     let entrance = first_contact(global, ui, &url, arguments.fingerprint.as_deref()).await?;
-    let others = entrance.nodes.iter().flat_map(|(_, api)| api.urls.clone());
-    // The loopback address of another machine is of no use here.
-    let is_near = |url: &str| {
-        ["https://127.", "https://[::1]", "https://localhost:"]
-            .iter()
-            .any(|near| url.starts_with(near))
-    };
-    let others = others.filter(|other| *other != url && (is_near(&url) || !is_near(other)));
+    let others = addresses(&entrance, &url)
+        .into_iter()
+        .filter(|other| *other != url);
     let servers: Vec<String> = std::iter::once(url.clone()).chain(others).collect();
     let credential = credential(global, ui, arguments, &entrance).await?;
+    if let Credential::Token(token) = &credential
+        && let Some((namespace, holder)) = krake_seal::token::read(token)
+    {
+        let door = Door {
+            global,
+            namespace,
+            token: token.clone(),
+            entrance,
+            known: servers,
+        };
+        let (client, name) = door.log_in(&holder).await?;
+        ui.out(&format!(
+            "Logged in to the sealed namespace {namespace}.\n{}",
+            Identity::of(&client).await?.rights()
+        ))?;
+        ui.note(&format!("The context {name} has only its holders. For kubectl: krakectl config kubeconfig > kubeconfig"));
+        return Ok(());
+    }
     let mut tls = trusting(&authorities(&entrance));
     let token = match &credential {
         Credential::Token(token) => Some(token.clone()),
@@ -327,14 +383,7 @@ pub async fn run(global: &Global, ui: Ui, arguments: &LoginArgs) -> Outcome {
     let identity = Identity::of(&Client::with_tls(&servers, token, &tls)?).await?;
     let name = global.context.clone();
     let name = name.unwrap_or_else(|| format!("{}@{}", identity.name, entrance.federation));
-    let beside = |ending: &str| {
-        let own = PathBuf::from(format!("logins/{}.{ending}", crate::client::encode(&name)));
-        (path.with_file_name(&own), Some(own))
-    };
-    let store = |ending: &str, bytes: &[u8]| {
-        let (whole, own) = beside(ending);
-        write_private(&whole, bytes).map(|()| own)
-    };
+    let store = |ending: &str, bytes: &[u8]| store((&path, &name), ending, bytes);
     let mut context = Context {
         namespace: global
             .namespace
@@ -349,9 +398,9 @@ pub async fn run(global: &Global, ui: Ui, arguments: &LoginArgs) -> Outcome {
         Credential::Token(token) => context.token_file = store("token", token.as_bytes())?,
         Credential::Certificate(pem) => context.client_certificate_file = store("pem", &pem)?,
         Credential::Oidc(login) => {
-            let (whole, own) = beside("json");
-            login.save(&whole)?;
-            context.login_file = own;
+            let own = file_of(&name, "json");
+            login.save(&path.with_file_name(&own))?;
+            context.login_file = Some(own);
         }
     }
     let count = context.servers.len();
@@ -414,7 +463,10 @@ fn user_of(session: &Session) -> Outcome<Value> {
 pub async fn kubeconfig(session: &Session, shared: Option<&str>) -> Outcome {
     let user = user_of(session)?;
     let name = Identity::of(&session.client).await?.name;
-    let entrance = entrance(&session.client).await?;
+    let mut entrance = entrance(&session.client).await?;
+    if let Some(sealed) = &session.sealed {
+        entrance = only(&entrance, sealed.holders.values());
+    }
     let federation = &entrance.federation;
     let nodes = entrance.nodes.iter();
     let nodes = nodes.filter_map(|(site, api)| {

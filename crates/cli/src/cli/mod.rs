@@ -24,12 +24,14 @@ mod moves;
 mod oidc;
 mod operators;
 mod output;
+mod pins;
 mod pods;
 #[cfg(test)]
 mod reference;
 pub(crate) mod report;
 mod rollout;
 pub(crate) mod savings;
+mod seal;
 mod session;
 mod simulate;
 mod start;
@@ -142,6 +144,7 @@ async fn run(cli: &Cli, ui: Ui) -> Outcome<u8> {
 async fn run_alone(cli: &Cli, ui: Ui) -> Option<Outcome> {
     Some(match &cli.command {
         Command::Login(arguments) => login::run(&cli.global, ui, arguments).await,
+        Command::Seal(arguments) => seal::run(&cli.global, ui, arguments).await,
         Command::Init(arguments) => manage::init(ui, arguments),
         Command::Config(ConfigCommand::Kubeconfig { .. }) => return None,
         Command::Config(ConfigCommand::Credential { file }) => {
@@ -201,6 +204,7 @@ async fn run_at_node(session: &Session, command: &Command) -> Outcome {
         Command::Version { .. } => manage::version(session).await,
         Command::Init(_)
         | Command::Login(_)
+        | Command::Seal(_)
         | Command::Exec(_)
         | Command::Config(_)
         | Command::Completion { .. }

@@ -19,8 +19,8 @@ pub enum OperatorsCommand {
     ///
     /// An operator then sees what runs at its site, cordons, drains and removes that site, and
     /// takes backups. All else needs a login, and so does this command. That prevents mistakes and
-    /// casual access: an operator can still read the catalog on its disk, and write it with a
-    /// changed program.
+    /// casual access: an operator can still read all that is not sealed on its disk, and write it
+    /// with a changed program.
     Limit,
     /// Give all rights to the socket of each node
     Trust,

@@ -11,7 +11,7 @@ use super::oidc::Login;
 use super::output::Ui;
 use super::report::{Outcome, Report};
 use crate::client::{Client, LogLevel, Tls};
-use crate::context::{Context, ContextFile};
+use crate::context::{Context, ContextFile, Sealed};
 
 /// The API socket of a node that was installed from a package.
 const SYSTEM_SOCKET: &str = "/run/krake/api.sock";
@@ -62,6 +62,8 @@ pub struct Session {
     pub tls: Tls,
     /// The file of the login from which the client has its token.
     pub login: Option<PathBuf>,
+    /// The sealed namespace to whose holders the client is pinned.
+    pub sealed: Option<Sealed>,
 }
 
 /// The output settings from the flags.
@@ -169,10 +171,11 @@ fn tls_of(global: &Global, context: Option<&Context>, path: &Path) -> Outcome<Tl
         file.map(|file| read_pem(&path.with_file_name(file)))
             .transpose()
     };
-    let (authorities, server_name) = match &global.ca_file {
-        Some(file) => (Some(read_pem(file)?), None),
-        None => (read(context.ca_file)?, context.tls_server_name),
-    };
+    let (authorities, server_name) =
+        match global.ca_file.as_ref().filter(|_| context.sealed.is_none()) {
+            Some(file) => (Some(read_pem(file)?), None),
+            None => (read(context.ca_file)?, context.tls_server_name),
+        };
     Ok(Tls {
         authorities,
         server_name,
@@ -187,6 +190,14 @@ impl Session {
     /// # Errors
     /// When one of them is invalid.
     pub async fn new(global: &Global, ui: Ui) -> Outcome<Self> {
+        Self::open(global, ui, true).await
+    }
+
+    /// The same. If it `follows_seals`, a sealed namespace gets its own context.
+    ///
+    /// # Errors
+    /// When a flag, a variable or a context is invalid.
+    pub async fn open(global: &Global, ui: Ui, follows_seals: bool) -> Outcome<Self> {
         let named = global.config.is_some() || global.context.is_some();
         let path = match config_path(global) {
             Ok(path) => Some(path),
@@ -195,10 +206,10 @@ impl Session {
         };
         let file = path.as_deref().map(ContextFile::load).transpose()?;
         let (file, path) = (file.unwrap_or_default(), path.unwrap_or_default());
-        let context = file
+        let mut context = file
             .select(global.context.as_deref(), &path)?
             .map(|(_, context)| context);
-        let servers = match context {
+        let mut servers = match context {
             _ if !global.server.is_empty() => global.server.clone(),
             Some(context) if !context.servers.is_empty() => context.servers.clone(),
             _ if is_served(SYSTEM_SOCKET, Path::new(SYSTEM_CONFIGURATION)) => {
@@ -206,6 +217,25 @@ impl Session {
             }
             _ => vec![DEFAULT_SERVER.to_owned()],
         };
+        let namespace = global
+            .namespace
+            .clone()
+            .or_else(|| context.and_then(|context| context.namespace.clone()));
+        let mut seals = file.sealed_at(&servers);
+        if follows_seals {
+            context = namespace
+                .as_deref()
+                .and_then(|own| seals.remove(own))
+                .or(context);
+        }
+        let sealed = context.and_then(|context| context.sealed.clone());
+        if let Some((own, sealed)) = context.zip(sealed.as_ref()) {
+            seals.remove(sealed.namespace.as_str());
+            servers.retain(|one| own.servers.contains(one));
+            if servers.is_empty() || global.server.is_empty() {
+                servers.clone_from(&own.servers);
+            }
+        }
         let (mut token, mut login) = (given_token(global)?, None);
         if let (None, Some(context)) = (&token, context) {
             token = context
@@ -218,14 +248,22 @@ impl Session {
         if let Some(file) = &login {
             token = Some(Login::current(file).await?.id_token);
         }
+        if let Some((of, _)) = token.as_deref().and_then(krake_seal::token::read)
+            && sealed.as_ref().is_none_or(|sealed| sealed.namespace != of)
+        {
+            let text = format!("this token goes only to the holders of the sealed namespace {of}");
+            let help = format!(
+                "log in with it at any node, `krakectl login URL --token-file FILE`, or give `-n {of}`"
+            );
+            return Err(Report::new(Exit::Denied, "untrusted", text)
+                .help(help)
+                .into());
+        }
         let tls = tls_of(global, context, &path)?;
-        let namespace = global
-            .namespace
-            .clone()
-            .or_else(|| context.and_then(|context| context.namespace.clone()));
         let is_watched = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
         let client = Client::with_tls(servers, token, &tls)?
             .with_timeout(global.request_timeout)
+            .shunning(seals.into_keys().map(str::to_owned).collect())
             .with_log(Arc::new(move |level, text| {
                 if level == LogLevel::Notice || ui.verbose {
                     ui.note(text);
@@ -239,6 +277,7 @@ impl Session {
             consent: Consent::of(global.yes, global.no_input, is_watched),
             tls,
             login,
+            sealed,
         })
     }
 

@@ -82,6 +82,10 @@ impl Client {
                 bytes: request.path.len(),
             });
         }
+        let below = request.path.split_once("/namespaces/");
+        if let Some((namespace, _)) = below.and_then(|(_, rest)| rest.split_once('/')) {
+            self.check_namespace(namespace)?;
+        }
         let first = self.current();
         let (mut tried, mut busy, mut late) = (Vec::new(), None, false);
         for step in 0..self.inner.servers.len() {

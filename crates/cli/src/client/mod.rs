@@ -71,6 +71,8 @@ struct Inner {
     token: Mutex<Option<String>>,
     timeout: Duration,
     log: Option<Arc<Log>>,
+    /// The sealed namespaces whose requests must not go to these nodes.
+    shunned: Vec<String>,
     /// The view of the newest read.
     view: Mutex<View>,
 }
@@ -120,6 +122,7 @@ impl Client {
                 token: Mutex::new(token),
                 timeout: REQUEST_TIMEOUT,
                 log: None,
+                shunned: Vec::new(),
                 view: Mutex::default(),
             }),
         })
@@ -137,6 +140,24 @@ impl Client {
         self.changed(|inner| inner.log = Some(log))
     }
 
+    /// Refuses to send requests for the objects of these sealed namespaces.
+    #[must_use]
+    pub(crate) fn shunning(self, namespaces: Vec<String>) -> Self {
+        self.changed(|inner| inner.shunned = namespaces)
+    }
+
+    /// Checks that requests for a namespace may go to these nodes.
+    pub(crate) fn check_namespace(&self, namespace: &str) -> Result<(), ClientError> {
+        if self.inner.shunned.iter().all(|one| one != namespace) {
+            return Ok(());
+        }
+        let text = format!(
+            "the namespace {namespace} is sealed, so nothing was sent: give `-n {namespace}` to talk to its holders"
+        );
+        let refusal = Refusal::parse(403, text.as_bytes(), self.current_address(), None);
+        Err(ClientError::Refused(Box::new(refusal)))
+    }
+
     fn changed(self, change: impl FnOnce(&mut Inner)) -> Self {
         let mut inner = Inner {
             servers: self.inner.servers.clone(),
@@ -144,6 +165,7 @@ impl Client {
             token: Mutex::new(self.token()),
             timeout: self.inner.timeout,
             log: self.inner.log.clone(),
+            shunned: self.inner.shunned.clone(),
             view: Mutex::new(self.view()),
         };
         change(&mut inner);

@@ -119,6 +119,10 @@ pub fn node_config(
     set("site.location.latitude", profile.latitude.into())?;
     set("site.location.longitude", profile.longitude.into())?;
     set("node.data_dir", text(directory.data(name)))?;
+    if host.is_some() {
+        // Users are outside the sites' network, and reach the relay.
+        set("api.advertise", api[..1].to_vec().into())?;
+    }
     set("api.listen", api.into())?;
     set("api.socket", text(directory.socket(name)))?;
     set("peers.listen", vec![peers].into())?;

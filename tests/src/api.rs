@@ -73,7 +73,7 @@ async fn exchange(kubeconfig: &Path, request: Request<Vec<u8>>) -> anyhow::Resul
 
 /// Sends a request. The result looks like that of a program, for [`succeeded`] and
 /// [`crate::refused`].
-fn send(kubeconfig: &Path, method: Method, path: &str, body: Option<&Value>) -> Output {
+pub(crate) fn send(kubeconfig: &Path, method: Method, path: &str, body: Option<&Value>) -> Output {
     let media = match method {
         // Only a server-side apply has to name its manager.
         Method::PATCH if path.contains("fieldManager=") => "application/apply-patch+yaml",
@@ -113,6 +113,11 @@ fn json(output: &Output) -> Option<Value> {
 }
 
 impl Site {
+    /// Reads a path of the site's cluster.
+    pub fn cluster_raw(&self, path: &str) -> Output {
+        send(&self.kubeconfig, Method::GET, path, None)
+    }
+
     /// The node's answer to a GET request.
     pub fn raw(&self, path: &str) -> Output {
         send(&self.api_kubeconfig, Method::GET, path, None)

@@ -43,7 +43,8 @@ impl Helm {
         self.run_with(&site.kubeconfig, line)
     }
 
-    fn run_with(self, kubeconfig: &Path, line: &str) -> Output {
+    /// Like [`Helm::run`], with any kubeconfig.
+    pub fn run_with(self, kubeconfig: &Path, line: &str) -> Output {
         let home = tempfile::tempdir().expect("a directory");
         let mut helm = Command::new(self.program());
         helm.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))

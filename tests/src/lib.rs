@@ -18,6 +18,7 @@ pub mod lab;
 pub mod npm;
 pub mod openid;
 pub mod postgres;
+pub mod sealed;
 pub mod terminal;
 pub mod testnet;
 

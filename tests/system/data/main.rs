@@ -3,6 +3,7 @@
 
 mod database;
 mod handover;
+mod sealed;
 mod victims;
 
 use std::time::Duration;

@@ -35,6 +35,7 @@ mod restart;
 mod restarts;
 mod roles;
 mod savings;
+mod sealed;
 mod several;
 mod simulate;
 mod sockets;

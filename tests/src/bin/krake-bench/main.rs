@@ -22,6 +22,7 @@ mod measure;
 mod mover;
 mod rest;
 mod scale;
+mod sealed;
 mod sources;
 mod transfer;
 mod users;
@@ -619,6 +620,8 @@ enum Scenario {
     Sources,
     /// Cost of rights, time to revoke a token, and logs and ports through another site.
     Users,
+    /// Writes in a sealed namespace, in turn with those in another one.
+    Sealed,
     /// Requests during moves and failovers; speed and memory of gateways, in turn with HAProxy.
     Gateway,
     /// Copies of volumes, in turn with rsync, and the downtime of a PostgreSQL that moves.
@@ -702,6 +705,7 @@ async fn main() {
             Scenario::Rest => rest::run().await,
             Scenario::Sources => sources::run().await,
             Scenario::Users => users::run().await,
+            Scenario::Sealed => sealed::run().await,
             Scenario::Gateway => gateway::run(arguments.only, arguments.before.clone()).await,
             Scenario::Mover => mover::run(&arguments.mover).await,
             Scenario::Sites => gateway::several::run().await,

@@ -1,0 +1,401 @@
+//! A sealed namespace against a member that runs a changed program, and against the administrator.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
+
+use std::time::Duration;
+
+use http::Method;
+use krake_tests::apps::{add_manifest, app, ctl, ctl_with, node, serving_at};
+use krake_tests::sealed::{Rogue, User, files_with, holders, reports};
+use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
+use serde_json::{Value, json};
+
+const SOON: Duration = Duration::from_secs(90);
+const MARKER: &str = "marker-5c1d9e7f3a2b4c6d8e0f";
+const APP: &str = "applications/shop/db";
+const ASSIGN: &str = "assign/shop/db";
+
+struct World<'a> {
+    net: &'a Testnet,
+    user: User,
+    /// It is at `dresden`.
+    rogue: Rogue,
+    first: &'a Site,
+    second: &'a Site,
+}
+
+fn key_of(name: &str) -> Value {
+    json!({"namespace": "shop", "name": name})
+}
+
+fn secret(name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {"password": MARKER}})
+}
+
+fn database() -> Value {
+    let mut db = serving_at(app("db", "100m", "carbon"), "stockholm");
+    db["metadata"]["namespace"] = "shop".into();
+    add_manifest(&mut db, secret("db"));
+    let spec =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "db"}, "spec": spec});
+    add_manifest(&mut db, claim);
+    db
+}
+
+impl World<'_> {
+    fn apply(&self, object: &Value) -> String {
+        self.user.file("app.json", object.to_string());
+        succeeded(&self.user.ctl("-n shop apply -f app.json --wait"))
+    }
+
+    fn target(&self, site: &str) -> Value {
+        let id = holders(self.net, &[site]);
+        json!({"node": id.split_once('=').unwrap().1, "site": site, "backend": "default"})
+    }
+
+    fn at_first(&self, plural: &str, name: &str) -> Option<Value> {
+        self.first.cluster_get(&[plural, name, "-n", "shop"])
+    }
+
+    fn only_holders_read_secrets(&self) {
+        self.apply(&database());
+        let before = self.rogue.read(APP)["metadata"]["generation"].take();
+        assert!(self.apply(&database()).contains("unchanged"));
+        assert_eq!(self.rogue.read(APP)["metadata"]["generation"], before);
+        let running = self.at_first("secrets", "db").unwrap();
+        assert_eq!(
+            running["data"]["password"],
+            "bWFya2VyLTVjMWQ5ZTdmM2EyYjRjNmQ4ZTBm"
+        );
+        let policies = "/apis/networking.k8s.io/v1/namespaces/shop/networkpolicies/krake-seal-db";
+        assert!(self.first.cluster_raw(policies).status.success());
+        assert!(succeeded(&self.user.ctl("-n shop get app db -o yaml")).contains(MARKER));
+        for site in self.net.sites() {
+            refused(&site.raw("/api/v1/namespaces/shop/secrets/db"), &["sealed"]);
+        }
+        refused(&ctl_with(self.net, "apply", &database()), &["sealed"]);
+        refused(&self.user.ctl("apply -f app.json"), &["nothing was sent"]);
+    }
+
+    fn nothing_runs_that_no_user_has_written(&self) {
+        let mut forged = self.rogue.read(APP);
+        let pods = &mut forged["spec"]["source"]["manifests"][0]["spec"]["template"];
+        pods["spec"]["containers"][0]["image"] = "theirs".into();
+        forged["metadata"]["generation"] = 7.into();
+        self.rogue.write(&key_of("db"), APP, &forged);
+        reports(self.first, "a version of db that no user has signed");
+        assert!(
+            !self
+                .at_first("deployments", "db")
+                .unwrap()
+                .to_string()
+                .contains("theirs")
+        );
+        refused(
+            &ctl(self.net, "doctor"),
+            &["has refused in the sealed namespace shop"],
+        );
+        self.apply(&database());
+
+        let (mut theirs, app) = (
+            self.rogue.read(ASSIGN),
+            json!({"namespace": "used", "name": "db"}),
+        );
+        self.rogue.write(&app, "assign/used/db", &theirs);
+        theirs["app"] = app.clone();
+        self.rogue.write(&app, "assign/used/other", &theirs);
+        reports(self.first, "an assignment of used/db");
+        for key in ["assign/used/db", "assign/used/other"] {
+            self.rogue.write(&app, key, &Value::Null);
+        }
+    }
+
+    fn no_part_of_a_whole_runs(&self) {
+        let create = |name: &str| {
+            succeeded(&self.user.request(
+                Method::POST,
+                "/api/v1/namespaces/shop/secrets",
+                Some(&secret(name)),
+            ))
+        };
+        let has = |name: &str| {
+            let mut sites = [self.first, self.second].into_iter();
+            sites.any(|site| site.cluster_get(&["secrets", name, "-n", "shop"]).is_some())
+        };
+        let web = app("web", "100m", "carbon")["spec"]["source"]["manifests"][0].take();
+        succeeded(&self.user.request(
+            Method::POST,
+            "/apis/apps/v1/namespaces/shop/deployments",
+            Some(&web),
+        ));
+        create("one");
+        wait_for("a plain object runs", SOON, || has("one").then_some(()));
+        let (objects, key) = (key_of("objects"), "objects/core/secrets/shop/one");
+        let earlier = self.rogue.read("wholes/shop/objects");
+        self.rogue.write(&objects, key, &Value::Null);
+        create("two");
+        reports(self.second, "secrets/one");
+        assert!(has("one") && !has("two"));
+        self.rogue.write(&objects, "wholes/shop/objects", &earlier);
+        wait_for("the newest whole is back", SOON, || {
+            (self.rogue.read("wholes/shop/objects") != earlier).then_some(())
+        });
+        create("one");
+        wait_for("the whole runs", SOON, || has("two").then_some(()));
+    }
+
+    fn what_a_site_assigns_breaks_no_tag(&self) {
+        let (all, user) = ("/api/v1/namespaces/shop/services", &self.user);
+        let service = json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
+        succeeded(&user.request(Method::POST, all, Some(&service)));
+        let listed = || {
+            let list: Value =
+                serde_json::from_slice(&user.request(Method::GET, all, None).stdout).ok()?;
+            let mut items = list["items"].as_array()?.iter();
+            items
+                .find(|one| {
+                    one["metadata"]["name"] == "web" && one["spec"]["clusterIP"].is_string()
+                })
+                .cloned()
+        };
+        let mut shown = wait_for("the Service is listed with its address", SOON, listed);
+        assert_eq!(shown["metadata"].get("annotations"), None);
+        shown["metadata"]["labels"] = json!({"version": "second"});
+        shown["metadata"]["resourceVersion"].take();
+        succeeded(&user.request(Method::PUT, &format!("{all}/web"), Some(&shown)));
+        assert_eq!(listed().unwrap()["metadata"]["labels"]["version"], "second");
+        let stored = self.rogue.read("objects/core/services/shop/web");
+        assert!(stored["metadata"]["annotations"]["krake.dev/assigned"].is_string());
+    }
+
+    fn no_member_acts_as_a_user_or_a_holder(&self) {
+        let (seal, node) = (
+            self.rogue.read("seals/shop"),
+            self.target("stockholm")["node"].take(),
+        );
+        self.rogue.write(&Value::Null, "seals/shop", &Value::Null);
+        refused(
+            &self.first.raw("/api/v1/namespaces/shop/secrets/db"),
+            &["sealed"],
+        );
+        wait_for("the seal is back", SOON, || {
+            (self.rogue.read("seals/shop") == seal).then_some(())
+        });
+        let mut forged = seal.clone();
+        forged["body"] = seal["body"]
+            .as_str()
+            .unwrap()
+            .replace("paris", "dresden")
+            .into();
+        self.rogue.write(&Value::Null, "seals/shop", &forged);
+        wait_for("the seal is back", SOON, || {
+            (self.rogue.read("seals/shop") == seal).then_some(())
+        });
+        refused(
+            &ctl(self.net, "doctor"),
+            &["the catalog's record of the seal"],
+        );
+
+        for (name, part) in [("admin", "log"), ("krake:sealed:shop:admin", "exec")] {
+            let principal = json!({"name": name, "groups": ["admin"], "unlimited": true});
+            let path = format!("/pods/default/shop/db-0/{part}");
+            let answer = self.rogue.does(&json!({"enter": [node, principal, path]}));
+            assert!(answer.to_string().contains("is sealed"), "{answer}");
+            reports(self.first, &format!("pods/{part}"));
+        }
+        let answer = self
+            .rogue
+            .does(&json!({"ask": [node, {"handOver": [key_of("db"), "any"]}]}));
+        assert!(answer.to_string().contains("no holder"), "{answer}");
+        reports(self.first, "a question of node");
+    }
+
+    fn only_signed_gateways_carry_calls(&self) {
+        let trusted = |wanted: &[&str]| {
+            wait_for(
+                &format!("the gateways of {wanted:?} are trusted"),
+                SOON,
+                || {
+                    let routes = self.first.raw("/v1/gateways").stdout;
+                    let routes: Value = serde_json::from_slice(&routes).ok()?;
+                    let all = routes["own"][0]["sealed"]["shop"].as_object()?;
+                    all.keys().eq(wanted).then_some(())
+                },
+            );
+        };
+        trusted(&["paris", "stockholm"]);
+        let key = |site| {
+            format!(
+                "gateways/{}/default",
+                self.target(site)["node"].as_str().unwrap()
+            )
+        };
+        let (mut forged, mut own) = (
+            self.rogue.read(&key("paris")),
+            self.rogue.read(&key("dresden")),
+        );
+        forged["announcement"]["key"] = own["announcement"]["key"].clone();
+        own["announcement"] = forged["announcement"].clone();
+        // Otherwise that node would write its record again.
+        self.net.run(&["chaos", "kill", "paris", "--node-only"]);
+        self.rogue.write(&Value::Null, &key("dresden"), &own);
+        self.rogue.write(&Value::Null, &key("paris"), &forged);
+        trusted(&["stockholm"]);
+        self.net.run(&["chaos", "restart", "paris"]);
+        trusted(&["paris", "stockholm"]);
+    }
+
+    fn no_data_is_replaced_or_deleted(&self) {
+        let claim =
+            self.at_first("persistentvolumeclaims", "db").unwrap()["metadata"]["uid"].take();
+        let mut forged = self.rogue.read(ASSIGN);
+        let (from, to) = (self.target("dresden"), self.target("paris"));
+        forged["transfers"] = json!([{"id": "theirs", "from": from, "to": to, "stage": "Standby"}]);
+        // The owner soon ends a transfer that it has not begun.
+        wait_for("the transfer is refused", SOON, || {
+            self.rogue.write(&key_of("db"), ASSIGN, &forged);
+            let log = std::fs::read_to_string(&self.second.log).unwrap();
+            log.contains("a transfer of db: dresden").then_some(())
+        });
+        forged["transfers"] = json!([]);
+        forged["copies"][0]["target"] = to.clone();
+        forged["legacy"]["dataAt"] = to;
+        self.rogue.write(&key_of("db"), ASSIGN, &forged);
+        reports(self.second, "a start of db: stockholm has its data");
+        assert_eq!(
+            self.second
+                .cluster_get(&["persistentvolumeclaims", "db", "-n", "shop"]),
+            None
+        );
+
+        succeeded(&ctl(self.net, "-n shop delete app db --yes"));
+        let (key, mut volume) = wait_for("the volume is kept", SOON, || {
+            let all = self.rogue.does(&json!({"list": "volumes/shop/"}));
+            all.as_object()?.clone().into_iter().next()
+        });
+        assert!(
+            volume["spec"].to_string().contains("since") && !volume.to_string().contains("until")
+        );
+        volume["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        self.rogue.write(&key_of("db"), &key, &volume);
+        reports(self.first, "the deletion of the volume");
+        assert_eq!(
+            self.at_first("persistentvolumeclaims", "db").unwrap()["metadata"]["uid"],
+            claim
+        );
+        let name = volume["metadata"]["name"].as_str().unwrap();
+        succeeded(
+            &self
+                .user
+                .ctl(&format!("-n shop delete volume {name} --yes")),
+        );
+        wait_for("its user's word deletes it", SOON, || {
+            self.at_first("persistentvolumeclaims", "db")
+                .is_none()
+                .then_some(())
+        });
+    }
+
+    fn tokens_have_roles_and_end(&self) {
+        let (other, url) = (User::at(node(self.net)), node(self.net).api_address());
+        let token = self.user.save("seal shop --token anna --role view", "anna");
+        let with_token =
+            |line: &str| other.ctl(&format!("{line} --token-file {}", token.display()));
+        refused(&with_token("get apps"), &["only to the holders"]);
+        assert!(
+            succeeded(&with_token(&format!("login {url}"))).contains("view in the namespace shop")
+        );
+        succeeded(&other.ctl("get apps"));
+        other.kubeconfig("shop");
+        refused(
+            &other.request(Method::GET, "/api/v1/namespaces/shop/secrets/one", None),
+            &["forbidden"],
+        );
+        refused(
+            &other.ctl("seal shop --token eve --role admin"),
+            &["cannot"],
+        );
+        succeeded(&self.user.ctl("seal shop --revoke anna"));
+        refused(&other.ctl("get apps"), &["revoked"]);
+    }
+
+    fn holders_change_and_the_recovery_key_replaces_them(&self) {
+        let reads = |user: &User| {
+            user.kubeconfig("shop");
+            let secret =
+                succeeded(&user.request(Method::GET, "/api/v1/namespaces/shop/secrets/two", None));
+            assert!(
+                secret.contains("bWFya2VyLTVjMWQ5ZTdmM2EyYjRjNmQ4ZTBm"),
+                "{secret}"
+            );
+        };
+        succeeded(&self.user.ctl("seal shop --to paris --force"));
+        // The kubeconfig still has the earlier token.
+        refused(
+            &self
+                .user
+                .request(Method::GET, "/api/v1/namespaces/shop/secrets/two", None),
+            &["token"],
+        );
+        reads(&self.user);
+        self.net.run(&["chaos", "kill", "paris", "--node-only"]);
+        let line = format!(
+            "seal shop --to {} --recover",
+            holders(self.net, &["dresden"])
+        );
+        refused(
+            &self.user.ctl(&format!("{line} anna")),
+            &["no whole recovery key"],
+        );
+        wait_for("the namespace is recovered", SOON, || {
+            self.user
+                .ctl(&format!("{line} recovery"))
+                .status
+                .success()
+                .then_some(())
+        });
+        reads(&self.user);
+    }
+}
+
+#[test]
+fn a_sealed_namespace_trusts_only_its_holders() {
+    let net = &Testnet::up(&["--sites=3", "--shards=2", "--gateways"]);
+    let world = World {
+        net,
+        user: User::at(node(net)),
+        rogue: Rogue::at(net, "dresden"),
+        first: net.site("stockholm"),
+        second: net.site("paris"),
+    };
+    let (user, to) = (&world.user, holders(net, &["stockholm", "paris"]));
+    let mut used = app("web", "100m", "carbon");
+    used["metadata"]["namespace"] = "used".into();
+    succeeded(&node(net).apply(&used));
+    refused(
+        &user.ctl(&format!("seal used --to {to}")),
+        &["only an empty namespace"],
+    );
+    refused(&user.ctl("seal shop --to paris"), &["krake-node id"]);
+    refused(
+        &user.ctl(&format!(
+            "seal shop --to {}",
+            to.replace("paris", "dresden")
+        )),
+        &["the federation has the node"],
+    );
+    user.save(&format!("seal shop --to {to}"), "recovery");
+    user.kubeconfig("shop");
+
+    world.only_holders_read_secrets();
+    world.nothing_runs_that_no_user_has_written();
+    world.no_part_of_a_whole_runs();
+    world.what_a_site_assigns_breaks_no_tag();
+    world.no_member_acts_as_a_user_or_a_holder();
+    world.only_signed_gateways_carry_calls();
+    world.no_data_is_replaced_or_deleted();
+    world.tokens_have_roles_and_end();
+    assert_eq!(files_with(node(net), MARKER), "");
+    assert_ne!(files_with(world.first, MARKER), "");
+    world.holders_change_and_the_recovery_key_replaces_them();
+}

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use krake_tests::apps::{app, ctl, ctl_with};
+use krake_tests::sealed::{User, holders};
 use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -121,6 +122,13 @@ fn a_federation_of_0_5_0_keeps_its_defaults_until_one_command_changes_them() {
     let defaults = || succeeded(&ctl(&net, "get placementdefaults default -o json"));
     refused(&ctl(&net, "upgrade defaults"), &["needs level 3"]);
     refused(&ctl(&net, "operators limit"), &["needs level 3"]);
+    let (site, user) = (&net.sites()[0], User::at(&net.sites()[0]));
+    let seal = format!("seal vault --to {}", holders(&net, &[&site.name]));
+    // The node signs its address a moment after its start.
+    wait_for("a seal is refused for the level", SOON, || {
+        let said = String::from_utf8(user.ctl(&seal).stderr).ok()?;
+        said.contains("needs level 3").then_some(())
+    });
     succeeded(&ctl(&net, "upgrade finish"));
     let old = defaults();
     assert!(

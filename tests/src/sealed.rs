@@ -8,10 +8,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use itertools::Itertools as _;
+use krake_testnet::client::NodeClient;
 use krake_testnet::state::Directory;
 use serde_json::{Value, json};
 
-use crate::{Site, Testnet, curl, program, run_within, succeeded, wait_for};
+use crate::{Site, Testnet, program, run_within, succeeded, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(120);
 
@@ -103,19 +104,13 @@ impl Rogue {
 
     /// Has the node do something, and returns the result.
     pub fn does(&self, misdeed: &Value) -> Value {
-        let mut command = Command::new(curl());
-        command
-            .args(["-sS", "--fail-with-body", "--unix-socket"])
-            .arg(&self.0);
-        command.args([
-            "-H",
-            "content-type: application/json",
-            "-d",
-            &misdeed.to_string(),
-        ]);
-        let output = run_within(command.arg("http://node/v1/testnet/misbehave"), LIMIT);
-        succeeded(&output);
-        serde_json::from_slice(&output.stdout).expect("JSON")
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_all().build().expect("a runtime");
+        let done = runtime.block_on(async {
+            let client = NodeClient::new("the member", &self.0)?;
+            client.post("/v1/testnet/misbehave", misdeed).await
+        });
+        done.expect("its node does it")
     }
 
     /// The record with this key.

@@ -144,7 +144,7 @@ impl World<'_> {
         wait_for("the whole runs", SOON, || has("two").then_some(()));
     }
 
-    fn what_a_site_assigns_breaks_no_tag(&self) {
+    fn an_assigned_address_breaks_no_tag(&self) {
         let (all, user) = ("/api/v1/namespaces/shop/services", &self.user);
         let service = json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
         succeeded(&user.request(Method::POST, all, Some(&service)));
@@ -390,7 +390,7 @@ fn a_sealed_namespace_trusts_only_its_holders() {
     world.only_holders_read_secrets();
     world.nothing_runs_that_no_user_has_written();
     world.no_part_of_a_whole_runs();
-    world.what_a_site_assigns_breaks_no_tag();
+    world.an_assigned_address_breaks_no_tag();
     world.no_member_acts_as_a_user_or_a_holder();
     world.only_signed_gateways_carry_calls();
     world.no_data_is_replaced_or_deleted();

@@ -156,7 +156,7 @@ fn a_secret_is_sealed_in_every_place_and_always_alike() {
 }
 
 #[test]
-fn what_was_stored_opens() {
+fn sealed_values_and_tags_keep_their_format() {
     const STORED: &str = "krake+sealed+v1+AO2WA1Fplk44ZyskmyXL3HBqb81ygE19DZws7gffXaJLiC0uXVsXi8eJ";
     assert_eq!(keys().sealed(secret(MARKER)), Some(secret(STORED)));
     let mut object = secret(STORED);

@@ -7,6 +7,7 @@ mod direct;
 mod exchange;
 mod frames;
 mod joins;
+mod names;
 mod pinger;
 mod queue;
 mod round_trips;
@@ -328,13 +329,24 @@ impl Network {
         addresses: &[String],
         timeout: Duration,
     ) -> Result<(), CallError> {
-        let (reply, connected) = oneshot::channel();
-        let command = Command::Connect(peer, addresses.to_vec(), reply);
-        let _ = self.commands.send(command).await;
         let unreachable = |reason: String| CallError::Unreachable {
             peer: peer.to_string(),
             reason,
         };
+        let asked = addresses.iter().map(|one| async move {
+            let found = tokio::time::timeout(timeout / 2, names::look_up(one.clone())).await;
+            found.unwrap_or_else(|_| Err(format!("{one}: the resolver does not answer")))
+        });
+        let answers = futures::future::join_all(Vec::from_iter(asked)).await;
+        let found = Vec::from_iter(answers.iter().flatten().flatten().copied());
+        if let (true, Some(Err(why))) = (found.is_empty(), answers.into_iter().next()) {
+            return Err(unreachable(why));
+        }
+        let (reply, connected) = oneshot::channel();
+        let _ = self
+            .commands
+            .send(Command::Connect(peer, found, reply))
+            .await;
         match tokio::time::timeout(timeout, connected).await {
             Ok(Ok(result)) => result.map_err(unreachable),
             Ok(Err(_)) => Err(unreachable("the network is shutting down".to_owned())),

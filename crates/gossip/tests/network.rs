@@ -734,3 +734,24 @@ async fn a_port_in_use_is_a_clear_error() {
         assert!(text.contains(word), "`{word}` is not in: {text}");
     }
 }
+
+#[tokio::test]
+async fn members_are_dialled_and_joined_by_their_names() {
+    let mut members = started(3).await;
+    for member in &mut members {
+        let address = &mut member.peer.addresses[0];
+        *address = address.replace("127.0.0.1", "localhost");
+    }
+    let [first, second, new] = &members[..] else {
+        panic!("three members")
+    };
+    admit(&[first, second]).await;
+    answers(first, second, LIMIT).await;
+    let (node, addresses) = (first.peer.node, &first.peer.addresses);
+    let wrong = new
+        .network
+        .join(node, &["localhost".to_owned()], b"", LIMIT)
+        .await;
+    assert!(wrong.unwrap_err().to_string().contains("localhost"));
+    new.network.join(node, addresses, b"", LIMIT).await.unwrap();
+}

@@ -1,5 +1,6 @@
 //! Decides which members are dialled and which connections are closed.
 
+use std::net::SocketAddr;
 use std::num::NonZeroU8;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -37,7 +38,11 @@ const LASTING_TIME: Duration = Duration::from_millis(300);
 const DOUBT_TIME: Duration = Duration::from_millis(1500);
 
 impl SwarmTask {
-    pub(super) fn dial(&mut self, peer: PeerId, addresses: &[String], links: &Links) {
+    pub(super) fn dial(&mut self, peer: PeerId, addresses: &[SocketAddr], links: &Links) {
+        // Its name has no address yet.
+        if addresses.is_empty() {
+            return;
+        }
         let dial = self.dials.dial(&peer, addresses, links);
         if dial.addresses.is_empty() {
             let reason = "another node answers at its addresses".to_owned();
@@ -71,7 +76,7 @@ impl SwarmTask {
     pub(super) fn connect(
         &mut self,
         peer: PeerId,
-        addresses: &[String],
+        addresses: &[SocketAddr],
         reply: oneshot::Sender<Result<(), String>>,
     ) {
         let waiting = self.awaited.entry(peer).or_default();
@@ -79,6 +84,8 @@ impl SwarmTask {
         waiting.push(reply);
         if self.swarm.is_connected(&peer) {
             self.tell_awaiting(&peer, &Ok(()));
+        } else if addresses.is_empty() {
+            self.tell_awaiting(&peer, &Err("it has no address".to_owned()));
         } else {
             self.dial(peer, addresses, &Links::read());
         }
@@ -94,7 +101,7 @@ impl SwarmTask {
         let addresses = {
             let peers = shared.peers.read();
             let known = peers.iter().find(|known| known.node == node);
-            known.map(|known| known.addresses.clone())
+            known.map(|known| self.names.known(&known.addresses))
         };
         if let Some(addresses) = addresses {
             self.dial(peer, &addresses, &Links::read());
@@ -120,7 +127,7 @@ impl SwarmTask {
             let mine = shared.own < known.node;
             if mine || now.duration_since(since) >= SECOND_DIALLER_WAIT {
                 let links = links.get_or_insert_with(Links::read);
-                self.dial(peer, &known.addresses, links);
+                self.dial(peer, &self.names.known(&known.addresses), links);
             }
         }
     }

@@ -84,8 +84,6 @@ pub(super) fn build_swarm(
                 .map(|(peer, muxer), _| (peer, Abrupt(muxer)))
         })
         .map_err(|error| start(error.to_string()))?
-        .with_dns()
-        .map_err(|error| start(error.to_string()))?
         .with_behaviour(|_| behaviour)
         .map_err(|error| start(error.to_string()))?
         .with_swarm_config(|config| {

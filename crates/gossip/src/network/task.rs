@@ -1,6 +1,7 @@
 //! The task that owns the swarm.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use tracing::{debug, info};
 
 use super::exchange::EXCHANGE_VERSION;
 use super::frames::Outboxes;
+use super::names::Names;
 use super::pinger::Pinger;
 use super::shared::{Heard, Shared};
 use super::swarm::topic;
@@ -36,7 +38,7 @@ pub(super) enum Command {
     Members,
     Publish(Vec<u8>),
     /// Connect to a peer, and reply when it is connected or why that failed.
-    Connect(PeerId, Vec<String>, oneshot::Sender<Result<(), String>>),
+    Connect(PeerId, Vec<SocketAddr>, oneshot::Sender<Result<(), String>>),
     Block(BTreeSet<PeerId>),
     Listening(oneshot::Sender<Vec<Multiaddr>>),
 }
@@ -64,6 +66,7 @@ pub(super) struct SwarmTask {
     /// The time since which each member without a connection is being dialled.
     pub(super) wanted_since: BTreeMap<PeerId, Instant>,
     pub(super) dials: Dials,
+    pub(super) names: Names,
     /// Callers that wait for a connection to a peer.
     pub(super) awaited: BTreeMap<PeerId, Vec<oneshot::Sender<Result<(), String>>>>,
     last_care: Instant,
@@ -94,6 +97,7 @@ impl SwarmTask {
             connections: BTreeMap::new(),
             wanted_since: BTreeMap::new(),
             dials: Dials::default(),
+            names: Names::default(),
             awaited: BTreeMap::new(),
             last_care: Instant::now(),
             last_exchange: Instant::now(),
@@ -131,6 +135,9 @@ impl SwarmTask {
                 if let Some(shared) = self.shared.upgrade() {
                     self.wanted_since.retain(|peer, _| shared.is_member(peer));
                     self.dials.retain(|peer| shared.is_member(peer));
+                    let peers = shared.peers.read();
+                    (self.names)
+                        .retain(|name| peers.iter().any(|one| one.addresses.contains(name)));
                 }
                 self.close_wrong();
                 self.dial_members();

@@ -92,18 +92,17 @@ pub(super) struct Dial {
 }
 
 impl Dials {
-    /// Decides how to dial a peer that listens at these addresses (`IP:PORT` or `HOST:PORT`).
+    /// Decides how to dial a peer that listens at these addresses.
     ///
     /// On the same link, it uses TCP, which takes less CPU. Elsewhere, it uses QUIC, or TCP if QUIC
     /// is blocked.
     ///
     /// Addresses where another node answered are left out: that node would answer first again, and
     /// take each dial for a sign of life.
-    pub(super) fn dial(&mut self, peer: &PeerId, addresses: &[String], links: &Links) -> Dial {
-        let mut split: Vec<(Protocol<'_>, u16)> =
-            addresses.iter().filter_map(|a| host_port(a)).collect();
+    pub(super) fn dial(&mut self, peer: &PeerId, addresses: &[SocketAddr], links: &Links) -> Dial {
+        let mut split = addresses.to_vec();
         if let Some(mistaken) = self.mistaken.get_mut(peer) {
-            let is_other = |at: &(Protocol<'_>, u16)| mistaken.at.contains(&place(&tcp(at)));
+            let is_other = |at: &SocketAddr| mistaken.at.contains(&place(&tcp(at)));
             let any = split.iter().any(is_other);
             if any && mistaken.spared >= MISTAKEN_EVERY {
                 self.mistaken.remove(peer);
@@ -113,11 +112,7 @@ impl Dials {
             }
         }
         let split = split.into_iter();
-        let (near, far): (Vec<_>, Vec<_>) = split.partition(|(host, _)| match host {
-            Protocol::Ip4(ip) => links.has((*ip).into()),
-            Protocol::Ip6(ip) => links.has((*ip).into()),
-            _ => false,
-        });
+        let (near, far): (Vec<_>, Vec<_>) = split.partition(|at| links.has(at.ip()));
         let seen = self.tcp.get(peer).copied().unwrap_or_default();
         let quic_too = seen.blocked || seen.refused % QUIC_EVERY == QUIC_EVERY - 1;
         let mut addresses: Vec<Multiaddr> = near.iter().map(tcp).collect();
@@ -190,28 +185,14 @@ fn place(address: &Multiaddr) -> String {
     format!("{host}:{}", port.unwrap_or_default())
 }
 
-fn host_port(address: &str) -> Option<(Protocol<'_>, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    let port = port.parse().ok()?;
-    let host = host.trim_matches(['[', ']']);
-    let host = match host.parse::<IpAddr>() {
-        Ok(ip) => Protocol::from(ip),
-        Err(_) => Protocol::Dns(host.into()),
-    };
-    Some((host, port))
-}
-
-fn quic((host, port): &(Protocol<'_>, u16)) -> Multiaddr {
-    Multiaddr::empty()
-        .with(host.clone())
-        .with(Protocol::Udp(*port))
+fn quic(at: &SocketAddr) -> Multiaddr {
+    Multiaddr::from(at.ip())
+        .with(Protocol::Udp(at.port()))
         .with(Protocol::QuicV1)
 }
 
-fn tcp((host, port): &(Protocol<'_>, u16)) -> Multiaddr {
-    Multiaddr::empty()
-        .with(host.clone())
-        .with(Protocol::Tcp(*port))
+fn tcp(at: &SocketAddr) -> Multiaddr {
+    Multiaddr::from(at.ip()).with(Protocol::Tcp(at.port()))
 }
 
 #[cfg(test)]
@@ -221,7 +202,7 @@ mod tests {
     fn dialled(dials: &mut Dials, peer: &PeerId, addresses: &[&str]) -> Vec<String> {
         let links = ["127.0.0.1/8", "10.1.2.3/24", "fd00::1/64"];
         let links = Links(links.map(|link| link.parse().unwrap()).to_vec());
-        let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        let addresses = Vec::from_iter(addresses.iter().map(|at| at.parse().unwrap()));
         let dial = dials.dial(peer, &addresses, &links);
         dial.addresses.iter().map(ToString::to_string).collect()
     }
@@ -243,14 +224,10 @@ mod tests {
         assert_eq!(of(&["127.0.0.2:7070"]), ["/ip4/127.0.0.2/tcp/7070"]);
         assert_eq!(of(&["10.1.2.200:1"]), ["/ip4/10.1.2.200/tcp/1"]);
         assert_eq!(of(&["[fd00::9]:1"]), ["/ip6/fd00::9/tcp/1"]);
-        assert_eq!(
-            of(&["10.1.3.1:1"]),
-            ["/ip4/10.1.3.1/udp/1/quic-v1", "/ip4/10.1.3.1/tcp/1"]
-        );
-        let far = ["/dns/a.example/udp/1/quic-v1", "/dns/a.example/tcp/1"];
-        assert_eq!(of(&["a.example:1", "no port"]), far);
+        let far = ["/ip4/10.1.3.1/udp/1/quic-v1", "/ip4/10.1.3.1/tcp/1"];
+        assert_eq!(of(&["10.1.3.1:1"]), far);
         // The address on the link comes first, although another node may have it there.
-        let both = of(&["a.example:1", "10.1.2.200:1"]);
+        let both = of(&["10.1.3.1:1", "10.1.2.200:1"]);
         assert_eq!(both, ["/ip4/10.1.2.200/tcp/1", far[0], far[1]]);
     }
 

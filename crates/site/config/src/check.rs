@@ -165,20 +165,8 @@ impl Config {
         })
     }
 
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+    fn check_addresses(&self) -> Result<(), ConfigError> {
         let invalid = |key, problem: String| Err(ConfigError::Invalid { key, problem });
-        if self.site.name.is_empty() {
-            return invalid(
-                "site.name",
-                "is not set: run `krake-node setup`, or name the configuration file (--config FILE or KRAKE_NODE_CONFIG), and give the site a name there, such as `dresden`".into(),
-            );
-        }
-        if !is_dns_label(&self.site.name) {
-            return invalid(
-                "site.name",
-                format!("is `{}`: {LABEL_FORM}", self.site.name),
-            );
-        }
         let is_wrong = |address: &&String| {
             let url = reqwest::Url::parse(&format!("https://{address}"));
             let port = address
@@ -186,10 +174,17 @@ impl Config {
                 .and_then(|(_, port)| port.parse::<u16>().ok());
             url.is_err() || port.is_none() || address.contains(['/', '@', '?', '#'])
         };
-        if let Some(address) = self.api.advertise.iter().find(is_wrong) {
-            let problem =
-                format!("has `{address}`: write HOST:PORT, such as krake.example.org:7443");
-            return invalid("api.advertise", problem);
+        for (key, addresses, port) in [
+            ("api.advertise", &self.api.advertise, 7443),
+            ("peers.advertise", &self.peers.advertise, 7444),
+        ] {
+            if let Some(address) = addresses.iter().find(is_wrong) {
+                let example = format!("krake.example.org:{port}");
+                return invalid(
+                    key,
+                    format!("has `{address}`: write HOST:PORT, such as {example}"),
+                );
+            }
         }
         if self.api.tls_cert_file.is_some() != self.api.tls_key_file.is_some() {
             let problem = "and `api.tls_cert_file` belong together: set both, or none";
@@ -205,7 +200,6 @@ impl Config {
         for (key, addresses, example) in [
             ("api.listen", &self.api.listen, "127.0.0.1:7443"),
             ("peers.listen", &self.peers.listen, "0.0.0.0:7444"),
-            ("peers.advertise", &self.peers.advertise, "203.0.113.7:7444"),
         ] {
             let is_wrong = |address: &&String| address.parse::<SocketAddr>().is_err();
             if let Some(address) = addresses.iter().find(is_wrong) {
@@ -219,7 +213,7 @@ impl Config {
         }
         let any = self.peers.advertise.iter().find(|address| {
             let parsed = address.parse::<SocketAddr>();
-            parsed.is_ok_and(|at| at.ip().is_unspecified() || at.port() == 0)
+            parsed.is_ok_and(|at| at.ip().is_unspecified()) || address.ends_with(":0")
         });
         if let Some(address) = any {
             return invalid(
@@ -240,6 +234,24 @@ impl Config {
                 format!("has `{address}` for {site}: write HOST:PORT, such as 203.0.113.9:7444"),
             );
         }
+        Ok(())
+    }
+
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        let invalid = |key, problem: String| Err(ConfigError::Invalid { key, problem });
+        if self.site.name.is_empty() {
+            return invalid(
+                "site.name",
+                "is not set: run `krake-node setup`, or name the configuration file (--config FILE or KRAKE_NODE_CONFIG), and give the site a name there, such as `dresden`".into(),
+            );
+        }
+        if !is_dns_label(&self.site.name) {
+            return invalid(
+                "site.name",
+                format!("is `{}`: {LABEL_FORM}", self.site.name),
+            );
+        }
+        self.check_addresses()?;
         let metrics = self.all_metrics();
         if let Some((name, _)) = metrics.iter().find(|(_, value)| !value.is_finite()) {
             return invalid(

@@ -75,7 +75,7 @@ const OF_NODE: &[(&str, &str)] = &[
     ),
     (
         "peers.advertise",
-        "IP:PORT at which other nodes reach this one, also behind a router (default: peers.listen; for 0.0.0.0 the machine's own address)",
+        "HOST:PORT at which other nodes reach this one, also behind a router (default: peers.listen; for 0.0.0.0 the machine's own address)",
     ),
     (
         "peers.contacts",

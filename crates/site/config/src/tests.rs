@@ -87,8 +87,8 @@ fn bad_configurations_say_what_to_do() {
         ("peers.listen", "[]", "0.0.0.0:7444"),
         (
             "peers.advertise",
-            "[\"oslo.example.org:7444\"]",
-            "`peers.advertise` has `oslo.example.org:7444`: write IP:PORT, such as 203.0.113.7:7444",
+            "[\"oslo.example.org\"]",
+            "`peers.advertise` has `oslo.example.org`: write HOST:PORT, such as krake.example.org:7444",
         ),
         (
             "peers.contacts.bergen",

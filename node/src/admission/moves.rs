@@ -104,6 +104,17 @@ pub(crate) fn check(
     old: Option<&Value>,
     object: &Value,
 ) -> Result<(), Cause> {
+    check_change(federation, app, old, object)?;
+    check_pin(federation, app, old, object, &status_of(old))
+}
+
+/// The same without its pin, because a plan may show a move before its user has spoken about data.
+pub(crate) fn check_change(
+    federation: &Federation,
+    app: &AppKey,
+    old: Option<&Value>,
+    object: &Value,
+) -> Result<(), Cause> {
     super::several::check(federation, app, old, object)?;
     if keeps_volumes(object) && !old.is_some_and(keeps_volumes) {
         let older = federation.not_reading(formats::VOLUMES);
@@ -140,7 +151,7 @@ pub(crate) fn check(
             why,
         ));
     }
-    check_pin(federation, app, old, object, &status)
+    Ok(())
 }
 
 /// Refuses a new pin whose site or whose word about volumes cannot be used.

@@ -83,12 +83,12 @@ pub(super) async fn plan(State(shared): State<ApiState>, request: Request) -> An
             keys.sealed(object)
         });
         let sealed = sealed.map(Option::unwrap_or_default);
-        questions.push(question(
-            &shared.parts,
-            &moment,
-            index,
-            sealed.as_ref().unwrap_or(object),
-        )?);
+        let object = sealed.as_ref().unwrap_or(object);
+        let one = question(&shared.parts, &moment, index, object)?;
+        let app = &one.problem.app;
+        moves::check_change(federation, app, one.old.as_ref(), &one.object)
+            .map_err(|cause| invalid(app, index, &[(&cause.field, &cause.message)]))?;
+        questions.push(one);
     }
     let answers = questions.into_iter().map(|question| {
         let parts = &shared.parts;
@@ -356,6 +356,23 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     }
 }
 
+fn unprocessable(detail: String, errors: Vec<Value>) -> ProblemJson {
+    let status = StatusCode::UNPROCESSABLE_ENTITY;
+    ProblemJson::new(status, "krake::invalid-application", detail).listing(errors)
+}
+
+/// The answer for an application with these fields and their faults.
+fn invalid(app: &AppKey, index: usize, faults: &[(&String, &String)]) -> ProblemJson {
+    let listed = faults.iter().map(|(field, message)| {
+        json!({"field": format!("applications[{index}].{field}"), "message": message})
+    });
+    let lines = faults
+        .iter()
+        .map(|(field, message)| format!("{field}: {message}"));
+    let detail = format!("{app}: {}", itertools::join(lines, "\n"));
+    unprocessable(detail, listed.collect())
+}
+
 /// Reads the spec of an application, and resolves it.
 fn checked(
     parts: &ApiParts,
@@ -363,30 +380,15 @@ fn checked(
     index: usize,
     object: &Value,
 ) -> Result<(ApplicationSpec, (ResolvedPolicy, Needs)), ProblemJson> {
-    let invalid = |errors: Vec<Value>, detail: String| {
-        ProblemJson::new(
-            StatusCode::UNPROCESSABLE_ENTITY,
-            "krake::invalid-application",
-            detail,
-        )
-        .listing(errors)
-    };
     let spec = object.get("spec").cloned().unwrap_or_default();
-    let spec: ApplicationSpec = serde_json::from_value(spec)
-        .map_err(|error| invalid(Vec::new(), format!("applications[{index}].spec: {error}")))?;
+    let spec: ApplicationSpec = serde_json::from_value(spec).map_err(|error| {
+        unprocessable(format!("applications[{index}].spec: {error}"), Vec::new())
+    })?;
     let definitions = parts.federation.definitions();
     let mut resolved =
         validate(&spec, &app.namespace, &definitions, &parts.defaults).map_err(|errors| {
-            let list: Vec<Value> = errors
-                .iter()
-                .map(|e| json!({"field": format!("applications[{index}].{}", e.path), "message": e.message}))
-                .collect();
-            let detail = errors
-                .iter()
-                .map(|e| format!("{}: {}", e.path, e.message))
-                .collect::<Vec<_>>()
-                .join("\n");
-            invalid(list, format!("{app}: {detail}"))
+            let faults = errors.iter().map(|one| (&one.path, &one.message));
+            invalid(app, index, &Vec::from_iter(faults))
         })?;
     let sites = (parts.federation.seals).sites(&parts.federation.catalog, &app.namespace);
     crate::sealed::confine(&mut resolved.0, sites);

@@ -454,6 +454,24 @@ fn misspelled_machine(part: &Part) -> Option<Report> {
     Some(Report::new(Exit::Invalid, "unknown-kind", message).at(place))
 }
 
+/// The error for a Heat template or a file for cloud-init, which are fields of a manifest.
+fn part_of_a_machine(part: &Part) -> Option<Report> {
+    let (what, kind, field) = if part.node.get("kind").is_some() {
+        return None;
+    } else if part.node.get("heat_template_version").is_some() {
+        ("a Heat template", STACK, "template")
+    } else if part.source.text.trim_start().starts_with("#cloud-config") {
+        ("user data for cloud-init", MACHINE, "userData")
+    } else {
+        return None;
+    };
+    let message = format!("{} is {what}, not a manifest", part.source.name);
+    let help = format!(
+        "nothing was sent; put its text below `spec.{field}: |` of a manifest with `apiVersion: krake.dev/v1` and `kind: {kind}`: see docs/machines.md"
+    );
+    Some(Report::new(Exit::Invalid, "no-kind", message).help(help))
+}
+
 /// The error for plain Kubernetes objects without `--name`: one for all of them.
 fn unnamed(plain: &[Part]) -> Option<Report> {
     let first = plain.first()?;
@@ -499,9 +517,10 @@ pub fn documents(sources: Vec<Source>, wrap: &Wrap) -> Outcome<Vec<Document>> {
         .collect::<Vec<_>>();
     let (ours, mut plain): (Vec<Part>, Vec<Part>) =
         parts(sources)?.into_iter().partition(Part::is_ours);
-    let misspelled: Vec<Report> = ours.iter().filter_map(misspelled_machine).collect();
-    if !misspelled.is_empty() {
-        return Err(Failure::all(misspelled));
+    let misspelled = ours.iter().filter_map(misspelled_machine);
+    let wrong = Vec::from_iter(misspelled.chain(plain.iter().filter_map(part_of_a_machine)));
+    if !wrong.is_empty() {
+        return Err(Failure::all(wrong));
     }
     let documents = ours.into_iter().map(Part::into_document);
     let mut documents = documents.collect::<Outcome<Vec<_>>>()?;

@@ -161,4 +161,16 @@ fn mistakes_in_a_machine_are_named() {
     machine["kind"] = json!("VIRTUALMACHINE");
     let said = apply(&machine).failed(9, "unknown-kind").stderr;
     assert!(said.contains("did you mean `VirtualMachine`?"), "{said}");
+    for (text, advice) in [
+        ("heat_template_version: 2018-08-31\n", "kind: HeatStack"),
+        ("#cloud-config\npassword: hidden\n", "spec.userData"),
+    ] {
+        for line in ["apply -f -", "plan --name vm -f -"] {
+            let said = krakectl
+                .feed(&words(line), text)
+                .failed(9, "no-kind")
+                .stderr;
+            assert!(said.contains(advice) && !said.contains("hidden"), "{said}");
+        }
+    }
 }

@@ -120,3 +120,31 @@ async fn the_handover_is_shown_only_at_the_socket_and_has_the_reason() {
     let elsewhere = node.get_with(node.token.trim(), "/v1/handover").await;
     elsewhere.is_problem(404, "krake::not-found");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plan_refuses_the_change_that_a_write_refuses() {
+    let node = Node::with_plain_objects().await;
+    let with = |image: &str| {
+        let spec = json!({"cpu": 1, "memory": "1Gi", "disk": "9Gi", "image": image});
+        let manifests = [object("VirtualMachine", "box", &spec)];
+        object(
+            "Application",
+            "db",
+            &json!({"source": {"manifests": manifests}}),
+        )
+    };
+    let mut stored = node.ask(Method::POST, APPS, &with("first")).await.json();
+    let path = format!("{APPS}/db");
+    stored["status"] = json!({"claims": ["box-0"]});
+    let noted = node
+        .ask(Method::PUT, &format!("{path}/status"), &stored)
+        .await;
+    stored = noted.json();
+    stored["spec"] = with("second")["spec"].take();
+    let (plan, why) = (
+        json!({"applications": [stored]}),
+        "rebuilt for another image",
+    );
+    node.refuses(Method::PUT, &path, &stored, why).await;
+    node.refuses(Method::POST, "/v1/plan", &plan, why).await;
+}

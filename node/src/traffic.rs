@@ -68,7 +68,16 @@ fn trusted(federation: &Federation) -> Sealed {
     let mut gateways = federation.gateways();
     gateways.retain(|name, (target, Gateway { announcement, .. })| {
         let signature = announcement.signature.as_deref().unwrap_or_default();
-        Purpose::Gateway.verifies(&target.node, &announcement.statement(name), signature)
+        let statement = announcement.statement(name);
+        let is_signed = Purpose::Gateway.verifies(&target.node, &statement, signature);
+        for holding in all.iter().filter(|_| !is_signed) {
+            if announcement.sealed.contains(&holding.namespace) {
+                holding.report(format_args!(
+                    "the gateway {name}, which its node has not signed. A node signs only a gateway that uses its socket"
+                ));
+            }
+        }
+        is_signed
     });
     let of = |holding: &Arc<Holding>| {
         let (held, namespace) = (holding.held(), &holding.namespace);

@@ -1,7 +1,7 @@
 //! `[gateway]` of the configuration.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -58,7 +58,7 @@ pub const KEYS: [(&str, &str); 29] = [
     ),
     (
         "gateway.public_addresses",
-        "The IP addresses that DNS names, as an array (default: those of http, tls, tcp and dns)",
+        "The IP addresses that DNS names, as an array; a host name stands for its present addresses (default: those of http, tls, tcp and dns)",
     ),
     (
         "gateway.acme",
@@ -185,7 +185,7 @@ pub struct Config {
     pub tls: Vec<SocketAddr>,
     pub tcp: Option<PortRange>,
     pub dns: Vec<SocketAddr>,
-    pub public_addresses: Vec<IpAddr>,
+    pub public_addresses: Vec<String>,
     pub acme: Option<String>,
     pub acme_email: Option<String>,
     pub acme_profile: Option<String>,
@@ -248,6 +248,11 @@ impl Config {
             )
         } else if !self.advertise.iter().all(is_address) {
             ("gateway.advertise", "must have addresses as HOST:PORT")
+        } else if !self.public_addresses.iter().all(|host| is_host(host)) {
+            (
+                "gateway.public_addresses",
+                "must have IP addresses or host names, without a port",
+            )
         } else if overlap {
             (
                 "gateway.tcp",
@@ -303,23 +308,31 @@ impl Config {
     }
 
     /// The addresses at which clients reach these listeners.
-    fn public(&self, listen: &[SocketAddr]) -> Vec<SocketAddr> {
+    fn public(&self, listen: &[SocketAddr], told: &[IpAddr]) -> Vec<SocketAddr> {
         let mut all: Vec<SocketAddr> = listen.iter().copied().map(outward).collect();
         if all.iter().any(|at| !at.ip().is_loopback()) {
             all.retain(|at| !at.ip().is_loopback());
         }
         match all.first().filter(|_| !self.public_addresses.is_empty()) {
-            Some(first) => self
-                .public_addresses
-                .iter()
-                .map(|ip| (*ip, first.port()).into())
-                .collect(),
+            Some(first) => told.iter().map(|ip| (*ip, first.port()).into()).collect(),
             None => all,
         }
     }
 
-    /// What the gateway with this public key offers.
-    pub fn announcement(&self, key: String) -> Announcement {
+    /// The present addresses of `public_addresses`. It waits for the system's resolver.
+    pub(crate) fn look_up(&self) -> Result<Vec<IpAddr>, String> {
+        let mut all = Vec::new();
+        for host in &self.public_addresses {
+            let found = (host.as_str(), 0).to_socket_addrs();
+            let found = found.map_err(|error| format!("{host}: {error}"))?;
+            // Resolvers rotate their answers, and each new order would be a write to the catalog.
+            all.extend(BTreeSet::from_iter(found.map(|at| at.ip())));
+        }
+        Ok(all)
+    }
+
+    /// What the gateway with this public key offers. `told` is the result of [`Self::look_up`].
+    pub(crate) fn announcement(&self, key: String, told: &[IpAddr]) -> Announcement {
         let tcp = Vec::from_iter(
             self.tcp
                 .as_ref()
@@ -344,7 +357,7 @@ impl Config {
             format: Some(CALLS_FORMAT),
             acme: self.acme.is_some(),
             certificates: BTreeMap::new(),
-            sealed: std::collections::BTreeSet::new(),
+            sealed: BTreeSet::new(),
             signature: None,
             links: match self.advertise.is_empty() || self.listen.is_empty() {
                 true => self
@@ -356,10 +369,10 @@ impl Config {
             },
             zone: self.zone(),
             public: public
-                .map(|(protocol, listen)| (protocol, self.public(listen)))
+                .map(|(protocol, listen)| (protocol, self.public(listen, told)))
                 .collect(),
             tcp_ports: self.tcp.as_ref().map(|range| range.ports.clone()),
-            dns: self.public(&self.dns),
+            dns: self.public(&self.dns, told),
             pods: pods.map(|own| self.pods_advertise.unwrap_or(own)),
             ingress: BTreeMap::from_iter(
                 ingress
@@ -368,6 +381,15 @@ impl Config {
             ),
         }
     }
+}
+
+/// Whether a text is an IP address or a host name.
+pub fn is_host(text: &str) -> bool {
+    let name = text.trim_end_matches('.').to_ascii_lowercase();
+    let is_number = name
+        .bytes()
+        .all(|byte| byte.is_ascii_digit() || byte == b'.');
+    text.parse::<IpAddr>().is_ok() || !is_number && name.split('.').all(is_dns_label)
 }
 
 /// The address at which others reach a listener. For one at every address of the machine, that is
@@ -388,4 +410,33 @@ pub fn outward(at: SocketAddr) -> SocketAddr {
         socket.local_addr()
     });
     SocketAddr::new(own.map_or(loopback, |own| own.ip()), at.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_public_name_is_announced_as_its_addresses() {
+        let with = |host: &str| Config {
+            http: vec![([127, 0, 0, 2], 80).into()],
+            public_addresses: vec!["192.0.2.7".to_owned(), host.to_owned()],
+            ..Config::default()
+        };
+        let config = with("localhost");
+        let public = config
+            .announcement(String::new(), &config.look_up().unwrap())
+            .public;
+        let expected = ["192.0.2.7:80", "127.0.0.1:80"].map(|at| at.parse().unwrap());
+        assert_eq!(public[&Protocol::Http][..2], expected);
+        for (host, is_right) in [
+            ("LB.example.org.", true),
+            ("::1", true),
+            ("a:80", false),
+            ("192.0.2", false),
+            ("", false),
+        ] {
+            assert_eq!(with(host).check().is_ok(), is_right, "{host}");
+        }
+    }
 }

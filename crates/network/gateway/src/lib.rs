@@ -63,6 +63,8 @@ const STATE_FILE: &str = "routes.json";
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// How long a refused address is reported.
 const STRANGER_TIME: Duration = Duration::from_secs(600);
+/// How often the names among the public addresses are looked up.
+const LOOK_UP_SECONDS: u64 = 30;
 
 /// What a gateway keeps across restarts.
 #[derive(Default, Serialize, Deserialize)]
@@ -87,7 +89,7 @@ fn now() -> Timestamp {
 /// A running gateway.
 pub struct Gateway {
     config: Config,
-    announcement: Announcement,
+    announcement: Mutex<Announcement>,
     directory: PathBuf,
     keys: Keys,
     routes: watch::Sender<Arc<Routes>>,
@@ -105,6 +107,8 @@ pub struct Gateway {
     acme: Option<Acme>,
     board: challenges::Board,
     stranger: Mutex<Option<(IpAddr, Instant)>>,
+    /// See [`Poll::intruded`].
+    intruded: Mutex<BTreeMap<String, Instant>>,
     /// Closes the ports.
     stop: CancellationToken,
     /// Closes the control links, which open connections need to their end.
@@ -136,13 +140,16 @@ impl Gateway {
         }
         let certificates = Arc::<Certificates>::default();
         (certificates.reload(&config.certificates)).map_err(anyhow::Error::msg)?;
+        let told = config.look_up().map_err(|error| {
+            anyhow::anyhow!("`gateway.public_addresses` cannot be looked up: {error}")
+        })?;
         let gateway = Arc::new(Self {
             acme: Acme::open(&config, &directory.join("certificates"), &certificates)?,
             tls: Arc::new(certificates.server()?),
             certificates,
             board: challenges::Board::default(),
             apps: usage::Apps::default(),
-            announcement: config.announcement(keys.public()),
+            announcement: Mutex::new(config.announcement(keys.public(), &told)),
             config,
             directory: directory.to_owned(),
             keys,
@@ -155,6 +162,7 @@ impl Gateway {
             slots: Slots::new(open_files),
             meters: Arc::default(),
             stranger: Mutex::default(),
+            intruded: Mutex::default(),
             stop: CancellationToken::new(),
             ended: CancellationToken::new(),
         });
@@ -186,6 +194,16 @@ impl Gateway {
                     if problem.is_some() && problem != before {
                         warn!(problem, "the gateway keeps its last certificates");
                     }
+                });
+            }
+            if second % LOOK_UP_SECONDS == 0 && !self.config.public_addresses.is_empty() {
+                let own = Arc::clone(&self);
+                tokio::task::spawn_blocking(move || match own.config.look_up() {
+                    Ok(told) => {
+                        *own.announcement.lock() =
+                            own.config.announcement(own.keys.public(), &told);
+                    }
+                    Err(error) => warn!(error, "the gateway keeps its last public addresses"),
                 });
             }
         }
@@ -293,7 +311,7 @@ impl Gateway {
                 .any(|local| local.pods.contains_key(address))
         };
         let mut poll = Poll {
-            announcement: self.announcement.clone(),
+            announcement: self.announcement.lock().clone(),
             has: routes.version.clone(),
             ports: ports.of_pods(),
             linked: self
@@ -314,6 +332,9 @@ impl Gateway {
             ..Poll::default()
         };
         poll.announcement.sealed = routes.sealed.keys().cloned().collect();
+        let mut intruded = self.intruded.lock();
+        intruded.retain(|_, at| at.elapsed() < STRANGER_TIME);
+        poll.intruded = intruded.keys().cloned().collect();
         self.certificates.report(&mut poll);
         if let Some(acme) = &self.acme {
             acme.report(&self.certificates, &mut poll);

@@ -468,6 +468,9 @@ impl Peer {
                 // A gateway that only passes a stream on need not know its destination.
                 let is_relay = matches!(onward, Onward::To(_));
                 let is_allowed = gateway.routes().may_come_from(&id, &self.key);
+                if !is_allowed && let Some(namespace) = id.split('/').next() {
+                    (gateway.intruded.lock()).insert(namespace.to_owned(), Instant::now());
+                }
                 let hops = match onward {
                     _ if slot.is_none() || !is_allowed => Vec::new(),
                     Onward::No => gateway.hops(&id, Scope::Local),

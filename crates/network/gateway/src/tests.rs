@@ -129,7 +129,7 @@ impl Net {
         let gateways = self
             .gateways
             .iter()
-            .map(|(name, (gateway, _))| ((*name).to_owned(), gateway.announcement.clone()));
+            .map(|(name, (gateway, _))| ((*name).to_owned(), gateway.announcement.lock().clone()));
         let mut routes = Routes {
             own: own.to_owned(),
             gateways: gateways.collect(),

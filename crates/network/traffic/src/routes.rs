@@ -116,6 +116,9 @@ pub struct Poll {
     pub unready: BTreeMap<String, BTreeSet<String>>,
     /// The last address that it has refused lately because it is not a pod's of any namespace.
     pub stranger: Option<IpAddr>,
+    /// The sealed namespaces whose calls it has lately refused to a gateway of no holder.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub intruded: BTreeSet<String>,
     /// Why it could not open a port.
     pub problem: Option<String>,
     /// Its traffic by the way in: `http`, `tls`, `tcp`, `pods`, `link` or `dns`.

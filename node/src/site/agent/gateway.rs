@@ -135,6 +135,9 @@ impl Agent {
             let statement = own.statement(&gateway_name(&federation.site, &backend.name));
             (federation.seals.own.signer).sign(Purpose::Gateway, &statement)
         });
+        for holding in (poll.intruded.iter()).filter_map(|one| federation.seals.get(one)) {
+            holding.report("a call from a gateway that no holder has signed");
+        }
         let (state, poll) = (&backend.gateway, Arc::new(poll));
         let before = state.running();
         if before

@@ -87,4 +87,6 @@ async fn only_the_gateways_of_holders_send_pass_on_or_get_a_sealed_call() {
             assert_eq!(passes, is_holder, "{checking} {stranger}");
         }
     }
+    let intruded = |name| Vec::from_iter(net.at(name).poll().intruded).concat();
+    assert_eq!(["a", "b", "c"].map(intruded), ["default", "", "default"]);
 }

@@ -12,6 +12,7 @@ use krake_testnet::client::NodeClient;
 use krake_testnet::state::Directory;
 use serde_json::{Value, json};
 
+use crate::terminal::Terminal;
 use crate::{Site, Testnet, program, run_within, succeeded, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -48,6 +49,13 @@ impl User {
             .current_dir(&self.home)
             .env("KRAKE_CONFIG", self.home.path().join("krakectl.toml"));
         run_within(command.args(line.split(' ')), LIMIT)
+    }
+
+    /// The same on a terminal.
+    pub fn on_terminal(&self, line: &str) -> Terminal {
+        let command = format!("{} {line}", program("krakectl").display());
+        let config = self.home.path().join("krakectl.toml");
+        Terminal::start(&command, &[("KRAKE_CONFIG", &config)])
     }
 
     /// Keeps what `krakectl` prints in a file.

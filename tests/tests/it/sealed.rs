@@ -4,6 +4,9 @@
 use std::time::Duration;
 
 use http::Method;
+use krake_model::Timestamp;
+use krake_seal::seal::{Draft, Token};
+use krake_seal::signed::Signer;
 use krake_tests::apps::{add_manifest, app, ctl, ctl_with, node, serving_at};
 use krake_tests::sealed::{Rogue, User, files_with, holders, reports};
 use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
@@ -31,15 +34,21 @@ fn secret(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": {"password": MARKER}})
 }
 
-fn database() -> Value {
-    let mut db = serving_at(app("db", "100m", "carbon"), "stockholm");
+fn with_claims(name: &str, claims: &[&str]) -> Value {
+    let mut db = serving_at(app(name, "100m", "carbon"), "stockholm");
     db["metadata"]["namespace"] = "shop".into();
-    add_manifest(&mut db, secret("db"));
+    add_manifest(&mut db, secret(name));
     let spec =
         json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "db"}, "spec": spec});
-    add_manifest(&mut db, claim);
+    for name in claims {
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec});
+        add_manifest(&mut db, claim);
+    }
     db
+}
+
+fn database() -> Value {
+    with_claims("db", &["db"])
 }
 
 impl World<'_> {
@@ -55,6 +64,27 @@ impl World<'_> {
 
     fn at_first(&self, plural: &str, name: &str) -> Option<Value> {
         self.first.cluster_get(&[plural, name, "-n", "shop"])
+    }
+
+    /// Makes the changed member the leader of all groups. After a while, it hands two of them on.
+    fn as_leader(&self) -> &Self {
+        for group in ["meta", "0", "1"] {
+            wait_for("dresden leads", SOON, || {
+                let moved = ctl(self.net, &format!("consensus transfer {group} dresden"));
+                moved.status.success().then_some(())
+            });
+        }
+        self
+    }
+
+    /// Writes an assignment until a holder reports it, because the owner soon corrects it.
+    fn insists_on(&self, forged: &Value, site: &Site, report: &str) {
+        let key = format!("assign/shop/{}", forged["app"]["name"].as_str().unwrap());
+        wait_for(&format!("{} reports `{report}`", site.name), SOON, || {
+            self.rogue.write(&forged["app"], &key, forged);
+            let log = std::fs::read_to_string(&site.log).unwrap();
+            log.contains(report).then_some(())
+        });
     }
 
     fn only_holders_read_secrets(&self) {
@@ -241,6 +271,7 @@ impl World<'_> {
         self.rogue.write(&Value::Null, &key("dresden"), &own);
         self.rogue.write(&Value::Null, &key("paris"), &forged);
         trusted(&["stockholm"]);
+        reports(self.first, "the gateway paris");
         self.net.run(&["chaos", "restart", "paris"]);
         trusted(&["paris", "stockholm"]);
     }
@@ -251,12 +282,7 @@ impl World<'_> {
         let mut forged = self.rogue.read(ASSIGN);
         let (from, to) = (self.target("dresden"), self.target("paris"));
         forged["transfers"] = json!([{"id": "theirs", "from": from, "to": to, "stage": "Standby"}]);
-        // The owner soon ends a transfer that it has not begun.
-        wait_for("the transfer is refused", SOON, || {
-            self.rogue.write(&key_of("db"), ASSIGN, &forged);
-            let log = std::fs::read_to_string(&self.second.log).unwrap();
-            log.contains("a transfer of db: dresden").then_some(())
-        });
+        self.insists_on(&forged, self.second, "a transfer of db: dresden");
         forged["transfers"] = json!([]);
         forged["copies"][0]["target"] = to.clone();
         forged["legacy"]["dataAt"] = to;
@@ -294,6 +320,100 @@ impl World<'_> {
                 .is_none()
                 .then_some(())
         });
+    }
+
+    fn no_transfer_leaves_a_claim_behind(&self) {
+        self.apply(&with_claims("store", &["rows"]));
+        self.apply(&with_claims("store", &["rows", "blobs"]));
+        let revisions = self.rogue.read("revisions/shop/store")["revisions"].take();
+        let mut forged = self.rogue.read("assign/shop/store");
+        forged["legacy"]["fallback"] =
+            json!({"revision": revisions[0]["digest"], "insteadOf": revisions[1]["digest"]});
+        let (from, to) = (self.target("stockholm"), self.target("paris"));
+        forged["transfers"] = json!([{"id": "theirs", "from": from, "to": to, "stage": "Standby"}]);
+        self.insists_on(&forged, self.first, "lacks a claim of the newest one");
+        (forged["legacy"]["fallback"], forged["transfers"]) = (Value::Null, json!([]));
+        (self.rogue).write(&forged["app"], "assign/shop/store", &forged);
+    }
+
+    /// While the keeper is down, its user abandons one application's data, and it loses its note
+    /// about another one.
+    fn a_keeper_that_returns_starts_on_no_old_or_empty_volumes(&self) {
+        let earlier = self.rogue.read("assign/shop/store");
+        self.net.run(&["chaos", "kill", "stockholm", "--node-only"]);
+        std::fs::remove_file(self.first.data_dir.join("seals/shop/apps/db.json")).unwrap();
+        wait_for("it starts anew", SOON, || {
+            let line = "-n shop move store --to paris --abandon-data --yes --wait";
+            self.user.ctl(line).status.success().then_some(())
+        });
+        self.net.run(&["chaos", "restart", "stockholm"]);
+        wait_for("the earlier copy is gone", SOON, || {
+            (self.at_first("deployments", "store").is_none()).then_some(())
+        });
+        self.insists_on(&earlier, self.first, "a start of store: paris has its data");
+
+        let mut changed = database();
+        add_manifest(&mut changed, secret("more"));
+        self.user.file("app.json", changed.to_string());
+        succeeded(&self.user.ctl("-n shop apply -f app.json"));
+        reports(self.first, "a start of db: stockholm has its data");
+    }
+
+    fn the_word_for_a_deleted_application_deletes_no_later_one(&self) {
+        let (key, earlier) = ("applications/shop/store", with_claims("store", &["rows"]));
+        let deleted = self.rogue.read(key);
+        succeeded(&self.user.ctl("-n shop delete app store --yes"));
+        wait_for("it is gone, with its volumes", SOON, || {
+            let volumes = self.rogue.does(&json!({"list": "volumes/shop/"}));
+            (self.rogue.read(key).is_null() && volumes == json!({})).then_some(())
+        });
+        self.rogue.write(&key_of("store"), key, &deleted);
+        self.user.file("app.json", earlier.to_string());
+        succeeded(&self.user.ctl("-n shop apply -f app.json"));
+        let uid = self.rogue.read(key)["metadata"]["uid"].take();
+        assert!(uid.is_string() && uid != deleted["metadata"]["uid"]);
+        succeeded(&self.user.ctl("-n shop delete app store --yes"));
+    }
+
+    fn no_member_brings_a_seal_that_a_user_could_not(&self) {
+        // A holder has signed this version, as a removed one can.
+        let (path, seal) = ("/v1/seals/shop", self.rogue.read("seals/shop"));
+        assert_ne!(seal["signer"], Value::Null);
+        let brought = self.second.request(Method::POST, path, Some(&seal));
+        refused(&brought, &["no valid seal"]);
+
+        let (recovery, node) = (Signer::new(&[1; 32]), self.target("paris")["node"].take());
+        let mut draft = Draft::first(&recovery, "used", [2; 32]);
+        let holders = serde_json::from_value(json!({"paris": node})).unwrap();
+        draft.set_holders(holders, [3; 32]).unwrap();
+        let (name, role) = ("eve".to_owned(), "admin".to_owned());
+        let expires_at = Timestamp::from_millis(1);
+        (draft.tokens()).insert(
+            "hash".to_owned(),
+            Token {
+                name,
+                role,
+                expires_at,
+            },
+        );
+        let seal = draft.sign(Timestamp::from_millis(0)).unwrap();
+        let answer = (self.rogue).does(&json!({"ask": [node, {"offer": seal.signed()}]}));
+        assert!(
+            answer.to_string().contains("only an empty namespace"),
+            "{answer}"
+        );
+    }
+
+    fn ids_are_confirmed_on_a_terminal(&self) {
+        let user = User::at(node(self.net));
+        for (answer, result) in [("n\n", "nothing was changed"), ("y\n", "krake-recovery-")] {
+            assert_eq!(self.rogue.read("seals/other"), Value::Null);
+            let mut terminal = user.on_terminal("seal other --to paris");
+            terminal.wait_for(&[&holders(self.net, &["paris"]), "[y/N]"]);
+            terminal.press(answer);
+            terminal.wait_for(&[result]);
+        }
+        assert_ne!(self.rogue.read("seals/other"), Value::Null);
     }
 
     fn tokens_have_roles_and_end(&self) {
@@ -388,13 +508,18 @@ fn a_sealed_namespace_trusts_only_its_holders() {
     user.kubeconfig("shop");
 
     world.only_holders_read_secrets();
-    world.nothing_runs_that_no_user_has_written();
-    world.no_part_of_a_whole_runs();
+    world.as_leader().nothing_runs_that_no_user_has_written();
+    world.as_leader().no_part_of_a_whole_runs();
     world.an_assigned_address_breaks_no_tag();
-    world.no_member_acts_as_a_user_or_a_holder();
-    world.only_signed_gateways_carry_calls();
-    world.no_data_is_replaced_or_deleted();
+    world.as_leader().no_member_acts_as_a_user_or_a_holder();
+    world.as_leader().only_signed_gateways_carry_calls();
+    world.as_leader().no_transfer_leaves_a_claim_behind();
+    world.a_keeper_that_returns_starts_on_no_old_or_empty_volumes();
+    world.the_word_for_a_deleted_application_deletes_no_later_one();
+    world.as_leader().no_data_is_replaced_or_deleted();
     world.tokens_have_roles_and_end();
+    world.no_member_brings_a_seal_that_a_user_could_not();
+    world.ids_are_confirmed_on_a_terminal();
     assert_eq!(files_with(node(net), MARKER), "");
     assert_ne!(files_with(world.first, MARKER), "");
     world.holders_change_and_the_recovery_key_replaces_them();

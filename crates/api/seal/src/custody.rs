@@ -261,6 +261,20 @@ impl Custody {
         ))
     }
 
+    /// Checks that a standby may start without its user's word. Returns the last keeper's number.
+    ///
+    /// # Errors
+    /// When the keeper answers.
+    pub fn promote(&self, others: &[(String, Option<Standing>)]) -> Result<u64, String> {
+        let is_newer = |one: &Standing| one.is_keeper && one.has_data && one.number >= self.number;
+        match others.iter().find(|(_, one)| one.iter().any(is_newer)) {
+            Some((keeper, _)) => Err(format!(
+                "{keeper} answers, and has newer data than the standby. `krakectl move --use-standby` starts that anyway"
+            )),
+            None => Ok(highest(others)),
+        }
+    }
+
     /// Gives the data to the receiver of a transfer. Returns the number of this keeper.
     ///
     /// # Errors

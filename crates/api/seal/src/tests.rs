@@ -372,6 +372,11 @@ fn a_standby_takes_only_the_newest_data_and_starts_by_itself_only_while_young() 
         .is_err()
     );
     own.note_received(&all, &done(Some(NOW)));
+    let promotes = |keeper| own.promote(&[("oslo".to_owned(), keeper)]).ok();
+    assert_eq!(
+        [Some(keeper(2)), Some(keeper(1)), None].map(promotes),
+        [None, Some(1), Some(0)]
+    );
     let starts = |spec: Value, minutes: i64| {
         let (spec, now) = (
             serde_json::from_value(spec).unwrap(),

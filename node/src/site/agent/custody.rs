@@ -10,7 +10,7 @@ use krake_model::decision::Target;
 use krake_model::transfer::{Stage, TransferReport};
 use krake_model::volume::{KeptVolume, VolumeSpec};
 use krake_model::{AppKey, ApplicationSpec};
-use krake_seal::custody::{Custody, Question, Standing, Start, highest};
+use krake_seal::custody::{Custody, Question, Start, highest};
 use krake_seal::whole::{of_application, of_volume};
 use krake_workload::data::{Claims, allows_empty_volumes};
 
@@ -199,15 +199,8 @@ impl Agent {
             }
             Ok(_) => {
                 let others = self.standings(holding, app, duty.assignment.uid).await;
-                let is_newer =
-                    |one: &Standing| one.is_keeper && one.has_data && one.number >= own.number;
-                if let Some((keeper, _)) = others.iter().find(|(_, one)| one.iter().any(is_newer)) {
-                    let why = format!(
-                        "{keeper} answers, and has newer data than the standby. `krakectl move --use-standby` starts that anyway"
-                    );
-                    return Err(refused(holding, app, "the end of a transfer", &why));
-                }
-                Some(highest(&others))
+                let after = own.promote(&others);
+                Some(after.map_err(|why| refused(holding, app, "the end of a transfer", &why))?)
             }
         };
         Ok(Grant {
@@ -327,11 +320,10 @@ impl Agent {
             view.whole.deletes(&of_application(held.uid))
                 || view.application().is_some_and(has_none)
         });
-        let has_sent = own.sent.is_some_and(|(id, _)| id == held.id);
+        let has_sent = own.sent.as_ref().is_some_and(|(id, _)| *id == held.id);
         if !is_unwanted && !has_sent && own.backend.is_none() {
-            let others = self.standings(holding, app, held.uid).await.into_iter();
-            let mut others = others.filter_map(|(_, one)| one);
-            if !others.any(|one| one.is_keeper && one.has_data && one.number >= own.number) {
+            let others = self.standings(holding, app, held.uid).await;
+            if own.promote(&others).is_ok() {
                 return Err("no other holder has the data of this standby".to_owned());
             }
         }

@@ -120,6 +120,8 @@ pub struct ApiParts {
     pub dependents: Arc<Dependents>,
     /// The file in which a founder has the admin token.
     pub admin_token_file: std::path::PathBuf,
+    /// The node's data directory.
+    pub data_dir: std::path::PathBuf,
     /// The file with the start and the end of the day that a testnet plays.
     pub day_file: Option<std::path::PathBuf>,
 }

@@ -9,12 +9,13 @@
 //! - `boot`: the number of starts.
 //! - `admin.token`: only at the founder, with mode 0600.
 //! - `left`: when the node left its federation.
+//! - `last-backup`: when `krake-node backup` last saved the catalog of the running node.
 //!
 //! The catalog, the site's ledger and `seals/` are beside them.
 
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use ed25519_dalek::{Signer, SigningKey};
@@ -30,6 +31,7 @@ use crate::level;
 
 /// The files of a membership. They are useless after the node has left.
 const MEMBERS_FILES: [&str; 3] = ["membership", "node.key", "catalog"];
+const LAST_BACKUP: &str = "last-backup";
 const MEMBERSHIP_VERSION: u8 = 1;
 const MEMBERSHIP_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Version of [`Checked`].
@@ -307,6 +309,35 @@ impl DataDir {
             Ok(millis) => Ok(Some(Timestamp::from_millis(millis))),
             Err(_) => Err(DataDirError::Damaged { path, source: None }),
         }
+    }
+
+    /// The time of the last backup of the node in this directory. This also works while the node
+    /// runs.
+    ///
+    /// # Errors
+    /// When the file with the time cannot be read. A damaged one counts as no backup.
+    pub fn last_backup(path: &Path) -> std::io::Result<Option<Timestamp>> {
+        let bytes = match std::fs::read(path.join(LAST_BACKUP)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+        let millis = String::from_utf8_lossy(&bytes).trim().parse().ok();
+        Ok(millis.map(Timestamp::from_millis))
+    }
+
+    /// Stores the time of a backup, while the node of this directory runs.
+    ///
+    /// # Errors
+    /// When the file cannot be written.
+    pub fn note_backup(path: &Path, at: Timestamp) -> std::io::Result<()> {
+        let mut file = tempfile::NamedTempFile::new_in(path)?;
+        write!(file, "{}", at.as_millis())?;
+        // The node must be able to read the file after root has taken a backup.
+        let mode = std::fs::Permissions::from_mode(0o644);
+        file.as_file().set_permissions(mode)?;
+        file.as_file().sync_all()?;
+        file.persist(path.join(LAST_BACKUP))?;
+        Ok(())
     }
 
     /// Notes that the node left its federation, and moves its key, its membership and its catalog
@@ -707,6 +738,21 @@ impl Identity {
 mod tests {
     use super::*;
     use crate::testing::{genesis, member};
+
+    #[test]
+    fn the_time_of_the_last_backup_is_stored_as_milliseconds() {
+        let dir = tempfile::tempdir().unwrap();
+        let last = || DataDir::last_backup(dir.path()).unwrap();
+        assert_eq!(last(), None);
+        for millis in [5, 1_800_000_000_123] {
+            DataDir::note_backup(dir.path(), Timestamp::from_millis(millis)).unwrap();
+            assert_eq!(last(), Some(Timestamp::from_millis(millis)));
+        }
+        let file = dir.path().join("last-backup");
+        assert_eq!(std::fs::read(&file).unwrap(), b"1800000000123");
+        std::fs::write(&file, [0xff]).unwrap();
+        assert_eq!(last(), None);
+    }
 
     #[test]
     fn an_older_catalog_of_a_node_is_not_taken_for_its_own() {

@@ -2,6 +2,7 @@
 //! are the help texts.
 
 use std::io::IsTerminal as _;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -153,6 +154,10 @@ enum Command {
         /// File to create (mode 0600), or `-` for standard output. It contains all manifests, with
         /// their secrets
         file: PathBuf,
+        /// Take FILE as a directory: name the backup after the time, and keep only this many
+        /// backups with such names
+        #[arg(long, value_name = "NUMBER")]
+        keep: Option<NonZeroUsize>,
         /// Any configuration key, as --KEY VALUE
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         flags: Vec<String>,
@@ -543,8 +548,11 @@ async fn tell_metrics(file: Option<PathBuf>, given: &[String]) -> anyhow::Result
     Ok(())
 }
 
-async fn back_up(config: &Config, file: &Path) -> anyhow::Result<()> {
-    let saved = backup::save(config, file).await?;
+async fn back_up(config: &Config, file: &Path, keep: Option<NonZeroUsize>) -> anyhow::Result<()> {
+    let saved = match keep {
+        Some(keep) => backup::save_and_prune(config, file, keep).await?,
+        None => backup::save(config, file).await?,
+    };
     let tell = if file == Path::new(STREAM) { note } else { say };
     tell(format_args!(
         "federation {}: {} records in {} groups, the newest of {}, {} KiB, to {}",
@@ -559,6 +567,12 @@ async fn back_up(config: &Config, file: &Path) -> anyhow::Result<()> {
         note(format_args!(
             "the backup lacks {} groups that this node had not received yet: it can only be restored together with another backup that has them",
             saved.missing.len()
+        ));
+    }
+    if let Some(error) = saved.unnoted {
+        note(format_args!(
+            "the node's metrics do not show this backup: cannot write to {}: {error}",
+            config.node.data_dir.display()
         ));
     }
     Ok(())
@@ -664,8 +678,8 @@ fn execute(arguments: Arguments) -> anyhow::Result<()> {
             say(format_args!("{}={id}", config.site.name));
         }
         Command::Metrics { given } => runtime.block_on(tell_metrics(arguments.config, &given))?,
-        Command::Backup { file, flags } => {
-            runtime.block_on(back_up(&load(arguments.config, &flags)?, &file))?;
+        Command::Backup { file, keep, flags } => {
+            runtime.block_on(back_up(&load(arguments.config, &flags)?, &file, keep))?;
         }
         Command::Restore { given } => runtime.block_on(restore_from(arguments.config, &given))?,
         Command::Rejoin { token, flags } => {

@@ -460,6 +460,7 @@ async fn compose(
         config,
         ApiParts {
             admin_token_file: data.admin_token_file(),
+            data_dir: data.path().to_owned(),
             day_file: config.testnet.day_file.clone(),
             federation: federation.clone(),
             service,

@@ -2,6 +2,7 @@
 //!
 //! Some values of the site are shown, too; operators set those through `/v1/metrics`.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
+use tokio::sync::Semaphore;
 
 use super::ApiState;
 use super::consensus::lags;
@@ -26,12 +28,13 @@ use super::limits::Limits;
 use super::live_status::member_state;
 use super::request_metrics::RequestMetrics;
 use crate::clock;
+use crate::datadir::DataDir;
 use crate::federation::{self, Federation};
 
 /// The media type of the answer.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// How long the consensus thread may take to answer. A disk that hangs blocks it, and exactly then
-/// the other metrics are needed.
+/// How long the consensus thread or a file may take to answer. A disk that hangs blocks them, and
+/// exactly then the other metrics are needed.
 const LOOK_TIME: Duration = Duration::from_secs(1);
 
 /// The states of members, as in `/v1/status`.
@@ -77,6 +80,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Response {
     let mut registry = Registry::with_prefix("krake");
     super::gateway_metrics::register(&mut registry, &shared.parts.agent);
     super::transfers::register(&mut registry, &federation.catalog).await;
+    last_backup(&mut registry, &shared.parts.data_dir, LOOK_TIME).await;
     match write(
         registry,
         federation,
@@ -89,6 +93,33 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Response {
         Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
     }
+}
+
+/// The time of the last backup, unless the disk fails or takes longer than `limit`. Another process
+/// writes it, so it is read for each request.
+async fn last_backup(registry: &mut Registry, data_dir: &Path, limit: Duration) {
+    // A disk that hangs must not cost one more thread for each request.
+    static READING: Semaphore = Semaphore::const_new(1);
+    let data_dir = data_dir.to_owned();
+    let reading = async {
+        let turn = READING.acquire().await.ok()?;
+        let read = tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            DataDir::last_backup(&data_dir)
+        });
+        read.await.ok()?.ok()
+    };
+    let Ok(Some(last)) = tokio::time::timeout(limit, reading).await else {
+        return;
+    };
+    let time: Gauge = Gauge::default();
+    time.set(last.map_or(0, |at| at.as_millis() / 1000));
+    registry.register_with_unit(
+        "backup_last_timestamp",
+        "When `krake-node backup` last saved the catalog through this node; 0 if it never has",
+        Unit::Seconds,
+        time,
+    );
 }
 
 /// `owned` is the number of applications that this node decides about.
@@ -543,7 +574,6 @@ fn counters(registry: &mut Registry, federation: &Federation) {
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
-    use std::path::Path;
 
     use krake_consensus::PeerProgress;
     use krake_model::SignedReport;
@@ -551,15 +581,54 @@ mod tests {
 
     use super::*;
     use crate::catalog::PATIENCE;
-    use crate::datadir::DataDir;
     use crate::testing::{NOON, alone};
     use krake_consensus::{Command, Expect};
     use krake_metric_sources::ask::Measured;
     use krake_model::AppKey;
     use serde_json::json;
 
+    const RULES: &str = include_str!("../../../packaging/monitoring/krake.rules.yml");
+    const DASHBOARD: &str = include_str!("../../../packaging/monitoring/krake.dashboard.json");
     /// The manual's page about alerts.
     const ALERTS: &str = include_str!("../../../docs/alerts.md");
+
+    #[test]
+    fn the_manual_says_what_to_do_for_exactly_the_alerts_of_the_rules() {
+        let after = |text: &'static str, start: &str| -> Vec<&str> {
+            let lines = text.lines();
+            let names = lines.filter_map(|line| line.trim().strip_prefix(start));
+            names.collect()
+        };
+        let alerts = after(RULES, "- alert: Krake");
+        assert!(alerts.contains(&"BackupOld"), "{alerts:?}");
+        assert_eq!(alerts, after(ALERTS, "### Krake"));
+    }
+
+    #[tokio::test]
+    async fn the_time_of_the_last_backup_comes_from_the_data_directory() {
+        let directory = tempfile::tempdir().unwrap();
+        let shown = async || {
+            let (mut registry, mut text) = (Registry::default(), String::new());
+            last_backup(&mut registry, directory.path(), PATIENCE).await;
+            encode(&mut text, &registry).unwrap();
+            text
+        };
+        let sample = "\nbackup_last_timestamp_seconds";
+        assert!(shown().await.contains(&format!("{sample} 0\n")));
+        DataDir::note_backup(directory.path(), NOON).unwrap();
+        let seconds = NOON.as_millis() / 1000;
+        assert!(shown().await.contains(&format!("{sample} {seconds}\n")));
+    }
+
+    /// Fails if a text names a metric that is not among the known ones.
+    fn assert_all_served(text: &str, known: &BTreeSet<String>) {
+        let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        let wanted: BTreeSet<&str> = words.filter(|word| word.starts_with("krake_")).collect();
+        assert!(!wanted.is_empty(), "{text}");
+        for name in wanted {
+            assert!(known.contains(name), "there is no {name} in {known:?}");
+        }
+    }
 
     /// The names of the samples of a metric family.
     fn samples_of(family: &str, kind: &str) -> Vec<String> {
@@ -583,7 +652,9 @@ mod tests {
             boot: 1,
             sequence: 1,
             observed_at: NOON,
-            metrics: BTreeMap::new(),
+            metrics: ["carbon", "price", "load"]
+                .map(|name| (name.to_owned(), 0.5))
+                .into(),
             backends: BTreeMap::from([backend]),
             rtts_micros: BTreeMap::new(),
             unreachable: BTreeMap::new(),
@@ -601,7 +672,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn every_alert_finds_its_metrics_and_each_says_what_it_is() {
+    async fn every_alert_and_panel_finds_its_metrics_and_each_says_what_it_is() {
         let directory = tempfile::tempdir().unwrap();
         let federation = alone(directory.path()).await;
         report(&federation, directory.path()).await;
@@ -643,6 +714,7 @@ mod tests {
         host.read_barrier(&[group], PATIENCE).await.unwrap();
         let mut registry = crate::api::gateway_metrics::tests::example();
         crate::api::transfers::register(&mut registry, &federation.catalog).await;
+        last_backup(&mut registry, directory.path(), PATIENCE).await;
         let text = write(
             registry,
             &federation,
@@ -664,11 +736,8 @@ mod tests {
                 assert!(known.contains(name), "{line} is of nothing that has a type");
             }
         }
-        let words = ALERTS.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-        let wanted: BTreeSet<&str> = words.filter(|word| word.starts_with("krake_")).collect();
-        assert!(wanted.len() > 8, "{wanted:?}");
-        for name in wanted {
-            assert!(known.contains(name), "there is no {name} in {text}");
+        for user in [RULES, DASHBOARD, ALERTS] {
+            assert_all_served(user, &known);
         }
 
         let value = |sample: &str| {

@@ -111,6 +111,7 @@ impl Node {
         let service = run::service(&federation, &store, &agent, &defaults);
         let parts = ApiParts {
             admin_token_file: data.admin_token_file(),
+            data_dir: data.path().to_owned(),
             day_file: None,
             adoptions: crate::adoption::Adoptions::new(&federation, &agent, &service, &store),
             access,

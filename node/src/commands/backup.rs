@@ -1,6 +1,7 @@
 //! `krake-node backup`: saves the catalog in a file.
 
 use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ use crate::records;
 
 /// A node that sends nothing for this long has broken off the backup.
 const STALL: Duration = Duration::from_secs(60);
+/// The names of the backups that [`save_and_prune`] writes and deletes. They sort by time.
+const DATED: &str = "%Y-%m-%dT%H%M%SZ.backup";
 
 /// What a backup holds.
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub struct Summary {
     pub newest: Timestamp,
     /// Groups that are missing, because the node had no replica of them yet.
     pub missing: Vec<GroupId>,
+    /// Why the time of the backup could not be stored for the node's metrics.
+    pub unnoted: Option<std::io::Error>,
 }
 
 /// The file name that stands for standard output, or standard input.
@@ -57,7 +62,9 @@ pub async fn save(config: &Config, path: &Path) -> anyhow::Result<Summary> {
     if !streams && path.exists() {
         bail!("{} is there already; give another name", path.display());
     }
-    let bytes = match DataDir::open_existing(&config.node.data_dir) {
+    let opened = DataDir::open_existing(&config.node.data_dir);
+    let is_running = matches!(opened, Err(DataDirError::Locked { .. }));
+    let bytes = match opened {
         Err(DataDirError::Locked { .. }) => download(config).await?,
         Err(error) => return Err(error.into()),
         Ok(data) => {
@@ -69,7 +76,7 @@ pub async fn save(config: &Config, path: &Path) -> anyhow::Result<Summary> {
     };
     // Checked before it is written, so that a damaged backup is noticed now.
     let backup = Backup::read(&bytes)?;
-    let summary = summary(&backup, path, bytes.len())?;
+    let mut summary = summary(&backup, path, bytes.len())?;
     let written = if streams {
         let mut output = std::io::stdout().lock();
         output.write_all(&bytes).and_then(|()| output.flush())
@@ -77,7 +84,54 @@ pub async fn save(config: &Config, path: &Path) -> anyhow::Result<Summary> {
         write_new(path, &bytes)
     };
     written.with_context(|| format!("cannot write {}", path.display()))?;
+    // The files of a stopped node may be old, so a backup of them must not silence the alert.
+    if is_running {
+        summary.unnoted = DataDir::note_backup(&config.node.data_dir, now()).err();
+    }
     Ok(summary)
+}
+
+/// Like [`save`], into a file of `directory` that is named after the time. Then deletes the oldest
+/// files with such names, until `keep` are left.
+///
+/// # Errors
+/// Those of [`save`], after which nothing is deleted, and when a file cannot be deleted.
+pub async fn save_and_prune(
+    config: &Config,
+    directory: &Path,
+    keep: NonZeroUsize,
+) -> anyhow::Result<Summary> {
+    if !directory.is_dir() {
+        bail!(
+            "{} is not a directory, which --keep needs",
+            directory.display()
+        );
+    }
+    let name = jiff::Timestamp::now().strftime(DATED).to_string();
+    let summary = save(config, &directory.join(name)).await?;
+    // A backup that lacks groups does not replace an older one.
+    if summary.missing.is_empty() {
+        prune(directory, &summary.path, keep).with_context(|| {
+            let (new, directory) = (summary.path.display(), directory.display());
+            format!("{new} is written, but the old backups in {directory} cannot be deleted")
+        })?;
+    }
+    Ok(summary)
+}
+
+fn prune(directory: &Path, new: &Path, keep: NonZeroUsize) -> std::io::Result<()> {
+    let mut others = Vec::new();
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        let time = jiff::civil::DateTime::strptime(DATED, entry.file_name().as_encoded_bytes());
+        // The new backup stays even if the clock was set back.
+        if time.is_ok() && entry.path() != new {
+            others.push(entry.path());
+        }
+    }
+    others.sort();
+    let mut old = others.iter().rev().skip(keep.get() - 1);
+    old.try_for_each(std::fs::remove_file)
 }
 
 pub(super) fn read_whole(path: &Path) -> std::io::Result<Vec<u8>> {
@@ -160,5 +214,52 @@ pub(super) fn summary(backup: &Backup, path: &Path, bytes: usize) -> anyhow::Res
         bytes,
         newest: backup.revision().timestamp(),
         missing: all.into_iter().filter(lacks).collect(),
+        unnoted: None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::found;
+
+    fn names(directory: &Path) -> Vec<String> {
+        let entries = std::fs::read_dir(directory).unwrap().flatten();
+        let names = entries.map(|entry| entry.file_name().into_string().unwrap());
+        let mut names: Vec<String> = names.collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn only_the_oldest_dated_backups_are_deleted_and_never_the_new_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let dated = |day: u8| format!("2020-01-{day:02}T021700Z.backup");
+        let own = ["2020-01-01", "2020-01-01T021700Z.backup.gz", "first"].map(str::to_owned);
+        for name in [2, 9, 10, 11].map(dated).iter().chain(&own) {
+            std::fs::write(directory.path().join(name), "").unwrap();
+        }
+        let (new, keep) = (directory.path().join(dated(2)), 3.try_into().unwrap());
+        prune(directory.path(), &new, keep).unwrap();
+        let mut left = [[2, 10, 11].map(dated), own].concat();
+        left.sort();
+        assert_eq!(names(directory.path()), left);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_failed_backup_deletes_nothing_and_one_of_a_stopped_node_is_not_noted() {
+        let [data, backups] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let old = "2020-01-01T021700Z.backup";
+        std::fs::write(backups.path().join(old), "").unwrap();
+        let mut config = Config::default();
+        config.node.data_dir = data.path().join("data");
+        let take = || save_and_prune(&config, backups.path(), NonZeroUsize::MIN);
+        take().await.unwrap_err();
+        assert_eq!(names(backups.path()), [old]);
+
+        found(&config.node.data_dir).await;
+        let saved = take().await.unwrap();
+        assert_eq!(std::fs::read(saved.path).unwrap().len(), saved.bytes);
+        assert_eq!(DataDir::last_backup(&config.node.data_dir).unwrap(), None);
+    }
 }

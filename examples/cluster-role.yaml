@@ -110,6 +110,11 @@ rules:
   - apiGroups: [extensions]
     resources: [daemonsets, deployments, ingresses, replicasets]
     verbs: [get, list, watch]
+  # The node uses this last right itself, but only on OpenShift, so `setup` does not require it.
+  # Without it, OpenShift refuses EndpointSlices that lead to a gateway's pod or to a cluster IP.
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices/restricted]
+    verbs: [create]
 ---
 # With these, users read the logs of their pods, open shells and forward ports through any node.
 # Leave the second rule out if you allow no shells. The node itself needs only `get` and `create`.

@@ -106,8 +106,8 @@ spec:
             requests: {cpu: 10m, memory: 32Mi}
             limits: {memory: 128Mi}
           securityContext:
+            # The user is that of the image. OpenShift assigns another one, and refuses a fixed id.
             runAsNonRoot: true
-            runAsUser: 65534
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}

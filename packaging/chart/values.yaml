@@ -19,6 +19,12 @@ address: ""
 service:
   # NodePort, or LoadBalancer, which needs `address`.
   type: NodePort
+  # For load balancers that take only one protocol: tcp leaves UDP out, and separate puts it into a
+  # second Service, which must get the same address.
+  protocols: mixed
+  # The fields of a Service with these names.
+  loadBalancerClass: ""
+  loadBalancerIP: ""
   annotations: {}
 # Each port has the same number in the pod, in the Service and outside.
 ports:
@@ -59,6 +65,20 @@ filesSecret: ""
 # More rules for the node's ClusterRole, for the kinds of your operators.
 extraRules: []
 
+# Objects for the Prometheus Operator and for Grafana.
+monitoring:
+  # A Secret with the keys `token` and `ca.crt`. With it, a PodMonitor scrapes the node.
+  scrapeSecret: ""
+  # A PrometheusRule with the alerts.
+  rules: false
+  # A ConfigMap with the dashboard, for Grafana's sidecar.
+  dashboard: false
+  # Labels of these objects, such as release: kube-prometheus-stack.
+  labels: {}
+
+# Whether the node's pod names 65532 as its user and groups: true, false or auto. With auto,
+# OpenShift assigns them, unless the pod already runs as that user.
+fixedUser: auto
 persistence:
   size: 4Gi
   # Default: the cluster's default class.

@@ -2,6 +2,22 @@
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 
+{{/*
+Not empty if the node's pod names its user and groups. OpenShift assigns them, and by default
+refuses others. A pod that it has admitted with the fixed user keeps it, because it owns the files.
+*/}}
+{{- define "krake.hasFixedUser" -}}
+{{- if kindIs "bool" .Values.fixedUser }}
+{{- ternary "yes" "" .Values.fixedUser }}
+{{- else if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace "krake" }}
+{{- $user := dig "spec" "template" "spec" "securityContext" "runAsUser" 0 $set }}
+{{- if and $user (dig "status" "replicas" 0 $set) }}yes{{ end }}
+{{- else -}}
+yes
+{{- end }}
+{{- end }}
+
 {{/* The published ports, by name. */}}
 {{- define "krake.ports" -}}
 {{- $ports := pick .Values.ports "api" "peers" }}

@@ -9,6 +9,16 @@
 {{- if and (eq .Values.service.type "LoadBalancer") (not .Values.address) }}
 {{- fail "address is not set: a Service of the type LoadBalancer needs the IP address that it will have" }}
 {{- end }}
+{{- if ne .Values.service.type "LoadBalancer" }}
+{{- range $key := list "loadBalancerClass" "loadBalancerIP" }}
+{{- if get $.Values.service $key }}
+{{- fail (printf "service.%s needs service.type=LoadBalancer" $key) }}
+{{- end }}
+{{- end }}
+{{- if eq (toString .Values.service.protocols) "separate" }}
+{{- fail "service.protocols=separate needs service.type=LoadBalancer: two Services cannot have the same NodePort" }}
+{{- end }}
+{{- end }}
 {{- if not (or .Values.node.enabled .Values.gateway.enabled) }}
 {{- fail "node.enabled and gateway.enabled are both false: enable one of them" }}
 {{- end }}

@@ -48,9 +48,11 @@ spec:
       {{- end }}
       securityContext:
         runAsNonRoot: true
+        {{- if include "krake.hasFixedUser" . }}
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
+        {{- end }}
         # Otherwise every start would make the node's key readable for the group.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
@@ -76,6 +78,20 @@ spec:
           resources: {{ toJson .Values.node.resources }}
           ports:
             - {name: api, containerPort: {{ int .Values.ports.api }}}
+          # The start has no time limit. Before its API answers, a node reads its whole catalog, or
+          # waits for a majority to replace a lost one.
+          startupProbe:
+            httpGet: {path: /livez, port: api, scheme: HTTPS}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 2147483647
+          # This request needs no majority. It uses the socket, because clients can take all
+          # connections of the public port.
+          livenessProbe:
+            exec: {command: [krakectl, version]}
+            periodSeconds: 30
+            timeoutSeconds: 20
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: api, scheme: HTTPS}
             periodSeconds: 2

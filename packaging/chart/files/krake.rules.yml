@@ -1,0 +1,1 @@
+../../monitoring/krake.rules.yml

@@ -66,31 +66,39 @@ pack() {
 }
 digest() { sha256sum "$1" | cut -c-64; }
 
-# Starts the tree of a Debian package with its program, manual pages and licence.
-begin_package() {
-  mkdir -p "$1"/{DEBIAN,usr/bin}
-  ln "bin/$1" "$1/usr/bin/"
-  "bin/$1" man "$1/usr/share/man/man1" >/dev/null
-  gzip -n -9 "$1"/usr/share/man/man1/*
-  install -D -m 644 "$repository/LICENSE" "$1/usr/share/doc/$1/copyright"
-}
-
-end_package() {
+# Prints a template of the directory debian/, filled in for the package $1.
+fill() {
   local libc
   libc=$(objdump -p "bin/$1" | grep -o 'GLIBC_[0-9.]\+' | sort -V | tail -n 1)
   # In Debian's versions, only a tilde sorts a pre-release before its release.
   sed -e "s/@VERSION@/${version//-/\~}/; s/@ARCHITECTURE@/$architecture/; s/@LIBC@/${libc#*_}/" \
-    -e "s/@SIZE@/$(du -sk --apparent-size "$1/usr" | cut -f1)/" \
-    "$here/debian/$1.control" >"$1/DEBIAN/control"
+    -e "s/@PACKAGE@/$1/; s/@DATE@/$(date -uR -d "@$SOURCE_DATE_EPOCH")/" \
+    -e "s/@SIZE@/$(du -sk --apparent-size "$1/usr" | cut -f1)/" "$here/debian/$2"
+}
+
+# Starts the tree of a Debian package with its program, manual, licence and changelog.
+begin_package() {
+  local doc=$1/usr/share/doc/$1
+  mkdir -p "$1"/{DEBIAN,usr/bin} "$doc"
+  ln "bin/$1" "$1/usr/bin/"
+  "bin/$1" man "$1/usr/share/man/man1" >/dev/null
+  gzip -n -9 "$1"/usr/share/man/man1/*
+  cp -r --no-preserve=mode "$repository"/{README.md,ARCHITECTURE.md,docs,examples} \
+    "$here/debian/copyright" "$doc"
+  fill "$1" changelog | gzip -n -9 >"$doc/changelog.gz"
+  install -D -m 644 "$here/debian/lintian-overrides" "$1/usr/share/lintian/overrides/$1"
+}
+
+end_package() {
+  fill "$1" "$1.control" >"$1/DEBIAN/control"
   (cd "$1" && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
   dpkg-deb --root-owner-group "${deb[@]}" --build "$1" dist >/dev/null
 }
 
 node_package() {
   begin_package krake-node
-  install -D -m 644 -t krake-node/usr/lib/systemd/system "$here"/systemd/*.service
-  install -D -m 644 -t krake-node/usr/share/krake "$here/node.toml"
-  install -D -m 644 -t krake-node/usr/share/doc/krake-node/examples "$repository"/examples/*.yaml
+  install -D -m 644 -t krake-node/usr/lib/systemd/system "$here"/systemd/*
+  install -D -m 644 -t krake-node/usr/share/krake "$here/node.toml" "$here"/monitoring/*
   for script in postinst prerm postrm; do
     install -m 755 "$here/debian/$script.sh" "krake-node/DEBIAN/$script"
   done
@@ -112,7 +120,7 @@ archive() {
   mkdir "$name"
   ln bin/* "$name"
   cp -r --no-preserve=mode "$repository"/{LICENSE,README.md,docs,examples} \
-    "$here"/{node.toml,systemd} "$name"
+    "$here"/{node.toml,systemd,monitoring} "$name"
   pack "$name" | "${gzip[@]}" >"dist/$name.tar.gz"
 }
 

@@ -7,7 +7,10 @@ case $1 in
     ;;
   purge)
     rm -f /etc/systemd/system/multi-user.target.wants/krake-node.service \
-      /etc/systemd/system/multi-user.target.wants/krake-gateway.service
+      /etc/systemd/system/multi-user.target.wants/krake-gateway.service \
+      /etc/systemd/system/timers.target.wants/krake-backup.timer \
+      /var/lib/systemd/timers/stamp-krake-backup.timer
+    [ ! -d /var/backups/krake ] || echo "the backups in /var/backups/krake are kept"
     for directory in /etc/krake /var/lib/krake; do
       # A mount point cannot be removed, so it is only emptied.
       [ ! -d $directory ] || find $directory/ -xdev -mindepth 1 -delete

@@ -234,6 +234,7 @@ fn three_clusters_federate_and_neither_an_upgrade_nor_a_deleted_pod_moves_anythi
     federate(&sites);
     log_in(oslo);
     oslo.user("status --wait");
+    oslo.exec(&liveness_command());
 
     let mut front = server("front", "price", "wget -qO- http://store/cgi-bin/page 2>&1");
     front["spec"]["expose"] = json!([{"service": "front", "port": 80}]);
@@ -269,10 +270,74 @@ fn three_clusters_federate_and_neither_an_upgrade_nor_a_deleted_pod_moves_anythi
     assert_eq!(copies(&sites), before);
 }
 
+/// Renders the chart. Other flags may follow the values.
 fn template(values: &str) -> std::process::Output {
     let mut helm = Command::new(helm());
     helm.arg("template").arg(released("krake-chart-"));
-    run_within(helm.args(["--set", values]), SOON)
+    run_within(helm.arg("--set").args(values.split(' ')), SOON)
+}
+
+/// The objects of a founding site with these further values and flags.
+pub fn rendered(values: &str) -> Vec<Value> {
+    let output = template(&format!("site.name=oslo,init=true,{values}"));
+    succeeded(&output);
+    serde_saphyr::from_multiple(&String::from_utf8(output.stdout).unwrap()).unwrap()
+}
+
+pub fn of_kind<'a>(objects: &'a [Value], kind: &str) -> Vec<&'a Value> {
+    objects.iter().filter(|one| one["kind"] == kind).collect()
+}
+
+/// The command of the node's liveness probe.
+pub fn liveness_command() -> String {
+    let objects = rendered("node.enabled=true");
+    let node = &of_kind(&objects, "StatefulSet")[0]["spec"]["template"]["spec"]["containers"][0];
+    // The liveness probe only begins after this one, which must never give up.
+    assert_eq!(node["startupProbe"]["failureThreshold"], i32::MAX);
+    let words = node["livenessProbe"]["exec"]["command"].clone();
+    let words: Vec<String> = serde_json::from_value(words).unwrap();
+    words.join(" ")
+}
+
+#[test]
+fn on_openshift_no_pod_names_a_user_or_a_group() {
+    let ids = |values: &str| {
+        let text = json!(rendered(values)).to_string();
+        ["runAsUser", "runAsGroup", "fsGroup"].map(|key| text.contains(&format!("\"{key}\":")))
+    };
+    let openshift = "--api-versions security.openshift.io/v1";
+    assert_eq!(ids(&format!("fixedUser=auto {openshift}")), [false; 3]);
+    assert_eq!(ids(&format!("fixedUser=true {openshift}")), [true; 3]);
+    assert_eq!(ids("fixedUser=auto"), [true; 3]);
+    assert_eq!(ids("fixedUser=false"), [false; 3]);
+}
+
+#[test]
+fn a_load_balancer_need_not_take_two_protocols() {
+    let ports = |protocols: &str| -> Vec<String> {
+        let objects = rendered(&format!(
+            "address=203.0.113.7,gateway.zone=apps.test,service.type=LoadBalancer,\
+             service.loadBalancerClass=lb.test/a,service.protocols={protocols}"
+        ));
+        let describe = |service: &Value| {
+            assert_eq!(service["spec"]["loadBalancerClass"], "lb.test/a");
+            let all = service["spec"]["ports"].as_array().unwrap();
+            let count = |name: &str| all.iter().filter(|port| port["protocol"] == name).count();
+            let name = service["metadata"]["name"].as_str().unwrap();
+            format!("{name}: {} TCP, {} UDP", count("TCP"), count("UDP"))
+        };
+        of_kind(&objects, "Service")
+            .into_iter()
+            .map(describe)
+            .collect()
+    };
+    // The values of an earlier release lack the key.
+    assert_eq!(ports("null"), ["krake: 6 TCP, 2 UDP"]);
+    assert_eq!(ports("tcp"), ["krake: 6 TCP, 0 UDP"]);
+    assert_eq!(
+        ports("separate"),
+        ["krake: 6 TCP, 0 UDP", "krake-udp: 0 TCP, 2 UDP"]
+    );
 }
 
 #[test]
@@ -289,6 +354,8 @@ fn wrong_values_are_refused_by_name() {
         ("address=example.org", "/address"),
         ("ports.peers=70000", "/ports/peers"),
         ("service.type=LoadBalancer", "address is not set"),
+        ("service.protocols=separate", "service.type=LoadBalancer"),
+        ("service.loadBalancerClass=a", "service.type=LoadBalancer"),
         ("config.node.data_dir=/data", "remove config.node.data_dir"),
     ] {
         refused(
@@ -306,7 +373,7 @@ fn a_site_without_shells_and_guard_does_not_grant_their_rights() {
     for word in ["pods/exec", "krake-guard"] {
         assert!(all.contains(word) && !less.contains(word), "{word}");
     }
-    assert!(less.contains("pods/log"));
+    assert!(less.contains("pods/log") && less.contains("endpointslices/restricted"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::process::Command;
 use krake_testnet::packages::{debian, once, output_of};
 use krake_testnet::progress::Progress;
 use krake_tests::lab::{Lab, Machine, Running};
-use krake_tests::{refused, run_within, wait_for};
+use krake_tests::{curl, refused, run_within, wait_for};
 use serde_json::Value;
 
 use crate::{REPOSITORY, SOON, dist, stdout};
@@ -99,20 +99,47 @@ impl Root {
 }
 
 fn the_units_are_valid_and_hardened(root: &Root) {
-    for unit in ["krake-node.service", "krake-gateway.service"] {
-        assert_eq!(
-            root.run(&format!("systemd-analyze verify --man=no {unit} 2>&1")),
-            ""
-        );
+    let services = "krake-node.service krake-gateway.service krake-backup.service";
+    let verify = format!("systemd-analyze verify --man=no {services} krake-backup.timer 2>&1");
+    assert_eq!(root.run(&verify), "");
+    for unit in services.split(' ') {
         // The threshold is an exposure of 2.0, on a scale up to 10.
         root.run(&format!(
             "systemd-analyze security --offline=yes --threshold=20 {unit}"
         ));
-        assert_eq!(
-            root.run(&format!("systemctl is-enabled {unit} || true")),
-            "disabled\n"
-        );
     }
+    assert_eq!(
+        root.run("systemctl is-enabled krake-node krake-gateway krake-backup.timer || true"),
+        "disabled\n".repeat(3)
+    );
+}
+
+/// Runs the commands of the backup's unit, which has to take the place of the oldest of 14 backups.
+fn the_nightly_backup_works(root: &Root) {
+    let metric = || {
+        let mut curl = root.machine.command(curl());
+        let line = "-sSf --unix-socket run/krake/api.sock http://node/metrics";
+        let text = stdout(curl.args(line.split(' ')));
+        let name = "krake_backup_last_timestamp_seconds ";
+        let value = text.lines().find_map(|line| line.strip_prefix(name));
+        value.expect(&text).parse::<u64>().unwrap()
+    };
+    assert_eq!(metric(), 0);
+    let unit = root.run("cat /usr/lib/systemd/system/krake-backup.service");
+    let command = |key| {
+        unit.lines()
+            .find_map(|line| line.strip_prefix(key))
+            .unwrap()
+    };
+    root.run(command("ExecStartPre=-+"));
+    root.run(
+        "for day in $(seq 10 23); do touch /var/backups/krake/2020-01-${day}T020000Z.backup; done",
+    );
+    root.soon(&format!("{AS_KRAKE} {}", command("ExecStart=")));
+    let left = root.run("ls /var/backups/krake");
+    assert_eq!(left.lines().count(), 14, "{left}");
+    assert!(left.starts_with("2020-01-11"), "{left}");
+    assert!(metric() > 0);
 }
 
 #[test]
@@ -131,6 +158,8 @@ fn packages_are_installed_upgraded_removed_and_purged() {
     root.run(
         "cd /usr/share; for file in man/man1/krake-node-run.1.gz man/man1/krakectl-apply.1.gz \
          bash-completion/completions/krakectl zsh/vendor-completions/_krakectl \
+         doc/krake-node/docs/alerts.md doc/krakectl/docs/README.md doc/krakectl/changelog.gz \
+         doc/krake-node/examples/shop.yaml krake/krake.rules.yml krake/krake.dashboard.json \
          fish/vendor_completions.d/krakectl.fish; do test -s $file; done",
     );
     the_units_are_valid_and_hardened(&root);
@@ -143,7 +172,8 @@ fn packages_are_installed_upgraded_removed_and_purged() {
     );
     refused(&unconfigured, &["site.name"]);
     assert_eq!(unconfigured.status.code(), Some(9));
-    root.run(r"sed -i 's/^#\([^ ]\)/\1/' /etc/krake/node.toml; systemctl enable krake-node");
+    root.run(r"sed -i 's/^#\([^ ]\)/\1/' /etc/krake/node.toml");
+    root.run("systemctl enable krake-node krake-backup.timer");
     root.run(&format!("{AS_KRAKE} krake-node init"));
 
     let before = root.run(OPERATORS_FILES);
@@ -154,7 +184,8 @@ fn packages_are_installed_upgraded_removed_and_purged() {
     assert_eq!(root.run(OPERATORS_FILES), before);
     assert_eq!(
         root.calls_of("dpkg --remove krake-node"),
-        "stop krake-node.service krake-gateway.service\ndaemon-reload\n"
+        "stop krake-backup.timer krake-backup.service krake-node.service krake-gateway.service\n\
+         daemon-reload\n"
     );
     root.run("test ! -e /usr/bin/krake-node");
     assert_eq!(root.run(OPERATORS_FILES), before);
@@ -163,13 +194,14 @@ fn packages_are_installed_upgraded_removed_and_purged() {
 }
 
 #[test]
-fn setup_replaces_the_configuration_of_the_package() {
+fn setup_replaces_the_configuration_of_the_package_and_the_site_is_backed_up() {
     let root = Root::new();
     root.run(INSTALL);
     let said = root.run("krake-node setup --found test --name oslo --backend none --yes");
     let start = said.lines().find(|line| line.ends_with("krake-node run"));
     let _node = Running::start(&mut root.command(start.expect(&said)));
     root.soon("krakectl get site oslo");
+    the_nightly_backup_works(&root);
 }
 
 /// Steps 1 to 5 of the manual of version 0.4.0, with the data of that version's site `dresden`.
@@ -224,7 +256,10 @@ fn packages_replace_an_installation_by_hand_without_loss() {
     assert_eq!(root.run(OPERATORS_FILES), before);
     assert!(!said.contains("krake-node setup"), "{said}");
 
-    let _nodes = ["", "--config /net/sites/paris/node.toml"].map(|flags| root.start_node(flags));
+    let _dresden = root.start_node("");
+    // The chart's liveness probe passes while a node has no majority.
+    root.soon(&crate::chart::liveness_command());
+    let _paris = root.start_node("--config /net/sites/paris/node.toml");
     let apps: Value = serde_json::from_slice(&root.soon("krakectl get apps -A -o json")).unwrap();
     let shown: Value = serde_json::from_str(&root.run("cat /net/shown.json")).unwrap();
     assert_eq!(

@@ -3,6 +3,7 @@
 
 mod chart;
 mod debian;
+mod monitoring;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -13,8 +13,8 @@ invitation: ""
 # The same, from the key `invitation` of this Secret:
 invitationSecret: ""
 
-# The IPv4 address at which other sites and users reach the ports. Default: that of the pod's
-# machine.
+# The host name or IPv4 address at which other sites and users reach the ports. Default: the
+# address of the pod's machine.
 address: ""
 service:
   # NodePort, or LoadBalancer, which needs `address`.

@@ -28,7 +28,7 @@ const ESCALATING: [&str; 3] = ["escalate", "bind", "impersonate"];
 type Rights<'a> = [&'a [&'a str]; 3];
 
 /// The rights with which a pod can change its own confinement.
-const UNCONFINING: [Rights<'_>; 5] = [
+const UNCONFINING: [Rights<'_>; 6] = [
     [
         WRITE,
         &[""],
@@ -40,6 +40,11 @@ const UNCONFINING: [Rights<'_>; 5] = [
         ],
     ],
     [WRITE, &["project.openshift.io"], &["projects"]],
+    [
+        &["create"],
+        &["discovery.k8s.io"],
+        &["endpointslices/restricted"],
+    ],
     [&["escalate", "bind"], &GROUPS, &["roles", "clusterroles"]],
     [
         &["impersonate"],

@@ -7,7 +7,7 @@
 {{- fail "set exactly one of these: init=true to create a federation, or invitation or invitationSecret to join one" }}
 {{- end }}
 {{- if and (eq .Values.service.type "LoadBalancer") (not .Values.address) }}
-{{- fail "address is not set: a Service of the type LoadBalancer needs the IP address that it will have" }}
+{{- fail "address is not set: a Service of the type LoadBalancer needs the IP address or a host name that it will have" }}
 {{- end }}
 {{- if ne .Values.service.type "LoadBalancer" }}
 {{- range $key := list "loadBalancerClass" "loadBalancerIP" }}

@@ -316,7 +316,7 @@ fn on_openshift_no_pod_names_a_user_or_a_group() {
 fn a_load_balancer_need_not_take_two_protocols() {
     let ports = |protocols: &str| -> Vec<String> {
         let objects = rendered(&format!(
-            "address=203.0.113.7,gateway.zone=apps.test,service.type=LoadBalancer,\
+            "address=lb.example.org,gateway.zone=apps.test,service.type=LoadBalancer,\
              service.loadBalancerClass=lb.test/a,service.protocols={protocols}"
         ));
         let describe = |service: &Value| {
@@ -351,7 +351,7 @@ fn wrong_values_are_refused_by_name() {
         ("invitation=abc", "exactly one"),
         ("site.name=Oslo", "/site/name"),
         ("adress=203.0.113.7", "adress"),
-        ("address=example.org", "/address"),
+        ("address=example.org:7444", "/address"),
         ("ports.peers=70000", "/ports/peers"),
         ("service.type=LoadBalancer", "address is not set"),
         ("service.protocols=separate", "service.type=LoadBalancer"),

@@ -11,7 +11,8 @@ use super::*;
 
 const V1: &str = "rbac.authorization.k8s.io/v1";
 const OPENSHIFT: &str = "authorization.openshift.io/v1";
-const FORBIDDEN: [&str; 18] = [
+const FORBIDDEN: [&str; 19] = [
+    "create endpointslices/restricted.discovery.k8s.io",
     "patch namespaces",
     "update namespaces",
     "create namespaces",

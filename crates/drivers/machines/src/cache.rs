@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::judge::Marked;
 use crate::mark::Mark;
-use crate::platform::{Platform, Progress, State, Unit};
+use crate::platform::{Platform, State, Unit};
 
 /// How long a call waits for the first list.
 const FIRST_TIME: Duration = Duration::from_secs(10);
@@ -49,8 +49,7 @@ impl Entry {
             one.state == State::Changing || (one.state == State::Running && one.address.is_none())
         };
         let is_recent = self.changed_at.elapsed() < crate::judge::DEADLINE;
-        is_recent
-            && (self.unit.progress == Progress::Working || self.unit.instances.iter().any(starts))
+        is_recent && (self.unit.progress.is_working() || self.unit.instances.iter().any(starts))
     }
 }
 

@@ -37,19 +37,18 @@ fn outdated(newest: Epoch, asked: Epoch) -> Result<(), BackendError> {
     }
 }
 
-/// The pieces that a new version rebuilds.
+/// The pieces that a version has to rebuild, each with the build that it has now.
 ///
 /// # Errors
 /// When it would cost a piece its data.
-fn replaced(copy: Marked<'_>, parts: &[Part]) -> Result<BTreeSet<String>, BackendError> {
-    let mut replaced = BTreeSet::new();
+fn replaced(copy: Marked<'_>, parts: &[Part]) -> Result<BTreeMap<String, String>, BackendError> {
+    let mut replaced = BTreeMap::new();
     for piece in copy.pieces() {
+        let build = copy.mark.build_of(piece.part, &piece.name);
         let next = parts
             .iter()
             .find(|part| part.pieces().contains(&piece.name));
-        if next.is_some_and(|next| {
-            next.build == piece.part.build && (next.keeps_disk || !piece.has_data)
-        }) {
+        if next.is_some_and(|next| next.build == build && (next.keeps_disk || !piece.has_data)) {
             continue;
         } else if piece.has_data {
             let text = format!(
@@ -58,7 +57,7 @@ fn replaced(copy: Marked<'_>, parts: &[Part]) -> Result<BTreeSet<String>, Backen
             );
             return Err(BackendError::new(Code::Invalid, text));
         }
-        replaced.extend(next.map(|_| piece.name));
+        replaced.extend(next.map(|_| (piece.name, build.to_owned())));
     }
     Ok(replaced)
 }
@@ -261,12 +260,13 @@ impl Copies for Machines {
             let text = "its machines are missing at the backend. They had data, so they are not rebuilt: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
             return Err(BackendError::new(Code::Conflict, text));
         }
-        let mark = Mark {
+        let mut mark = Mark {
             uid: workload.uid,
             app: workload.app.clone(),
             epoch: workload.epoch,
             parts: machines.iter().map(Part::of).collect(),
             data: copy.map(Marked::data).unwrap_or_default(),
+            outdated: BTreeMap::new(),
             kept: None,
             is_off: false,
             is_aside: false,
@@ -274,7 +274,13 @@ impl Copies for Machines {
         let (mut rebuild, platform) = (BTreeSet::new(), &self.cache.platform);
         if let Some(copy) = copy {
             outdated(copy.mark.epoch, workload.epoch)?;
-            rebuild = &replaced(copy, &mark.parts)? | &copy.to_rebuild();
+            mark.outdated = replaced(copy, &mark.parts)?;
+            let next = Marked {
+                mark: &mark,
+                ..copy
+            };
+            rebuild = &next.due() | &copy.to_rebuild();
+            mark.outdated.retain(|name, _| !rebuild.contains(name));
         }
         match copy.filter(|copy| copy.mark.parts == mark.parts) {
             Some(copy) if !copy.needs_build() => {

@@ -14,15 +14,19 @@ use crate::platform::{self, State};
 fn as_pod(copy: Marked<'_>, instance: &platform::Instance) -> Instance {
     let since = &instance.created;
     let (phase, state) = match &instance.state {
-        State::Running => ("Running", json!({"running": {"startedAt": since}})),
+        State::Running | State::Impaired { is_on: true, .. } => {
+            ("Running", json!({"running": {"startedAt": since}}))
+        }
         State::Changing => ("Pending", json!({"waiting": {"reason": "Starting"}})),
-        State::Stopped => ("Pending", json!({"waiting": {"reason": "PoweredOff"}})),
+        State::Stopped | State::Impaired { .. } => {
+            ("Pending", json!({"waiting": {"reason": "PoweredOff"}}))
+        }
         State::Broken(why) => (
             "Pending",
             json!({"waiting": {"reason": "Broken", "message": why}}),
         ),
     };
-    let is_ready = instance.state == State::Running && instance.address.is_some();
+    let is_ready = instance.state.is_on() && instance.address.is_some();
     let part = copy
         .mark
         .parts

@@ -31,18 +31,43 @@ pub(crate) struct Piece<'a> {
     pub(crate) part: &'a Part,
     pub(crate) instances: Vec<&'a Instance>,
     pub(crate) has_data: bool,
+    /// Whether it is of an earlier version, and waits to be rebuilt.
+    is_outdated: bool,
     /// Why it does not run, if waiting does not help.
     pub(crate) fault: Option<String>,
 }
 
 impl Piece<'_> {
     fn runs(&self, unit: &Unit) -> bool {
-        let runs = |one: &&Instance| one.state == State::Running && one.address.is_some();
+        let runs = |one: &&Instance| one.state.is_on() && one.address.is_some();
         let exists = match self.part.replicas {
             Some(_) => !self.instances.is_empty(),
             None => self.has_data || unit.progress == Progress::Done || !self.instances.is_empty(),
         };
         exists && self.fault.is_none() && self.instances.iter().all(runs)
+    }
+
+    fn impairment(&self) -> Option<&str> {
+        self.instances.iter().find_map(|one| one.state.impairment())
+    }
+
+    /// Why it does not run, or why that is in doubt.
+    fn trouble(&self) -> String {
+        let mut states = self.instances.iter().map(|one| &one.state);
+        let state = states.find(|state| **state != State::Running);
+        let why = match (&self.fault, state) {
+            (Some(fault), _) if self.has_data => {
+                return format!(
+                    "machine {} {fault}; it has data, so it is not rebuilt",
+                    self.name
+                );
+            }
+            (Some(why), _) | (None, Some(State::Impaired { why, .. })) => why.as_str(),
+            (None, Some(State::Stopped)) => "is powered off",
+            (None, None) if !self.instances.is_empty() => "has no address yet",
+            (None, _) => "is starting",
+        };
+        format!("machine {} {why}", self.name)
     }
 }
 
@@ -56,9 +81,7 @@ impl<'a> Marked<'a> {
             .any(|one| one.state == State::Changing);
         match &self.unit.progress {
             Progress::Failed(error) => Some(error.clone()),
-            progress
-                if (*progress == Progress::Working || is_changing) && self.unchanged > DEADLINE =>
-            {
+            progress if (progress.is_working() || is_changing) && self.unchanged > DEADLINE => {
                 let minutes = DEADLINE.as_secs() / 60;
                 Some(BackendError::new(
                     Code::NoCapacity,
@@ -83,9 +106,12 @@ impl<'a> Marked<'a> {
             };
             let instances: Vec<&Instance> = self.unit.instances.iter().filter(is_own).collect();
             // A machine that is powered on may have written. A stack may also have other disks.
-            let has_run = instances.iter().any(|one| one.state == State::Running)
+            let has_run = instances.iter().any(|one| one.state.is_on())
                 || (part.replicas.is_none() && is_settled);
-            let has_data = part.keeps_disk && (has_run || self.mark.data.contains(&name));
+            // An outdated machine was built for a version whose disks were no data.
+            let is_outdated = self.mark.outdated.contains_key(&name);
+            let has_data =
+                part.keeps_disk && !is_outdated && (has_run || self.mark.data.contains(&name));
             let broken = instances.iter().find_map(|one| match &one.state {
                 State::Broken(why) => Some(format!("is broken: {why}")),
                 _ => None,
@@ -98,6 +124,7 @@ impl<'a> Marked<'a> {
                 part,
                 instances,
                 has_data,
+                is_outdated,
                 fault,
             });
         }
@@ -117,7 +144,7 @@ impl<'a> Marked<'a> {
     /// cancels the work on nested stacks.
     pub(crate) fn builds_stack(self) -> bool {
         let has_stack = self.mark.parts.iter().any(|part| part.replicas.is_none());
-        has_stack && self.unit.progress == Progress::Working
+        has_stack && self.unit.progress.is_working()
     }
 
     /// The manifest by whose name the data of the whole unit is known.
@@ -139,11 +166,31 @@ impl<'a> Marked<'a> {
         let pieces = self
             .pieces()
             .into_iter()
-            .filter(|piece| is_due && !piece.has_data);
+            .filter(|piece| is_due && !piece.has_data && piece.impairment().is_none());
         pieces
             .filter(|piece| piece.fault.is_some() || (has_failed && !piece.runs(self.unit)))
             .map(|piece| piece.name)
             .collect()
+    }
+
+    /// The outdated pieces whose turn has come. Those that do not run lose nothing, so they go at
+    /// once. One that runs goes only while all replicas of its manifest are known to run.
+    pub(crate) fn due(self) -> BTreeSet<String> {
+        let (pieces, mut due) = (self.pieces(), BTreeSet::new());
+        let is_idle = !self.unit.progress.is_working() || self.failure().is_some();
+        for replicas in pieces.chunk_by(|one, other| one.part.name == other.part.name) {
+            let mut outdated = replicas.iter().filter(|piece| piece.is_outdated);
+            let is_sound =
+                |piece: &Piece<'_>| piece.runs(self.unit) && piece.impairment().is_none();
+            if is_idle && replicas.iter().all(is_sound) {
+                due.extend(outdated.next().map(|piece| piece.name.clone()));
+            } else {
+                let down = outdated
+                    .filter(|piece| piece.part.replicas.is_none() || !piece.runs(self.unit));
+                due.extend(down.map(|piece| piece.name.clone()));
+            }
+        }
+        due
     }
 
     /// Whether the last build has to be continued or repeated.
@@ -154,7 +201,10 @@ impl<'a> Marked<'a> {
                 .all(|piece| !piece.has_data || piece.fault.is_none())
         };
         let retries = self.failure().is_some() && self.unchanged > RETRY_AFTER && is_sound();
-        self.unit.progress == Progress::Incomplete || retries || !self.to_rebuild().is_empty()
+        self.unit.progress == Progress::Incomplete
+            || retries
+            || !self.to_rebuild().is_empty()
+            || !self.due().is_empty()
     }
 
     /// The machines that have to be started.
@@ -163,8 +213,25 @@ impl<'a> Marked<'a> {
             .unit
             .instances
             .iter()
-            .filter(move |_| self.unit.progress != Progress::Working);
+            .filter(move |_| !self.unit.progress.is_working());
         instances.filter(|one| one.state == State::Stopped)
+    }
+
+    /// What a copy waits for, or else a warning. `waiting` is a piece that does not run.
+    fn reason(self, pieces: &[Piece<'_>], waiting: Option<&Piece<'_>>) -> Option<String> {
+        let impaired = pieces.iter().find(|piece| piece.impairment().is_some());
+        let faulty = waiting.filter(|piece| piece.fault.is_some());
+        let trouble = match (faulty.or(impaired), &self.unit.progress) {
+            (None, Progress::Advancing(text)) => Some(text.clone()),
+            (piece, _) => piece.or(waiting).map(Piece::trouble),
+        };
+        let outdated = self.mark.outdated.len();
+        let rollout =
+            (outdated > 0).then(|| format!("machines that wait to be rebuilt: {outdated}"));
+        trouble
+            .into_iter()
+            .chain(rollout)
+            .reduce(|one, other| format!("{one}; {other}"))
     }
 
     pub(crate) fn observe(self) -> Observed {
@@ -181,40 +248,27 @@ impl<'a> Marked<'a> {
             .iter()
             .filter(|piece| !piece.runs(self.unit))
             .min_by_key(|piece| piece.fault.is_none());
-        let reason = waiting.map(|piece| {
-            let state = piece
-                .instances
-                .iter()
-                .map(|one| &one.state)
-                .find(|state| **state != State::Running);
-            let why = match (&piece.fault, state) {
-                (Some(fault), _) if piece.has_data => {
-                    format!("{fault}; it has data, so it is not rebuilt")
-                }
-                (Some(fault), _) => fault.clone(),
-                (None, Some(State::Stopped)) => "is powered off".to_owned(),
-                (None, None) if !piece.instances.is_empty() => "has no address yet".to_owned(),
-                (None, _) => "is starting".to_owned(),
-            };
-            format!("machine {} {why}", piece.name)
-        });
+        let reason = self.reason(&pieces, waiting);
         let is_damaged = waiting.is_some_and(|piece| piece.has_data && piece.fault.is_some());
         // A stack may have more to build than its machines.
         let awaits_stack = pieces
             .iter()
             .any(|piece| piece.part.replicas.is_none() && !mark.data.contains(&piece.name));
         let is_built = self.unit.progress == Progress::Done
-            || (self.unit.progress == Progress::Working && !awaits_stack);
+            || (self.unit.progress.is_working() && !awaits_stack);
         (observed.phase, observed.message) = match failure.filter(|_| !is_damaged) {
             Some(failure) => {
                 observed.homeless = failure.code.elsewhere() && !observed.has_data;
                 (Phase::Degraded, Some(failure.message))
             }
             None if waiting.is_some_and(|piece| piece.fault.is_some()) => (Phase::Degraded, reason),
-            None if waiting.is_none() && is_built => (Phase::Ready, None),
+            None if waiting.is_none() && is_built && mark.outdated.is_empty() => {
+                (Phase::Ready, reason)
+            }
             None => (Phase::Progressing, reason),
         };
         observed.continues = self.unit.progress == Progress::Incomplete
+            || !self.due().is_empty()
             || (self.data() != mark.data && !self.builds_stack());
         observed.drifted = self.needs_build() || self.stopped().next().is_some();
         for piece in &pieces {
@@ -240,7 +294,95 @@ impl<'a> Marked<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
+
+    /// Three replicas that are all outdated, in these states.
+    fn outdated(states: [State; 3], progress: Progress) -> (Unit, Mark) {
+        let mark = r#"{"uid": "00000000-0000-0000-0000-000000000001",
+            "app": {"namespace": "default", "name": "web"},
+            "epoch": {"incarnation": 0, "term": 0, "index": 1},
+            "parts": [{"name": "web", "replicas": 3, "keeps_disk": true, "disk": 1, "build": "new",
+                "ports": []}],
+            "outdated": {"web-0": "old", "web-1": "old", "web-2": "old"}}"#;
+        let instances = states.into_iter().zip(0..).map(|(state, index)| Instance {
+            name: format!("web-{index}"),
+            part: "web".into(),
+            id: index.to_string(),
+            state,
+            address: Some([10, 0, 0, index].into()),
+            public_address: None,
+            created: None,
+        });
+        let unit = Unit {
+            name: "unit".into(),
+            id: "1".into(),
+            mark: None,
+            progress,
+            instances: instances.collect(),
+        };
+        (unit, Mark::read(mark).unwrap())
+    }
+
+    fn marked((unit, mark): &(Unit, Mark), unchanged: Duration) -> Marked<'_> {
+        Marked {
+            unit,
+            mark,
+            unchanged,
+        }
+    }
+
+    fn unreachable(is_on: bool) -> State {
+        State::Impaired {
+            is_on,
+            why: "cannot be reached".into(),
+        }
+    }
+
+    #[test]
+    fn a_replica_that_runs_is_rebuilt_only_while_all_others_run() {
+        use State::{Running, Stopped};
+        let broken = State::Broken("no disk".into());
+        for (states, progress, due) in [
+            ([Running, Running, Running], Progress::Done, &["web-0"][..]),
+            ([Running, Running, Running], Progress::Working, &[]),
+            (
+                [Running, broken, Stopped],
+                Progress::Working,
+                &["web-1", "web-2"],
+            ),
+            ([Running, Running, unreachable(true)], Progress::Done, &[]),
+        ] {
+            let both = outdated(states, progress);
+            let copy = marked(&both, Duration::ZERO);
+            assert_eq!(Vec::from_iter(copy.due()), due, "{both:?}");
+            let seen = copy.observe();
+            assert_eq!(seen.continues, !due.is_empty());
+            assert!(seen.phase != Phase::Ready && !seen.has_data, "{seen:?}");
+        }
+    }
+
+    #[test]
+    fn a_failure_rebuilds_no_machine_that_cannot_be_seen() {
+        let failed = Progress::Failed(BackendError::new(Code::Busy, "no host"));
+        let both = outdated(
+            [State::Changing, unreachable(true), unreachable(false)],
+            failed,
+        );
+        assert_eq!(
+            Vec::from_iter(marked(&both, DEADLINE).to_rebuild()),
+            ["web-0"]
+        );
+    }
+
+    #[test]
+    fn work_fails_only_when_its_progress_stands_still() {
+        let states = [State::Changing, State::Running, State::Running];
+        let both = outdated(states, Progress::Advancing("40%".into()));
+        assert!(!marked(&both, DEADLINE).observe().homeless);
+        assert!(marked(&both, DEADLINE * 2).observe().homeless);
+    }
 
     #[test]
     fn a_stack_is_marked_and_ready_only_after_it_is_built() {
@@ -257,6 +399,7 @@ mod tests {
                 ports: Vec::new(),
             }],
             data: BTreeSet::new(),
+            outdated: BTreeMap::new(),
             kept: None,
             is_off: false,
             is_aside: false,

@@ -1,6 +1,6 @@
 //! What is stored with each unit, so that a node finds its applications again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::volume::Keeping;
 use krake_model::{AppKey, AppUid, Epoch};
@@ -21,6 +21,9 @@ pub struct Mark {
     /// The instances and stacks that keep their disks and have run, and so have data.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub data: BTreeSet<String>,
+    /// The instances of an earlier version that wait to be rebuilt, each with its [`Part::build`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub outdated: BTreeMap<String, String>,
     /// Set if the unit is a kept volume, and no copy any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Keeping>,
@@ -84,6 +87,11 @@ impl Mark {
     /// Reads the text of a mark.
     pub fn read(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
+    }
+
+    /// The [`Part::build`] that a piece of a part has now.
+    pub fn build_of<'a>(&'a self, part: &'a Part, piece: &str) -> &'a str {
+        self.outdated.get(piece).unwrap_or(&part.build)
     }
 
     pub(crate) fn text(&self) -> String {

@@ -28,6 +28,8 @@ pub struct Unit {
 pub enum Progress {
     /// The backend is working on it.
     Working,
+    /// The same, with a text that says how far it is. A new text counts as progress.
+    Advancing(String),
     /// The next step needs another call of [`Platform::build`]. That is also so if a part other
     /// than a machine has been removed by hand.
     Incomplete,
@@ -35,6 +37,12 @@ pub enum Progress {
     Done,
     /// It has failed. The code says whether another site may succeed.
     Failed(BackendError),
+}
+
+impl Progress {
+    pub(crate) const fn is_working(&self) -> bool {
+        matches!(self, Self::Working | Self::Advancing(_))
+    }
 }
 
 /// One virtual machine.
@@ -67,6 +75,27 @@ pub enum State {
     Stopped,
     /// It cannot run, for this reason.
     Broken(String),
+    /// It has a problem that a rebuild would not solve, such as a host that cannot be reached. It
+    /// is left alone, and gets traffic if it is on and has an address.
+    Impaired {
+        /// Whether it was powered on when the backend last saw it.
+        is_on: bool,
+        /// The problem, as a sentence without its subject: "shares its address".
+        why: String,
+    },
+}
+
+impl State {
+    pub(crate) const fn is_on(&self) -> bool {
+        matches!(self, Self::Running | Self::Impaired { is_on: true, .. })
+    }
+
+    pub(crate) fn impairment(&self) -> Option<&str> {
+        match self {
+            Self::Impaired { why, .. } => Some(why),
+            _ => None,
+        }
+    }
 }
 
 /// What a backend offers.
@@ -98,7 +127,8 @@ pub struct Order<'a> {
     /// Its manifests.
     pub machines: &'a [Machine],
     /// The names of instances, and of stacks, that are broken, missing or of an earlier version.
-    /// They have no data, and are rebuilt.
+    /// They have no data, and are rebuilt. Instances in [`crate::Mark::outdated`] wait for their
+    /// turn: only their ports may change.
     pub rebuild: &'a BTreeSet<String>,
     /// The names of instances, and of stacks, that have data. They must be neither changed, nor
     /// replaced, nor created again if they are missing. Only their ports may change.

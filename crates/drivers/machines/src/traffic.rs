@@ -9,7 +9,6 @@ use krake_model::traffic::Wiring;
 use crate::backend::Machines;
 use crate::cache::Entry;
 use crate::judge::Marked;
-use crate::platform::State;
 
 /// Adds the running machines of a copy.
 fn wire(copy: Marked<'_>, wiring: &mut Wiring) {
@@ -18,7 +17,7 @@ fn wire(copy: Marked<'_>, wiring: &mut Wiring) {
             .unit
             .instances
             .iter()
-            .filter(|one| one.part == part.name && one.state == State::Running);
+            .filter(|one| one.part == part.name && one.state.is_on());
         let addresses: Vec<_> = instances.filter_map(|one| one.address).collect();
         for port in part.ports.iter().filter(|port| !port.is_udp) {
             let endpoints = addresses

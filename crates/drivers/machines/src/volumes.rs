@@ -124,11 +124,7 @@ impl Machines {
         if mark.kept.is_none() || mark.is_off {
             return Ok(true);
         }
-        for instance in unit
-            .instances
-            .iter()
-            .filter(|one| one.state == State::Running)
-        {
+        for instance in unit.instances.iter().filter(|one| one.state.is_on()) {
             self.cache.platform.power(instance, false).await?;
         }
         let is_off = unit

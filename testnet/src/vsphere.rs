@@ -105,7 +105,8 @@ async fn request(
 }
 
 /// What drivers have made: `machines` (each with `name`, `power`, its size and its guestinfo), and
-/// the names of `folders` and `pools`. `requests` counts the calls of each method of the API.
+/// the names of `folders` and `pools`. `marks` has the attribute of each folder, and `requests`
+/// counts the calls of each method of the API.
 ///
 /// # Errors
 /// When the simulator does not answer.
@@ -118,9 +119,12 @@ pub async fn inventory(directory: &Path, port: u16) -> anyhow::Result<Value> {
 
 /// Acts behind the drivers' backs. The actions are:
 ///
-/// - `machine?name=PREFIX` powers machines off, and with `&destroy` removes them.
+/// - `machine?name=PREFIX` powers machines off, and with `&destroy` removes them. With
+///   `&runtime.powerState=`, `&runtime.connectionState=` or `&guest.ipAddress=` it sets only these.
+/// - `erase?name=FOLDER` empties the mark's attribute of the folders with that name.
 /// - `faults?…` replaces all faults: `delay=2s` (with `of=METHOD` for one method),
-///   `page=OBJECTS`, `no-room=METHOD` and `drop-sessions`.
+///   `page=OBJECTS`, `no-room=METHOD`, `no-host=METHOD` and `drop-sessions`. `clone-at=PERCENT`
+///   holds clones there. `long-values` lifts the limit of 255 characters for an attribute.
 ///
 /// # Errors
 /// When the simulator does not answer.

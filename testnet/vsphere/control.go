@@ -13,7 +13,9 @@ import (
 	"time"
 
 	"github.com/vmware/govmomi/simulator"
+	"github.com/vmware/govmomi/vim25/methods"
 	"github.com/vmware/govmomi/vim25/mo"
+	"github.com/vmware/govmomi/vim25/soap"
 	"github.com/vmware/govmomi/vim25/types"
 )
 
@@ -36,6 +38,7 @@ func (c *control) routes() http.Handler {
 	mux.HandleFunc("POST /sdk", c.sdk)
 	mux.HandleFunc("GET /testnet/inventory", c.inventory)
 	mux.HandleFunc("POST /testnet/machine", c.machine)
+	mux.HandleFunc("POST /testnet/erase", c.erase)
 	mux.HandleFunc("POST /testnet/faults", func(_ http.ResponseWriter, r *http.Request) {
 		c.mutex.Lock()
 		defer c.mutex.Unlock()
@@ -79,15 +82,65 @@ func (c *control) intercept(ctx *simulator.Context, method *simulator.Method) (m
 	if faults.Get("no-room") == method.Name {
 		return nil, &types.InsufficientMemoryResourcesFault{}
 	}
+	if faults.Get("no-host") == method.Name {
+		return nil, &types.HostNotConnected{}
+	}
 	switch request := method.Body.(type) {
 	case *types.RetrievePropertiesEx:
 		if page, err := strconv.Atoi(faults.Get("page")); err == nil {
 			request.Options.MaxObjects = int32(page)
 		}
 	case *types.SetField:
-		return &fields{ctx.Map.Get(method.This).(*simulator.CustomFieldsManager)}, nil
+		if len(request.Value) > 255 && !faults.Has("long-values") {
+			return nil, &types.InvalidArgument{InvalidProperty: "value"}
+		}
+		return &fields{take(ctx, method).(*simulator.CustomFieldsManager)}, nil
+	case *types.CloneVM_Task:
+		if faults.Has("clone-at") {
+			return &slowTemplate{take(ctx, method).(*simulator.VirtualMachine), c}, nil
+		}
 	}
 	return nil, nil
+}
+
+// take removes the object from a call, because a session prefers it to any other handler.
+func take(ctx *simulator.Context, method *simulator.Method) mo.Reference {
+	object := ctx.Map.Get(method.This)
+	method.This = types.ManagedObjectReference{}
+	return object
+}
+
+// slowTemplate holds its clones at the percentage that the fault `clone-at` names.
+type slowTemplate struct {
+	*simulator.VirtualMachine
+	control *control
+}
+
+func (s *slowTemplate) CloneVMTask(ctx *simulator.Context, request *types.CloneVM_Task) soap.HasFault {
+	// A task locks its entity while it runs, so this one names an entity that does not exist.
+	entity := types.ManagedObjectReference{Type: "Clone", Value: request.Name}
+	task := simulator.CreateTask(entity, "cloneVm", func(task *simulator.Task) (types.AnyType, types.BaseMethodFault) {
+		own := s.control.context()
+		own.Session = ctx.Session
+		for range time.Tick(20 * time.Millisecond) {
+			s.control.mutex.Lock()
+			percent, err := strconv.Atoi(s.control.faults.Get("clone-at"))
+			s.control.mutex.Unlock()
+			if err != nil {
+				break
+			}
+			own.WithLock(task, func() { task.Info.Progress = int32(percent) })
+		}
+		var answer soap.HasFault
+		own.WithLock(s.VirtualMachine, func() { answer = s.VirtualMachine.CloneVMTask(own, request) })
+		clone := own.Map.Get(answer.(*methods.CloneVM_TaskBody).Res.Returnval).(*simulator.Task)
+		clone.Wait()
+		if clone.Info.Error != nil {
+			return nil, clone.Info.Error.Fault
+		}
+		return clone.Info.Result, nil
+	})
+	return &methods.CloneVM_TaskBody{Res: &types.CloneVM_TaskResponse{Returnval: task.Run(ctx)}}
 }
 
 func (c *control) context() *simulator.Context {
@@ -130,7 +183,11 @@ func (c *control) inventory(w http.ResponseWriter, _ *http.Request) {
 		}
 		return names
 	}
-	answer := map[string]any{"machines": machines, "folders": below(c.folder), "pools": below(c.pool)}
+	marks := []string{}
+	for _, one := range c.units() {
+		marks = append(marks, one.Mark)
+	}
+	answer := map[string]any{"machines": machines, "folders": below(c.folder), "pools": below(c.pool), "marks": marks}
 	c.mutex.Lock()
 	answer["requests"] = c.requests
 	text := must(json.Marshal(answer))
@@ -138,17 +195,44 @@ func (c *control) inventory(w http.ResponseWriter, _ *http.Request) {
 	_, _ = w.Write(text)
 }
 
+// erase removes the custom values of the folders that have the `name`.
+func (c *control) erase(_ http.ResponseWriter, r *http.Request) {
+	ctx := c.context()
+	for _, entity := range c.registry.All("Folder") {
+		ctx.WithLock(entity, func() {
+			if entity.Entity().Name == r.URL.Query().Get("name") {
+				ctx.Update(entity, []types.PropertyChange{{Name: "customValue", Val: []types.BaseCustomFieldValue{}}})
+			}
+		})
+	}
+}
+
 // machine powers off the machines whose names begin with `name`. With `destroy`, it removes them.
+// If the request names properties, it sets only those.
 func (c *control) machine(_ http.ResponseWriter, r *http.Request) {
 	ctx := c.context()
 	ctx.Session = &simulator.Session{Registry: simulator.NewRegistry()}
+	var changes []types.PropertyChange
+	for name, values := range r.URL.Query() {
+		switch name {
+		case "runtime.powerState":
+			changes = append(changes, types.PropertyChange{Name: name, Val: types.VirtualMachinePowerState(values[0])})
+		case "runtime.connectionState":
+			changes = append(changes, types.PropertyChange{Name: name, Val: types.VirtualMachineConnectionState(values[0])})
+		case "guest.ipAddress":
+			changes = append(changes, types.PropertyChange{Name: name, Val: values[0]})
+		}
+	}
+	if changes == nil {
+		changes = []types.PropertyChange{{Name: "runtime.powerState", Val: types.VirtualMachinePowerStatePoweredOff}}
+	}
 	for _, entity := range c.registry.All("VirtualMachine") {
 		vm := entity.(*simulator.VirtualMachine)
 		if vm.Config.Template || !strings.HasPrefix(vm.Name, r.URL.Query().Get("name")) {
 			continue
 		}
 		ctx.WithLock(vm, func() {
-			ctx.Update(vm, []types.PropertyChange{{Name: "runtime.powerState", Val: types.VirtualMachinePowerStatePoweredOff}})
+			ctx.Update(vm, changes)
 			if r.URL.Query().Has("destroy") {
 				vm.DestroyTask(ctx, &types.Destroy_Task{This: vm.Self})
 			}

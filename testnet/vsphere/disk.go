@@ -10,6 +10,7 @@ import (
 	"github.com/vmware/govmomi/object"
 	"github.com/vmware/govmomi/simulator"
 	"github.com/vmware/govmomi/vim25"
+	"github.com/vmware/govmomi/vim25/mo"
 	"github.com/vmware/govmomi/vim25/types"
 )
 
@@ -17,6 +18,15 @@ import (
 type unit struct {
 	Mark     string
 	Machines map[string]machine
+	// The attributes of the folders in it, by their names.
+	Folders map[string]string
+}
+
+func attribute(folder *mo.ManagedEntity) string {
+	for _, value := range folder.CustomValue {
+		return value.(*types.CustomFieldStringValue).Value
+	}
+	return ""
 }
 
 type machine struct {
@@ -30,11 +40,15 @@ func (c *control) units() map[string]*unit {
 	for _, entity := range c.registry.All("Folder") {
 		ctx.WithLock(entity, func() {
 			if own := entity.Entity(); own.Parent != nil && *own.Parent == c.folder {
-				one := &unit{Machines: map[string]machine{}}
-				for _, value := range own.CustomValue {
-					one.Mark = value.(*types.CustomFieldStringValue).Value
-				}
+				one := &unit{attribute(own), map[string]machine{}, map[string]string{}}
 				units[own.Name], byFolder[own.Self] = one, one
+			}
+		})
+	}
+	for _, entity := range c.registry.All("Folder") {
+		ctx.WithLock(entity, func() {
+			if own := entity.Entity(); own.Parent != nil && byFolder[*own.Parent] != nil {
+				byFolder[*own.Parent].Folders[own.Name] = attribute(own)
 			}
 		})
 	}
@@ -81,6 +95,9 @@ func (c *control) restore(file string, template types.ManagedObjectReference) {
 		folder := must(object.NewFolder(client, c.folder).CreateFolder(ctx, name))
 		pool := must(object.NewResourcePool(client, c.pool).Create(ctx, name, types.DefaultResourceConfigSpec())).Reference()
 		must(0, fields.Set(ctx, folder.Reference(), mark, one.Mark))
+		for name, value := range one.Folders {
+			must(0, fields.Set(ctx, must(folder.CreateFolder(ctx, name)).Reference(), mark, value))
+		}
 		for name, saved := range one.Machines {
 			config := types.VirtualMachineConfigSpec{NumCPUs: saved.CPUs, MemoryMB: int64(saved.MemoryMiB)}
 			for key, value := range saved.Options {

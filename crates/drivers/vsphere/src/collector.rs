@@ -107,11 +107,23 @@ impl Client {
         this: &Reference,
         arguments: Vec<Element>,
     ) -> Result<()> {
+        self.run_reporting(method, this, arguments, |_| ()).await
+    }
+
+    /// The same, and reports the percentage that is done whenever the task has one.
+    pub(crate) async fn run_reporting(
+        &self,
+        method: &str,
+        this: &Reference,
+        arguments: Vec<Element>,
+        report: impl Fn(u64),
+    ) -> Result<()> {
+        const PATHS: &[&str] = &["info.state", "info.error", "info.progress"];
         let task = self.create(method, this, arguments).await?;
         let mut backoff = Backoff::new(Duration::from_millis(25), Duration::from_secs(5));
         loop {
             tokio::time::sleep(backoff.next_pause()).await;
-            let info = match self.get(&task, &["info.state", "info.error"]).await {
+            let info = match self.get(&task, PATHS).await {
                 // The task goes on while the vCenter cannot be reached.
                 Err(fault) if fault.error.code == Code::Unreachable => continue,
                 info => info?,
@@ -125,7 +137,7 @@ impl Client {
                         format!("the vCenter has lost the task {method}"),
                     ));
                 }
-                _ => {}
+                _ => info.number("info.progress").into_iter().for_each(&report),
             }
         }
     }

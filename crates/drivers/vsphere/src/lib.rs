@@ -6,6 +6,7 @@
 mod collector;
 mod guest;
 mod machine;
+mod mark;
 mod places;
 mod platform;
 mod settings;

@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use krake_driver::{BackendError, Code};
-use krake_machines::{Instance, Machine, Order, Platform, Room, Unit};
+use krake_machines::{Instance, Machine, Mark, Order, Platform, Room, Unit};
 use krake_model::Resources;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::guest::Stamp;
+use crate::mark::Stored;
 use crate::places::Places;
-use crate::soap::{self, Client};
-use crate::unit::{Need, Objects, Vm, machine_name};
-use crate::vcenter::VCenter;
+use crate::soap;
+use crate::unit::{Need, Vm, machine_name};
+use crate::vcenter::{Record, VCenter};
 use crate::xml::{Element, Reference, leaf, node};
 use crate::{machine, watch};
 
@@ -24,7 +25,8 @@ const RACE_PAUSE: Duration = Duration::from_secs(1);
 
 /// What is done to one machine in the background.
 enum Step {
-    Clone(Reference, Vec<Element>),
+    /// Clones a template for a build.
+    Clone(Reference, Vec<Element>, String),
     /// Configures a clone, and powers it on.
     Configure(Reference, Arc<Places>, Box<Machine>, Stamp),
     Ports(Reference, Stamp),
@@ -33,10 +35,24 @@ enum Step {
 }
 
 impl Step {
-    async fn take(self, client: &Client, instance: &str) -> soap::Result<()> {
+    async fn take(self, vcenter: &VCenter, unit: &str, instance: &str) -> soap::Result<()> {
+        let client = &vcenter.client;
         match self {
-            Self::Clone(template, arguments) => {
-                client.run("CloneVM_Task", &template, arguments).await
+            Self::Clone(template, arguments, build) => {
+                vcenter.with(unit, |record| {
+                    record.work.cloned.insert(instance.to_owned(), build)
+                });
+                let report = |percent| {
+                    let before = vcenter.with(unit, |record| {
+                        record.work.copied.insert(instance.to_owned(), percent)
+                    });
+                    if before != Some(percent) {
+                        vcenter.changed.notify_one();
+                    }
+                };
+                client
+                    .run_reporting("CloneVM_Task", &template, arguments, report)
+                    .await
             }
             Self::Configure(vm, places, manifest, stamp) => {
                 machine::configure(client, &places, &vm, &manifest, instance, &stamp).await?;
@@ -55,13 +71,16 @@ impl Step {
 /// The next step for each instance of an order whose folder and pool exist.
 fn plan(
     order: &Order<'_>,
-    objects: &Objects,
+    Record { objects, work, .. }: &Record,
     places: &Arc<Places>,
 ) -> soap::Result<Vec<(String, Step)>> {
     let (mut steps, mut left) = (Vec::new(), BTreeMap::from_iter(&objects.machines));
     let (Some(folder), Some(pool)) = (&objects.folder, &objects.pool) else {
         return Ok(steps);
     };
+    let mut outdated = Mark::read(order.mark)
+        .map(|mark| mark.outdated)
+        .unwrap_or_default();
     for (manifest, instance) in order
         .machines
         .iter()
@@ -69,7 +88,9 @@ fn plan(
     {
         let stamp = Stamp::new(
             machine_name(order.name, &instance),
-            manifest.build(),
+            outdated
+                .remove(&instance)
+                .unwrap_or_else(|| manifest.build()),
             &manifest.ports,
         );
         let has_data = order.protected.contains(&instance);
@@ -84,10 +105,20 @@ fn plan(
                     pool,
                     &places.datastore.clone()?,
                 ),
+                manifest.build(),
             ),
             Some(vm) if order.rebuild.contains(&instance) && !has_data => Step::Destroy(vm.clone()),
             Some(vm) => match vm.need(Some(&stamp), has_data) {
                 Need::Nothing => continue,
+                // The version has changed while the clone was running.
+                Need::Configuration
+                    if work
+                        .cloned
+                        .get(&instance)
+                        .is_some_and(|build| *build != stamp.build) =>
+                {
+                    Step::Destroy(vm.clone())
+                }
                 Need::Configuration => Step::Configure(
                     vm.reference.clone(),
                     Arc::clone(places),
@@ -144,14 +175,23 @@ impl Vsphere {
         }
     }
 
-    /// Begins the steps that `choose` finds for a unit, except for instances that are in a step.
+    /// Begins the steps that `choose` finds for a unit, except for instances that are in a step, or
+    /// that the vCenter cannot see.
     fn begin(
         &self,
         unit: &str,
-        choose: impl FnOnce(&Objects) -> soap::Result<Vec<(String, Step)>>,
+        choose: impl FnOnce(&Record) -> soap::Result<Vec<(String, Step)>>,
     ) -> Result<(), BackendError> {
         let steps = self.vcenter.with(unit, |record| {
-            let mut steps = choose(&record.objects)?;
+            let mut steps = choose(record)?;
+            steps.retain(|(instance, _)| {
+                record
+                    .objects
+                    .machines
+                    .get(instance)
+                    .and_then(Vm::unseen)
+                    .is_none()
+            });
             steps.retain(|(instance, _)| record.work.running.insert(instance.clone()));
             soap::Result::Ok(steps)
         })?;
@@ -168,12 +208,43 @@ impl Vsphere {
         Ok(())
     }
 
-    async fn store_mark(&self, folder: &Reference, mark: &str) -> Result<(), BackendError> {
+    /// Replaces the mark that a folder has `stored`.
+    async fn store_mark(
+        &self,
+        folder: &Reference,
+        stored: &Stored,
+        mark: &str,
+    ) -> Result<(), BackendError> {
+        // A mark of version 0.5.0 keeps its form while the vCenter takes it, so that a site can go
+        // back to that version.
+        if stored.is_whole() {
+            match self.set_attribute(folder, mark).await {
+                Err(error) if error.code != Code::Unreachable => {}
+                done => return done,
+            }
+        }
+        let (client, (head, pieces)) = (&self.vcenter.client, stored.split(mark));
+        for (name, value) in pieces {
+            let piece = match stored.pieces.get(&name) {
+                Some((_, old)) if *old == value => continue,
+                Some((piece, _)) => piece.clone(),
+                None => {
+                    client
+                        .create("CreateFolder", folder, vec![leaf("name", name)])
+                        .await?
+                }
+            };
+            self.set_attribute(&piece, &value).await?;
+        }
+        self.set_attribute(folder, &head).await
+    }
+
+    async fn set_attribute(&self, folder: &Reference, value: &str) -> Result<(), BackendError> {
         let (client, places) = (&self.vcenter.client, self.vcenter.places().await?);
         let arguments = vec![
             folder.named("entity"),
             leaf("key", &places.field),
-            leaf("value", mark),
+            leaf("value", value),
         ];
         client
             .call(
@@ -187,7 +258,7 @@ impl Vsphere {
 }
 
 async fn work(vcenter: Arc<VCenter>, unit: String, instance: String, step: Step) {
-    let failure = match step.take(&vcenter.client, &instance).await {
+    let failure = match step.take(&vcenter, &unit, &instance).await {
         Ok(()) => None,
         // The next read shows what is left to do after an outage or a task of another client.
         Err(fault)
@@ -215,6 +286,7 @@ async fn work(vcenter: Arc<VCenter>, unit: String, instance: String, step: Step)
     }
     vcenter.with(&unit, |record| {
         record.work.running.remove(&instance);
+        record.work.copied.remove(&instance);
         record.work.failed.remove(&instance);
         record
             .work
@@ -286,9 +358,7 @@ impl Platform for Vsphere {
 
     async fn read(&self, name: &str) -> Result<Option<Unit>, BackendError> {
         self.vcenter.read(name).await?;
-        Ok(self
-            .vcenter
-            .with(name, |record| record.objects.unit(name, &record.work)))
+        Ok(self.vcenter.unit(name))
     }
 
     async fn changed(&self, _is_busy: bool) {
@@ -338,8 +408,9 @@ impl Platform for Vsphere {
                     .await?
             }
         };
-        if objects.mark.as_deref() != Some(order.mark) {
-            self.store_mark(&folder, order.mark).await?;
+        if objects.is_mark_damaged || objects.mark.as_deref() != Some(order.mark) {
+            self.store_mark(&folder, &objects.stored, order.mark)
+                .await?;
         }
         if objects.pool.is_none() {
             client
@@ -349,11 +420,12 @@ impl Platform for Vsphere {
         self.vcenter.read(order.name).await?;
         self.vcenter
             .with(order.name, |record| record.work.failed.clear());
-        self.begin(order.name, |objects| plan(order, objects, &places))
+        self.begin(order.name, |record| plan(order, record, &places))
     }
 
     async fn set_mark(&self, unit: &Unit, mark: &str) -> Result<(), BackendError> {
-        self.store_mark(&Reference::new("Folder", &unit.id), mark)
+        let objects = self.vcenter.read(&unit.name).await?;
+        self.store_mark(&Reference::new("Folder", &unit.id), &objects.stored, mark)
             .await
     }
 
@@ -382,8 +454,9 @@ impl Platform for Vsphere {
             .with(name, |record| record.work.running.is_empty());
         let objects = self.vcenter.read(name).await?;
         if !was_idle || !objects.machines.is_empty() {
-            return self.begin(name, |objects| {
-                let machines = objects
+            return self.begin(name, |record| {
+                let machines = record
+                    .objects
                     .machines
                     .iter()
                     .filter(|(_, vm)| !vm.is_being_cloned());
@@ -392,12 +465,14 @@ impl Platform for Vsphere {
                     .collect())
             });
         }
-        if let Some(folder) = &objects.folder {
+        let pieces = Vec::from_iter(objects.stored.pieces.values().map(|(piece, _)| piece));
+        for folder in objects.folder.iter().chain(pieces.iter().copied()) {
             // A vCenter destroys a folder with all that it contains.
             let content = client.get(folder, &["childEntity"]).await?;
             if content
                 .all("childEntity")
-                .any(|all| !all.children.is_empty())
+                .flat_map(|all| &all.children)
+                .any(|child| pieces.iter().all(|piece| piece.id != child.text))
             {
                 let text = format!(
                     "the folder {name} contains objects that Krake has not made, or that were renamed: move them out of it"
@@ -425,7 +500,7 @@ impl Platform for Vsphere {
 
     async fn problems(&self) -> Vec<String> {
         match self.vcenter.find_places().await {
-            Ok(places) => places.problems(),
+            Ok(places) => [places.problems(), self.vcenter.problems()].concat(),
             Err(fault) => vec![fault.error.message],
         }
     }

@@ -53,6 +53,10 @@ impl Fault {
             "ConcurrentAccess"
             | "DuplicateName"
             | "HostCommunication"
+            | "HostNotConnected"
+            | "HostNotReachable"
+            | "InvalidHostConnectionState"
+            | "InvalidHostState"
             | "InvalidPowerState"
             | "InvalidState"
             | "ManagedObjectNotFound"
@@ -386,6 +390,14 @@ mod tests {
                 .message
                 .ends_with("Denied. (NoPermission); give the account the privilege Folder.Create")
         );
+    }
+
+    #[test]
+    fn a_lost_host_sends_no_application_elsewhere() {
+        for kind in ["HostNotConnectedFault", "HostNotReachableFault"] {
+            let fault = fault_in(node("Fault", [node("detail", [node(kind, [])])]));
+            assert_eq!(fault.error.code, Code::Busy, "{kind}");
+        }
     }
 
     #[test]

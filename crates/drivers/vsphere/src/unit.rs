@@ -1,15 +1,17 @@
-//! What the vCenter has of a unit, and what that means. Pure.
+//! What the vCenter has of a unit, and what that means.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use krake_driver::BackendError;
 use krake_machines::{Instance, Mark, Progress, State, Unit};
 
 use crate::collector::Object;
 use crate::guest::{STAMP, Stamp};
+use crate::mark::{PIECE, Stored};
 use crate::places::Places;
-use crate::xml::Reference;
+use crate::xml::{Element, Reference};
 
 pub(crate) const POWER: &str = "runtime.powerState";
 pub(crate) const CONNECTION: &str = "runtime.connectionState";
@@ -21,6 +23,15 @@ pub(crate) const PROPERTIES: &[&str] = &[
     "name", "parent", POWER, CONNECTION, ADDRESS, CPU, MEMORY, STAMP,
 ];
 
+/// How long a machine may be inaccessible, orphaned or invalid before it counts as broken. An
+/// outage of its storage or a failover of its host ends by itself.
+const BROKEN_AFTER: Duration = Duration::from_secs(300);
+/// What helps against clones that get one address from DHCP.
+pub(crate) const OWN_ID: &str = "each machine needs its own /etc/machine-id, so run `cloud-init clean --machine-id` in the template";
+
+/// The names of the machines that report each address.
+pub(crate) type Addresses = BTreeMap<IpAddr, Vec<String>>;
+
 /// The name of an instance's machine. Other machines in the folder do not have its suffix.
 pub(crate) fn machine_name(unit: &str, instance: &str) -> String {
     format!(
@@ -29,12 +40,20 @@ pub(crate) fn machine_name(unit: &str, instance: &str) -> String {
     )
 }
 
+/// A machine that the vCenter cannot manage. Its guest may well be running.
+#[derive(Debug, Clone)]
+struct Lost {
+    connection: String,
+    /// `None` if only its host is disconnected, which says nothing about the machine.
+    broken_at: Option<Instant>,
+    was_on: bool,
+}
+
 #[derive(Debug, Clone)]
 pub(crate) struct Vm {
     pub(crate) reference: Reference,
     pub(crate) is_on: bool,
-    /// Why the vCenter cannot manage it.
-    broken: Option<String>,
+    lost: Option<Lost>,
     address: Option<IpAddr>,
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
@@ -71,8 +90,11 @@ impl Vm {
         Self {
             reference: reference.clone(),
             is_on,
-            broken: (!matches!(connection, "connected" | ""))
-                .then(|| format!("the vCenter reports it as {connection}")),
+            lost: (!matches!(connection, "connected" | "")).then(|| Lost {
+                connection: connection.to_owned(),
+                broken_at: (connection != "disconnected").then(|| Instant::now() + BROKEN_AFTER),
+                was_on: is_on,
+            }),
             address: properties
                 .text_of(ADDRESS)
                 .parse()
@@ -84,23 +106,75 @@ impl Vm {
         }
     }
 
+    /// Keeps what was known of a machine that is lost, because the vCenter may report none of it.
+    fn remember(&mut self, before: &Self) {
+        let Some(lost) = self
+            .lost
+            .as_mut()
+            .filter(|_| self.reference == before.reference)
+        else {
+            return;
+        };
+        let earlier = before.lost.as_ref();
+        lost.was_on |= earlier.map_or(before.is_on, |earlier| earlier.was_on);
+        lost.broken_at = lost
+            .broken_at
+            .map(|at| earlier.and_then(|one| one.broken_at).unwrap_or(at));
+        self.address = self.address.or(before.address);
+        self.stamp = self.stamp.take().or_else(|| before.stamp.clone());
+        (self.cpu, self.memory) = (self.cpu.max(before.cpu), self.memory.max(before.memory));
+    }
+
+    /// Its connection state, if it is lost and does not count as broken. It is left alone then.
+    pub(crate) fn unseen(&self) -> Option<&str> {
+        let lost = self.lost.as_ref()?;
+        let is_broken = lost.broken_at.is_some_and(|at| at <= Instant::now());
+        (!is_broken).then_some(&lost.connection)
+    }
+
+    /// The address that its guest reports now.
+    pub(crate) fn reported_address(&self) -> Option<IpAddr> {
+        self.address.filter(|_| self.lost.is_none())
+    }
+
+    /// Its address, unless another machine reports it. Traffic could reach the wrong application.
+    fn own_address(&self, all: &Addresses) -> Option<IpAddr> {
+        let own = usize::from(self.lost.is_none());
+        self.address
+            .filter(|address| all.get(address).map_or(0, Vec::len) <= own)
+    }
+
+    /// Its state, if the vCenter cannot manage it.
+    fn lost_state(&self) -> Option<State> {
+        let Lost {
+            connection, was_on, ..
+        } = self.lost.as_ref()?;
+        Some(match self.unseen() {
+            Some(_) => State::Impaired {
+                is_on: *was_on,
+                why: format!("is in an unknown state: the vCenter reports it as {connection}"),
+            },
+            None => State::Broken(format!("the vCenter reports it as {connection}")),
+        })
+    }
+
     /// A vCenter lists a clone without its configuration while it copies the disks.
     pub(crate) const fn is_being_cloned(&self) -> bool {
-        self.cpu == 0 && self.broken.is_none()
+        self.cpu == 0 && self.lost.is_none()
     }
 
     pub(crate) fn need(&self, wanted: Option<&Stamp>, has_data: bool) -> Need {
         match (&self.stamp, wanted) {
-            _ if self.is_being_cloned() => Need::Nothing,
+            _ if self.is_being_cloned() || self.unseen().is_some() => Need::Nothing,
             (Some(own), Some(wanted)) if own.build == wanted.build => {
-                if own.ports == wanted.ports || self.broken.is_some() {
+                if own.ports == wanted.ports || self.lost.is_some() {
                     Need::Nothing
                 } else {
                     Need::Ports
                 }
             }
             _ if has_data => Need::Nothing,
-            (None, Some(_)) if !self.is_on && self.broken.is_none() => Need::Configuration,
+            (None, Some(_)) if !self.is_on && self.lost.is_none() => Need::Configuration,
             _ => Need::Removal,
         }
     }
@@ -111,7 +185,10 @@ impl Vm {
 pub(crate) struct Objects {
     pub(crate) folder: Option<Reference>,
     pub(crate) pool: Option<Reference>,
+    pub(crate) stored: Stored,
+    /// If the stored mark is damaged, this is the last one that was read, or else its head.
     pub(crate) mark: Option<String>,
+    pub(crate) is_mark_damaged: bool,
     /// Its machines, by the names of their instances.
     pub(crate) machines: BTreeMap<String, Vm>,
 }
@@ -121,6 +198,29 @@ pub(crate) struct Objects {
 pub(crate) struct Work {
     pub(crate) running: BTreeSet<String>,
     pub(crate) failed: BTreeMap<String, BackendError>,
+    /// The build for which each instance was last cloned. A clone has no stamp yet.
+    pub(crate) cloned: BTreeMap<String, String>,
+    /// The percentage of each running clone that is done.
+    pub(crate) copied: BTreeMap<String, u64>,
+}
+
+impl Work {
+    fn progress(&self) -> Progress {
+        let clones = self.copied.iter();
+        let clones = Vec::from_iter(clones.map(|(name, percent)| format!("{name} ({percent}%)")));
+        if clones.is_empty() {
+            Progress::Working
+        } else {
+            Progress::Advancing(format!("the vCenter is cloning {}", clones.join(", ")))
+        }
+    }
+}
+
+/// The value of a folder's attribute for marks.
+fn attribute(folder: &Element, places: &Places) -> String {
+    let mut fields = folder.all("customValue").flat_map(|all| &all.children);
+    let field = fields.find(|field| field.text_of("key") == places.field);
+    field.map_or("", |field| field.text_of("value")).to_owned()
 }
 
 /// Sorts objects into the units whose names begin with `prefix`.
@@ -140,38 +240,56 @@ pub(crate) fn group(
         if reference.kind == "ResourcePool" && parent == Some(&places.pool) {
             units.entry(name.to_owned()).or_default().pool = Some(reference.clone());
         } else if reference.kind == "Folder" && parent == Some(&places.folder) {
-            let mut fields = properties.all("customValue").flat_map(|all| &all.children);
-            let mark = fields
-                .find(|field| field.text_of("key") == places.field)
-                .map(|field| field.text_of("value"));
             let unit = units.entry(name.to_owned()).or_default();
             unit.folder = Some(reference.clone());
-            unit.mark = mark.filter(|mark| !mark.is_empty()).map(str::to_owned);
+            unit.stored.head = attribute(properties, places);
             folders.insert(reference, name);
         }
     }
-    for vm in objects
-        .iter()
-        .filter(|object| object.reference.kind == "VirtualMachine")
-    {
-        if let Some(&name) = vm
-            .properties
-            .reference("parent")
-            .and_then(|parent| folders.get(&parent))
-            && let Some(instance) = vm
-                .properties
-                .text_of("name")
-                .strip_suffix(&machine_name(name, ""))
-            && let Some(unit) = units.get_mut(name)
+    for object in objects {
+        let (kind, properties) = (&object.reference.kind, &object.properties);
+        let parent = properties.reference("parent");
+        let Some(&name) = parent.and_then(|parent| folders.get(&parent)) else {
+            continue;
+        };
+        let (own, unit) = (
+            properties.text_of("name"),
+            units.entry(name.to_owned()).or_default(),
+        );
+        if kind == "Folder" && own.starts_with(PIECE) {
+            let piece = (object.reference.clone(), attribute(properties, places));
+            unit.stored.pieces.insert(own.to_owned(), piece);
+        } else if kind == "VirtualMachine"
+            && let Some(instance) = own.strip_suffix(&machine_name(name, ""))
         {
-            unit.machines.insert(instance.to_owned(), Vm::read(vm));
+            unit.machines.insert(instance.to_owned(), Vm::read(object));
         }
+    }
+    for unit in units
+        .values_mut()
+        .filter(|unit| !unit.stored.head.is_empty())
+    {
+        let mark = unit.stored.join();
+        unit.is_mark_damaged = mark.is_none();
+        unit.mark = mark.or_else(|| Some(unit.stored.head.clone()));
     }
     units
 }
 
 impl Objects {
-    pub(crate) fn unit(&self, name: &str, work: &Work) -> Option<Unit> {
+    /// Keeps what an earlier read has seen, and this one could not.
+    pub(crate) fn remember(&mut self, before: &Self) {
+        if self.is_mark_damaged && self.folder == before.folder && before.mark.is_some() {
+            self.mark.clone_from(&before.mark);
+        }
+        for (instance, vm) in &mut self.machines {
+            if let Some(before) = before.machines.get(instance) {
+                vm.remember(before);
+            }
+        }
+    }
+
+    pub(crate) fn unit(&self, name: &str, work: &Work, addresses: &Addresses) -> Option<Unit> {
         let id = self.folder.as_ref().or(self.pool.as_ref())?.id.clone();
         let mark = self.mark.as_deref().and_then(Mark::read);
         let has_data = |instance: &String| {
@@ -179,17 +297,21 @@ impl Objects {
                 .is_some_and(|mark| mark.data.contains(instance))
         };
         let mut wanted = BTreeMap::new();
-        for part in mark.iter().flat_map(|mark| &mark.parts) {
+        for (mark, part) in mark
+            .iter()
+            .flat_map(|mark| mark.parts.iter().map(move |part| (mark, part)))
+        {
             for instance in part.pieces() {
                 let stamp = Stamp::new(
                     machine_name(name, &instance),
-                    part.build.clone(),
+                    mark.build_of(part, &instance).to_owned(),
                     &part.ports,
                 );
                 wanted.insert(instance, stamp);
             }
         }
         let mut is_incomplete = mark.is_none()
+            || self.is_mark_damaged
             || self.pool.is_none()
             || wanted
                 .keys()
@@ -199,12 +321,19 @@ impl Objects {
             let need = vm.need(wanted.get(instance), has_data(instance));
             is_incomplete |= need != Need::Nothing;
             let is_current = matches!(need, Need::Nothing | Need::Ports);
-            let state = match &vm.broken {
-                Some(why) => State::Broken(why.clone()),
+            let address = vm.own_address(addresses);
+            let state = match vm.lost_state() {
+                Some(state) => state,
                 // A kept unit is never built, so its machines have to show their power state.
                 None if !is_current && mark.as_ref().is_none_or(|mark| mark.kept.is_none()) => {
                     State::Changing
                 }
+                None if address != vm.address => State::Impaired {
+                    is_on: true,
+                    why: format!(
+                        "shares its address with another machine, and gets no traffic: {OWN_ID}"
+                    ),
+                },
                 None if vm.is_on => State::Running,
                 None if work.running.contains(instance) => State::Changing,
                 None => State::Stopped,
@@ -214,15 +343,15 @@ impl Objects {
                 part: instance.rsplit_once('-').unwrap_or_default().0.to_owned(),
                 id: vm.reference.id.clone(),
                 state,
-                address: vm.address,
-                public_address: vm.address,
+                address,
+                public_address: address,
                 created: None,
             });
         }
         let progress = match work.failed.values().next() {
             Some(error) => Progress::Failed(error.clone()),
             None if !work.running.is_empty() || instances.len() < self.machines.len() => {
-                Progress::Working
+                work.progress()
             }
             None if is_incomplete => Progress::Incomplete,
             None => Progress::Done,
@@ -234,5 +363,57 @@ impl Objects {
             progress,
             instances,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::xml::{leaf, node};
+
+    fn vm(properties: &[(&str, &str)]) -> Vm {
+        Vm::read(&Object {
+            reference: Reference::new("VirtualMachine", "vm-1"),
+            properties: node("", properties.iter().map(|(name, text)| leaf(name, text))),
+        })
+    }
+
+    #[test]
+    fn a_lost_machine_keeps_its_address_until_another_one_reports_it() {
+        let mut lost = vm(&[(CONNECTION, "disconnected")]);
+        lost.remember(&vm(&[
+            (POWER, "poweredOn"),
+            (ADDRESS, "10.0.0.1"),
+            (CPU, "2"),
+        ]));
+        assert!(matches!(
+            lost.lost_state(),
+            Some(State::Impaired { is_on: true, .. })
+        ));
+        assert_eq!((lost.need(None, false), lost.cpu), (Need::Nothing, 2));
+        let address = lost.own_address(&Addresses::new()).unwrap();
+        assert_eq!(
+            lost.own_address(&[(address, vec!["other".into()])].into()),
+            None
+        );
+    }
+
+    #[test]
+    fn a_machine_is_broken_after_a_while_unless_only_its_host_is_lost() {
+        for (connection, is_broken) in [
+            ("inaccessible", true),
+            ("orphaned", true),
+            ("disconnected", false),
+        ] {
+            let mut before = vm(&[(CONNECTION, connection)]);
+            assert_eq!(before.unseen(), Some(connection));
+            let mut now = before.clone();
+            before.lost.as_mut().unwrap().broken_at = Some(Instant::now());
+            now.remember(&before);
+            assert_eq!(
+                matches!(now.lost_state(), Some(State::Broken(_))),
+                is_broken
+            );
+        }
     }
 }

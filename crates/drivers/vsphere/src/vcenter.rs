@@ -13,7 +13,7 @@ use crate::Settings;
 use crate::collector::{along, from, wanted};
 use crate::places::Places;
 use crate::soap::{Client, Result};
-use crate::unit::{self, Objects, Work};
+use crate::unit::{self, Addresses, OWN_ID, Objects, Work, machine_name};
 use crate::xml::{Element, leaf};
 
 /// How long the objects that the settings name are remembered.
@@ -30,14 +30,29 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    fn store(&mut self, begun: Instant, objects: Objects) {
+    fn store(&mut self, begun: Instant, mut objects: Objects) {
         if self.read_at <= Some(begun) {
             if objects.folder.is_none() {
                 self.work.failed.clear();
             }
+            objects.remember(&self.objects);
             (self.objects, self.read_at) = (objects, Some(begun));
         }
     }
+}
+
+fn addresses(records: &BTreeMap<String, Record>) -> Addresses {
+    let mut all = Addresses::new();
+    for (name, record) in records {
+        for (instance, vm) in &record.objects.machines {
+            if let Some(address) = vm.reported_address() {
+                all.entry(address)
+                    .or_default()
+                    .push(machine_name(name, instance));
+            }
+        }
+    }
+    all
 }
 
 pub(crate) struct VCenter {
@@ -159,10 +174,42 @@ impl VCenter {
         }))
     }
 
+    /// What the operator has to repair in the units.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let (records, mut problems) = (self.records.lock(), Vec::new());
+        for (address, machines) in addresses(&records) {
+            if machines.len() > 1 {
+                let machines = machines.join(", ");
+                problems.push(format!(
+                    "the machines {machines} share the address {address}: {OWN_ID}"
+                ));
+            }
+        }
+        for (name, Record { objects, .. }) in records.iter() {
+            if objects.is_mark_damaged {
+                problems.push(format!("the mark of the folder {name} is damaged: restore the attribute krake.mark there and in its folders `mark-…`"));
+            }
+            problems.extend(objects.machines.iter().filter_map(|(instance, vm)| {
+                let (machine, connection) = (machine_name(name, instance), vm.unseen()?);
+                Some(format!(
+                    "the machine {machine} is {connection}: check its host and its datastore"
+                ))
+            }));
+        }
+        problems
+    }
+
+    pub(crate) fn unit(&self, name: &str) -> Option<Unit> {
+        let records = self.records.lock();
+        let Record { objects, work, .. } = records.get(name)?;
+        objects.unit(name, work, &addresses(&records))
+    }
+
     pub(crate) fn units(&self) -> Vec<Unit> {
-        let mut units = Vec::new();
-        self.records.lock().retain(|name, record| {
-            let unit = record.objects.unit(name, &record.work);
+        let (mut records, mut units) = (self.records.lock(), Vec::new());
+        let addresses = addresses(&records);
+        records.retain(|name, record| {
+            let unit = record.objects.unit(name, &record.work, &addresses);
             let stays = unit.is_some()
                 || !record.work.running.is_empty()
                 || record.read_at.is_some_and(|at| at.elapsed() < GONE_TIME);

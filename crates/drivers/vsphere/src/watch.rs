@@ -11,6 +11,7 @@ use std::time::Duration;
 use krake_driver::{BackendError, Code};
 
 use crate::collector::{Object, along, from};
+use crate::mark::PIECE;
 use crate::soap::{Fault, Result};
 use crate::unit::{ADDRESS, CONNECTION, POWER};
 use crate::vcenter::{VCenter, of_units, to_units};
@@ -21,7 +22,7 @@ const FAILED_PAUSE: Duration = Duration::from_secs(1);
 /// When more units have changed, one read of all units is cheaper.
 const SINGLE_READS_MAX: usize = 10;
 
-/// The names of folders and pools, and the folders of machines.
+/// The names of folders and pools, and the folders of machines and of the pieces of marks.
 #[derive(Default)]
 struct Index {
     names: BTreeMap<Reference, String>,
@@ -63,7 +64,9 @@ impl Index {
             if *has_left {
                 self.names.remove(reference);
                 self.parents.remove(reference);
-            } else if reference.kind == "VirtualMachine" {
+            } else if reference.kind == "VirtualMachine"
+                || properties.text_of("name").starts_with(PIECE)
+            {
                 self.parents.extend(
                     properties
                         .reference("parent")

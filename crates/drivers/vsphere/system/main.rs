@@ -1,6 +1,8 @@
 //! The vSphere driver against VMware's simulator.
 
+mod marks;
 mod simulator;
+mod troubles;
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -18,6 +18,15 @@ pub(crate) struct Simulator {
     pub(crate) processes: Vec<ProcessId>,
 }
 
+pub(crate) fn site() -> Site {
+    Site {
+        federation: FederationId::from_bytes([7; 32]),
+        name: "site".to_owned(),
+        backend: "vsphere".to_owned(),
+        namespaces: Vec::new(),
+    }
+}
+
 impl Simulator {
     pub(crate) async fn start() -> Result<Self> {
         let directory = tempfile::tempdir()?;
@@ -37,13 +46,7 @@ impl Simulator {
         let mut settings: Settings = table.try_into()?;
         change(&mut settings);
         settings.check().map_err(anyhow::Error::msg)?;
-        let site = Site {
-            federation: FederationId::from_bytes([7; 32]),
-            name: "site".to_owned(),
-            backend: "vsphere".to_owned(),
-            namespaces: Vec::new(),
-        };
-        Ok(Arc::new(krake_vsphere_driver::open(&settings, site)?))
+        Ok(Arc::new(krake_vsphere_driver::open(&settings, site())?))
     }
 
     pub(crate) async fn inventory(&self) -> Result<Value> {

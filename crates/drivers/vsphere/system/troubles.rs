@@ -1,0 +1,183 @@
+//! Lost hosts, shared addresses, slow clones and new versions: machines that serve go on serving.
+
+use anyhow::Result;
+use krake_conformance::{delete, drive, machine, ready, workload};
+use krake_driver::{Backend, Observed, Phase, Workload};
+use serde_json::Value;
+
+use crate::simulator::Simulator;
+use crate::{app, until};
+
+fn says(seen: &Observed, text: &str) -> bool {
+    seen.message.as_ref().is_some_and(|why| why.contains(text))
+}
+
+async fn until_it_says(driver: &dyn Backend, app: &Workload, text: &str) -> Result<Observed> {
+    drive(driver, app, text, |seen| says(seen, text)).await
+}
+
+async fn endpoints(driver: &dyn Backend) -> Result<usize> {
+    let all = driver.wiring().await?.endpoints;
+    Ok(all.values().map(|one| one.len()).sum())
+}
+
+fn set_cpu(app: &mut Workload, cpu: u64) {
+    app.components[0]["spec"]["cpu"] = cpu.into();
+    app.epoch.index += 1;
+}
+
+async fn cpus(simulator: &Simulator) -> Result<Vec<Value>> {
+    let inventory = simulator.inventory().await?;
+    let machines = inventory["machines"].as_array().into_iter().flatten();
+    Ok(machines.map(|one| one["cpu"].clone()).collect())
+}
+
+async fn destroyed(simulator: &Simulator) -> Result<u64> {
+    let inventory = simulator.inventory().await?;
+    Ok(inventory["requests"]["Destroy_Task"].as_u64().unwrap_or(0))
+}
+
+#[tokio::test]
+async fn machines_of_a_lost_host_keep_their_traffic_and_are_left_alone() -> Result<()> {
+    let simulator = Simulator::start().await?;
+    let driver = &*simulator.open(|_| ())?;
+    let mut app = workload(
+        "both",
+        vec![machine("web", 1, false), machine("db", 1, true)],
+    );
+    ready(driver, &app).await?;
+    let lose = "machine?runtime.connectionState=disconnected&guest.ipAddress=";
+    simulator.act(lose).await?;
+    until(async || Ok(driver.problems().await.len() == 2)).await?;
+    let seen = until_it_says(driver, &app, "reports it as disconnected").await?;
+    assert_eq!((seen.phase, endpoints(driver).await?), (Phase::Ready, 2));
+
+    set_cpu(&mut app, 2);
+    let seen = until_it_says(driver, &app, "wait to be rebuilt: 1").await?;
+    assert_eq!((seen.phase, seen.ready), (Phase::Progressing, 2));
+    let restarted = &*simulator.open(|_| ())?;
+    let seen = until_it_says(restarted, &app, "reports it as disconnected").await?;
+    assert!(seen.has_data && !seen.homeless);
+    assert!(simulator.inventory().await?["requests"]["PowerOffVM_Task"].is_null());
+    assert_eq!(destroyed(&simulator).await?, 0);
+
+    simulator
+        .act("machine?name=db&guest.ipAddress=127.77.9.1")
+        .await?;
+    simulator
+        .act("machine?runtime.connectionState=connected")
+        .await?;
+    ready(restarted, &app).await?;
+    assert_eq!(destroyed(&simulator).await?, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_task_that_meets_a_lost_host_sends_no_application_elsewhere() -> Result<()> {
+    let simulator = Simulator::start().await?;
+    simulator.act("faults?no-host=PowerOnVM_Task").await?;
+    let driver = &*simulator.open(|_| ())?;
+    assert!(
+        !until_it_says(driver, &app("web"), "HostNotConnected")
+            .await?
+            .homeless
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn machines_that_share_an_address_get_no_traffic() -> Result<()> {
+    let simulator = Simulator::start().await?;
+    let (driver, apps) = (&*simulator.open(|_| ())?, [app("a"), app("b")]);
+    for app in &apps {
+        ready(driver, app).await?;
+    }
+    simulator.act("machine?guest.ipAddress=127.77.9.1").await?;
+    for app in &apps {
+        let seen = until_it_says(driver, app, "cloud-init clean --machine-id").await?;
+        assert_eq!(seen.ready, 0);
+    }
+    assert_eq!(endpoints(driver).await?, 0);
+    let problems = driver.problems().await;
+    assert!(
+        matches!(&problems[..], [one] if ["a-0-", "b-0-", "127.77.9.1"].iter().all(|word| one.contains(word))),
+        "{problems:?}"
+    );
+    simulator
+        .act("machine?name=b&guest.ipAddress=127.77.9.2")
+        .await?;
+    for app in &apps {
+        ready(driver, app).await?;
+    }
+    assert_eq!(
+        (endpoints(driver).await?, destroyed(&simulator).await?),
+        (2, 0)
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_slow_clone_shows_its_progress_and_finishes() -> Result<()> {
+    let (simulator, app) = (Simulator::start().await?, app("web"));
+    let driver = &*simulator.open(|_| ())?;
+    for percent in [30, 31] {
+        simulator.act(&format!("faults?clone-at={percent}")).await?;
+        until_it_says(driver, &app, &format!("cloning web-0 ({percent}%)")).await?;
+    }
+    simulator.act("faults").await?;
+    assert_eq!(ready(driver, &app).await?.message, None);
+    assert_eq!(simulator.inventory().await?["requests"]["CloneVM_Task"], 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn replicas_are_rebuilt_one_by_one() -> Result<()> {
+    let (simulator, mut app) = (Simulator::start().await?, app("web"));
+    let driver = &*simulator.open(|_| ())?;
+    app.components[0]["spec"]["replicas"] = 3.into();
+    ready(driver, &app).await?;
+
+    // A version that never runs costs one replica, also across a restart of the node.
+    simulator.act("faults?no-room=PowerOnVM_Task").await?;
+    set_cpu(&mut app, 3);
+    assert_eq!(
+        until_it_says(driver, &app, "InsufficientMemory")
+            .await?
+            .ready,
+        2
+    );
+    let driver = &*simulator.open(|_| ())?;
+    assert_eq!(
+        until_it_says(driver, &app, "InsufficientMemory")
+            .await?
+            .ready,
+        2
+    );
+    assert_eq!(destroyed(&simulator).await?, 1);
+
+    // The next version is rolled back while its clone is running.
+    simulator.act("faults?clone-at=10").await?;
+    set_cpu(&mut app, 4);
+    let seen = until_it_says(driver, &app, "(10%); machines that wait to be rebuilt: 2").await?;
+    assert_eq!((seen.ready, endpoints(driver).await?), (2, 2));
+    set_cpu(&mut app, 2);
+    driver.apply(&app).await?;
+    simulator.act("faults").await?;
+    ready(driver, &app).await?;
+    assert_eq!(cpus(&simulator).await?, [2; 3]);
+    assert_eq!(destroyed(&simulator).await?, 3);
+
+    // A replica that is missing goes first, so two replicas serve at all times.
+    simulator.act("machine?name=web-2&destroy").await?;
+    until(async || Ok(endpoints(driver).await? == 2)).await?;
+    set_cpu(&mut app, 1);
+    until(async || {
+        driver.apply(&app).await?;
+        assert!(endpoints(driver).await? >= 2);
+        let seen = driver.observe_one(app.uid).await?;
+        Ok(seen.is_some_and(|seen| seen.phase == Phase::Ready))
+    })
+    .await?;
+    assert_eq!(cpus(&simulator).await?, [1; 3]);
+    delete(driver, &app).await
+}

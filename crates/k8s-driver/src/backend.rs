@@ -532,7 +532,13 @@ impl Backend for KubernetesBackend {
     }
 
     async fn problems(&self) -> Vec<String> {
-        [self.roles_in_use(), self.inner().kinds_without_rights()].concat()
+        let inner = self.inner();
+        [
+            self.roles_in_use(),
+            inner.kinds_without_rights(),
+            inner.machines_at_risk(),
+        ]
+        .concat()
     }
 
     fn adoption(&self) -> Option<&dyn krake_driver::Adoption> {

@@ -4,6 +4,7 @@
 //! rules for kept volumes apply to it unchanged.
 
 mod render;
+mod restarts;
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use krake_workload::machines::{API_VERSION, IMAGE_PREFIX, MACHINE};
 use serde_json::{Value, json};
 
 pub(crate) use self::render::rendered;
+pub(crate) use self::restarts::{prepare_restarts, risks};
 use crate::readiness::Health;
 
 /// The API version of KubeVirt's machines.

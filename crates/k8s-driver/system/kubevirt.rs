@@ -254,11 +254,60 @@ async fn data(cluster: &Cluster, kubeconfig: &Path) -> Result<()> {
     lost_and_kept(cluster, kubeconfig, app).await
 }
 
+/// A machine of an earlier release has neither a MAC address nor an eviction strategy. A new node
+/// leaves it as it is, names it, and keeps the address that the operator then gives it.
+async fn upgraded(cluster: &Cluster, kubeconfig: &Path, app: &mut Workload) -> Result<()> {
+    let db = &format!("{MACHINES}/db-0");
+    let patch = async |interface: Value, strategy: Value| {
+        let spec = json!({"evictionStrategy": strategy, "domain": {"devices": {"interfaces": [interface]}}});
+        cluster
+            .merge(db, json!({"spec": {"template": {"spec": spec}}}))
+            .await
+    };
+    let is_unchanged = async |before: &Value| {
+        let now = cluster.get(db).await?;
+        ensure!(
+            ["uid", "generation"]
+                .iter()
+                .all(|key| now["metadata"][key] == before["metadata"][key]),
+            "{before} has become {now}"
+        );
+        anyhow::Ok(())
+    };
+    let mut interface = json!({"name": "default", "masquerade": {}});
+    let released = patch(interface.clone(), Value::Null).await?;
+    let own = &driver("virt", kubeconfig).await?;
+    app.epoch.index += 1;
+    ready(own, app).await?;
+    is_unchanged(&released).await?;
+    let findings = async |count: usize| {
+        let mut all = own.problems().await;
+        all.retain(|one| one.contains("virt-default/db-0."));
+        anyhow::Ok((all.len() == count).then_some(()))
+    };
+    until("both risks are named", async || findings(2).await).await?;
+
+    interface["macAddress"] = "02:00:00:00:00:07".into();
+    let mended = patch(interface, "None".into()).await?;
+    until("no risk is named", async || findings(0).await).await?;
+    own.apply(app).await?;
+    is_unchanged(&mended).await
+}
+
 async fn lost_and_kept(cluster: &Cluster, kubeconfig: &Path, mut app: Workload) -> Result<()> {
     let restarted = async || driver("virt", kubeconfig).await;
     let uid = async |path: &str| anyhow::Ok(cluster.get(path).await?["metadata"]["uid"].take());
     let db = &format!("{MACHINES}/db-0");
     let volume = cluster.get(DISK).await?["spec"]["volumeName"].take();
+    let first = cluster.get(db).await?["spec"]["template"]["spec"].take();
+    ensure!(
+        first["domain"]["devices"]["interfaces"][0]["macAddress"].is_string()
+            && first["evictionStrategy"] == "LiveMigrateIfPossible",
+        "{first}"
+    );
+    upgraded(cluster, kubeconfig, &mut app)
+        .await
+        .context("an upgrade")?;
     cluster.delete(db).await?;
     let own = &restarted().await?;
     own.apply(&app).await?;
@@ -285,6 +334,10 @@ async fn lost_and_kept(cluster: &Cluster, kubeconfig: &Path, mut app: Workload) 
     ensure!(
         cluster.get(DISK).await?["spec"]["volumeName"] == volume,
         "it has another volume"
+    );
+    ensure!(
+        cluster.get(db).await?["spec"]["template"]["spec"] == first,
+        "the guest on the kept disk has another MAC address"
     );
 
     cluster.delete(db).await?;

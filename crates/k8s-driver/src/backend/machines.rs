@@ -3,6 +3,7 @@
 //! The ledger lists the disks and machines that have had data. An apply never creates those again.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use krake_driver::{BackendError, Code, Workload};
@@ -19,6 +20,8 @@ use crate::ledger::{Ledger, ObjectRef};
 
 /// Why an object that has had data is not ready when it does not exist.
 pub(super) const MISSING: &str = "it is missing. It had data, so it is not rebuilt: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
+/// The most machines that one finding names.
+const NAMED_MAX: usize = 20;
 
 async fn read(api: &Api<DynamicObject>, object: &ObjectRef) -> Result<Option<Value>, BackendError> {
     let found = call(&object.to_string(), api.get_opt(&object.name)).await?;
@@ -29,12 +32,17 @@ async fn read(api: &Api<DynamicObject>, object: &ObjectRef) -> Result<Option<Val
 pub(super) async fn keep_built(
     api: &Api<DynamicObject>,
     object: &ObjectRef,
+    namespace: &str,
     manifest: &mut Value,
 ) -> Result<(), BackendError> {
     if build_of(manifest).is_none() {
         return Ok(());
     }
-    let Some(found) = read(api, object).await? else {
+    let found = read(api, object).await?;
+    if object.kind == MACHINE {
+        kubevirt::prepare_restarts(manifest, found.as_ref(), namespace);
+    }
+    let Some(found) = found else {
         return Ok(());
     };
     // With a UID, the apply fails instead of creating an object that was removed in the meantime.
@@ -123,6 +131,33 @@ impl Inner {
             return Err(BackendError::new(Code::Busy, message));
         }
         Ok(true)
+    }
+
+    /// One finding for each risk that machines with kept disks run at a restart or a drain.
+    pub(super) fn machines_at_risk(&self) -> Vec<String> {
+        let mut at_risk = BTreeMap::<&str, Vec<String>>::new();
+        for Known { ledger, .. } in self.known.lock().values() {
+            let machines = ledger.objects.iter().filter(|one| one.kind == MACHINE);
+            for object in machines {
+                let found = self.cache.get(ledger.uid, object, &ledger.namespace);
+                for risk in found.iter().flat_map(|found| kubevirt::risks(found)) {
+                    let name = format!("{}/{}", ledger.namespace, object.name);
+                    at_risk.entry(risk).or_default().push(name);
+                }
+            }
+        }
+        let finding = |(risk, mut names): (&str, Vec<String>)| {
+            names.sort();
+            if names.len() > NAMED_MAX {
+                let more = names.split_off(NAMED_MAX).len();
+                names.push(format!("and {more} more"));
+            }
+            format!(
+                "machines with kept disks {risk}: {}. docs/backends/kubevirt.md has the steps",
+                names.join(", ")
+            )
+        };
+        at_risk.into_iter().map(finding).collect()
     }
 
     /// Records, in memory, the disks and machines that have data now.

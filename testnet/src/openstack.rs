@@ -1,5 +1,5 @@
 //! A real OpenStack on loopback: Keystone, Placement, Glance, Nova with its fake hypervisor,
-//! Neutron and Heat. One Python program, `openstack/cloud.py`, runs all services.
+//! Neutron and Heat. Cinder is a mock. One Python program, `openstack/cloud.py`, runs all services.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -19,19 +19,21 @@ use crate::progress::Progress;
 const CONDA: [&str; 3] = ["python=3.11.17", "uv=0.12.21", "rabbitmq-server=4.2.5"];
 const REQUIREMENTS: &str = include_str!("openstack/requirements.txt");
 const BIND_PORTS: &str = include_str!("openstack/bind_ports.py");
-const SCRIPTS: [(&str, &str); 4] = [
+const SCRIPTS: [(&str, &str); 5] = [
     ("hypervisor.py", include_str!("openstack/hypervisor.py")),
+    ("volumes.py", include_str!("openstack/volumes.py")),
     ("cloud.py", include_str!("openstack/cloud.py")),
     ("configure.py", include_str!("openstack/configure.py")),
     ("populate.py", include_str!("openstack/populate.py")),
 ];
-const LISTENERS: [&str; 10] = [
+const LISTENERS: [&str; 11] = [
     "keystone",
     "placement",
     "glance",
     "nova",
     "neutron",
     "heat",
+    "cinder",
     "mariadb",
     "rabbitmq",
     "epmd",

@@ -165,6 +165,9 @@ def serve() -> None:
             "nova": "nova.wsgi.osapi_compute", "heat": "heat.wsgi.api"}
     for name, module in apis.items():
         start_api(name, module)
+    # A directory of an earlier release has no port for it.
+    if "cinder" in PORTS:
+        start("cinder", ["python", "volumes.py", str(PORTS["cinder"])])
     wait_for_api("keystone")
     if is_new:
         populate.identities(PORTS)

@@ -62,6 +62,8 @@ def configure(ports: dict[str, int]) -> None:
         # The plain FakeDriver has a new node id at each start, which nova-compute refuses.
         "DEFAULT": {**bus, "host": "fake", "my_ip": "127.0.0.1", "state_path": here / "nova",
                     "compute_driver": "fake.Lasting",
+                    # Soft delete is the harder case: a deleted server keeps its port for an hour.
+                    "reclaim_instance_interval": 3600,
                     "report_interval": 5, "periodic_fuzzy_delay": 0},
         # The flavours fill a page, so clients have to follow its link.
         "api": {"max_limit": 6},

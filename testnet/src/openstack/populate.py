@@ -8,7 +8,8 @@ from configure import PASSWORD
 
 # Name, CPUs, MiB of memory, GiB of disk. `wide` exceeds the quota, and `vast` fits no host.
 FLAVORS = [("tiny", 1, 512, 1), ("small", 1, 2048, 20), ("medium", 2, 4096, 40),
-           ("large", 4, 8192, 80), ("wide", 80, 8192, 80), ("vast", 1, 512, 100_000_000)]
+           ("large", 4, 8192, 80), ("wide", 80, 8192, 80), ("vast", 1, 512, 100_000_000),
+           ("diskless", 3, 512, 0)]
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -57,6 +58,7 @@ def identities(ports: dict[str, int]) -> None:
     user("heat", domain, f"domains/{domain}", ["admin"])
     for name, kind, path in [("placement", "placement", ""), ("glance", "image", ""),
                              ("nova", "compute", "/v2.1"), ("neutron", "network", ""),
+                             ("cinder", "volumev3", "/v3"),
                              ("heat", "orchestration", "/v1/%(tenant_id)s")]:
         service = admin.create("keystone", "service", name=name, type=kind)
         for interface in ("public", "internal"):

@@ -23,9 +23,12 @@ const RETRIES: u32 = 3;
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// With older versions, Nova leaves the machines of a cell that is down out of its lists.
 const NOVA_VERSION: &str = "compute 2.69";
+/// The type under which many catalogs list Cinder.
+const OLD_CINDER: &str = "volumev3";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Service {
+    Cinder,
     Glance,
     Heat,
     Neutron,
@@ -36,6 +39,7 @@ impl Service {
     /// Its name, its type in the catalog, and the version that its URL there may lack.
     const fn facts(self) -> (&'static str, &'static str, &'static str) {
         match self {
+            Self::Cinder => ("Cinder", "block-storage", ""),
             Self::Glance => ("Glance", "image", "/v2"),
             Self::Heat => ("Heat", "orchestration", ""),
             Self::Neutron => ("Neutron", "network", "/v2.0"),
@@ -118,9 +122,9 @@ async fn body_of(service: &str, answer: Response) -> Result<Value, BackendError>
 impl Session {
     fn url(&self, service: Service, path: &str) -> Result<String, BackendError> {
         let ((name, kind, version), cloud) = (service.facts(), &self.cloud);
-        let entries = items(&self.about["catalog"])
-            .iter()
-            .filter(|entry| entry["type"] == kind);
+        let entries = items(&self.about["catalog"]).iter().filter(|entry| {
+            entry["type"] == kind || (service == Service::Cinder && entry["type"] == OLD_CINDER)
+        });
         let endpoints: Vec<&Value> = entries
             .flat_map(|entry| items(&entry["endpoints"]))
             .filter(|one| {
@@ -249,6 +253,11 @@ impl Client {
         Ok(text(&self.session(None).await?.about["project"]["id"]).to_owned())
     }
 
+    /// Whether the catalog lists a service.
+    pub(crate) async fn has(&self, service: Service) -> Result<bool, BackendError> {
+        Ok(self.session(None).await?.url(service, "").is_ok())
+    }
+
     async fn request(
         &self,
         service: Service,
@@ -301,7 +310,18 @@ impl Client {
         method: Method,
         path: &str,
     ) -> Result<Option<Value>, BackendError> {
-        match self.request(service, &method, path, None).await? {
+        self.call_if_exists(service, method, path, None).await
+    }
+
+    /// Returns `None` if the object does not exist.
+    pub(crate) async fn call_if_exists(
+        &self,
+        service: Service,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Option<Value>, BackendError> {
+        match self.request(service, &method, path, body).await? {
             answer if answer.status() == StatusCode::NOT_FOUND => Ok(None),
             answer => body_of(service.facts().0, answer).await.map(Some),
         }

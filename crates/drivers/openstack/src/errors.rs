@@ -8,11 +8,13 @@ use serde_json::Value;
 const SHOWN_MAX: usize = 500;
 
 /// OpenStack has no codes for these causes, and Heat passes on only the texts of other services.
-const CAUSES: [(&str, Code); 12] = [
+const CAUSES: [(&str, Code); 14] = [
     ("no valid host", Code::NoCapacity),
     ("quota exceeded", Code::NoCapacity),
     ("overquota", Code::NoCapacity),
     ("exceeds allowed", Code::NoCapacity),
+    ("maximum number of volumes", Code::NoCapacity),
+    ("larger than maximum allowed", Code::NoCapacity),
     ("maximum stacks per tenant", Code::NoCapacity),
     ("no more ip addresses", Code::NoCapacity),
     ("exhausted all hosts", Code::NoCapacity),
@@ -125,6 +127,11 @@ mod tests {
                 400,
                 r#"{"error": {"message": "No Flavor matching {'name': 'x'}."}}"#,
                 Code::Unsupported,
+            ),
+            (
+                413,
+                r#"{"overLimit": {"message": "Maximum number of volumes allowed (10) exceeded"}}"#,
+                Code::NoCapacity,
             ),
             (504, "<html>timed out</html>", Code::Unreachable),
         ] {

@@ -3,6 +3,7 @@
 //! Each copy of an application is one stack, and the stack's tags hold its mark. The state of the
 //! machines comes from Nova, because Heat does not notice when they change.
 
+mod cinder;
 mod client;
 mod clouds;
 mod errors;

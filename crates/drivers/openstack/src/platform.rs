@@ -106,9 +106,11 @@ impl Platform for OpenStack {
         let limits = Some(&limits["limits"]["absolute"]).filter(|limits| limits.is_object());
         let limits = limits
             .ok_or_else(|| BackendError::new(Code::Unreachable, "Nova answers with no limits"))?;
+        let offer = self.offer().await?;
+        let quota = offer.quota_of_all(&self.client).await;
         Ok(Room {
             takes_stacks: !self.settings.heat_stack_namespaces.is_empty(),
-            ..self.offer().await?.room(limits)
+            ..offer.room(limits, quota)
         })
     }
 
@@ -134,11 +136,16 @@ impl Platform for OpenStack {
         machines: &[Machine],
     ) -> Result<Resources, BackendError> {
         let (offer, mut all) = (self.offer().await?, Resources::ZERO);
+        let mut quota = offer.quota(&self.client).await;
         for machine in machines {
             all = all.saturating_add(&match &machine.shape {
                 Shape::Machine { image, .. } => {
-                    let (flavor, pods) = (offer.choose(machine, image)?.1, machine.replicas);
-                    Resources { cpu_millis: flavor.cpu * 1000 * pods, memory_bytes: flavor.memory * pods, pods }
+                    let mut size = Resources::ZERO;
+                    for _ in 0..machine.replicas {
+                        let flavor = offer.choose(machine, image, &mut quota)?.flavor;
+                        size = size.saturating_add(&Resources { cpu_millis: flavor.cpu * 1000, memory_bytes: flavor.memory, pods: 1 });
+                    }
+                    size
                 }
                 Shape::Stack { .. } if !self.settings.heat_stack_namespaces.iter().any(|one| one == namespace) => {
                     let why = format!("{}: this site admits none from namespace `{namespace}`; its operator can add that to `heat_stack_namespaces`", machine.title());

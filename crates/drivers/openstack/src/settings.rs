@@ -23,6 +23,12 @@ pub struct Settings {
     /// The names or ids of the flavours to choose among. An empty list allows all.
     #[serde(default)]
     pub flavors: Vec<String>,
+    /// The availability zone of new machines. By default Nova chooses one.
+    pub availability_zone: Option<String>,
+    /// Whether new machines get their user data on a config drive. A network without the metadata
+    /// service needs that.
+    #[serde(default)]
+    pub config_drive: bool,
     /// The namespaces whose applications may have a `HeatStack`.
     #[serde(default)]
     pub heat_stack_namespaces: Vec<String>,
@@ -39,6 +45,9 @@ impl Settings {
         }
         if self.floating_network.as_deref() == Some("") {
             return Err("floating_network: is empty; remove it, or take a name from `openstack network list --external`".to_owned());
+        }
+        if self.availability_zone.as_deref() == Some("") {
+            return Err("availability_zone: is empty; remove it, or take a name from `openstack availability zone list --compute`".to_owned());
         }
         if self.images.is_empty() && self.heat_stack_namespaces.is_empty() {
             return Err("images: no machine can start without one; add a line such as `images.debian-12 = \"Debian 12\"`".to_owned());

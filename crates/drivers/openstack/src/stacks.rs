@@ -1,19 +1,19 @@
 //! Changes stacks without harm to machines that have data.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use krake_driver::{BackendError, Code};
-use krake_machines::{Instance, Mark, Order, Unit};
+use krake_machines::{Mark, Order, Unit};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Client, Service, with_query};
 use crate::offer::Offer;
-use crate::template::{PORT_SUFFIX, STACK_SUFFIX, Template};
+use crate::template::{PORT_SUFFIX, STACK_SUFFIX, Template, VOLUME_SUFFIX};
 use crate::{items, tags, text};
 
-/// How long one call waits for Nova to delete machines.
+/// How long one call waits for Nova to delete machines, or for Cinder to delete volumes.
 const DELETE_TIME: Duration = Duration::from_secs(20);
 const DELETE_PAUSE: Duration = Duration::from_millis(500);
 
@@ -114,36 +114,69 @@ async fn protect(
 fn forbid_replacement(protected: &BTreeSet<String>) -> Value {
     let rules = protected
         .iter()
-        .map(|name| (name.clone(), json!({"restricted_actions": ["replace"]})));
+        .flat_map(|name| [name.clone(), format!("{name}{VOLUME_SUFFIX}")])
+        .map(|name| (name, json!({"restricted_actions": ["replace"]})));
     json!({"resource_registry": {"resources": serde_json::Map::from_iter(rules)}})
 }
 
+/// Waits a moment for a deletion, or gives up for this call.
+async fn pause(begun: Instant, why: String) -> Result<(), BackendError> {
+    if begun.elapsed() > DELETE_TIME {
+        return Err(BackendError::new(Code::Busy, why));
+    }
+    tokio::time::sleep(DELETE_PAUSE).await;
+    Ok(())
+}
+
 /// Deletes machines, and waits until they are gone. Heat would need quota for the old and the new
-/// ones together, and it fails to take the port from a machine that is being deleted.
-async fn delete_machines(client: &Client, machines: &[&Instance]) -> Result<(), BackendError> {
-    let paths: Vec<String> = machines
-        .iter()
-        .map(|one| format!("servers/{}", one.id))
-        .collect();
-    for path in &paths {
+/// ones together, and it fails to take the port from a machine that is being deleted. `machines`
+/// has their names by their ids.
+async fn delete_machines(
+    client: &Client,
+    machines: &BTreeMap<&str, &str>,
+) -> Result<(), BackendError> {
+    for id in machines.keys() {
         client
-            .if_exists(Service::Nova, Method::DELETE, path)
+            .if_exists(Service::Nova, Method::DELETE, &format!("servers/{id}"))
             .await?;
     }
     let begun = Instant::now();
-    for (path, machine) in paths.iter().zip(machines) {
-        while client
-            .if_exists(Service::Nova, Method::GET, path)
-            .await?
-            .is_some()
-        {
-            if begun.elapsed() > DELETE_TIME {
-                return Err(BackendError::new(
-                    Code::Busy,
-                    format!("Nova is still deleting machine {}", machine.name),
-                ));
+    for (id, name) in machines {
+        let path = format!("servers/{id}");
+        while let Some(found) = client.if_exists(Service::Nova, Method::GET, &path).await? {
+            // A cloud with soft delete would keep the server and its port for hours.
+            let server = &found["server"];
+            if server["status"] == "SOFT_DELETED" && server["OS-EXT-STS:task_state"].is_null() {
+                let (path, action) = (format!("{path}/action"), json!({"forceDelete": null}));
+                client
+                    .call_if_exists(Service::Nova, Method::POST, &path, Some(&action))
+                    .await?;
             }
-            tokio::time::sleep(DELETE_PAUSE).await;
+            pause(begun, format!("Nova is still deleting machine {name}")).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Frees the quota of volumes that Heat is about to replace. One that Cinder refuses to delete now,
+/// for example while it is being filled, is left to Heat.
+async fn delete_volumes(client: &Client, ids: &[&str]) -> Result<(), BackendError> {
+    let begun = Instant::now();
+    for id in ids {
+        let path = format!("volumes/{id}");
+        match client
+            .if_exists(Service::Cinder, Method::DELETE, &path)
+            .await
+        {
+            Err(error) if error.code.is_temporary() => return Err(error),
+            _ => {}
+        }
+        while client
+            .if_exists(Service::Cinder, Method::GET, &path)
+            .await?
+            .is_some_and(|found| found["volume"]["status"] == "deleting")
+        {
+            pause(begun, format!("Cinder is still deleting volume {id}")).await?;
         }
     }
     Ok(())
@@ -156,7 +189,7 @@ async fn condemn(
     resources: &[Value],
     pieces: &BTreeSet<String>,
 ) -> Result<(), BackendError> {
-    let (mut machines, mut failed) = (Vec::new(), Vec::new());
+    let (mut machines, mut volumes, mut failed) = (BTreeMap::new(), Vec::new(), Vec::new());
     for resource in resources
         .iter()
         .filter(|one| pieces.contains(piece_of(one)))
@@ -171,11 +204,16 @@ async fn condemn(
             continue;
         } else if is_stack || name == piece {
             failed.push(resource);
-            machines.extend(
-                unit.instances
-                    .iter()
-                    .filter(|one| piece == if is_stack { &one.part } else { &one.name }),
-            );
+            let own = unit
+                .instances
+                .iter()
+                .filter(|one| piece == if is_stack { &one.part } else { &one.name });
+            machines.extend(own.map(|one| (one.id.as_str(), one.name.as_str())));
+            // Nova does not list a server that is soft-deleted, but that one still has its port.
+            machines.extend((!is_stack).then_some((id, name)));
+        } else if name.ends_with(VOLUME_SUFFIX) {
+            failed.push(resource);
+            volumes.push(id);
         } else if name.ends_with(PORT_SUFFIX)
             && client
                 .if_exists(Service::Neutron, Method::GET, &format!("ports/{id}"))
@@ -187,6 +225,7 @@ async fn condemn(
     }
     // An update that is still running would replace a resource as soon as it is marked.
     delete_machines(client, &machines).await?;
+    delete_volumes(client, &volumes).await?;
     for resource in failed {
         set_health(client, resource, false).await?;
     }
@@ -229,8 +268,9 @@ pub(crate) async fn build(
     order: &Order<'_>,
     offer: &Offer,
 ) -> Result<(), BackendError> {
+    let quota = offer.quota(client).await;
     let body = |before: &Value| {
-        let mut body = Template::of(order, offer, before)?.body();
+        let mut body = Template::of(order, offer, quota, before)?.body();
         body["tags"] = tags::encode(order.mark).into();
         body["environment"] = forbid_replacement(order.protected);
         Ok::<_, BackendError>(body)

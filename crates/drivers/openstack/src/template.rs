@@ -6,8 +6,9 @@ use krake_driver::BackendError;
 use krake_machines::{Machine, Order, Shape};
 use serde_json::{Map, Value, json};
 
+use crate::cinder::Quota;
 use crate::native::{self, SERVER};
-use crate::offer::Offer;
+use crate::offer::{Choice, Offer};
 
 /// The keys of a server's metadata that name its stack's id, its manifest and itself.
 pub(crate) const STACK_KEY: &str = "krake.stack";
@@ -15,6 +16,7 @@ pub(crate) const PART_KEY: &str = "krake.part";
 pub(crate) const NAME_KEY: &str = "krake.name";
 pub(crate) const PORT_SUFFIX: &str = "_port";
 pub(crate) const STACK_SUFFIX: &str = "_stack";
+pub(crate) const VOLUME_SUFFIX: &str = "_volume";
 
 /// A stack's template with its files and the values of its parameters.
 #[derive(Debug, Default)]
@@ -29,6 +31,7 @@ impl Template {
     pub(crate) fn of(
         order: &Order<'_>,
         offer: &Offer,
+        mut quota: Option<Quota>,
         before: &Value,
     ) -> Result<Self, BackendError> {
         let mut template = Self::default();
@@ -48,9 +51,13 @@ impl Template {
                             Some(server) => [
                                 server.clone(),
                                 before[format!("{name}{PORT_SUFFIX}")].clone(),
+                                before[format!("{name}{VOLUME_SUFFIX}")].clone(),
                             ],
                             None if is_protected => continue,
-                            None => server_and_port(machine, &name, image, offer)?,
+                            None => {
+                                let choice = offer.choose(machine, image, &mut quota)?;
+                                new_machine(&machine.name, &name, &choice, offer)
+                            }
                         };
                         template.add_machine(machine, &name, own, offer, before);
                     }
@@ -81,7 +88,7 @@ impl Template {
         &mut self,
         machine: &Machine,
         name: &str,
-        [server, port]: [Value; 2],
+        [server, port, volume]: [Value; 3],
         offer: &Offer,
         before: &Value,
     ) {
@@ -97,6 +104,10 @@ impl Template {
         );
         self.resources
             .extend([(name.to_owned(), server), (port_name, port)]);
+        if !volume.is_null() {
+            self.resources
+                .insert(format!("{name}{VOLUME_SUFFIX}"), volume);
+        }
     }
 
     /// Adds a `HeatStack` as a nested stack.
@@ -139,21 +150,101 @@ impl Template {
     }
 }
 
-/// The security group belongs to the port: Heat replaces a server whose own groups change.
-fn server_and_port(
-    machine: &Machine,
-    name: &str,
-    image: &str,
-    offer: &Offer,
-) -> Result<[Value; 2], BackendError> {
-    let ((image, flavor), part) = (offer.choose(machine, image)?, &machine.name);
-    Ok([
-        json!({"type": SERVER, "properties": {
-            "name": name, "image": image.id, "flavor": flavor.id,
-            "networks": [{"port": {"get_resource": format!("{name}{PORT_SUFFIX}")}}],
-            "user_data_format": "RAW", "user_data": {"get_param": format!("{part}_data")}, "user_data_update_policy": "IGNORE",
-            "metadata": {STACK_KEY: {"get_param": "OS::stack_id"}, PART_KEY: part, NAME_KEY: name}}}),
-        json!({"type": "OS::Neutron::Port", "properties": {
-            "network": offer.network, "security_groups": [{"get_resource": format!("{part}_firewall")}]}}),
-    ])
+/// The server, the port and the volume of a new machine. The volume is null if it has a local disk.
+fn new_machine(part: &str, name: &str, choice: &Choice<'_>, offer: &Offer) -> [Value; 3] {
+    let mut server = json!({
+        "name": name, "flavor": choice.flavor.id,
+        "networks": [{"port": {"get_resource": format!("{name}{PORT_SUFFIX}")}}],
+        "user_data_format": "RAW", "user_data": {"get_param": format!("{part}_data")}, "user_data_update_policy": "IGNORE",
+        "metadata": {STACK_KEY: {"get_param": "OS::stack_id"}, PART_KEY: part, NAME_KEY: name}});
+    if let Some(zone) = &offer.zone {
+        server["availability_zone"] = zone.as_str().into();
+    }
+    if offer.config_drive {
+        server["config_drive"] = true.into();
+    }
+    let mut volume = Value::Null;
+    if let Some(size) = choice.volume {
+        // The volume belongs to the stack, so its data outlives a server that is deleted by hand.
+        // Nova would also give up on a volume of its own that takes three minutes to fill.
+        volume = json!({"type": "OS::Cinder::Volume", "properties": {"image": choice.image.id, "size": size}});
+        if let Some(zone) = &offer.volume_zone {
+            volume["properties"]["availability_zone"] = zone.as_str().into();
+        }
+        server["block_device_mapping_v2"] = json!([{"boot_index": 0, "delete_on_termination": false,
+            "volume_id": {"get_resource": format!("{name}{VOLUME_SUFFIX}")}}]);
+    } else {
+        server["image"] = choice.image.id.as_str().into();
+    }
+    // The security group belongs to the port: Heat replaces a server whose own groups change.
+    let port = json!({"type": "OS::Neutron::Port", "properties": {
+        "network": offer.network, "security_groups": [{"get_resource": format!("{part}_firewall")}]}});
+    [json!({"type": SERVER, "properties": server}), port, volume]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::offer::tests::{PLENTY, offer};
+
+    /// The resources for `db-0` with two CPUs. It has data if it was there before.
+    fn resources(offer: &Offer, before: &Value) -> Value {
+        let order = Order {
+            name: "stack",
+            mark: "",
+            namespace: "default",
+            machines: &[Machine::read(&krake_conformance::machine("db", 2, true)).unwrap()],
+            rebuild: &BTreeSet::new(),
+            protected: &before
+                .get("db-0")
+                .map(|_| "db-0".to_owned())
+                .into_iter()
+                .collect(),
+        };
+        Template::of(&order, offer, PLENTY, before)
+            .unwrap()
+            .resources
+            .into()
+    }
+
+    fn with_all_keys() -> Offer {
+        let mut offer = offer(true);
+        (offer.zone, offer.volume_zone) = (Some("east".to_owned()), Some("east".to_owned()));
+        offer.config_drive = true;
+        offer
+    }
+
+    #[test]
+    fn a_machine_of_an_earlier_release_keeps_its_template() {
+        let rule = |family: &str| json!({"ethertype": family, "protocol": "tcp", "port_range_min": 5432, "port_range_max": 5432});
+        let released = json!({
+            "db_firewall": {"type": "OS::Neutron::SecurityGroup", "properties": {"rules": [rule("IPv4"), rule("IPv6")]}},
+            "db-0_port": {"type": "OS::Neutron::Port", "properties": {"network": "private", "security_groups": [{"get_resource": "db_firewall"}]}},
+            "db-0": {"type": "OS::Nova::Server", "properties": {
+                "name": "db-0", "image": "debian-12", "flavor": "large", "networks": [{"port": {"get_resource": "db-0_port"}}],
+                "user_data_format": "RAW", "user_data": {"get_param": "db_data"}, "user_data_update_policy": "IGNORE",
+                "metadata": {"krake.stack": {"get_param": "OS::stack_id"}, "krake.part": "db", "krake.name": "db-0"}}}});
+        assert_eq!(resources(&with_all_keys(), &released), released);
+        assert_eq!(resources(&offer(false), &Value::Null), released);
+    }
+
+    #[test]
+    fn a_volume_belongs_to_the_stack_and_stays_whatever_the_site_offers() {
+        let first = resources(&with_all_keys(), &Value::Null);
+        assert_eq!(
+            first["db-0_volume"]["properties"],
+            json!({"image": "debian-12", "size": 1, "availability_zone": "east"})
+        );
+        let server = &first["db-0"]["properties"];
+        assert_eq!(
+            server["block_device_mapping_v2"],
+            json!([{"boot_index": 0, "delete_on_termination": false, "volume_id": {"get_resource": "db-0_volume"}}])
+        );
+        assert!(server["image"].is_null());
+        assert_eq!(server["config_drive"], true);
+        assert_eq!(server["availability_zone"], "east");
+        assert_eq!(resources(&offer(false), &first), first);
+    }
 }

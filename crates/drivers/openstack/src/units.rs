@@ -50,7 +50,8 @@ fn state(server: &Value) -> State {
     ) {
         (
             _,
-            "deleting" | "powering-off" | "powering-on" | "resuming" | "unpausing" | "unshelving",
+            "deleting" | "soft-deleting" | "powering-off" | "powering-on" | "resuming"
+            | "unpausing" | "unshelving",
         ) => State::Changing,
         ("ACTIVE" | "MIGRATING" | "PASSWORD" | "VERIFY_RESIZE", _) => State::Running,
         ("SHUTOFF" | "SUSPENDED" | "PAUSED" | "SHELVED" | "SHELVED_OFFLOADED", _) => State::Stopped,

@@ -26,6 +26,7 @@ pub async fn settings(cloud: &Cloud) -> Result<()> {
             "no active image `gone`",
         ),
         (toml::toml! { flavors = ["gone"] }, "no flavour `gone`"),
+        (toml::toml! { availability_zone = "gone" }, "no zone `gone`"),
         (toml::toml! { network = "gone" }, "no network `gone`"),
         (
             toml::toml! { floating_network = "private" },

@@ -144,10 +144,11 @@ impl Cloud {
         Ok(items(&self.call(service, Method::GET, path, Value::Null).await?[key]).to_vec())
     }
 
-    /// The stacks, security groups or ports of this site. Heat names them after their stack.
+    /// The stacks, volumes, security groups or ports of this site. Heat names them after their stack.
     pub async fn own(&self, kind: &str) -> Result<Vec<Value>> {
         let mut all = match kind {
             "stacks" => self.list("heat", kind, kind).await?,
+            "volumes" => self.list("cinder", kind, kind).await?,
             _ => {
                 self.list("neutron", &format!("v2.0/{}", kind.replace('_', "-")), kind)
                     .await?
@@ -194,7 +195,7 @@ impl Bench for Cloud {
 
     async fn leftovers(&self) -> Result<Vec<String>> {
         let mut left = Vec::new();
-        for kind in ["stacks", "security_groups", "ports"] {
+        for kind in ["stacks", "volumes", "security_groups", "ports"] {
             left.extend(
                 self.own(kind)
                     .await?

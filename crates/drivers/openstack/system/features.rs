@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use krake_conformance::{Bench as _, delete, drive, machine, ready, workload};
-use krake_driver::{Backend, Workload};
+use krake_driver::{Backend, Code, Workload};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -119,14 +119,88 @@ async fn survives_a_check(cloud: &Cloud, driver: &dyn Backend, app: &mut Workloa
     finish(cloud, driver, app).await
 }
 
+/// Also covers an upgrade: the machine has the template of earlier releases, and the second driver
+/// would give a new one a volume, a zone and a config drive.
 pub async fn a_failed_check_costs_no_data(cloud: &Cloud) -> Result<()> {
     let mut app = workload("checked", vec![machine("checked", 1, true)]);
     ready(&*cloud.driver(false).await?, &app).await?;
     let other_lists = toml::toml! {
-        flavors = ["large"]
+        flavors = ["diskless"]
+        availability_zone = "nova"
+        config_drive = true
         images = { other = "debian-12" }
     };
     survives_a_check(cloud, &*cloud.open(&cloud.entry, other_lists)?, &mut app).await
+}
+
+/// Also covers the zone and the config drive.
+pub async fn volumes(cloud: &Cloud) -> Result<()> {
+    let keys = toml::toml! {
+        flavors = ["diskless"]
+        availability_zone = "nova"
+        config_drive = true
+    };
+    let driver = &*cloud.open(&cloud.entry, keys)?;
+    let mut app = workload(
+        "boot",
+        vec![machine("lasting", 1, true), machine("passing", 1, false)],
+    );
+    let mut huge = app.clone();
+    huge.components[0]["spec"]["disk"]["size"] = "2000Gi".into();
+    let refusal = driver.check_capacity(&huge, &[]).await.err();
+    ensure!(
+        refusal.as_ref().is_some_and(
+            |error| error.code == Code::NoCapacity && error.message.contains("GiB of disk")
+        ),
+        "{refusal:?}"
+    );
+
+    ready(driver, &app).await?;
+    let is_at_rest =
+        async || Ok(text(&cloud.own("stacks").await?[0]["stack_status"]).ends_with("COMPLETE"));
+    until("the stack is at rest", is_at_rest).await?;
+    let volume_of = async |name: &str| {
+        let mut all = cloud.own("volumes").await?;
+        all.retain(|one| text(&one["name"]).contains(&format!("{name}-0_volume")));
+        anyhow::Ok(Vec::from_iter(all.iter().map(|one| one["id"].clone())))
+    };
+    let (lasting, passing) = (volume_of("lasting").await?, volume_of("passing").await?);
+    let path = cloud.server("lasting").await?;
+    let server = &cloud.call("nova", Method::GET, &path, Value::Null).await?["server"];
+    ensure!(
+        server["config_drive"] == "True"
+            && server["image"] == ""
+            && lasting == [server["os-extended-volumes:volumes_attached"][0]["id"].clone()],
+        "{server}"
+    );
+
+    let action = json!({"forceDelete": null});
+    cloud
+        .call("nova", Method::POST, &format!("{path}/action"), action)
+        .await?;
+    app.epoch.index += 1;
+    app.components[1]["spec"]["cpu"] = 2.into();
+    drive(
+        driver,
+        &app,
+        "one is missing, and the other rebuilt",
+        |seen| {
+            seen.ready == 1
+                && seen
+                    .message
+                    .as_ref()
+                    .is_some_and(|why| why.contains("lasting-0 is missing"))
+        },
+    )
+    .await?;
+    until("the update is complete", is_at_rest).await?;
+    ensure!(volume_of("lasting").await? == lasting, "the data was lost");
+    let rebuilt = volume_of("passing").await?;
+    ensure!(
+        rebuilt.len() == 1 && rebuilt != passing,
+        "it has the volumes {rebuilt:?}"
+    );
+    finish(cloud, driver, &app).await
 }
 
 /// A `HeatStack` with one server of a flavour, and with more resources.

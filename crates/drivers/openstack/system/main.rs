@@ -15,7 +15,7 @@ use crate::cloud::{Cloud, Running};
 
 type Case = fn(&Cloud) -> LocalBoxFuture<'_, Result<()>>;
 
-const CASES: [(&str, Case); 8] = [
+const CASES: [(&str, Case); 9] = [
     ("contract", |cloud| {
         krake_conformance::all(cloud).boxed_local()
     }),
@@ -28,6 +28,7 @@ const CASES: [(&str, Case); 8] = [
     ("check", |cloud| {
         features::a_failed_check_costs_no_data(cloud).boxed_local()
     }),
+    ("volumes", |cloud| features::volumes(cloud).boxed_local()),
     ("heat-stack", |cloud| {
         features::heat_stack(cloud).boxed_local()
     }),

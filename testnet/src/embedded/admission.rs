@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use krake_kube_api::store::{Freshness, Scope};
 use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind, MemoryStore, Store};
 use krake_kube_kinds::object::has_node_ports;
@@ -31,6 +33,8 @@ pub(crate) struct Checks {
     pub(crate) store: Arc<MemoryStore>,
     pub(crate) namespaces: Kind,
     pub(crate) services: Kind,
+    /// The cluster's only token. Service accounts get it, too.
+    pub(crate) token: Arc<str>,
 }
 
 /// Adds the metadata that every object has to a new object of the simulation.
@@ -195,6 +199,12 @@ impl Checks {
                     "spec.resources.requests.storage",
                     why,
                 ));
+            }
+            "Secret"
+                if object["type"] == "kubernetes.io/service-account-token"
+                    && text(object, "/data/token").is_empty() =>
+            {
+                object["data"]["token"] = STANDARD.encode(&*self.token).into();
             }
             "Job" if old.is_none() => complete_job(object),
             "CustomResourceDefinition" => {

@@ -12,6 +12,7 @@ use tracing::debug;
 
 use super::admission;
 use super::crds;
+use super::kinds::PRIORITY_CLASSES;
 use super::object::{Key, Resource, is_dying, key, list, namespace, resource, text, uid};
 use super::simulate::pods::Kubelets;
 use super::simulate::{Clock, Write, step};
@@ -199,6 +200,8 @@ impl Controller {
                 let sets: Vec<Key> = self.view.all(&sets).map(|(key, _)| key.clone()).collect();
                 self.due.extend(sets);
             }
+            // Any controller may have been refused a pod of this class.
+            PRIORITY_CLASSES => self.due.extend(self.view.keys().cloned()),
             _ => {}
         }
     }

@@ -4,11 +4,41 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use krake_kube_api::Kind;
+use serde_json::json;
+
+/// The group and the plural of priority classes.
+pub(crate) const PRIORITY_CLASSES: (&str, &str) = ("scheduling.k8s.io", "priorityclasses");
+
+/// Pods may name these classes, but no pod is preempted.
+fn priority_class() -> Kind {
+    let [text, flag, number] = ["string", "boolean", "integer"].map(|name| json!({"type": name}));
+    Kind {
+        group: PRIORITY_CLASSES.0.to_owned(),
+        version: "v1".to_owned(),
+        kind: "PriorityClass".to_owned(),
+        plural: PRIORITY_CLASSES.1.to_owned(),
+        singular: "priorityclass".to_owned(),
+        short_names: vec!["pc".to_owned()],
+        categories: Vec::new(),
+        namespaced: false,
+        status: false,
+        free_names: false,
+        unwritten: &[],
+        read_only: false,
+        schema: Some(json!({
+            "type": "object", "x-kubernetes-patch-strategy": "merge",
+            "properties": {"value": number, "description": text, "globalDefault": flag,
+                "preemptionPolicy": text},
+        })),
+        columns: Vec::new(),
+    }
+}
 
 /// All built-in kinds.
 pub(crate) fn builtin() -> Vec<Kind> {
     let mut kinds = krake_kube_kinds::all();
-    kinds.push(krake_kube_kinds::definitions::kind());
+    kinds.extend([krake_kube_kinds::definitions::kind(), priority_class()]);
+    kinds.extend(krake_kube_api::review::kinds());
     kinds
 }
 

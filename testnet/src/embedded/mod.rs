@@ -7,8 +7,9 @@
 //! power failure.
 //!
 //! Unsupported requests (logs, exec, binding, eviction, `CronJob`) get an error (405, 415 or 501)
-//! with an explanation, and never a success. There are only Kubernetes' own priority classes: for
-//! pods with another one, controllers report the error of the real API server.
+//! with an explanation, and never a success. For pods with an unknown priority class, controllers
+//! report the error of the real API server. There is one token, which has all rights. The Secrets
+//! of service accounts get it, too.
 //!
 //! Two annotations of a pod template let pods fail or start slowly:
 //!
@@ -135,7 +136,9 @@ pub async fn serve(options: Options, stop: CancellationToken) -> anyhow::Result<
         let found = registry.find("", "v1", plural);
         found.map(|kind| (*kind).clone()).context("a built-in kind")
     };
+    let token: Arc<str> = server::token(&dir)?.into();
     let checks = Checks {
+        token: Arc::clone(&token),
         store: Arc::clone(&store),
         namespaces: find("namespaces")?,
         services: find("services")?,
@@ -161,7 +164,7 @@ pub async fn serve(options: Options, stop: CancellationToken) -> anyhow::Result<
         pod_proxy::run(options).await
     };
     let served = tokio::select! {
-        served = server::serve(&dir, listener, address, service, stop) => served,
+        served = server::serve(&dir, listener, address, service, token, stop) => served,
         failed = pods => failed,
     };
     controller.abort();

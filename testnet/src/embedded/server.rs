@@ -80,7 +80,7 @@ fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 /// The token in a directory, which is created at the first start.
-fn token(dir: &Path) -> anyhow::Result<String> {
+pub(crate) fn token(dir: &Path) -> anyhow::Result<String> {
     let path = dir.join("token");
     match std::fs::read_to_string(&path) {
         Ok(text) if !text.trim().is_empty() => Ok(text.trim().to_owned()),
@@ -146,11 +146,11 @@ pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     address: SocketAddr,
     service: Arc<Service>,
+    token: Arc<str>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
     let certificate = Certificate::load_or_create(dir)
         .with_context(|| format!("the certificate in {} cannot be used", dir.display()))?;
-    let token: Arc<str> = token(dir)?.into();
     let site = site_of(dir);
     let config = kubeconfig(&site, address, certificate.authority(), &token);
     write_secret(&dir.join("kubeconfig"), &config)?;

@@ -146,7 +146,6 @@ impl View {
         objects.take_while(move |(key, _)| key.0 == from.0 && key.1 == from.1)
     }
 
-    #[cfg(test)]
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Key> {
         self.objects.keys()
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
+use super::super::kinds::PRIORITY_CLASSES;
 use super::super::object::{
     Key, condition, is_dying, is_true, label, list, name, namespace, next_condition, number,
     resource, share, short_hash, text, uid,
@@ -30,18 +31,19 @@ fn active<'a>(view: &'a View, owner: &Value) -> Vec<&'a Arc<Value>> {
         .collect()
 }
 
-/// The error of the API server for a pod with an unknown priority class. Only Kubernetes' own
-/// exist.
-fn refusal(pod: &Value) -> Option<String> {
+/// The error of the API server for a pod with an unknown priority class.
+fn refusal(view: &View, pod: &Value) -> Option<String> {
     let class = text(pod, "/spec/priorityClassName");
-    let is_known = class.is_empty() || class.starts_with("system-");
+    let classes = resource(PRIORITY_CLASSES.0, PRIORITY_CLASSES.1);
+    let key = (classes, String::new(), class.to_owned());
+    let is_known = class.is_empty() || class.starts_with("system-") || view.get(&key).is_some();
     (!is_known).then(|| format!("no PriorityClass with name {class} was found"))
 }
 
 /// Creates a pod for its controller. If the pod is refused, the controller reports that in one
 /// event.
 pub(crate) fn create(view: &View, owner: &Value, pod: Value) -> Option<Write> {
-    let Some(why) = refusal(&pod) else {
+    let Some(why) = refusal(view, &pod) else {
         return Some(Write::Create {
             resource: resource("", "pods"),
             object: pod,
@@ -122,7 +124,7 @@ pub(crate) fn replica_set(view: &View, key: &Key, set: &Value, clock: &Clock) ->
     ]);
     status["replicas"] = there.into();
     status["observedGeneration"] = number(set, "/metadata/generation").unwrap_or(0).into();
-    let refusal = refusal(&set["spec"]["template"]).filter(|_| there < wanted);
+    let refusal = refusal(view, &set["spec"]["template"]).filter(|_| there < wanted);
     if let Some(why) = refusal {
         let (kind, reason) = ("ReplicaFailure", "FailedCreate");
         let failure = next_condition(set, kind, true, reason, &why, &clock.text);
@@ -456,5 +458,11 @@ mod tests {
         let mut events = world.view.all(&events).map(|(_, event)| event);
         let own = uid(world.object(&set));
         assert!(events.any(|event| text(event, "/involvedObject/uid") == own));
+        drop(events);
+
+        let high = json!({"metadata": {"name": "high"}, "value": 9});
+        world.create(PRIORITY_CLASSES.0, PRIORITY_CLASSES.1, high);
+        world.run_quietly();
+        assert_eq!(world.ready_pods(), 4);
     }
 }

@@ -19,7 +19,7 @@ use krake_spec::metrics_of;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use self::committed::{Committed, node_objects};
+use self::committed::Committed;
 pub use self::liveness::liveness;
 use self::metrics::Judged;
 pub use self::moment::Moment;
@@ -97,7 +97,7 @@ impl Federation {
 
     /// The sites whose nodes do not read a format.
     pub fn not_reading(&self, format: &str) -> Vec<String> {
-        let readers = formats::readers(format, &node_objects(&self.catalog));
+        let readers = formats::readers(format, &self.node_objects());
         let members = self.catalog.members().into_iter();
         let old = members.filter(|member| !readers.contains(&member.node));
         old.map(|member| member.site.name).collect()

@@ -3,6 +3,10 @@
 //!
 //! Each node writes the formats that it reads into its Node object, as `spec.reads`. Nodes of
 //! earlier versions have no such field, and read none of these formats.
+//!
+//! A member that has never started has no such field either. It counts as reading the formats of
+//! the federation's [level](crate::level): its data directory got that level when it joined, and a
+//! program that does not know the level refuses the directory.
 
 use std::collections::BTreeSet;
 
@@ -61,6 +65,38 @@ pub const READS: [&str; 15] = [
     REPORT_8,
 ];
 
+/// The formats that every released program reads which knows a level, in addition to those of lower
+/// levels. A released level never changes, so a new format needs a level that is still open.
+const OF_LEVEL: [(u32, &[&str]); 2] = [
+    (
+        2,
+        &[
+            SAVINGS,
+            VOLUMES,
+            REPORT_4,
+            ASK_ROOM,
+            HOME,
+            CLUSTER_KINDS,
+            EXCLUSIVE,
+            EXCHANGE,
+            METRICS,
+            ACCESS,
+            MORE_METRICS,
+            REPORT_7,
+        ],
+    ),
+    (3, &[DELETE_PODS, LOST_DATA, REPORT_8]),
+];
+
+/// Gives a Node object that names no formats those of the federation's level.
+pub(crate) fn assume(node: &mut Value, level: u32) {
+    let known = OF_LEVEL.iter().filter(|(from, _)| *from <= level);
+    let known = known.flat_map(|(_, formats)| formats.iter().copied());
+    if let Some(Value::Object(spec)) = node.get_mut("spec") {
+        spec.entry("reads").or_insert_with(|| known.collect());
+    }
+}
+
 /// The nodes that read a format, by the Node objects in the catalog.
 pub(crate) fn readers(format: &str, nodes: &[Value]) -> BTreeSet<NodeId> {
     let reads = |node: &&Value| {
@@ -111,9 +147,28 @@ mod tests {
         let common = |members: &[u8]| common(members.iter().map(|member| node(*member)), &nodes);
         assert_eq!(common(&[1, 2]), [REPORT_4.to_owned()].into());
         assert_eq!(common(&[1, 2, 3]), [].into());
-        // A member that has just joined.
+        // A member without a Node object.
         assert_eq!(common(&[1, 2, 4]), [].into());
         assert_eq!(common(&[]), [].into());
         assert_eq!(readers("report/5", &nodes), [node(1)].into());
+    }
+
+    #[test]
+    fn a_member_that_has_not_started_reads_what_all_programs_of_the_level_read() {
+        let assumed = |level: u32, mut spec: Value| {
+            spec["node"] = json!(node(1));
+            let mut object = json!({"spec": spec});
+            assume(&mut object, level);
+            common([node(1)], &[object])
+        };
+        assert_eq!(assumed(1, json!({})), [].into());
+        let second = assumed(2, json!({}));
+        assert!(second.contains(ACCESS) && second.contains(SAVINGS));
+        assert!(!second.contains(LOST_DATA));
+        let third = assumed(3, json!({}));
+        assert!(third.is_superset(&second) && third.contains(LOST_DATA));
+        assert!(third.iter().all(|format| READS.contains(&&**format)));
+        // A node that has started knows better.
+        assert_eq!(assumed(3, json!({"reads": [HOME]})).len(), 1);
     }
 }

@@ -10,8 +10,7 @@ use serde_json::Value;
 
 use super::sites::{CommittedSite, committed_site};
 use super::{Federation, metrics};
-use crate::catalog::Catalog;
-use crate::{formats, restart};
+use crate::{formats, level, restart};
 
 /// The sites of the federation, and the nodes that left it.
 #[derive(Debug, Default)]
@@ -40,12 +39,21 @@ impl Committed {
     }
 }
 
-pub(super) fn node_objects(catalog: &Catalog) -> Vec<Value> {
-    let nodes = catalog.read_all::<Value>(GroupId::META, "nodes/");
-    nodes.into_iter().map(|(_, node, _)| node).collect()
-}
-
 impl Federation {
+    /// The Node objects, with the formats that members read which have never started.
+    pub(super) fn node_objects(&self) -> Vec<Value> {
+        let (level, own) = (level::of(&self.catalog), self.own.to_string());
+        let nodes = self.catalog.read_all::<Value>(GroupId::META, "nodes/");
+        let complete = |(_, mut node, _): (_, Value, _)| {
+            // This node runs, and is about to write its formats.
+            if node["spec"]["node"] != own {
+                formats::assume(&mut node, level);
+            }
+            node
+        };
+        nodes.into_iter().map(complete).collect()
+    }
+
     pub(super) fn committed(&self) -> Arc<Committed> {
         let revision = self.catalog.host.revision(GroupId::META);
         let mut known = self.sites.lock();
@@ -59,7 +67,7 @@ impl Federation {
                 .map(|site| site.with_gateways(&self.catalog))
                 .collect();
             let members = self.catalog.members();
-            let nodes = node_objects(&self.catalog);
+            let nodes = self.node_objects();
             let api_of = |node: &Value| {
                 let api = serde_json::from_value(node["spec"]["api"].clone()).ok()?;
                 Some((node["spec"]["site"].as_str()?.to_owned(), api))

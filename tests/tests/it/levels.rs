@@ -53,6 +53,21 @@ fn join_new_node(net: &Testnet, level: u32) -> &Site {
     paris
 }
 
+/// Checks a federation whose site paris has joined, and has never started.
+fn holds_up_neither_accounts_nor_users(net: &Testnet) {
+    let dresden = net.site("dresden");
+    let joined = wait_for("dresden knows paris", SOON, || {
+        dresden.get(&["nodes", "paris"])
+    });
+    assert!(joined["spec"]["reads"].is_null(), "{joined}");
+    let report = wait_for("a report", SOON, || {
+        let report = ctl(net, "report -o json");
+        serde_json::from_slice::<Value>(&report.stdout).ok()
+    });
+    assert_eq!(report["waitsFor"], json!([]));
+    succeeded(&ctl(net, "user create ada --role view --namespace default"));
+}
+
 fn start(net: &Testnet, site: &Site, level: u32) {
     net.run(&["chaos", "restart", &site.name]);
     wait_for("the Node has the level", SOON, || {
@@ -66,6 +81,7 @@ fn start(net: &Testnet, site: &Site, level: u32) {
 fn a_new_node_joins_at_level_2_and_keeps_a_directory_that_0_5_0_opens() {
     let net = stored("0.5.0");
     let paris = join_new_node(&net, 2);
+    holds_up_neither_accounts_nor_users(&net);
     start(&net, paris, 2);
     let released = [
         ("VERSION", None),

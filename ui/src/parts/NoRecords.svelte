@@ -5,7 +5,8 @@
 
 <p class="empty">
   {#if waitsFor.length}
-    Nothing is recorded until these sites are upgraded: {waitsFor.join(', ')}.
+    Nothing is recorded until these sites have started with version 0.5.0 or later:
+    {waitsFor.join(', ')}.
   {:else}
     Nothing is recorded for this period yet. Sites write their records every five minutes, and this
     page then shows them.

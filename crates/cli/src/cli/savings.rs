@@ -221,7 +221,9 @@ pub async fn run(session: &Session, arguments: &ReportArgs) -> Outcome {
     })?;
     if !report.waits_for.is_empty() {
         let sites = report.waits_for.join(", ");
-        let note = format!("No site stores accounts until these nodes are upgraded: {sites}");
+        let note = format!(
+            "No site stores accounts until these nodes have started with version 0.5.0 or later: {sites}"
+        );
         session.ui.note(&note);
     }
     match arguments.output {

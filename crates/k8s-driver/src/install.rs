@@ -7,11 +7,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SelfSubjectAccessReview};
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Node, Secret};
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use krake_driver::{BackendError, Code};
 use kube::Api;
-use kube::api::{DynamicObject, Patch, PatchParams, PostParams};
+use kube::api::{DynamicObject, ListParams, Patch, PatchParams, PostParams};
 use kube::config::Kubeconfig;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -21,6 +21,8 @@ use crate::cluster::{Cluster, call, write};
 
 const ROLES: &str = include_str!("../../../examples/cluster-role.yaml");
 const GUARD: &str = include_str!("../../../examples/guard.yaml");
+/// The guard's user. An image that the operator has built may name none.
+const GUARD_USER: u32 = 65534;
 const NAMESPACE: &str = "krake";
 /// The name of the service account, and of the Secret with its token.
 const ACCOUNT: &str = "krake-node";
@@ -30,6 +32,8 @@ const NEEDED_ROLE: &str = "krake";
 const PASSED_ON: &str = "  # The node only passes on the rights from here on.";
 /// How long the cluster's controller may take to issue the token.
 const TOKEN_TIME: Duration = Duration::from_secs(30);
+/// How long the cluster may take to honour a new binding.
+const RIGHTS_TIME: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 const REVIEWS_AT_ONCE: usize = 8;
 
@@ -79,11 +83,19 @@ fn account() -> Vec<Value> {
     objects
 }
 
-fn guard(image: &str) -> Vec<Value> {
+fn guard(image: &str, is_openshift: bool) -> Vec<Value> {
     let mut objects = documents::<Value>(GUARD);
     for object in &mut objects {
-        if let Some(named) = object.pointer_mut("/spec/template/spec/containers/0/image") {
-            *named = image.into();
+        let Some(container) = object.pointer_mut("/spec/template/spec/containers/0") else {
+            continue;
+        };
+        container["image"] = image.into();
+        if let Some(context) = container["securityContext"].as_object_mut() {
+            // OpenShift assigns a user from the namespace's range, and refuses all others.
+            match is_openshift {
+                true => context.remove("runAsUser"),
+                false => context.insert("runAsUser".to_owned(), GUARD_USER.into()),
+            };
         }
     }
     objects
@@ -203,6 +215,29 @@ impl Installer {
         Ok(missing.into_iter().flatten().collect())
     }
 
+    /// Whether the user's credentials come from another program.
+    pub fn has_plugin(&self) -> bool {
+        !self.user["exec"].is_null() || !self.user["auth-provider"].is_null()
+    }
+
+    /// Connects with a kubeconfig as a node does, and uses one of the node's rights.
+    ///
+    /// # Errors
+    /// When the file cannot be used, or the cluster does not answer or refuses.
+    pub async fn try_kubeconfig(path: &Path) -> Result<(), BackendError> {
+        let (client, _) = client_of(Some(path), None, None).await?;
+        let (api, one) = (Api::<Node>::all(client), ListParams::default().limit(1));
+        let begun = Instant::now();
+        loop {
+            match call("listing the cluster's machines", api.list(&one)).await {
+                Err(error) if error.code == Code::Forbidden && begun.elapsed() < RIGHTS_TIME => {
+                    tokio::time::sleep(PAUSE).await;
+                }
+                listed => return listed.map(drop),
+            }
+        }
+    }
+
     /// A kubeconfig with only this cluster and this user.
     pub fn kubeconfig(&self) -> String {
         self.kubeconfig_of(&self.user)
@@ -225,7 +260,9 @@ impl Installer {
     /// When the cluster refuses an object, or issues no token.
     pub async fn install(&self, guard_image: Option<&str>) -> Result<String, BackendError> {
         let mut objects = account();
-        objects.extend(guard_image.map(guard).unwrap_or_default());
+        if let Some(image) = guard_image {
+            objects.extend(guard(image, self.is_openshift().await?));
+        }
         let params = PatchParams::apply("krake-setup");
         // This finds conflicts before anything changes. A dry run of the other objects would need
         // their namespaces.
@@ -237,6 +274,14 @@ impl Installer {
             self.apply(object, &params).await?;
         }
         Ok(self.kubeconfig_of(&json!({"token": self.token().await?})))
+    }
+
+    async fn is_openshift(&self) -> Result<bool, BackendError> {
+        let (version, kind) = ("security.openshift.io/v1", "SecurityContextConstraints");
+        match self.cluster.resource(version, kind).await {
+            Err(error) if error.code == Code::Unsupported => Ok(false),
+            served => served.map(|_| true),
+        }
     }
 
     async fn apply(&self, object: &Value, params: &PatchParams) -> Result<(), BackendError> {
@@ -284,7 +329,11 @@ mod tests {
     fn the_manifests_of_the_examples_are_understood() {
         let is_binding = |object: &&Value| object["kind"] == "ClusterRoleBinding";
         assert_eq!(account().iter().filter(is_binding).count(), 2);
-        assert!(json!(guard("mine:1")).to_string().contains("\"mine:1\""));
+        assert!(
+            json!(guard("mine:1", false))
+                .to_string()
+                .contains("\"mine:1\"")
+        );
         let rights = needed_rights();
         assert!(rights.iter().any(|(name, _)| name == "list nodes"));
         assert!(!rights.iter().any(|(name, _)| name == "get endpoints"));

@@ -35,7 +35,7 @@ impl Drop for Node {
 }
 
 /// Answers the questions as an operator would, with some mistakes.
-fn found_on_a_terminal(directory: &Path, port: u16) {
+fn found_on_a_terminal(directory: &Path, port: u16, gateway: u16) {
     let command = format!(
         "env -C '{}' '{}' {} --set federation.shards=1",
         directory.display(),
@@ -61,12 +61,20 @@ fn found_on_a_terminal(directory: &Path, port: u16) {
         ("cluster/kubeconfig]", ""),
         ("Image of the guard", "guard:1"),
         ("Real names", ""),
+        ("Run a gateway [no]", "yes"),
+        ("other gateways", &format!("127.0.0.1:{gateway}")),
+        ("that pods reach [127.0.0.1]", ""),
+        ("Public DNS zone", ""),
         ("Continue?", ""),
     ] {
         terminal.wait_for(&[shown]);
         terminal.press(&format!("{answer}\n"));
     }
-    terminal.wait_for(&["federation krake created", "status --wait"]);
+    terminal.wait_for(&[
+        "federation krake created",
+        "start the gateway",
+        "status --wait",
+    ]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -76,7 +84,7 @@ async fn setup_gives_a_node_its_rights_and_makes_it_a_member() {
     let cluster = RealCluster::start(&dir.join("cluster"), "site", &Capacity::default())
         .await
         .unwrap();
-    let ports = ports::allocate(dir, 2).unwrap();
+    let ports = ports::allocate(dir, 3).unwrap();
     let kube = |file: &str, line: &str| run(kubectl(), dir, &format!("--kubeconfig {file} {line}"));
     let admin = |line: &str| succeeded(&kube("cluster/kubeconfig", line));
     let setup = |line: &str| {
@@ -92,7 +100,7 @@ async fn setup_gives_a_node_its_rights_and_makes_it_a_member() {
     assert!(!admin("get namespaces").contains("krake"));
     admin("delete clusterrole krake-pods");
 
-    found_on_a_terminal(dir, ports[0]);
+    found_on_a_terminal(dir, ports[0], ports[2]);
     let may = |line: &str| kube("oslo.kubeconfig", &format!("auth can-i -A {line}"));
     succeeded(&may("create deployments"));
     succeeded(&may("get pods --subresource log"));

@@ -57,6 +57,7 @@ fn the_tutorial_works_in_its_order() {
         let port = format!(":{prefix}$number");
         assert!(tutorial.contains(&port), "the page has other ports");
         tutorial = tutorial.replace(&port, &format!(":${{ports[{row} * 3 + number - 1]}}"));
+        tutorial = tutorial.replace(&format!(":{prefix}1"), &format!(":${{ports[{row} * 3]}}"));
     }
     let blocks = tutorial.split("```sh\n").skip(1);
     let lines = blocks.flat_map(|block| block.split("```").next().expect("a block").lines());
@@ -71,6 +72,7 @@ fn the_tutorial_works_in_its_order() {
     // A person does not type the next step before the clusters have started.
     reader.sees("embedded-cluster", &[]);
     reader.repeats("ls */cluster/kubeconfig", |said| said.lines().count() == 3);
+    reader.sees("--found", &["service account", "federation krake created"]);
     reader.sees("status --wait", &["nothing is wrong"]);
     reader.sees("status --wait", &["nothing is wrong"]);
     reader.repeats("krakectl status", |said| {

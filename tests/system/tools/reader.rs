@@ -23,13 +23,16 @@ pub(crate) fn page(path: &str) -> String {
     fs::read_to_string(Path::new(REPOSITORY).join(path)).expect("the page")
 }
 
-/// Joins lines into commands. A `for` loop is one command.
+/// Joins lines into commands. A `for` loop is one command, and a backslash continues one.
 pub(crate) fn commands<'a>(mut lines: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut commands = Vec::new();
     while let Some(line) = lines.next() {
         let mut command = line.to_owned();
-        while line.starts_with("for ") && !command.ends_with("\ndone") {
-            command = format!("{command}\n{}", lines.next().expect("the end of the loop"));
+        while line.starts_with("for ") && !command.ends_with("\ndone") || command.ends_with('\\') {
+            command = format!(
+                "{command}\n{}",
+                lines.next().expect("the rest of the command")
+            );
         }
         commands.push(command);
     }

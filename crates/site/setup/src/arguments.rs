@@ -46,6 +46,10 @@ pub struct SetupArguments {
     /// What runs the applications: kubernetes, openstack, vsphere, or none
     #[arg(long, value_name = "KIND")]
     pub(crate) backend: Option<String>,
+    /// Whether to back the catalog up to /var/backups/krake every night [with --yes or without a
+    /// terminal: no]
+    #[arg(long, value_name = "yes|no")]
+    pub(crate) backup: Option<String>,
     /// Accept the proposal for each question that has no flag, and skip the confirmation
     #[arg(long, short)]
     pub(crate) yes: bool,
@@ -55,6 +59,42 @@ pub struct SetupArguments {
     /// Write another key to the configuration, such as metrics.carbon=28; repeatable
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
+
+    /// Whether to run a gateway, so that applications reach each other across sites [default: no]
+    #[arg(long, value_name = "yes|no", help_heading = "Gateway")]
+    pub(crate) gateway: Option<String>,
+    /// Where other gateways reach this one, over TCP [proposal: port 7445 at the node's address]
+    #[arg(
+        long,
+        value_name = "IP[:PORT]",
+        requires = "gateway",
+        help_heading = "Gateway"
+    )]
+    pub(crate) gateway_address: Option<String>,
+    /// Address of this machine that the backend's pods or machines reach
+    #[arg(
+        long,
+        value_name = "IP",
+        requires = "gateway",
+        help_heading = "Gateway"
+    )]
+    pub(crate) gateway_pods: Option<String>,
+    /// DNS zone under which the gateway serves applications to the public, such as apps.example.org
+    #[arg(
+        long,
+        value_name = "ZONE",
+        requires = "gateway",
+        help_heading = "Gateway"
+    )]
+    pub(crate) public_zone: Option<String>,
+    /// Where public clients reach the gateway [proposal: the gateway's address]
+    #[arg(
+        long,
+        value_name = "IP",
+        requires = "public_zone",
+        help_heading = "Gateway"
+    )]
+    pub(crate) public_address: Option<String>,
 
     /// Kubeconfig of an administrator, or of an account that has the node's rights
     #[arg(long, value_name = "FILE", help_heading = "Kubernetes")]

@@ -2,17 +2,21 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure};
+use anyhow::{anyhow, bail, ensure};
 use krake_k8s_driver::Installer;
 
 use crate::arguments::SetupArguments;
 use crate::dialogue::{Dialogue, Question};
 use crate::files::Files;
 use crate::guesses;
+use crate::machine::Machine;
 
 const IMAGE: &str = concat!("localhost/krake-node:", env!("CARGO_PKG_VERSION"));
 /// How many missing rights an error names.
 const RIGHTS_SHOWN: usize = 5;
+
+const ACCOUNT_CURE: &str = "A proxy before the cluster, such as Rancher's, may refuse the tokens of service accounts. Give a --kubeconfig or --context whose server is the cluster's own API, or turn on JWT Authentication for the cluster in Rancher. If the token in the Secret krake/krake-node is no longer valid, delete that Secret";
+const COPY_CURE: &str = "Give a kubeconfig that contains its credentials, or names only files that the node's user can read";
 
 /// A cluster that has answered.
 pub(crate) struct Cluster {
@@ -131,5 +135,28 @@ impl Cluster {
             ));
         }
         Ok(kubeconfig)
+    }
+
+    /// Tries the kubeconfig that the node will get, as the node's user.
+    pub(crate) async fn try_kubeconfig(
+        &self,
+        path: &Path,
+        machine: &Machine,
+    ) -> anyhow::Result<()> {
+        let is_copy = matches!(self.access, Access::Sufficient);
+        // A plugin needs the service's environment to run as the node's user.
+        let _as_node = match is_copy && self.installer.has_plugin() {
+            true => None,
+            false => Some(machine.act_as_node()?),
+        };
+        let cure = match is_copy {
+            true => COPY_CURE,
+            false => ACCOUNT_CURE,
+        };
+        let url = self.installer.url();
+        let tried = Installer::try_kubeconfig(path).await;
+        tried.map_err(|error| {
+            anyhow!("the node's kubeconfig does not work at {url}: {error}. {cure}")
+        })
     }
 }

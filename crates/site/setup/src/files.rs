@@ -104,8 +104,10 @@ impl<'a> Files<'a> {
         self.prepare(&self.configuration, text, 0o640)
     }
 
-    pub(crate) fn prepare_kubeconfig(&self, text: &str) -> anyhow::Result<()> {
-        self.prepare(&self.kubeconfig, text, 0o600)
+    /// Returns the path that the kubeconfig has for now.
+    pub(crate) fn prepare_kubeconfig(&self, text: &str) -> anyhow::Result<PathBuf> {
+        self.prepare(&self.kubeconfig, text, 0o600)?;
+        Ok(prepared(&self.kubeconfig))
     }
 
     fn prepare(&self, path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {

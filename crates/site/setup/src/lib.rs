@@ -9,6 +9,7 @@ mod backend;
 mod cluster;
 mod dialogue;
 mod files;
+mod gateway;
 mod grid;
 mod guesses;
 mod machine;
@@ -17,7 +18,7 @@ mod site;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow};
 use krake_config::Config;
 use krake_config::sources::SYSTEM_FILE;
 
@@ -26,6 +27,7 @@ use self::cluster::Cluster;
 use self::dialogue::Dialogue;
 use self::files::Files;
 use self::machine::Machine;
+use self::service::Extra;
 use self::site::{Draft, Entry};
 
 /// What the founder of a federation with limited operators has to know.
@@ -66,19 +68,22 @@ pub async fn setup(
     let file = std::path::absolute(file.as_deref().unwrap_or(Path::new(SYSTEM_FILE)))?;
     let machine = Machine::of(&file)?;
     let files = Files::of(&file, &machine);
+    let mut dialogue = Dialogue::new(given.yes);
     if let Some(config) = files.unfinished().filter(machine::is_member) {
         let name = &config.site.name;
         say(&format!(
             "an interrupted setup has made this machine the site {name}; finishing that one"
         ));
-        return finish(&files, &machine, &config, say);
+        let has_gateway =
+            config.gateway.is_some() && gateway::is_wanted(&mut dialogue, given, true)?;
+        let extras = service::ask_extras(&mut dialogue, given, &machine, has_gateway)?;
+        return finish(&files, &machine, &config, &extras, say);
     }
     files.require_no_configuration()?;
     let has_service = service::is_usable(&machine)?;
     let mut draft = Draft::new(&machine, given)?;
     machine.check_data_directory(&draft.data_directory())?;
 
-    let mut dialogue = Dialogue::new(given.yes);
     let entry = site::ask_entry(node, &mut dialogue, given)?;
     if let Entry::Found(_) = entry {
         site::ask_organisation(&mut dialogue, given, &mut draft)?;
@@ -88,8 +93,11 @@ pub async fn setup(
     grid::ask_provider(&mut dialogue, given, &machine, &mut draft)?;
     site::ask_address(&mut dialogue, given, &mut draft)?;
     let cluster = backend::ask(&mut dialogue, given, &machine, &files, &entry, &mut draft).await?;
+    let has_gateway = gateway::ask(&mut dialogue, given, &mut draft)?;
+    let extras = service::ask_extras(&mut dialogue, given, &machine, has_gateway)?;
     let config = draft.config()?;
-    dialogue.confirm(&summary(&config, &entry, cluster.as_ref(), has_service))?;
+    let started = has_service.then_some(&*extras);
+    dialogue.confirm(&summary(&config, &entry, cluster.as_ref(), started))?;
 
     let _lock = files.lock()?;
     // Another setup may have ended while this one asked.
@@ -121,11 +129,16 @@ pub async fn setup(
     if let Some(text) = grid::lack(&config) {
         say(&text);
     }
-    finish(&files, &machine, &config, say)
+    finish(&files, &machine, &config, &extras, say)
 }
 
-/// What will happen, for the operator's confirmation.
-fn summary(config: &Config, entry: &Entry, cluster: Option<&Cluster>, starts: bool) -> String {
+/// What will happen, for the operator's confirmation. `started` is `None` without systemd.
+fn summary(
+    config: &Config,
+    entry: &Entry,
+    cluster: Option<&Cluster>,
+    started: Option<&[Extra]>,
+) -> String {
     let name = &config.site.name;
     let mut steps = Vec::from_iter(cluster.and_then(Cluster::changes));
     steps.push(match entry {
@@ -136,7 +149,11 @@ fn summary(config: &Config, entry: &Entry, cluster: Option<&Cluster>, starts: bo
         let url = config.grid.url.as_deref().unwrap_or(provider.url);
         format!("let the node ask {url} for the data of its grid zone")
     }));
-    steps.extend(starts.then(|| "enable and start krake-node.service".to_owned()));
+    if let Some(extras) = started {
+        let units = extras.iter().map(|extra| extra.unit());
+        let units = [service::UNIT].into_iter().chain(units);
+        steps.extend(units.map(|unit| format!("enable and start {unit}")));
+    }
     format!("\nSetup will now:\n  - {}", steps.join("\n  - "))
 }
 
@@ -159,7 +176,8 @@ async fn enter(
         node.require_fresh(&config.node.data_dir)?;
     }
     if let Some(cluster) = cluster {
-        files.prepare_kubeconfig(&cluster.prepare(say).await?)?;
+        let kubeconfig = files.prepare_kubeconfig(&cluster.prepare(say).await?)?;
+        cluster.try_kubeconfig(&kubeconfig, machine).await?;
     }
     let _as_node = machine.act_as_node()?;
     match entry {
@@ -185,24 +203,25 @@ fn finish(
     files: &Files<'_>,
     machine: &Machine,
     config: &Config,
+    extras: &[Extra],
     say: fn(&str),
 ) -> anyhow::Result<()> {
     files.commit().context(
         "the site is a member, but its files are not in place; run krake-node setup again",
     )?;
     say(&format!("configuration: {}", files.configuration.display()));
-    if !service::is_usable(machine)? {
-        say(&format!(
-            "next: {}",
-            service::advice(machine, &files.configuration)
-        ));
-    } else if let Err(error) = service::start() {
-        bail!(
-            "site {} is set up, but its node does not start: {error}. `journalctl -u krake-node` says why; then run `systemctl enable --now krake-node`",
-            config.site.name
-        );
+    if let Some(records) = gateway::records(config).filter(|_| extras.contains(&Extra::Gateway)) {
+        say(&records);
+    }
+    if service::is_usable(machine)? {
+        service::start(extras, service::systemctl, say)
+            .map_err(|error| anyhow!("site {} is set up, but {error}", config.site.name))?;
     } else {
-        say("krake-node.service runs");
+        let file = &files.configuration;
+        say(&format!("next: {}", service::advice(machine, file)));
+        for extra in extras {
+            say(&format!("next: {}", extra.advice(machine, file)));
+        }
     }
     say(&if machine.is_system() {
         "then: sudo krakectl status --wait".to_owned()

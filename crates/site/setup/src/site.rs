@@ -81,6 +81,18 @@ impl Draft {
         Ok(())
     }
 
+    pub(crate) fn has(&self, key: &str) -> bool {
+        value_at(&self.0, key).is_some()
+    }
+
+    /// Takes a value unless `--set` has given the key.
+    pub(crate) fn put_default(&mut self, key: &str, value: impl Into<Value>) -> anyhow::Result<()> {
+        match self.has(key) {
+            true => Ok(()),
+            false => self.put(key, value),
+        }
+    }
+
     pub(crate) fn data_directory(&self) -> PathBuf {
         let path = value_at(&self.0, "node.data_dir").and_then(Value::as_str);
         path.unwrap_or_default().into()
@@ -198,7 +210,7 @@ fn ask_coordinates(
     given: &SetupArguments,
     draft: &mut Draft,
 ) -> anyhow::Result<()> {
-    let is_set = value_at(&draft.0, "site.location.latitude").is_some();
+    let is_set = draft.has("site.location.latitude");
     if given.coordinates.is_none() && (is_set || !dialogue.is_interactive()) {
         return Ok(());
     }
@@ -223,19 +235,23 @@ fn coordinates(answer: &str) -> Option<(f64, f64)> {
     north.trim().parse().ok().zip(east.trim().parse().ok())
 }
 
-/// The address for other sites, and that at which the node listens. The first may be a router's.
-fn addresses(answer: &str) -> anyhow::Result<(SocketAddr, SocketAddr)> {
-    let with_port = |ip| SocketAddr::new(ip, PEER_PORT);
-    let told = answer.parse().or_else(|_| answer.parse().map(with_port));
-    let told = told.map_err(|_| {
-        anyhow!("write IP or IP:PORT, such as 203.0.113.7:{PEER_PORT}; names are not looked up")
-    })?;
-    let own = match told.ip() {
+/// Where a program listens that others reach at `told`, which may be the address of a router.
+pub(crate) fn listening(told: IpAddr) -> IpAddr {
+    match told {
         ip if ip.is_loopback() => ip,
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    Ok((told, SocketAddr::new(own, told.port())))
+    }
+}
+
+/// The address for other sites, and that at which to listen. `port` is the default.
+pub(crate) fn addresses(answer: &str, port: u16) -> anyhow::Result<(SocketAddr, SocketAddr)> {
+    let with_port = |ip| SocketAddr::new(ip, port);
+    let told = answer.parse().or_else(|_| answer.parse().map(with_port));
+    let told = told.map_err(|_| {
+        anyhow!("write IP or IP:PORT, such as 203.0.113.7:{port}; names are not looked up")
+    })?;
+    Ok((told, SocketAddr::new(listening(told.ip()), told.port())))
 }
 
 pub(crate) fn ask_address(
@@ -248,12 +264,10 @@ pub(crate) fn ask_address(
     let text = "Address at which other sites reach this node";
     let question = Question::new(text, "--address", given.address.as_deref());
     *draft = dialogue.ask(&question.proposing(proposal), |answer| {
-        let (told, listen) = addresses(answer)?;
+        let (told, listen) = addresses(answer, PEER_PORT)?;
         let mut changed = draft.clone();
         changed.put("peers.advertise", vec![told.to_string()])?;
-        if value_at(&changed.0, "peers.listen").is_none() {
-            changed.put("peers.listen", vec![listen.to_string()])?;
-        }
+        changed.put_default("peers.listen", vec![listen.to_string()])?;
         check_peer_ports(&changed.config()?)?;
         Ok(changed)
     })?;
@@ -271,9 +285,9 @@ mod tests {
             ("[2001:db8::1]:8000", "[2001:db8::1]:8000 [::]:8000"),
             ("127.0.0.1:8000", "127.0.0.1:8000 127.0.0.1:8000"),
         ] {
-            let (told, listen) = addresses(answer).unwrap();
+            let (told, listen) = addresses(answer, PEER_PORT).unwrap();
             assert_eq!(format!("{told} {listen}"), expected);
         }
-        assert!(addresses("oslo.example.org").is_err());
+        assert!(addresses("oslo.example.org", PEER_PORT).is_err());
     }
 }

@@ -57,6 +57,12 @@ impl Draft {
         {
             draft.put("site.location.grid_zone", zone)?;
         }
+        // A DNS server from `--set` is only valid with its zone.
+        if let Some(zone) = &given.public_zone
+            && draft.has("gateway.dns")
+        {
+            draft.put("gateway.zone", zone.as_str())?;
+        }
         let data = std::path::absolute(draft.data_directory())?;
         draft.put("node.data_dir", data.display().to_string())?;
         // Errors in these keys must not look like those of an answer.

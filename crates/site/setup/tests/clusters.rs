@@ -19,7 +19,7 @@ const GUARDS: &str = "/api/v1/namespaces/krake-guard/pods";
 const SECRETS: &str = "/api/v1/namespaces/krake/secrets";
 /// A gateway that needs no particular port to be free.
 const GATEWAY: &str = "--gateway yes --set=gateway.listen=['127.0.0.1:0'] \
-    --set=gateway.tls=['127.0.0.1:0'] --set=gateway.dns=['127.0.0.1:0']";
+    --set=gateway.tls=['127.0.0.1:0']";
 
 thread_local! {
     static SAID: RefCell<String> = RefCell::default();
@@ -206,7 +206,7 @@ async fn flags_add_a_public_gateway_and_a_backup() {
     let flags = format!(
         "{GATEWAY} --public-zone Apps.example.org --public-address 127.0.0.2 --backup yes \
          --gateway-address 127.0.0.1:7445 \
-         --set=gateway.http=['127.0.0.1:0']"
+         --set=gateway.http=['127.0.0.1:0'] --set=gateway.dns=['127.0.0.1:0']"
     );
     let said = site.setup(&flags).await.unwrap();
     let gateway = site.config().gateway.unwrap();

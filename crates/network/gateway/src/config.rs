@@ -320,7 +320,10 @@ impl Config {
     }
 
     /// The present addresses of `public_addresses`. It waits for the system's resolver.
-    pub(crate) fn look_up(&self) -> Result<Vec<IpAddr>, String> {
+    ///
+    /// # Errors
+    /// The name that has no address.
+    pub fn look_up(&self) -> Result<Vec<IpAddr>, String> {
         let mut all = Vec::new();
         for host in &self.public_addresses {
             let found = (host.as_str(), 0).to_socket_addrs();
@@ -332,7 +335,7 @@ impl Config {
     }
 
     /// What the gateway with this public key offers. `told` is the result of [`Self::look_up`].
-    pub(crate) fn announcement(&self, key: String, told: &[IpAddr]) -> Announcement {
+    pub fn announcement(&self, key: String, told: &[IpAddr]) -> Announcement {
         let tcp = Vec::from_iter(
             self.tcp
                 .as_ref()

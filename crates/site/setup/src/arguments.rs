@@ -41,7 +41,7 @@ pub struct SetupArguments {
     #[arg(long, value_name = "FILE", requires = "grid_provider")]
     pub(crate) grid_token_file: Option<String>,
     /// Where other sites reach this node, over TCP and UDP
-    #[arg(long, value_name = "IP[:PORT]")]
+    #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) address: Option<String>,
     /// What runs the applications: kubernetes, openstack, vsphere, or none
     #[arg(long, value_name = "KIND")]
@@ -66,7 +66,7 @@ pub struct SetupArguments {
     /// Where other gateways reach this one, over TCP [proposal: port 7445 at the node's address]
     #[arg(
         long,
-        value_name = "IP[:PORT]",
+        value_name = "HOST[:PORT]",
         requires = "gateway",
         help_heading = "Gateway"
     )]
@@ -90,7 +90,7 @@ pub struct SetupArguments {
     /// Where public clients reach the gateway [proposal: the gateway's address]
     #[arg(
         long,
-        value_name = "IP",
+        value_name = "HOST",
         requires = "public_zone",
         help_heading = "Gateway"
     )]

@@ -10,7 +10,8 @@ use krake_traffic::gateway_name;
 
 use crate::arguments::SetupArguments;
 use crate::dialogue::{Dialogue, Question, show, yes_or_no};
-use crate::site::{Draft, addresses, listening};
+use crate::host::{Host, listening};
+use crate::site::Draft;
 
 const LINK_PORT: u16 = 7445;
 const POD_PORTS: &str = "11000-18999";
@@ -60,8 +61,8 @@ pub(crate) fn ask(
         "--gateway: a site without a backend has no gateway"
     );
     let told = ask_links(dialogue, given, draft)?;
-    ask_pods(dialogue, given, told, draft)?;
-    ask_zone(dialogue, given, told, draft)?;
+    ask_pods(dialogue, given, told.ip, draft)?;
+    ask_zone(dialogue, given, &told, draft)?;
     Ok(true)
 }
 
@@ -117,20 +118,18 @@ fn ask_links(
     dialogue: &mut Dialogue,
     given: &SetupArguments,
     draft: &mut Draft,
-) -> anyhow::Result<IpAddr> {
+) -> anyhow::Result<Host> {
     let config = draft.config()?;
-    let parsed = |all: &[String]| Vec::from_iter(all.iter().flat_map(|at| at.parse()));
-    let (node, taken): (Vec<SocketAddr>, _) =
-        (parsed(&config.advertised()), parsed(&config.peers.listen));
+    let taken = Vec::<SocketAddr>::from_iter(config.peers.listen.iter().flat_map(|at| at.parse()));
     let set = config.gateway.as_ref().and_then(|set| set.listen.first());
     let port = set.map_or(LINK_PORT, SocketAddr::port);
-    let proposal = node
-        .first()
-        .map(|at| SocketAddr::new(at.ip(), port).to_string());
+    let node = config.advertised();
+    let proposal = (node.first()).and_then(|at| Some(format!("{}:{port}", at.rsplit_once(':')?.0)));
     let text = "Address at which other gateways reach this one";
     let question = Question::new(text, "--gateway-address", given.gateway_address.as_deref());
     dialogue.ask(&question.proposing(proposal), |answer| {
-        let (told, listen) = addresses(answer, port)?;
+        let (told, port) = Host::with_port(answer, port)?;
+        let listen = SocketAddr::new(listening(told.ip), port);
         let mut changed = draft.clone();
         if !changed.has("gateway.listen") {
             ensure!(
@@ -139,10 +138,10 @@ fn ask_links(
             );
             changed.put("gateway.listen", vec![listen.to_string()])?;
         }
-        changed.put_default("gateway.advertise", vec![told.to_string()])?;
+        changed.put_default("gateway.advertise", vec![told.at(port)])?;
         check_ports(&changed)?;
         *draft = changed;
-        Ok(told.ip())
+        Ok(told)
     })
 }
 
@@ -178,7 +177,7 @@ fn range(ip: IpAddr, ports: &str) -> String {
 fn ask_zone(
     dialogue: &mut Dialogue,
     given: &SetupArguments,
-    told: IpAddr,
+    told: &Host,
     draft: &mut Draft,
 ) -> anyhow::Result<()> {
     if given.public_zone.is_none() && (draft.has("gateway.zone") || !dialogue.is_interactive()) {
@@ -197,22 +196,24 @@ fn ask_zone(
     if !zone.is_empty() {
         let text = "Address at which public clients reach the gateway";
         let question = Question::new(text, "--public-address", given.public_address.as_deref());
-        let question = question.proposing(Some(told.to_string()));
-        *draft = dialogue.ask(&question, |answer| with_zone(draft, &zone, ip(answer)?))?;
+        let question = question.proposing(Some(told.text.clone()));
+        *draft = dialogue.ask(&question, |answer| {
+            with_zone(draft, &zone, &Host::read(answer)?)
+        })?;
     }
     Ok(())
 }
 
-fn with_zone(draft: &Draft, zone: &str, public: IpAddr) -> anyhow::Result<Draft> {
-    let (mut changed, all) = (draft.clone(), listening(public));
+fn with_zone(draft: &Draft, zone: &str, public: &Host) -> anyhow::Result<Draft> {
+    let (mut changed, all) = (draft.clone(), listening(public.ip));
     let at = |ip, port| vec![SocketAddr::new(ip, port).to_string()];
     changed.put("gateway.zone", zone)?;
     changed.put_default("gateway.http", at(all, 80))?;
     changed.put_default("gateway.tls", at(all, 443))?;
     changed.put_default("gateway.tcp", range(all, TCP_PORTS))?;
     // A local resolver often has this port at a loopback address.
-    changed.put_default("gateway.dns", at(own_address(public), 53))?;
-    changed.put_default("gateway.public_addresses", vec![public.to_string()])?;
+    changed.put_default("gateway.dns", at(own_address(public.ip), 53))?;
+    changed.put_default("gateway.public_addresses", vec![public.text.clone()])?;
     check_ports(&changed)?;
     Ok(changed)
 }
@@ -220,7 +221,7 @@ fn with_zone(draft: &Draft, zone: &str, public: IpAddr) -> anyhow::Result<Draft>
 /// The records that delegate the zone to the site's gateway, if it serves one.
 pub(crate) fn records(config: &Config) -> Option<String> {
     let gateway = config.gateway.as_ref()?;
-    let offered = gateway.announcement(String::new());
+    let offered = gateway.announcement(String::new(), &gateway.look_up().ok()?);
     let zone = offered.zone.filter(|_| !offered.dns.is_empty())?;
     let backend = gateway
         .backend

@@ -12,6 +12,7 @@ mod files;
 mod gateway;
 mod grid;
 mod guesses;
+mod host;
 mod machine;
 mod service;
 mod site;

@@ -1,6 +1,6 @@
 //! The questions about the site and its federation, and the configuration that the answers make.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -14,6 +14,7 @@ use crate::Node;
 use crate::arguments::SetupArguments;
 use crate::dialogue::{Dialogue, Question, show, yes_or_no};
 use crate::guesses;
+use crate::host::{Host, listening};
 use crate::machine::{Machine, SYSTEM_SOCKET, check_api, check_peer_ports};
 
 const PEER_PORT: u16 = 7444;
@@ -241,25 +242,6 @@ fn coordinates(answer: &str) -> Option<(f64, f64)> {
     north.trim().parse().ok().zip(east.trim().parse().ok())
 }
 
-/// Where a program listens that others reach at `told`, which may be the address of a router.
-pub(crate) fn listening(told: IpAddr) -> IpAddr {
-    match told {
-        ip if ip.is_loopback() => ip,
-        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    }
-}
-
-/// The address for other sites, and that at which to listen. `port` is the default.
-pub(crate) fn addresses(answer: &str, port: u16) -> anyhow::Result<(SocketAddr, SocketAddr)> {
-    let with_port = |ip| SocketAddr::new(ip, port);
-    let told = answer.parse().or_else(|_| answer.parse().map(with_port));
-    let told = told.map_err(|_| {
-        anyhow!("write IP or IP:PORT, such as 203.0.113.7:{port}; names are not looked up")
-    })?;
-    Ok((told, SocketAddr::new(listening(told.ip()), told.port())))
-}
-
 pub(crate) fn ask_address(
     dialogue: &mut Dialogue,
     given: &SetupArguments,
@@ -270,30 +252,13 @@ pub(crate) fn ask_address(
     let text = "Address at which other sites reach this node";
     let question = Question::new(text, "--address", given.address.as_deref());
     *draft = dialogue.ask(&question.proposing(proposal), |answer| {
-        let (told, listen) = addresses(answer, PEER_PORT)?;
+        let (host, port) = Host::with_port(answer, PEER_PORT)?;
+        let (told, listen) = (host.at(port), SocketAddr::new(listening(host.ip), port));
         let mut changed = draft.clone();
-        changed.put("peers.advertise", vec![told.to_string()])?;
+        changed.put("peers.advertise", vec![told])?;
         changed.put_default("peers.listen", vec![listen.to_string()])?;
         check_peer_ports(&changed.config()?)?;
         Ok(changed)
     })?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_node_listens_at_the_port_that_others_are_told() {
-        for (answer, expected) in [
-            ("203.0.113.7", "203.0.113.7:7444 0.0.0.0:7444"),
-            ("[2001:db8::1]:8000", "[2001:db8::1]:8000 [::]:8000"),
-            ("127.0.0.1:8000", "127.0.0.1:8000 127.0.0.1:8000"),
-        ] {
-            let (told, listen) = addresses(answer, PEER_PORT).unwrap();
-            assert_eq!(format!("{told} {listen}"), expected);
-        }
-        assert!(addresses("oslo.example.org", PEER_PORT).is_err());
-    }
 }

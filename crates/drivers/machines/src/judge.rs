@@ -185,8 +185,11 @@ impl<'a> Marked<'a> {
             if is_idle && replicas.iter().all(is_sound) {
                 due.extend(outdated.next().map(|piece| piece.name.clone()));
             } else {
-                let down = outdated
-                    .filter(|piece| piece.part.replicas.is_none() || !piece.runs(self.unit));
+                // One that cannot be seen may run.
+                let down = outdated.filter(|piece| {
+                    let is_down = !piece.runs(self.unit) && piece.impairment().is_none();
+                    piece.part.replicas.is_none() || is_down
+                });
                 due.extend(down.map(|piece| piece.name.clone()));
             }
         }
@@ -353,6 +356,7 @@ mod tests {
                 &["web-1", "web-2"],
             ),
             ([Running, Running, unreachable(true)], Progress::Done, &[]),
+            ([Running, Running, unreachable(false)], Progress::Done, &[]),
         ] {
             let both = outdated(states, progress);
             let copy = marked(&both, Duration::ZERO);

@@ -299,6 +299,12 @@ pub(crate) async fn build(
         ));
     }
     let body = body(&before["resources"])?;
+    let some_wait = Mark::read(order.mark).is_some_and(|mark| !mark.outdated.is_empty());
+    if some_wait && !order.rebuild.is_empty() {
+        // Heat may refuse the image or the flavour of a replica that waits. That must not cost one.
+        let path = format!("{}/preview", path_of(unit));
+        (client.call(Service::Heat, Method::PUT, &path, Some(&body))).await?;
+    }
     condemn(client, unit, &resources, &(order.rebuild - order.protected)).await?;
     client
         .call(Service::Heat, Method::PUT, &path_of(unit), Some(&body))

@@ -145,6 +145,7 @@ pub async fn volumes(cloud: &Cloud) -> Result<()> {
         "boot",
         vec![machine("lasting", 1, true), machine("passing", 1, false)],
     );
+    app.components[1]["spec"]["replicas"] = 2.into();
     let mut huge = app.clone();
     huge.components[0]["spec"]["disk"]["size"] = "2000Gi".into();
     let refusal = driver.check_capacity(&huge, &[]).await.err();
@@ -183,13 +184,10 @@ pub async fn volumes(cloud: &Cloud) -> Result<()> {
     drive(
         driver,
         &app,
-        "one is missing, and the other rebuilt",
+        "one is missing, and the others are rebuilt",
         |seen| {
-            seen.ready == 1
-                && seen
-                    .message
-                    .as_ref()
-                    .is_some_and(|why| why.contains("lasting-0 is missing"))
+            let why = seen.message.as_deref().unwrap_or_default();
+            seen.ready == 2 && why.contains("lasting-0 is missing") && !why.contains("that wait")
         },
     )
     .await?;

@@ -75,7 +75,7 @@ async fn machines_of_a_lost_host_keep_their_traffic_and_are_left_alone() -> Resu
 #[tokio::test]
 async fn a_task_that_meets_a_lost_host_sends_no_application_elsewhere() -> Result<()> {
     let simulator = Simulator::start().await?;
-    simulator.act("faults?no-host=PowerOnVM_Task").await?;
+    simulator.act("faults?no-host=ReconfigVM_Task").await?;
     let driver = &*simulator.open(|_| ())?;
     assert!(
         !until_it_says(driver, &app("web"), "HostNotConnected")
@@ -138,7 +138,7 @@ async fn replicas_are_rebuilt_one_by_one() -> Result<()> {
     ready(driver, &app).await?;
 
     // A version that never runs costs one replica, also across a restart of the node.
-    simulator.act("faults?no-room=PowerOnVM_Task").await?;
+    simulator.act("faults?no-room=ReconfigVM_Task").await?;
     set_cpu(&mut app, 3);
     assert_eq!(
         until_it_says(driver, &app, "InsufficientMemory")

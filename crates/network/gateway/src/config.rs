@@ -319,19 +319,24 @@ impl Config {
         }
     }
 
-    /// The present addresses of `public_addresses`. It waits for the system's resolver.
-    ///
-    /// # Errors
-    /// The name that has no address.
-    pub fn look_up(&self) -> Result<Vec<IpAddr>, String> {
-        let mut all = Vec::new();
+    /// The present addresses of `public_addresses`, and why a name has none. It waits for the
+    /// system's resolver.
+    pub fn look_up(&self) -> (Vec<IpAddr>, Option<String>) {
+        let has_ipv6 = [&self.http, &self.tls, &self.dns]
+            .iter()
+            .any(|all| all.iter().any(SocketAddr::is_ipv6));
+        let (mut all, mut problem) = (Vec::new(), None);
         for host in &self.public_addresses {
-            let found = (host.as_str(), 0).to_socket_addrs();
-            let found = found.map_err(|error| format!("{host}: {error}"))?;
-            // Resolvers rotate their answers, and each new order would be a write to the catalog.
-            all.extend(BTreeSet::from_iter(found.map(|at| at.ip())));
+            match addresses_of(host) {
+                Ok(mut found) => {
+                    let has_both = found.iter().any(IpAddr::is_ipv4);
+                    found.retain(|ip| ip.is_ipv4() || has_ipv6 || !has_both);
+                    all.extend(found);
+                }
+                Err(error) => problem = Some(format!("{host}: {error}")),
+            }
         }
-        Ok(all)
+        (all, problem)
     }
 
     /// What the gateway with this public key offers. `told` is the result of [`Self::look_up`].
@@ -386,6 +391,20 @@ impl Config {
     }
 }
 
+/// The addresses of a host, IPv4 first. They are sorted, because resolvers rotate their answers.
+///
+/// # Errors
+/// When the system's resolver has none.
+pub fn addresses_of(host: &str) -> std::io::Result<BTreeSet<IpAddr>> {
+    let is_literal = host == "localhost" || host.parse::<IpAddr>().is_ok();
+    // Debian's hosts file gives the machine's own name a loopback address.
+    let reachable = |at: SocketAddr| match at.ip().is_loopback() && !is_literal {
+        true => outward((Ipv4Addr::UNSPECIFIED, 0).into()).ip(),
+        false => at.ip(),
+    };
+    Ok((host, 0).to_socket_addrs()?.map(reachable).collect())
+}
+
 /// Whether a text is an IP address or a host name.
 pub fn is_host(text: &str) -> bool {
     let name = text.trim_end_matches('.').to_ascii_lowercase();
@@ -428,10 +447,10 @@ mod tests {
         };
         let config = with("localhost");
         let public = config
-            .announcement(String::new(), &config.look_up().unwrap())
+            .announcement(String::new(), &config.look_up().0)
             .public;
         let expected = ["192.0.2.7:80", "127.0.0.1:80"].map(|at| at.parse().unwrap());
-        assert_eq!(public[&Protocol::Http][..2], expected);
+        assert_eq!(public[&Protocol::Http], expected);
         for (host, is_right) in [
             ("LB.example.org.", true),
             ("::1", true),

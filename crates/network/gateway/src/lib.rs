@@ -140,9 +140,13 @@ impl Gateway {
         }
         let certificates = Arc::<Certificates>::default();
         (certificates.reload(&config.certificates)).map_err(anyhow::Error::msg)?;
-        let told = config.look_up().map_err(|error| {
-            anyhow::anyhow!("`gateway.public_addresses` cannot be looked up: {error}")
-        })?;
+        let (told, problem) = config.look_up();
+        if let Some(error) = problem {
+            warn!(
+                error,
+                "a name in `gateway.public_addresses` has no address yet"
+            );
+        }
         let gateway = Arc::new(Self {
             acme: Acme::open(&config, &directory.join("certificates"), &certificates)?,
             tls: Arc::new(certificates.server()?),
@@ -199,11 +203,11 @@ impl Gateway {
             if second % LOOK_UP_SECONDS == 0 && !self.config.public_addresses.is_empty() {
                 let own = Arc::clone(&self);
                 tokio::task::spawn_blocking(move || match own.config.look_up() {
-                    Ok(told) => {
+                    (told, None) => {
                         *own.announcement.lock() =
                             own.config.announcement(own.keys.public(), &told);
                     }
-                    Err(error) => warn!(error, "the gateway keeps its last public addresses"),
+                    (_, Some(error)) => warn!(error, "the gateway keeps its last public addresses"),
                 });
             }
         }

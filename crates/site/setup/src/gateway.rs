@@ -221,7 +221,7 @@ fn with_zone(draft: &Draft, zone: &str, public: &Host) -> anyhow::Result<Draft> 
 /// The records that delegate the zone to the site's gateway, if it serves one.
 pub(crate) fn records(config: &Config) -> Option<String> {
     let gateway = config.gateway.as_ref()?;
-    let offered = gateway.announcement(String::new(), &gateway.look_up().ok()?);
+    let offered = gateway.announcement(String::new(), &gateway.look_up().0);
     let zone = offered.zone.filter(|_| !offered.dns.is_empty())?;
     let backend = gateway
         .backend

@@ -1,9 +1,9 @@
 //! The addresses and host names at which others reach this machine.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs as _};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use anyhow::{anyhow, ensure};
-use krake_gateway::config::{is_host, outward};
+use krake_gateway::config::{addresses_of, is_host};
 
 /// An IP address or a host name, which may be that of a router.
 #[derive(Clone)]
@@ -18,18 +18,11 @@ impl Host {
     pub(crate) fn read(text: &str) -> anyhow::Result<Self> {
         let wrong = "write a host name or an IP address, such as oslo.example.org or 203.0.113.7";
         ensure!(is_host(text), wrong);
-        let found = (text, 0).to_socket_addrs().ok().and_then(|found| {
-            let all = found.map(|at| at.ip());
-            all.min_by_key(|ip| (ip.is_loopback(), ip.is_ipv6()))
-        });
-        let mut ip = found.ok_or_else(|| {
+        let found = addresses_of(text).ok().and_then(|mut all| all.pop_first());
+        let ip = found.ok_or_else(|| {
             anyhow!("{text} has no address: correct the name, or add its DNS record first")
         })?;
         ensure!(!ip.is_unspecified(), "others cannot reach {text}: {wrong}");
-        // Debian's hosts file gives the machine's own name a loopback address.
-        if ip.is_loopback() && text != "localhost" && text.parse::<IpAddr>().is_err() {
-            ip = outward((Ipv4Addr::UNSPECIFIED, 0).into()).ip();
-        }
         let text = text.to_owned();
         Ok(Self { text, ip })
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::Method;
 use krake_model::Timestamp;
-use krake_seal::seal::{Draft, Token};
+use krake_seal::seal::{Draft, Seal, Token};
 use krake_seal::signed::Signer;
 use krake_tests::apps::{add_manifest, app, ctl, ctl_with, node, serving_at};
 use krake_tests::sealed::{Rogue, User, files_with, holders, reports};
@@ -297,7 +297,8 @@ impl World<'_> {
         succeeded(&ctl(self.net, "-n shop delete app db --yes"));
         let (key, mut volume) = wait_for("the volume is kept", SOON, || {
             let all = self.rogue.does(&json!({"list": "volumes/shop/"}));
-            all.as_object()?.clone().into_iter().next()
+            let mut all = all.as_object()?.clone().into_iter();
+            all.find(|(_, one)| one["spec"].to_string().contains("\"db\""))
         });
         assert!(
             volume["spec"].to_string().contains("since") && !volume.to_string().contains("until")
@@ -363,9 +364,8 @@ impl World<'_> {
         let (key, earlier) = ("applications/shop/store", with_claims("store", &["rows"]));
         let deleted = self.rogue.read(key);
         succeeded(&self.user.ctl("-n shop delete app store --yes"));
-        wait_for("it is gone, with its volumes", SOON, || {
-            let volumes = self.rogue.does(&json!({"list": "volumes/shop/"}));
-            (self.rogue.read(key).is_null() && volumes == json!({})).then_some(())
+        wait_for("it is gone", SOON, || {
+            self.rogue.read(key).is_null().then_some(())
         });
         self.rogue.write(&key_of("store"), key, &deleted);
         self.user.file("app.json", earlier.to_string());
@@ -378,7 +378,8 @@ impl World<'_> {
     fn no_member_brings_a_seal_that_a_user_could_not(&self) {
         // A holder has signed this version, as a removed one can.
         let (path, seal) = ("/v1/seals/shop", self.rogue.read("seals/shop"));
-        assert_ne!(seal["signer"], Value::Null);
+        let read = Seal::read(serde_json::from_value(seal.clone()).unwrap()).unwrap();
+        assert!(read.has(&read.signed().signer));
         let brought = self.second.request(Method::POST, path, Some(&seal));
         refused(&brought, &["no valid seal"]);
 

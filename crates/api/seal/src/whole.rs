@@ -319,7 +319,15 @@ impl Whole {
             take(&mut before, "/metadata/annotations", KEEP_VOLUMES);
             is_application(&object) && is_deleted(&object) && is_valid(&before)
         };
-        if !is_allowed || !(is_valid(&object) || was_valid()) {
+        // A member can bring a deleted application back. If it ran, the word for its deletion
+        // would cost it its later data.
+        let is_revived = || {
+            let has_word = self
+                .uid
+                .is_some_and(|uid| self.deletes(&of_application(uid)));
+            !may_be_older && has_word && is_application(&object) && !is_deleted(&object)
+        };
+        if !is_allowed || is_revived() || !(is_valid(&object) || was_valid()) {
             return None;
         }
         let (own, mut all) = (Some(title(&object)), self.objects.values());

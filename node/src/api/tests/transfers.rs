@@ -133,13 +133,18 @@ async fn a_plan_refuses_the_change_that_a_write_refuses() {
             &json!({"source": {"manifests": manifests}}),
         )
     };
-    let mut stored = node.ask(Method::POST, APPS, &with("first")).await.json();
-    let path = format!("{APPS}/db");
+    node.create(APPS, &with("first")).await;
+    let (catalog, app) = (
+        &node.shared.parts.federation.catalog,
+        AppKey::new("default", "db"),
+    );
+    let (group, key) = (catalog.group_of(&app), records::app_key(&app));
+    let (mut stored, _) = node.record(group, &key).await;
     stored["status"] = json!({"claims": ["box-0"]});
-    let noted = node
-        .ask(Method::PUT, &format!("{path}/status"), &stored)
-        .await;
-    stored = noted.json();
+    let command = Command::new(vec![put(key, records::write(&stored), Expect::Present)]);
+    catalog.host.propose(group, command, LIMIT).await.unwrap();
+    let path = format!("{APPS}/db");
+    stored = node.get(&path).await.json();
     stored["spec"] = with("second")["spec"].take();
     let (plan, why) = (
         json!({"applications": [stored]}),

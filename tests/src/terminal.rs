@@ -124,6 +124,10 @@ fn screen(output: &str) -> String {
                 }
             }
             '\r' => column = 0,
+            '\n' if row + 1 == rows => {
+                cells.rotate_left(1);
+                cells[row].fill(' ');
+            }
             '\n' => row += 1,
             shown if !shown.is_control() => {
                 if let Some(cell) = cells.get_mut(row).and_then(|row| row.get_mut(column)) {

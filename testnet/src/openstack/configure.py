@@ -65,8 +65,8 @@ def configure(ports: dict[str, int]) -> None:
                     # Soft delete is the harder case: a deleted server keeps its port for an hour.
                     "reclaim_instance_interval": 3600,
                     "report_interval": 5, "periodic_fuzzy_delay": 0},
-        # The flavours fill a page, so clients have to follow its link.
-        "api": {"max_limit": 6},
+        # The flavours fill one page exactly: clients have to follow its link, and Heat does not.
+        "api": {"max_limit": 7},
         "conductor": {"workers": 1},
         "scheduler": {"workers": 1, "discover_hosts_in_cells_interval": 3},
         "vnc": {"enabled": False},

@@ -14,7 +14,7 @@ use libp2p::swarm::{
     ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler, THandlerInEvent,
     THandlerOutEvent, ToSwarm, dummy,
 };
-use libp2p::{PeerId, allow_block_list, connection_limits, gossipsub};
+use libp2p::{PeerId, allow_block_list, connection_limits, gossipsub, relay};
 use parking_lot::RwLock;
 
 /// The protocols that only members may use.
@@ -22,6 +22,8 @@ use parking_lot::RwLock;
 pub(crate) struct Inner {
     pub(crate) gossipsub: gossipsub::Behaviour,
     pub(crate) streams: libp2p_stream::Behaviour,
+    pub(crate) relay: relay::Behaviour,
+    pub(crate) relayed: relay::client::Behaviour,
 }
 
 /// All protocols and limits.

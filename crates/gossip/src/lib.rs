@@ -7,6 +7,8 @@
 //! - pings, which measure round-trip times and detect silent members
 //! - requests to join, from nodes that are not members yet
 //!
+//! Members that cannot dial each other are connected through a third one.
+//!
 //! Start with [`Network`]. Whether a silent member counts as lost is decided in `verdict.rs`.
 //!
 //! Each module only uses those below it: `network.rs` with `network/`, then `behaviour`, `streams`,

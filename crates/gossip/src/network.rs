@@ -10,6 +10,7 @@ mod joins;
 mod names;
 mod pinger;
 mod queue;
+mod relays;
 mod round_trips;
 mod shared;
 mod swarm;
@@ -24,6 +25,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use krake_model::codec;
 use krake_model::ids::NodeId;
 use krake_model::report::SignedReport;
@@ -44,6 +47,9 @@ use crate::streams::{self, CallError};
 use crate::types::{Handler, NetworkConfig, NetworkError, Peer, Traffic, node_id, peer_id};
 use crate::verdict::{self, Opinions};
 use crate::view::View;
+
+/// How long a contact may take to answer before the next one is dialled, too.
+const HEAD_START: Duration = Duration::from_secs(1);
 
 /// The handle to the network; cheap to clone.
 #[derive(Clone)]
@@ -319,6 +325,23 @@ impl Network {
         }
     }
 
+    /// Dials these nodes, each a moment after the one before, and returns the index of the first
+    /// that answers. A site behind NAT never does.
+    pub async fn first_to_answer(&self, nodes: &[Peer], timeout: Duration) -> Option<usize> {
+        let dials = nodes.iter().zip(0_u32..).map(async |(one, index)| {
+            tokio::time::sleep(HEAD_START * index).await;
+            let connected = self.connect(peer_id(one.node)?, &one.addresses, timeout);
+            connected.await.ok().map(|()| index as usize)
+        });
+        let mut dials = FuturesUnordered::from_iter(dials);
+        while let Some(answer) = dials.next().await {
+            if answer.is_some() {
+                return answer;
+            }
+        }
+        None
+    }
+
     /// Waits until there is a connection.
     ///
     /// Opening a stream while the connection is being made could hang: `libp2p-stream` may then
@@ -375,6 +398,11 @@ impl Network {
     /// The members that are connected now. Changes wake the receiver.
     pub fn connected(&self) -> watch::Receiver<BTreeSet<NodeId>> {
         self.shared.connected.subscribe()
+    }
+
+    /// The members that are connected only through another member.
+    pub fn relayed(&self) -> BTreeSet<NodeId> {
+        self.shared.relayed.read().clone()
     }
 
     /// The shortest recent round-trip time to each member that was measured.

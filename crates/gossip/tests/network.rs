@@ -755,3 +755,55 @@ async fn members_are_dialled_and_joined_by_their_names() {
     assert!(wrong.unwrap_err().to_string().contains("localhost"));
     new.network.join(node, addresses, b"", LIMIT).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_that_only_dial_out_talk_through_any_other_member() {
+    let mut members = started(4).await;
+    let addresses = members[..2]
+        .iter_mut()
+        .map(|one| std::mem::take(&mut one.peer.addresses));
+    let addresses: Vec<_> = addresses.collect();
+    admit(&members.iter().collect::<Vec<_>>()).await;
+    let [a, b, relays @ ..] = &members[..] else {
+        panic!("four")
+    };
+    until("both know that they are relayed", || {
+        a.network.relayed() == BTreeSet::from([b.peer.node]) && b.network.relayed().len() == 1
+    })
+    .await;
+    // The library would end a circuit after 128 KiB.
+    let large = vec![7; 1 << 20];
+    assert!(
+        a.network
+            .call(b.peer.node, &large, LIMIT)
+            .await
+            .unwrap()
+            .ends_with(&large)
+    );
+
+    for (lost, back) in [(&relays[0], &relays[1]), (&relays[1], &relays[0])] {
+        back.network.block(&BTreeSet::new()).await;
+        answers(a, back, LIMIT).await;
+        answers(b, back, LIMIT).await;
+        lost.network
+            .block(&BTreeSet::from([a.peer.node, b.peer.node]))
+            .await;
+        until("the relay is gone", || {
+            lost.network.connected().borrow().len() == 1
+        })
+        .await;
+        answers(b, a, LIMIT).await;
+    }
+
+    // The router of one of them now forwards its port.
+    let mut peers: Vec<Peer> = members.iter().map(|one| one.peer.clone()).collect();
+    peers[1].addresses.clone_from(&addresses[1]);
+    a.network.set_members(peers).await;
+    let is_direct = async {
+        while a.network.relayed().contains(&b.peer.node) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT * 3, is_direct).await.unwrap();
+    answers(b, a, LIMIT).await;
+}

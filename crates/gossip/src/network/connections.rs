@@ -29,16 +29,18 @@ const SECOND_DIALLER_WAIT: Duration = Duration::from_secs(3);
 const DIAL_TIME: Duration = Duration::from_secs(15);
 /// A dial that tries several addresses may briefly appear as several connections. They are made
 /// within this time.
-const RACE_TIME: Duration = Duration::from_secs(2);
+pub(super) const RACE_TIME: Duration = Duration::from_secs(2);
 /// An incoming connection counts once it has lasted this long. A node that dials an address and
 /// finds another member there closes the connection at once.
 const LASTING_TIME: Duration = Duration::from_millis(300);
 /// If the peer has made a newer connection, an older one is closed when a ping over it is not
 /// answered within this time.
 const DOUBT_TIME: Duration = Duration::from_millis(1500);
+/// Only a member with a relayed connection is dialled although it is connected.
+const IF_NEEDED: PeerCondition = PeerCondition::DisconnectedAndNotDialing;
 
 impl SwarmTask {
-    pub(super) fn dial(&mut self, peer: PeerId, addresses: &[SocketAddr], links: &Links) {
+    fn dial(&mut self, peer: PeerId, addresses: &[SocketAddr], links: &Links, when: PeerCondition) {
         // Its name has no address yet.
         if addresses.is_empty() {
             return;
@@ -58,7 +60,7 @@ impl SwarmTask {
             pace::addresses_at_once(members)
         };
         let options = DialOpts::peer_id(peer)
-            .condition(PeerCondition::DisconnectedAndNotDialing)
+            .condition(when)
             .addresses(dial.addresses)
             .override_dial_concurrency_factor(at_once)
             .build();
@@ -87,7 +89,7 @@ impl SwarmTask {
         } else if addresses.is_empty() {
             self.tell_awaiting(&peer, &Err("it has no address".to_owned()));
         } else {
-            self.dial(peer, addresses, &Links::read());
+            self.dial(peer, addresses, &Links::read(), IF_NEEDED);
         }
     }
 
@@ -97,14 +99,20 @@ impl SwarmTask {
         }
     }
 
-    fn dial_again(&mut self, shared: &Shared, node: NodeId, peer: PeerId) {
+    pub(super) fn dial_again(
+        &mut self,
+        shared: &Shared,
+        node: NodeId,
+        peer: PeerId,
+        when: PeerCondition,
+    ) {
         let addresses = {
             let peers = shared.peers.read();
             let known = peers.iter().find(|known| known.node == node);
             known.map(|known| self.names.known(&known.addresses))
         };
         if let Some(addresses) = addresses {
-            self.dial(peer, &addresses, &Links::read());
+            self.dial(peer, &addresses, &Links::read(), when);
         }
     }
 
@@ -127,7 +135,7 @@ impl SwarmTask {
             let mine = shared.own < known.node;
             if mine || now.duration_since(since) >= SECOND_DIALLER_WAIT {
                 let links = links.get_or_insert_with(Links::read);
-                self.dial(peer, &self.names.known(&known.addresses), links);
+                self.dial(peer, &self.names.known(&known.addresses), links, IF_NEEDED);
             }
         }
     }
@@ -157,10 +165,14 @@ impl SwarmTask {
             member,
             incoming,
             fresh: incoming,
+            relayed: endpoint.is_relayed(),
         };
         self.connections.insert(connection, made);
         self.wanted_since.remove(&peer);
-        self.dials.connected(&peer, over_quic);
+        if !endpoint.is_relayed() {
+            self.dials.connected(&peer, over_quic);
+            self.relays.on_direct(&peer);
+        }
         self.tell_awaiting(&peer, &Ok(()));
         if member {
             self.on_connected(peer);
@@ -182,7 +194,7 @@ impl SwarmTask {
             if !was_member && shared.is_member(&peer) {
                 // This side saw first that the connection had the wrong protocols, so it makes the
                 // next one.
-                self.dial_again(&shared, node, peer);
+                self.dial_again(&shared, node, peer, IF_NEEDED);
             }
         }
     }

@@ -36,6 +36,8 @@ pub(super) struct Shared {
     pub(super) heard: RwLock<BTreeMap<NodeId, Heard>>,
     pub(super) rtts: RwLock<BTreeMap<NodeId, RoundTrips>>,
     pub(super) connected: watch::Sender<BTreeSet<NodeId>>,
+    /// Those of them that are connected only through a relay.
+    pub(super) relayed: RwLock<BTreeSet<NodeId>>,
     /// The peers that asked to join within [`OUTSIDER_TIME`], and the time of the last request.
     joining: Mutex<BTreeMap<PeerId, Instant>>,
     pub(super) calls: Arc<Semaphore>,
@@ -77,6 +79,7 @@ impl Shared {
             heard: RwLock::default(),
             rtts: RwLock::default(),
             connected: watch::channel(BTreeSet::new()).0,
+            relayed: RwLock::default(),
             joining: Mutex::default(),
             calls: Arc::new(Semaphore::new(CALLS_AT_ONCE)),
             traffic: Traffic::default(),

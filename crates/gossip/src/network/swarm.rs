@@ -10,9 +10,13 @@ use krake_model::report::REPORT_BYTES_MAX;
 use libp2p::core::{Multiaddr, Transport as _, upgrade};
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::SwarmEvent;
-use libp2p::{Swarm, SwarmBuilder, allow_block_list, connection_limits, gossipsub, identity, tcp};
+use libp2p::{
+    Swarm, SwarmBuilder, allow_block_list, connection_limits, gossipsub, identity, noise, relay,
+    tcp, yamux,
+};
 
 use super::abrupt::Abrupt;
+use super::relays;
 use super::upgrade::Upgrade;
 use crate::behaviour::{Behaviour, Inner, MemberSet, MembersOnly};
 use crate::types::{NetworkConfig, NetworkError};
@@ -49,9 +53,18 @@ pub(super) fn build_swarm(
     gossipsub
         .subscribe(&topic(&config.federation))
         .map_err(|error| start(error.to_string()))?;
+    let own = key.public().to_peer_id();
+    let (circuits, relayed) = relay::client::new(own);
+    let circuits = circuits
+        .upgrade(upgrade::Version::V1Lazy)
+        .authenticate(noise::Config::new(&key).map_err(|error| start(error.to_string()))?)
+        .multiplex(yamux::Config::default())
+        .map(|(peer, muxer), _| (peer, Abrupt(muxer)));
     let inner = Inner {
         gossipsub,
         streams: libp2p_stream::Behaviour::new(),
+        relay: relays::server(own, config.connections_max as usize),
+        relayed,
     };
     let limits = connection_limits::ConnectionLimits::default()
         // All members may connect at once. Other nodes have fewer places (`MembersOnly`).
@@ -64,7 +77,7 @@ pub(super) fn build_swarm(
         join: libp2p_stream::Behaviour::new(),
         members: MembersOnly::new(inner, Arc::clone(members)),
     };
-    let swarm = SwarmBuilder::with_existing_identity(key)
+    let mut swarm = SwarmBuilder::with_existing_identity(key)
         .with_tokio()
         .with_quic_config(|mut quic| {
             // For peers that are no longer pinged. Otherwise pings detect a dead peer sooner.
@@ -84,6 +97,8 @@ pub(super) fn build_swarm(
                 .map(|(peer, muxer), _| (peer, Abrupt(muxer)))
         })
         .map_err(|error| start(error.to_string()))?
+        .with_other_transport(|_| circuits)
+        .map_err(|error| start(error.to_string()))?
         .with_behaviour(|_| behaviour)
         .map_err(|error| start(error.to_string()))?
         .with_swarm_config(|config| {
@@ -94,6 +109,7 @@ pub(super) fn build_swarm(
                 .with_substream_upgrade_protocol_override(upgrade::Version::V1Lazy)
         })
         .build();
+    swarm.add_external_address(relays::nowhere());
     Ok(swarm)
 }
 

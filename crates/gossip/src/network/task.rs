@@ -19,6 +19,7 @@ use super::exchange::EXCHANGE_VERSION;
 use super::frames::Outboxes;
 use super::names::Names;
 use super::pinger::Pinger;
+use super::relays::Relays;
 use super::shared::{Heard, Shared};
 use super::swarm::topic;
 use super::transports::Dials;
@@ -53,6 +54,8 @@ pub(super) struct Made {
     pub(super) incoming: bool,
     /// The older connections of this peer have not been checked yet.
     pub(super) fresh: bool,
+    /// It leads through another member.
+    pub(super) relayed: bool,
 }
 
 pub(super) struct SwarmTask {
@@ -67,6 +70,7 @@ pub(super) struct SwarmTask {
     pub(super) wanted_since: BTreeMap<PeerId, Instant>,
     pub(super) dials: Dials,
     pub(super) names: Names,
+    pub(super) relays: Relays,
     /// Callers that wait for a connection to a peer.
     pub(super) awaited: BTreeMap<PeerId, Vec<oneshot::Sender<Result<(), String>>>>,
     last_care: Instant,
@@ -98,6 +102,7 @@ impl SwarmTask {
             wanted_since: BTreeMap::new(),
             dials: Dials::default(),
             names: Names::default(),
+            relays: Relays::default(),
             awaited: BTreeMap::new(),
             last_care: Instant::now(),
             last_exchange: Instant::now(),
@@ -191,6 +196,7 @@ impl SwarmTask {
         self.dial_members();
         self.close_wrong();
         self.close_outdated();
+        self.relay_members(shared, now);
         self.pinger.look(shared, &self.unanswered, now);
         if now.duration_since(self.last_exchange) >= EXCHANGE_INTERVAL {
             self.last_exchange = now;
@@ -232,6 +238,9 @@ impl SwarmTask {
                     message,
                 },
             ))) => self.on_message(&propagation_source, &message_id, &message.data),
+            SwarmEvent::ListenerClosed { listener_id, .. } => {
+                self.relays.on_listener_closed(listener_id);
+            }
             SwarmEvent::OutgoingConnectionError { peer_id, error, .. } => {
                 debug!(?peer_id, %error, "a dial failed");
                 if let Some(peer) = peer_id {

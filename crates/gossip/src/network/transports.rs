@@ -142,7 +142,8 @@ impl Dials {
                     |address: &Multiaddr| address.iter().any(|p| matches!(p, Protocol::Tcp(_)));
                 let tried = attempts.iter().filter(|(address, _)| over_tcp(address));
                 let (refused, not): (Vec<_>, Vec<_>) = tried.partition(|(_, e)| refused(e));
-                seen.blocked = !not.is_empty();
+                // A dial through a relay tries no TCP address.
+                seen.blocked = !not.is_empty() || (seen.blocked && refused.is_empty());
                 if !refused.is_empty() {
                     seen.refused = seen.refused.wrapping_add(1);
                 }

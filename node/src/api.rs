@@ -28,6 +28,7 @@ mod plan;
 mod pods;
 mod problems;
 mod prometheus;
+mod reachability;
 mod request_metrics;
 mod revisions;
 mod savings;

@@ -7,6 +7,7 @@ pub mod follower;
 pub mod invitations;
 pub mod joining;
 pub mod own_record;
+pub mod ports;
 pub mod replacement;
 pub mod standing;
 pub mod upgrade;

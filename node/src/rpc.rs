@@ -4,6 +4,8 @@
 
 pub mod client;
 
+use std::collections::BTreeSet;
+
 use krake_model::codec::{self, CodecError};
 use krake_model::member::SignedInvitation;
 use krake_model::{AppKey, AppUid, Member, NodeId, Resources, SiteRecord, Timestamp};
@@ -79,6 +81,9 @@ pub enum Request {
     /// To a holder of a sealed namespace: the JSON of a question. The answer is [`Reply::Sealed`].
     /// Only from level 3.
     Sealed(Vec<u8>),
+    /// To a node: which members does it reach only through a relay? The answer is
+    /// [`Reply::Relayed`], or an error from an older program.
+    Relayed,
 }
 
 /// A reply between members.
@@ -139,6 +144,8 @@ pub enum Reply {
     Traffic(Vec<u8>),
     /// The JSON of a holder's answer.
     Sealed(Vec<u8>),
+    /// The members that the node reaches only through a relay.
+    Relayed(BTreeSet<NodeId>),
 }
 
 /// A request for capacity at a site.
@@ -181,6 +188,20 @@ pub enum Knock {
     /// Asks to join, with a level that the node knows. It is sent after the level below was
     /// refused, so no member of an earlier version gets it.
     JoinAt(Box<JoinRequest>, u32),
+    /// Asks whether the ports of a node that is about to join can be reached. The answer is
+    /// [`JoinReply::Ports`], or an error from an older program.
+    TryPorts(Box<PortTrial>),
+}
+
+/// The ports that a member is asked to try.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PortTrial {
+    /// An invitation that can still be used.
+    pub invitation: SignedInvitation,
+    /// Each port as `HOST:PORT`, and whether it is for UDP.
+    pub ports: Vec<(String, bool)>,
+    /// What the asking node says at these ports.
+    pub word: [u8; 16],
 }
 
 /// The data that a joining node sends.
@@ -223,6 +244,8 @@ pub enum JoinReply {
     NotLeft,
     /// This member does not know the node.
     Unknown,
+    /// The member's site, and for each port whether it has heard the word there.
+    Ports(String, Vec<bool>),
 }
 
 impl JoinRequest {

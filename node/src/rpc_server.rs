@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::federation::Federation;
 use crate::level;
-use crate::membership::{invitations, replacement, standing};
+use crate::membership::{invitations, ports, replacement, standing};
 use crate::owner::controller::Owner;
 use crate::records::{self, CopyReport};
 use crate::rpc::client::{FOR_CONSENSUS, FOR_NODE};
@@ -82,6 +82,7 @@ impl Services {
             Request::FindClaims(app, names) => {
                 Reply::Backends(self.agent.backends_with(&app, &names).await)
             }
+            Request::Relayed => Reply::Relayed(self.federation.network.relayed()),
             Request::NewestLevel => Reply::NewestLevel(level::NEWEST),
             Request::CheckBackends => {
                 let mut findings = self.agent.backend_findings().await;
@@ -126,6 +127,7 @@ impl Services {
             Knock::JoinAt(request, level) => {
                 invitations::admit(&self.federation, from, &request, level).await
             }
+            Knock::TryPorts(trial) => ports::answer(&self.federation, &trial).await?,
             Knock::Standing => standing::reply(&self.federation.catalog, from),
         };
         rpc::encode(&reply)

@@ -7,13 +7,11 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
-use krake_answers::doctor::{Reported, of_lacking_metrics};
+use krake_answers::doctor::{Finding, Reported, of_lacking_metrics};
 use krake_metric_sources::values::SourceState;
 use krake_model::decision::Target;
 use krake_model::report::Reading;
-use serde::Serialize;
 use serde_json::json;
-use tokio::net::TcpStream;
 
 use super::ApiState;
 use super::json::Answer;
@@ -27,17 +25,10 @@ use krake_owner::world::World as _;
 
 /// How far a clock may be off. Reports take some seconds, and invitations allow two minutes.
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(60);
-/// How long an address may take to accept a connection.
-const CONNECT_TIME: Duration = Duration::from_secs(2);
+/// How long a site may take to answer.
+const ANSWER_TIME: Duration = Duration::from_secs(2);
 /// The most applications that are named.
 const APPLICATIONS_MAX: usize = 20;
-
-/// A problem, and what to do about it.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Finding {
-    problem: String,
-    help: String,
-}
 
 /// How far the clock of a site is ahead of this node's, in milliseconds.
 type Offset = (String, i64);
@@ -57,17 +48,6 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         is_heard.then(|| (member.site.name.clone(), offset))
     });
     let mut findings = of_clocks(&federation.site, offsets.collect());
-    let reached = join_all(members.iter().map(|member| async {
-        let tried = member.addresses.iter().map(|address| reach(address));
-        join_all(tried).await.contains(&true)
-    }));
-    for (member, is_reached) in members.iter().zip(reached.await) {
-        let is_silent = unheard.contains_key(&member.node);
-        if !is_reached && !is_silent {
-            let is_own = *member.site.name == *federation.site;
-            findings.push(of_addresses(&member.site.name, &member.addresses, is_own));
-        }
-    }
     findings.extend(of_sources(
         &federation.site,
         shared.parts.reporter.values().sources(),
@@ -83,11 +63,13 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     }
     findings.extend(of_assignments(federation));
     findings.extend(of_volumes(federation));
-    let (backends, issuers, gateways) = tokio::join!(
+    let (network, backends, issuers, gateways) = tokio::join!(
+        super::reachability::check(federation),
         of_backends(&shared),
         shared.parts.access.broken_issuers(),
         super::gateways::findings(&shared.parts)
     );
+    findings.extend(network.findings);
     let told = crate::shares::findings(&federation.catalog)
         .into_iter()
         .chain(gateways)
@@ -113,9 +95,10 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         ))
     });
     // Warnings are apart from findings, because a site without these metrics still works.
-    let warnings = of_lacking_metrics(reported, &federation.definitions());
+    let mut warnings = of_lacking_metrics(reported, &federation.definitions());
+    warnings.extend(network.warnings);
     Ok(Json(
-        json!({"servedBy": &*federation.site, "findings": findings, "warnings": warnings}),
+        json!({"servedBy": &*federation.site, "findings": findings, "warnings": warnings, "notes": network.notes}),
     ))
 }
 
@@ -131,14 +114,14 @@ async fn of_backends(shared: &ApiState) -> Vec<Finding> {
         .retain(|member| !old.contains(&member.site.name) && !unheard.contains_key(&member.node));
     let asked = members.iter().map(async |member| {
         let reply = if member.node == federation.own {
-            let own = tokio::time::timeout(CONNECT_TIME, shared.parts.agent.backend_findings());
+            let own = tokio::time::timeout(ANSWER_TIME, shared.parts.agent.backend_findings());
             own.await.ok().map(Reply::Findings)
         } else {
             ask_within(
                 &federation.network,
                 member.node,
                 &Request::CheckBackends,
-                CONNECT_TIME,
+                ANSWER_TIME,
             )
             .await
             .ok()
@@ -193,11 +176,6 @@ fn of_assignments(federation: &Federation) -> Vec<Finding> {
     findings.take(APPLICATIONS_MAX).collect()
 }
 
-async fn reach(address: &str) -> bool {
-    let connected = tokio::time::timeout(CONNECT_TIME, TcpStream::connect(address)).await;
-    matches!(connected, Ok(Ok(_)))
-}
-
 /// The findings about clocks: those that differ from the middle one of all. Of two clocks, neither
 /// is known to be right, and the other site's is named.
 fn of_clocks(own: &str, others: Vec<Offset>) -> Vec<Finding> {
@@ -222,24 +200,6 @@ fn of_clocks(own: &str, others: Vec<Offset>) -> Vec<Finding> {
     let off =
         offsets.filter(|(_, offset)| offset.unsigned_abs() > CLOCK_OFF_MAX.as_millis() as u64);
     off.map(|(site, offset)| finding(&site, offset)).collect()
-}
-
-fn of_addresses(site: &str, addresses: &[String], is_own: bool) -> Finding {
-    let listed = match addresses {
-        [] => "no address".to_owned(),
-        addresses => addresses.join(", "),
-    };
-    let from = if is_own { " from the site itself" } else { "" };
-    let mut help = format!(
-        "nodes can only wait for connections from {site}; set `peers.advertise` there to an address that others reach"
-    );
-    if is_own {
-        help.push_str(", unless only your router keeps the site from reaching itself");
-    }
-    Finding {
-        problem: format!("{site} advertises {listed}, where nothing answers{from}"),
-        help,
-    }
 }
 
 /// The sources that deliver no values, as another site reports them.

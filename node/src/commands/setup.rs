@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use krake_config::Config;
+use krake_setup::Port;
 
 use crate::datadir::DataDir;
-use crate::membership::joining;
+use crate::membership::{joining, ports};
 
 /// The node of this program.
 #[derive(Debug)]
@@ -24,6 +25,10 @@ impl krake_setup::Node for ThisNode {
 
     async fn found(&self, config: &Config) -> anyhow::Result<PathBuf> {
         Ok(joining::init(config).await?.token_file)
+    }
+
+    async fn try_ports(&self, token: &str, ports: &[Port]) -> anyhow::Result<(String, Vec<bool>)> {
+        ports::try_from_outside(token, ports).await
     }
 
     async fn join(&self, config: &Config, token: &str) -> anyhow::Result<String> {

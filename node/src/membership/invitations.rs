@@ -273,6 +273,16 @@ fn admitted(federation: &Federation, replica: u64) -> Result<JoinReply, JoinErro
     })
 }
 
+/// Refuses an invitation that could not admit a node now.
+pub(super) fn require_open(
+    federation: &Federation,
+    signed: &SignedInvitation,
+) -> Result<(), String> {
+    let key = records::token_key(&signed.open().map_err(|error| error.to_string())?.id);
+    let token = federation.catalog.read(GroupId::META, &key);
+    check_token(&token.ok_or("the token is not known here")?.0).map_err(|(_, why)| why)
+}
+
 fn check_token(token: &TokenRecord) -> Result<(), JoinError> {
     match token.state {
         TokenState::Used => Err((
@@ -346,7 +356,15 @@ pub async fn invite(
     let host = &federation.catalog.host;
     host.read_barrier(&[GroupId::META], PATIENCE).await?;
     let mut members = federation.catalog.members();
-    members.sort_by_key(|member| member.node != federation.own);
+    // If this node can only dial out, those that it reaches directly can be dialled.
+    let network = &federation.network;
+    let direct = &*network.connected().borrow() - &network.relayed();
+    members.sort_by_key(|member| {
+        (
+            member.node != federation.own,
+            !direct.contains(&member.node),
+        )
+    });
     let contacts = members
         .iter()
         .take(CONTACTS_MAX)

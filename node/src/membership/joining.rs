@@ -9,7 +9,7 @@ use anyhow::bail;
 use async_trait::async_trait;
 use krake_config::Config;
 use krake_consensus::{Command, Expect, Host, Owner};
-use krake_gossip::{Handler, Network, NetworkConfig};
+use krake_gossip::{Handler, Network, NetworkConfig, Peer};
 use krake_model::member::{SignedInvitation, join_proof_bytes};
 use krake_model::{Genesis, GroupId, Invitation, Member, NodeId};
 use serde_json::json;
@@ -187,15 +187,32 @@ impl Handler for Joining {
 }
 
 /// The contacts in the invitation's order. The node that made it comes first, since it ran then.
-fn contacts_of(invitation: &Invitation) -> Vec<(NodeId, Vec<String>)> {
-    let mut contacts: Vec<(NodeId, Vec<String>)> = Vec::new();
-    for (node, address) in &invitation.contacts {
-        match contacts.iter_mut().find(|(known, _)| known == node) {
-            Some((_, addresses)) => addresses.push(address.clone()),
-            None => contacts.push((*node, vec![address.clone()])),
+pub(super) fn contacts_of(invitation: &Invitation) -> Vec<Peer> {
+    let mut contacts: Vec<Peer> = Vec::new();
+    for (node, address) in invitation.contacts.iter().cloned() {
+        match contacts.iter_mut().find(|known| known.node == node) {
+            Some(known) => known.addresses.push(address),
+            None => contacts.push(Peer {
+                node,
+                addresses: vec![address],
+            }),
         }
     }
     contacts
+}
+
+/// The network of a node that is no member yet.
+pub(super) async fn outside(
+    invitation: &Invitation,
+    secret_key: [u8; 32],
+) -> anyhow::Result<Network> {
+    let config = NetworkConfig {
+        secret_key,
+        federation: invitation.federation,
+        listen: Vec::new(),
+        connections_max: 16,
+    };
+    Ok(Network::start(config, Arc::new(Joining)).await?)
 }
 
 fn request_of(
@@ -285,19 +302,14 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
         node: identity.node(),
     };
     let prepared = prepare_catalog(&data, owner)?;
-    let network = Network::start(
-        NetworkConfig {
-            secret_key: *identity.seed(),
-            federation: invitation.federation,
-            listen: Vec::new(),
-            connections_max: 16,
-        },
-        Arc::new(Joining),
-    )
-    .await?;
+    let network = outside(&invitation, *identity.seed()).await?;
     let request = request_of(config, &identity, &invitation, signed)?;
     let mut failures = Vec::new();
-    for (node, addresses) in &contacts_of(&invitation) {
+    let mut contacts = contacts_of(&invitation);
+    if let Some(first) = network.first_to_answer(&contacts, JOIN_TIME / 4).await {
+        contacts[..=first].rotate_right(1);
+    }
+    for Peer { node, addresses } in &contacts {
         let mut offered = level::FIRST;
         let answer = loop {
             let knock = match offered {
@@ -324,7 +336,10 @@ pub async fn join(config: &Config, token: &str) -> anyhow::Result<String> {
                     failures.push(format!("{} ({message})", addresses.join(", ")));
                 }
                 JoinReply::Refused { code, message } => bail!("{message} [{code}]"),
-                JoinReply::Left(_) | JoinReply::NotLeft | JoinReply::Unknown => {
+                JoinReply::Left(_)
+                | JoinReply::NotLeft
+                | JoinReply::Unknown
+                | JoinReply::Ports(..) => {
                     failures.push(format!(
                         "{} (an answer to another question)",
                         addresses.join(", ")

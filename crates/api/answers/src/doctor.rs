@@ -1,6 +1,7 @@
 //! The rules by which `krakectl doctor` and the dashboard find problems in the answers of a node.
 
 mod applications;
+mod links;
 mod metrics;
 
 use krake_model::application::CONTAINER_TROUBLE;
@@ -8,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 pub use self::applications::{of_data, of_drained, of_transfers};
+pub use self::links::{Relayed, note_on_relays, of_only_relays};
 pub use self::metrics::{Reported, of_lacking_metrics};
 use crate::status::{ConsensusPeers, FederationStatus, SiteStatus};
 
@@ -50,7 +52,8 @@ pub fn of_status(status: &FederationStatus) -> Vec<Finding> {
             "{} has lost contact with most other sites: its applications stay there until it reaches them again",
             status.served_by
         );
-        let help = "start their nodes, or fix its network: all nodes must reach each other on TCP or UDP port 7444";
+        let help =
+            "start their nodes, or fix its network: nodes reach each other on TCP or UDP port 7444";
         findings.push(Finding::new(problem, help));
     }
     let wrong = status.sites.iter().filter(|site| site.state != "Alive");

@@ -35,9 +35,11 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     let Checks {
         findings: checked,
         warnings,
+        mut notes,
     } = checks(session).await?;
     findings.extend(checked);
-    let (about_data, notes) = data_and_drains(session).await?;
+    let (about_data, on_data) = data_and_drains(session).await?;
+    notes.extend(on_data);
     findings.extend(about_data);
     findings.extend(containers(session).await?);
     let output = &arguments.output;
@@ -121,6 +123,9 @@ struct Checks {
     /// They do not change the exit code.
     #[serde(default)]
     warnings: Vec<Finding>,
+    /// Facts that need no action.
+    #[serde(default)]
+    notes: Vec<String>,
 }
 
 /// Finds all problems that the answering node knows of. `status` is its answer to `/v1/status`.

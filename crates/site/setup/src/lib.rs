@@ -14,6 +14,7 @@ mod grid;
 mod guesses;
 mod host;
 mod machine;
+mod ports;
 mod service;
 mod site;
 
@@ -28,6 +29,7 @@ use self::cluster::Cluster;
 use self::dialogue::Dialogue;
 use self::files::Files;
 use self::machine::Machine;
+pub use self::ports::Port;
 use self::service::Extra;
 use self::site::{Draft, Entry};
 
@@ -51,6 +53,13 @@ pub trait Node {
 
     /// Founds a federation, and returns the file with its admin token.
     fn found(&self, config: &Config) -> impl Future<Output = anyhow::Result<PathBuf>>;
+
+    /// Has a member try these ports from outside. Returns its site, and whether each port is open.
+    fn try_ports(
+        &self,
+        token: &str,
+        ports: &[Port],
+    ) -> impl Future<Output = anyhow::Result<(String, Vec<bool>)>>;
 
     /// Joins a federation, and returns its name.
     fn join(&self, config: &Config, token: &str) -> impl Future<Output = anyhow::Result<String>>;
@@ -97,6 +106,9 @@ pub async fn setup(
     let has_gateway = gateway::ask(&mut dialogue, given, &mut draft)?;
     let extras = service::ask_extras(&mut dialogue, given, &machine, has_gateway)?;
     let config = draft.config()?;
+    if let Entry::Join { token, .. } = &entry {
+        ports::try_from_outside(node, token, &config, say).await;
+    }
     let started = has_service.then_some(&*extras);
     dialogue.confirm(&summary(&config, &entry, cluster.as_ref(), started))?;
 

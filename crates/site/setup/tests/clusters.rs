@@ -48,6 +48,14 @@ impl Node for Founder {
         Ok("admin.token".into())
     }
 
+    async fn try_ports(
+        &self,
+        _: &str,
+        _: &[krake_setup::Port],
+    ) -> anyhow::Result<(String, Vec<bool>)> {
+        anyhow::bail!("it only founds")
+    }
+
     async fn join(&self, _: &Config, _: &str) -> anyhow::Result<String> {
         anyhow::bail!("a founder does not join")
     }

@@ -56,7 +56,7 @@ impl Agent {
     pub fn gateway_findings(&self) -> Vec<(String, String)> {
         let federation = &self.inner.federation;
         let (gateways, unheard) = (federation.gateways(), federation.network.unheard());
-        let mut findings = Vec::new();
+        let (mut findings, relayed) = (Vec::new(), federation.network.relayed());
         for backend in &self.inner.backends {
             let name = gateway_name(&federation.site, &backend.name);
             let mut find = |problem: String, help: &str| {
@@ -73,8 +73,8 @@ impl Agent {
                 continue;
             };
             let unlinked = gateways.iter().filter(|(other, (at, gateway))| {
-                let can_link =
-                    !(own.announcement.links.is_empty() && gateway.announcement.links.is_empty());
+                let can_link = !(relayed.contains(&at.node)
+                    || own.announcement.links.is_empty() && gateway.announcement.links.is_empty());
                 let works = !gateway.is_silent && !unheard.contains_key(&at.node);
                 **other != name && can_link && works && !poll.linked.contains(*other)
             });

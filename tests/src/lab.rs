@@ -36,6 +36,16 @@ impl Lab {
         }
     }
 
+    /// Adds a machine behind NAT, for which the machine `router` is the way out.
+    pub fn add_behind(&mut self, name: &str, number: u8, router: &str) {
+        (self.network.add_behind(&self.tools, name, number, router)).expect("a machine behind NAT");
+    }
+
+    /// Gives a machine another address.
+    pub fn renumber(&mut self, name: &str, number: u8) {
+        (self.network.renumber(&self.tools, name, number)).expect("another address");
+    }
+
     /// The directory with the home directories.
     pub fn directory(&self) -> &Path {
         self.directory.path()

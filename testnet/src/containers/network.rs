@@ -94,6 +94,20 @@ impl Host {
         Ok(())
     }
 
+    fn take_address(self, tools: &Tools, prefix: u8, router: Self) -> anyhow::Result<()> {
+        let lines = [
+            "link set lo up".to_owned(),
+            "link set eth0 up".to_owned(),
+            "-4 address flush dev eth0".to_owned(),
+            format!("address add {}/{prefix} dev eth0", self.address()),
+            format!(
+                "route replace default via {} dev eth0 onlink",
+                router.address()
+            ),
+        ];
+        self.configure(tools, &lines)
+    }
+
     /// Lets the host lose all packets to these hosts, and to no others.
     ///
     /// # Errors
@@ -151,24 +165,63 @@ impl Network {
         Ok(network)
     }
 
-    fn add(&mut self, tools: &Tools, name: &str, number: u8) -> anyhow::Result<()> {
+    /// Adds a host that has no link yet.
+    fn create(&mut self, name: &str, number: u8) -> anyhow::Result<Host> {
         let hub = self.hub.holder.pid.to_string();
         let mut unshare = Command::new("nsenter");
         let holder = hold(unshare.args(["--user", "--target", &hub, "unshare", "--net"]))?;
         let host = Host { number, holder };
         self.hosts.insert(name.to_owned(), host);
+        Ok(host)
+    }
+
+    fn add(&mut self, tools: &Tools, name: &str, number: u8) -> anyhow::Result<()> {
+        let host = self.create(name, number)?;
         let link = format!(
             "link add name to{number} up master hub type veth peer name eth0 netns {}",
-            holder.pid
+            host.holder.pid
         );
         self.hub.configure(tools, &[link])?;
+        host.take_address(tools, 24, self.hub)
+    }
+
+    /// Adds a host that can only dial out, with the address of another host that does NAT for it.
+    ///
+    /// # Errors
+    /// When there is no such router, or the kernel has no NAT.
+    pub fn add_behind(
+        &mut self,
+        tools: &Tools,
+        name: &str,
+        number: u8,
+        router: &str,
+    ) -> anyhow::Result<()> {
+        let router = *self.hosts.get(router).context("there is no such router")?;
+        let host = self.create(name, number)?;
         let lines = [
-            "link set lo up".to_owned(),
-            "link set eth0 up".to_owned(),
-            format!("address add {}/24 dev eth0", host.address()),
-            format!("route add default via {}", address(HUB)),
+            format!(
+                "link add name inside up type veth peer name eth0 netns {}",
+                host.holder.pid
+            ),
+            format!("route add {} dev inside", host.address()),
         ];
-        host.configure(tools, &lines)
+        router.configure(tools, &lines)?;
+        let script = "echo 1 >/proc/sys/net/ipv4/ip_forward
+            own=${LD_LIBRARY_PATH%%:*}/xtables
+            [ ! -d \"$own\" ] || export XTABLES_LIBDIR=\"$own\"
+            xtables-nft-multi iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE --random";
+        output_of((router.command("sh")?.args(["-ec", script])).envs(tools.runtime.environment()))?;
+        host.take_address(tools, 32, router)
+    }
+
+    /// Gives a host on the bridge another address.
+    ///
+    /// # Errors
+    /// When there is no such host.
+    pub fn renumber(&mut self, tools: &Tools, name: &str, number: u8) -> anyhow::Result<()> {
+        let host = self.hosts.get_mut(name).context("there is no such host")?;
+        host.number = number;
+        host.take_address(tools, 24, self.hub)
     }
 
     /// The processes that the network consists of.

@@ -7,6 +7,7 @@ mod guards;
 mod helm;
 mod ingress;
 mod moves;
+mod nat;
 mod pods;
 mod several;
 mod stack;

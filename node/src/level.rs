@@ -67,6 +67,8 @@ features! {
     LimitedOperators = 3,
     /// Applications that consist of virtual machines.
     Machines = 2,
+    /// Another size for machines with data, and the field `readyPort`.
+    MachineSettings = 3,
     /// Services that are offered to other namespaces.
     OffersToNamespaces = 3,
     /// Pins, overlaps of applications, and the setting for exchanges.

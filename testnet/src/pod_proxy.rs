@@ -2,6 +2,9 @@
 //!
 //! A gateway sends `CONNECT POD-ADDRESS:PORT`. If a running pod has that address, the proxy serves
 //! a small page on the stream. It never dials the address.
+//!
+//! Without a cluster it answers for the addresses that the testnet gives to machines. It dials any
+//! other address, because the user has then given a simulated machine a real guest.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -30,6 +33,7 @@ const HEAD_WITHIN: Duration = Duration::from_secs(10);
 const HEAD_BYTES_MAX: u64 = 8 * 1024;
 /// Time between a failure and the next attempt.
 const RETRY: Duration = Duration::from_millis(200);
+const CONNECTED: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 
 /// Settings of the proxy.
 #[derive(Debug, Clone, clap::Args)]
@@ -37,9 +41,9 @@ pub struct Options {
     /// Name of the site, for the page
     #[arg(long)]
     pub site: String,
-    /// The kubeconfig of the cluster that has the pods
+    /// The kubeconfig of the cluster that has the pods; without it, the site has machines
     #[arg(long)]
-    pub kubeconfig: PathBuf,
+    pub kubeconfig: Option<PathBuf>,
     /// Address to listen on
     #[arg(long)]
     pub listen: SocketAddr,
@@ -56,6 +60,7 @@ type Pods = BTreeMap<IpAddr, Running>;
 #[derive(Debug, Default)]
 struct Proxy {
     site: String,
+    has_machines: bool,
     pods: watch::Sender<Pods>,
     /// Signals the first request. A cluster without traffic does not pay for a watch.
     needed: Notify,
@@ -71,12 +76,13 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
         .with_context(|| format!("cannot listen on {} for simulated pods", options.listen))?;
     let proxy = Arc::new(Proxy {
         site: options.site,
+        has_machines: options.kubeconfig.is_none(),
         ..Proxy::default()
     });
     let watching = async {
         proxy.needed.notified().await;
-        loop {
-            if let Err(error) = follow(&options.kubeconfig, &proxy.pods).await {
+        while let Some(kubeconfig) = &options.kubeconfig {
+            if let Err(error) = follow(kubeconfig, &proxy.pods).await {
                 tracing::warn!("the watch of pods failed, and starts again: {error:#}");
             }
             sleep(RETRY).await;
@@ -158,8 +164,24 @@ async fn serve(stream: TcpStream, proxy: Arc<Proxy>) -> std::io::Result<()> {
     let Ok(Some(target)) = timeout(HEAD_WITHIN, read_target(&mut stream)).await else {
         return refuse(stream, "400 Bad Request").await;
     };
+    let (site, address, port) = (&proxy.site, target.ip(), target.port());
+    if proxy.has_machines && is_simulated(address) {
+        return answer(
+            stream,
+            &format!("machine {address} at site {site}, port {port}"),
+        )
+        .await;
+    } else if proxy.has_machines {
+        let Ok(Ok(mut guest)) = timeout(HEAD_WITHIN, TcpStream::connect(target)).await else {
+            return refuse(stream, "502 Bad Gateway").await;
+        };
+        stream.write_all(CONNECTED).await?;
+        return tokio::io::copy_bidirectional(&mut stream, &mut guest)
+            .await
+            .map(drop);
+    }
     proxy.needed.notify_one();
-    let (address, mut pods) = (target.ip(), proxy.pods.subscribe());
+    let mut pods = proxy.pods.subscribe();
     let known = async {
         let found = pods.wait_for(|pods| pods.contains_key(&address)).await;
         found.ok()?.get(&address).cloned()
@@ -167,18 +189,29 @@ async fn serve(stream: TcpStream, proxy: Arc<Proxy>) -> std::io::Result<()> {
     let Ok(Some(pod)) = timeout(CATCH_UP, known).await else {
         return refuse(stream, "502 Bad Gateway").await;
     };
-    stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
-    let (name, site, port) = (&pod.name, &proxy.site, target.port());
-    let title = format!("This page is simulated: pod {name} at site {site}, port {port}");
+    let subject = format!("pod {} at site {site}, port {port}", pod.name);
+    tokio::select! {
+        answered = answer(stream, &subject) => answered,
+        _ = pods.wait_for(|pods| pods.get(&address) != Some(&pod)) => Ok(()),
+    }
+}
+
+/// Whether an address is from a network of the testnet's vSphere or OpenStack.
+const fn is_simulated(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(ip) => ip.is_documentation() || matches!(ip.octets(), [127, 77, ..]),
+        IpAddr::V6(_) => false,
+    }
+}
+
+async fn answer(mut stream: BufReader<TcpStream>, subject: &str) -> std::io::Result<()> {
+    stream.write_all(CONNECTED).await?;
+    let title = format!("This page is simulated: {subject}");
     let service = hyper::service::service_fn(|request| page(&title, request));
     let connection = hyper::server::conn::http1::Builder::new()
         .half_close(true)
         .serve_connection(TokioIo::new(stream), service);
-    tokio::select! {
-        _ = connection => {}
-        _ = pods.wait_for(|pods| pods.get(&address) != Some(&pod)) => {}
-    }
-    Ok(())
+    connection.await.map_err(std::io::Error::other)
 }
 
 async fn page(title: &str, request: Request<Incoming>) -> http::Result<Response<Body>> {

@@ -321,9 +321,11 @@ impl Starter {
                 require_free(site.cluster_port, name, "vSphere").await?;
                 let processes = vsphere::start(directory, site.cluster_port, progress).await?;
                 self.note_cluster(name, &processes)?;
+                self.start_pod_proxy(site).await?;
             }
             Technology::OpenStack => {
-                self.note_cluster(name, &openstack::start(directory, progress).await?)?
+                self.note_cluster(name, &openstack::start(directory, progress).await?)?;
+                self.start_pod_proxy(site).await?;
             }
         }
         self.start_guard(site)
@@ -359,7 +361,7 @@ impl Starter {
                 let note = |processes: &_| self.note_cluster(name, processes);
                 let cluster = RealCluster::start_with(assets, &dir, name, capacity, note).await?;
                 cluster.detach();
-                self.start_component(name, "load-balancer", &[])?;
+                self.start_component(site, "load-balancer", &[])?;
                 self.start_pod_proxy(site).await
             }
             KubeKind::Embedded => self.start_embedded(site).await,
@@ -367,12 +369,20 @@ impl Starter {
         }
     }
 
-    /// Starts a command of this program beside a real cluster, as one of the cluster's processes.
-    fn start_component(&self, site: &str, command: &str, more: &[String]) -> anyhow::Result<()> {
+    /// Starts a command of this program beside a backend, as one of the backend's processes.
+    fn start_component(
+        &self,
+        site: &SiteState,
+        command: &str,
+        more: &[String],
+    ) -> anyhow::Result<()> {
+        let (has_cluster, site) = (site.technology.is_kubernetes(), &site.profile.name);
         let kubeconfig = format!("--kubeconfig={}", self.directory.kubeconfig(site).display());
-        let arguments = [&[command.to_owned(), kubeconfig], more].concat();
-        let log = self.directory.cluster(site);
-        let log = log.join(format!("logs/{command}.log"));
+        let mut arguments = [&[command.to_owned()], more].concat();
+        arguments.extend(has_cluster.then_some(kubeconfig));
+        let logs = self.directory.cluster(site).join("logs");
+        std::fs::create_dir_all(&logs)?;
+        let log = logs.join(format!("{command}.log"));
         let process = process::spawn_detached(&self.programs.testnet, &arguments, &[], &log)
             .with_context(|| format!("cannot start the {command} of {site}"))?;
         self.directory.update(|state| {

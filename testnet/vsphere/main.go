@@ -4,8 +4,10 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/base64"
 	"fmt"
 	"log"
 	"net/http"
@@ -48,11 +50,24 @@ func (t *tools) UpdateObject(ctx *simulator.Context, object mo.Reference, change
 			if vm, ok := own.Map.Get(object.Reference()).(*simulator.VirtualMachine); ok && vm.Guest.IpAddress == "" {
 				// Loopback addresses keep a testnet's gateways from connecting to other hosts.
 				n := t.count.Add(1)
-				address := fmt.Sprintf("127.77.%d.%d", n/250%250, n%250+1)
+				address := fmt.Sprintf("127.%d.%d.%d", network(vm), n/250%250, n%250+1)
 				own.Update(vm, []types.PropertyChange{{Name: "guest.ipAddress", Val: address}})
 			}
 		})
 	}
+}
+
+// network is the second part of a machine's address. The testnet answers only for 127.77.0.0/16.
+func network(vm *simulator.VirtualMachine) int {
+	for _, option := range vm.Config.ExtraConfig {
+		if option := option.GetOptionValue(); option.Key == "guestinfo.userdata" {
+			text, _ := base64.StdEncoding.DecodeString(fmt.Sprint(option.Value))
+			if bytes.Contains(text, []byte("krake-testnet: silent")) {
+				return 78
+			}
+		}
+	}
+	return 77
 }
 
 // fields announces changes of custom fields. A vCenter does that, and the simulator does not.

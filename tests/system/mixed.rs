@@ -197,6 +197,50 @@ fn it_waits_for_its_site_and_moves_at_its_users_word(net: &Testnet) {
     assert_eq!(vcenter["machines"][0]["power"], "poweredOn", "{vcenter}");
 }
 
+fn it_is_resized_and_never_loses_disk(net: &Testnet) {
+    let larger = changed(net, "/source/manifests/0/spec/cpu", 3.into());
+    let plan = ctl_with(net, "plan", &larger);
+    let told = String::from_utf8_lossy(&plan.stderr) + String::from_utf8_lossy(&plan.stdout);
+    assert!(
+        told.contains("the new size restarts VirtualMachine/db"),
+        "{told}"
+    );
+    succeeded(&ctl_with(net, "apply --wait", &larger));
+    assert_eq!(at_backends(net)[1]["machines"][0]["cpu"], 3);
+    let smaller = changed(net, "/source/manifests/0/spec/disk", "1Gi".into());
+    refused(&ctl_with(net, "apply", &smaller), &["cannot shrink"]);
+}
+
+fn a_machine_is_ready_when_it_answers(net: &Testnet) {
+    let server = tokio::net::TcpSocket::new_v4().unwrap();
+    server.bind("127.78.200.1:0".parse().unwrap()).unwrap();
+    let port = server.local_addr().unwrap().port();
+    let machine = json!({"apiVersion": "krake.dev/v1", "kind": "VirtualMachine", "metadata": {"name": "late"},
+        "spec": {"cpu": 1, "memory": "1Gi", "disk": {"size": "1Gi", "keep": false}, "image": "debian-12",
+            "ports": [22, port], "readyPort": port, "userData": "#cloud-config\n# krake-testnet: silent\n"}});
+    let mut app = with_manifest("late", &machine);
+    app["spec"]["placement"] = json!({"pin": {"site": "warsaw"}});
+    succeeded(&ctl_with(net, "apply", &app));
+    says(net, "late", &format!("does not answer at port {port} yet"));
+    let directory = Directory::new(net.directory()).unwrap();
+    let vcenter = directory
+        .require()
+        .unwrap()
+        .site("warsaw")
+        .unwrap()
+        .cluster_port;
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _listener = runtime.block_on(async {
+        let action = "machine?name=late&guest.ipAddress=127.78.200.1";
+        vsphere::act(&directory.cluster("warsaw"), vcenter, action)
+            .await
+            .unwrap();
+        server.listen(8).unwrap()
+    });
+    runs_only_at(net, "late", "warsaw");
+    succeeded(&ctl(net, "delete app late"));
+}
+
 fn nothing_is_left(net: &Testnet) {
     succeeded(&ctl(net, "delete app db front --yes"));
     let kept = wait_for("the machine is kept", LATER, || {
@@ -222,6 +266,8 @@ fn a_machine_with_data_changes_technology_only_at_its_users_word() {
     a_quota_counts_machines(&net);
     a_stack_that_was_deleted_by_hand_is_reported(&net);
     it_waits_for_its_site_and_moves_at_its_users_word(&net);
+    it_is_resized_and_never_loses_disk(&net);
+    a_machine_is_ready_when_it_answers(&net);
     nothing_is_left(&net);
 }
 

@@ -231,6 +231,7 @@ struct Inner {
     mirroring: tokio::sync::Mutex<mirrors::Mirroring>,
     diversions: Mutex<mirrors::Diversions>,
     moving: Mutex<transfers::Moving>,
+    answered: Mutex<krake_driver::Answered>,
     /// See [`krake_driver::Traffic::wiring_changed`].
     rewired: Arc<Notify>,
 }
@@ -320,7 +321,7 @@ async fn notice(inner: std::sync::Weak<Inner>, mut receiver: mpsc::Receiver<Noti
             return;
         };
         inner.on_noticed(&noticed);
-        if mirrors::is_service(&noticed.object) {
+        if mirrors::is_service(&noticed.object) || noticed.object.api_version == kubevirt::VERSION {
             inner.rewired.notify_one();
         }
         // An error only means that there is no receiver.

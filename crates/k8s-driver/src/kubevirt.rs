@@ -8,6 +8,7 @@ mod restarts;
 
 use std::collections::BTreeMap;
 
+use krake_driver::Answered;
 use krake_workload::list;
 use krake_workload::machines::{API_VERSION, IMAGE_PREFIX, MACHINE};
 use serde_json::{Value, json};
@@ -24,6 +25,10 @@ pub(crate) const INSTANCE: &str = "VirtualMachineInstance";
 pub(crate) const SOURCE: &str = "VolumeImportSource";
 /// The annotation of rendered objects, with the digest of the fields that need a new machine.
 const BUILD_ANNOTATION: &str = "krake.dev/build";
+/// The annotation of a machine, with the digest of the fields that a resize cannot change.
+const CONTENT_ANNOTATION: &str = "krake.dev/content";
+/// The annotation of a machine that has never answered, with the port at which it has to.
+pub(crate) const UNCHECKED_ANNOTATION: &str = "krake.dev/unchecked";
 /// The annotation of a kept disk and of its machine, with the machine as `Kind/name`.
 pub(crate) const DATA_ANNOTATION: &str = "krake.dev/data-of";
 /// The label of a machine's pods. Its value is the name of the manifest.
@@ -47,6 +52,28 @@ pub(crate) fn add_kinds(kinds: &mut Vec<String>, images: &Images) {
 /// The build of a rendered machine, disk or source.
 pub(crate) fn build_of(object: &Value) -> Option<&str> {
     object["metadata"]["annotations"][BUILD_ANNOTATION].as_str()
+}
+
+/// Whether a machine with data can become another one and keep its disk. For one of 0.5.0, the node
+/// that has admitted the change is believed.
+pub(crate) fn is_resized_by(found: &Value, manifest: &Value) -> bool {
+    let [old, new] =
+        [found, manifest].map(|one| &one["metadata"]["annotations"][CONTENT_ANNOTATION]);
+    data_of(manifest).is_some() && (old.is_null() || old == new)
+}
+
+/// The port at which a machine has not been seen to answer.
+pub(crate) fn unchecked_port(machine: &Value) -> Option<u16> {
+    let port = machine["metadata"]["annotations"][UNCHECKED_ANNOTATION].as_str()?;
+    port.parse()
+        .ok()
+        .filter(|_| machine["apiVersion"] == VERSION)
+}
+
+/// Whether a gateway checks a machine, and has no answer yet.
+pub(crate) fn is_awaited(machine: &Value, answered: &Answered) -> bool {
+    let id = machine["metadata"]["uid"].as_str().unwrap_or_default();
+    unchecked_port(machine).is_some() && answered.as_ref().is_some_and(|all| !all.contains(id))
 }
 
 /// The machine whose data an object holds, as `Kind/name`.
@@ -92,7 +119,9 @@ pub(crate) fn health(machine: &Value) -> Health {
     let status = &machine["status"];
     let state = status["printableStatus"].as_str().unwrap_or_default();
     if status["ready"] == true && matches!(state, "Running" | "Migrating") {
-        return Health::done();
+        return unchecked_port(machine).map_or_else(Health::done, |port| {
+            Health::waiting(format!("the machine does not answer at port {port} yet"))
+        });
     }
     let said = |kind: &str, is: &str| {
         let mut conditions = list(status, "conditions").iter();

@@ -1,6 +1,7 @@
 //! Virtual machines. KubeVirt creates its definitions at run time, so these have no schema.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
 use krake_conformance::{delete, drive, keep_claim, machine, ready, workload};
@@ -83,7 +84,14 @@ async fn control(cluster: &Cluster) -> Result<()> {
                 .any(|one| one[key] == value)
         };
         let state = match pod {
-            _ if machine["spec"]["runStrategy"] != "Always" => "Stopped",
+            None if machine["spec"]["runStrategy"] != "Always" => "Stopped",
+            Some(_) if machine["spec"]["runStrategy"] != "Always" => {
+                // The instance is gone a moment before its pod.
+                let _ = cluster
+                    .delete(&format!("{INSTANCES}/{}", name(&machine)))
+                    .await;
+                "Stopping"
+            }
             None => launch(cluster, &machine).await.map(|()| "Starting")?,
             Some(pod) if pod["status"]["phase"] == "Running" => "Running",
             Some(pod) if is(pod, "reason", "Unschedulable") => "ErrorUnschedulable",
@@ -224,14 +232,13 @@ async fn data(cluster: &Cluster, kubeconfig: &Path) -> Result<()> {
 
     app.epoch.index += 1;
     let mut rebuilding = app.clone();
-    rebuilding.components[0]["spec"]["cpu"] = 2.into();
+    rebuilding.components[0]["spec"]["userData"] = "#!/bin/sh\n".into();
     ensure!(
         own.apply(&rebuilding)
             .await
             .is_err_and(|error| error.code == Code::Invalid)
     );
-    app.components[1]["spec"]["cpu"] = 2.into();
-    ready(own, &app).await.context("a new build")?;
+    new_sizes(cluster, own, &mut app).await?;
     ensure!(
         uid(cache).await? != first_cache,
         "the machine without data was not replaced"
@@ -252,6 +259,33 @@ async fn data(cluster: &Cluster, kubeconfig: &Path) -> Result<()> {
         "the machine with data was replaced"
     );
     lost_and_kept(cluster, kubeconfig, app).await
+}
+
+/// The machine with data restarts with its new size. The other one is new, and has to answer.
+async fn new_sizes(cluster: &Cluster, own: &dyn Backend, app: &mut Workload) -> Result<()> {
+    own.note_answers(Some(Arc::default()));
+    for manifest in &mut app.components {
+        manifest["spec"]["cpu"] = 2.into();
+    }
+    until("the apply", async || Ok(Some(own.apply(app).await?))).await?;
+    drive(own, app, "the new machine is checked", |seen| {
+        says(seen, "`cache-0`: the machine does not answer at port 5432")
+    })
+    .await?;
+    let checks = until("it has an address", async || {
+        Ok(Some(own.wiring().await?.checks).filter(|all| all.len() == 1))
+    });
+    own.note_answers(Some(Arc::new(checks.await?.into_keys().collect())));
+    ready(own, app).await.context("a new build")?;
+    own.note_answers(None);
+    let pod = cluster
+        .get(&format!("{CORE}/pods/virt-launcher-db-0"))
+        .await?;
+    ensure!(
+        pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] == "2",
+        "{pod}"
+    );
+    Ok(())
 }
 
 /// A machine of an earlier release has neither a MAC address nor an eviction strategy. A new node

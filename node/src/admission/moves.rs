@@ -43,6 +43,13 @@ pub(crate) fn check_level(
     let field = field.map(|(_, field)| (field[1..].replace('/', "."), Feature::MoveSettings));
     let machine = manifests_of(object).iter().position(machines::is_machine);
     let machine = machine.map(|at| (format!("spec.source.manifests[{at}]"), Feature::Machines));
+    let ready_port = manifests_of(object)
+        .iter()
+        .position(|one| machines::is_machine(one) && !one["spec"][machines::READY_PORT].is_null());
+    let ready_port = ready_port.map(|at| {
+        let field = format!("spec.source.manifests[{at}].spec.{}", machines::READY_PORT);
+        (field, Feature::MachineSettings)
+    });
     let of_data = match plural {
         "applications" => transfers::used_field(object),
         // An older node would not count storage, and so admit too much.
@@ -64,6 +71,7 @@ pub(crate) fn check_level(
         .into_iter()
         .chain(field)
         .chain(machine)
+        .chain(ready_port)
         .chain(of_defaults)
         .chain(of_https);
     match used.find(|(_, feature)| !feature.is_allowed(&federation.catalog)) {
@@ -135,10 +143,9 @@ pub(crate) fn check_change(
     // must then be able to take it back.
     let status = status_of(old);
     let has_disks = old.filter(|_| !status.claims.is_empty() && !is_refused(&status));
-    if let Some(loss) =
-        has_disks.and_then(|old| machines::loss(manifests_of(old), manifests_of(object)))
-    {
-        return Err(Cause::new("spec.source.manifests", loss));
+    let may_resize = Feature::MachineSettings.is_allowed(&federation.catalog);
+    if let Some(why) = has_disks.and_then(|old| of_machines(old, object, &status, may_resize)) {
+        return Err(Cause::new("spec.source.manifests", why));
     }
     // Only the status knows the claims of custom objects.
     if guards_data(object)
@@ -152,6 +159,32 @@ pub(crate) fn check_change(
         ));
     }
     Ok(())
+}
+
+/// Why machines with data cannot be changed in this way.
+fn of_machines(
+    old: &Value,
+    object: &Value,
+    status: &ApplicationStatus,
+    may_resize: bool,
+) -> Option<String> {
+    let (before, after) = (manifests_of(old), manifests_of(object));
+    // The user must be able to take back a size that the site cannot give. No site shrinks a disk.
+    let has_its_size = (status.copies.iter()).any(|copy| copy.state == CopyState::Ready);
+    let mut resized = machines::resized(before, after).into_iter();
+    machines::loss(before, after).or_else(|| {
+        resized.find_map(|(old, new)| {
+            let title = old.title();
+            if !may_resize {
+                let needs = Feature::MachineSettings.needs();
+                return Some(format!("{title} has data, and another size {needs}"));
+            }
+            (has_its_size && new.disk < old.disk).then(|| {
+                let size = old.disk.div_ceil(1 << 20);
+                format!("{title} has data, and its disk cannot shrink: give it at least {size}Mi")
+            })
+        })
+    })
 }
 
 /// Refuses a new pin whose site or whose word about volumes cannot be used.

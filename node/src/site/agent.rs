@@ -224,6 +224,8 @@ impl Agent {
         self.inner.work.lock().unheard = unheard.collect();
         tokio::spawn(self.clone().hear_news(groups));
         for backend in &self.inner.backends {
+            // New machines wait until it is known whether the backend has a gateway.
+            backend.driver.note_answers(Some(Arc::default()));
             tasks.spawn(
                 "agent::follow_transfers",
                 self.clone().follow_transfers(Arc::clone(backend)),

@@ -158,7 +158,7 @@ pub async fn serve(options: Options, stop: CancellationToken) -> anyhow::Result<
         };
         let options = pod_proxy::Options {
             site: server::site_of(&dir),
-            kubeconfig: dir.join("kubeconfig"),
+            kubeconfig: Some(dir.join("kubeconfig")),
             listen,
         };
         pod_proxy::run(options).await

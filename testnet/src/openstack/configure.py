@@ -61,7 +61,7 @@ def configure(ports: dict[str, int]) -> None:
         **common,
         # The plain FakeDriver has a new node id at each start, which nova-compute refuses.
         "DEFAULT": {**bus, "host": "fake", "my_ip": "127.0.0.1", "state_path": here / "nova",
-                    "compute_driver": "fake.Lasting",
+                    "compute_driver": "fake.Lasting", "allow_resize_to_same_host": True,
                     # Soft delete is the harder case: a deleted server keeps its port for an hour.
                     "reclaim_instance_interval": 3600,
                     "report_interval": 5, "periodic_fuzzy_delay": 0},
@@ -93,6 +93,8 @@ def configure(ports: dict[str, int]) -> None:
     write(".heat/heat.conf", {
         **common,
         "DEFAULT": {**bus, "num_engine_workers": 1, "auth_encryption_key": "k" * 32,
+                    # By default, Heat tries for minutes to create a server that has no host.
+                    "action_retry_limit": 1,
                     "stack_user_domain_name": "heat", "stack_domain_admin": "heat",
                     "stack_domain_admin_password": PASSWORD,
                     "region_name_for_services": "RegionOne"},

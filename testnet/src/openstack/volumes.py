@@ -64,6 +64,9 @@ def answer(method: str, path: list[str], body: Any) -> Answer:
             return create(body["volume"])
         case "GET", ["volumes", key] if key in VOLUMES:
             return 200, {"volume": VOLUMES[key]}
+        case "POST", ["volumes", key, "action"] if key in VOLUMES and "os-extend" in body:
+            VOLUMES[key]["size"] = body["os-extend"]["new_size"]
+            return 202, {}
         case "DELETE", ["volumes", key] if key in VOLUMES:
             if VOLUMES[key]["attachments"]:
                 return 400, {"badRequest": {"code": 400, "message": "The volume is attached."}}

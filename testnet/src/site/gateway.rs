@@ -133,7 +133,7 @@ pub(super) fn config(
         set("tcp", format!("{own}:{TCP_PORTS}").into())?;
     }
     set("pods", format!("{own}:{POD_PORTS}").into())?;
-    if !has_host && site.technology.is_kubernetes() {
+    if !has_host {
         let proxy = loopback(gateway.pod_proxy_port);
         set("pod_proxy", proxy.to_string().into())?;
     }
@@ -200,7 +200,7 @@ impl Starter {
         self.wait_ready(process, &what, &log, answers).await
     }
 
-    /// Starts the process that answers for the pods of a real cluster, if the site has a gateway.
+    /// Starts the process that answers for simulated pods or machines, if the site has a gateway.
     pub(super) async fn start_pod_proxy(&self, site: &SiteState) -> anyhow::Result<()> {
         let (name, Some(gateway)) = (&site.profile.name, site.gateway) else {
             return Ok(());
@@ -210,6 +210,6 @@ impl Starter {
             format!("--site={name}"),
             format!("--listen={}", loopback(gateway.pod_proxy_port)),
         ];
-        self.start_component(name, "pod-proxy", &arguments)
+        self.start_component(site, "pod-proxy", &arguments)
     }
 }

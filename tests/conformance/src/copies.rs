@@ -30,6 +30,10 @@ pub(crate) async fn life_of_a_copy(bench: &dyn Bench) -> Result<()> {
         "an equal version has replaced its instance"
     );
     let driver = bench.driver(false).await?;
+    until("the new driver has read its backend", async || {
+        driver.observe().await.map(Some)
+    })
+    .await?;
     has_code(driver.apply(&older).await, Code::Outdated)?;
     has_code(driver.delete(older.uid, older.epoch).await, Code::Outdated)?;
 

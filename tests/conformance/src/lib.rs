@@ -18,7 +18,7 @@ use self::copies::{crashes, life_of_a_copy, no_room};
 pub use self::volumes::{keep_claim, machines};
 
 /// Time limit for a backend to reach a state.
-const LIMIT: Duration = Duration::from_secs(120);
+const LIMIT: Duration = Duration::from_secs(240);
 const LOOK: Duration = Duration::from_millis(100);
 
 /// A backend under test, and an operator's hand on it.

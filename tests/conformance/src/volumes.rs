@@ -112,13 +112,11 @@ async fn kept_machines(
         delete(driver, app).await?;
         ensure!(driver.observe().await?.is_empty());
         has_no_endpoints(driver).await?;
-        bench
-            .driver(false)
-            .await?
-            .kept_volumes()
-            .await?
-            .pop()
-            .context("no machine is kept")
+        let restarted = bench.driver(false).await?;
+        let kept = until("the list", async || {
+            restarted.kept_volumes().await.map(Some)
+        });
+        kept.await?.pop().context("no machine is kept")
     };
     change(VolumeChange::Reuse(keep(&app).await?, app.uid)).await?;
     ensure!(

@@ -321,7 +321,7 @@ pub struct MigrationSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strategy: Option<MigrationStrategy>,
     /// How long the new copy may take to become ready before the move is given up. Default:
-    /// `5m`, unless the nodes are configured otherwise.
+    /// `5m`, unless the nodes are configured otherwise, and at least `15m` with virtual machines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready_timeout: Option<String>,
     /// How long both copies run after the new one has become ready, with the strategy `surge`. If

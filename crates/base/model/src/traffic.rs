@@ -76,6 +76,8 @@ pub struct Wiring {
     pub endpoints: BTreeMap<(AppUid, String, u16), Vec<SocketAddr>>,
     /// The addresses of all instances, also of those that Krake did not create.
     pub sources: BTreeMap<IpAddr, Source>,
+    /// Where new machines have to accept a connection before they are ready, by their ids.
+    pub checks: BTreeMap<String, SocketAddr>,
 }
 
 /// The name of a pod below a headless Service, such as `db-0.db`.

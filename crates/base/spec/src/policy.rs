@@ -8,6 +8,7 @@ use krake_model::application::{
     ApplicationSpec, FailoverMode, MigrationStrategy, Pin, ScoreStrategy,
 };
 use krake_model::metric::DEFAULT_STICKINESS;
+use krake_workload::machines::is_machine;
 use krake_workload::needs::{self, Needs};
 
 use crate::check::{Check, FieldError, check_weights, shortened};
@@ -18,6 +19,9 @@ use crate::expose::{self, Gateway};
 use crate::home::Home;
 use crate::place::Place;
 use crate::several::Several;
+
+/// A machine is cloned, boots and installs its packages before it answers.
+const MACHINES_READY_TIME: Duration = Duration::from_secs(15 * 60);
 
 /// The values that a node uses where a spec sets none.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,7 +182,10 @@ pub fn resolve(
         ready_timeout: check.duration(
             "spec.migration.readyTimeout",
             migration.ready_timeout,
-            defaults.ready_timeout,
+            match spec.source.manifests.iter().any(is_machine) {
+                true => defaults.ready_timeout.max(MACHINES_READY_TIME),
+                false => defaults.ready_timeout,
+            },
             1,
         ),
         overlap: check.duration(

@@ -18,6 +18,10 @@ pub const MACHINE: &str = "VirtualMachine";
 pub const STACK: &str = "HeatStack";
 /// Among the kinds that a backend serves, this begins the name of each image that it has.
 pub const IMAGE_PREFIX: &str = "image/";
+/// The field that names the port at which a new machine has to answer.
+pub const READY_PORT: &str = "readyPort";
+/// How the warning of a copy begins whose machines count as ready when they are powered on.
+pub const NOT_CHECKED: &str = "not checked: ";
 /// The most machines of one manifest.
 pub const REPLICAS_MAX: u64 = 20;
 /// The most ports of one manifest.
@@ -52,6 +56,22 @@ pub struct Port {
     pub port: u16,
     /// Whether it is for UDP. Otherwise it is for TCP.
     pub is_udp: bool,
+}
+
+/// The port at which a new machine has to answer. `named` is [`Machine::ready_port`].
+pub fn checked_port(ports: &[Port], named: Option<u16>) -> Option<u16> {
+    let first = || Some(ports.iter().find(|port| !port.is_udp)?.port);
+    named.or_else(first).filter(|port| *port != 0)
+}
+
+/// The warning for a copy whose machines are not all checked.
+pub fn why_not_checked(has_checker: bool, all_have_ports: bool) -> Option<String> {
+    let why = match (has_checker, all_have_ports) {
+        (_, false) => "a machine has no TCP port, or `readyPort: false`",
+        (false, _) => "the backend has no gateway that tries the ports of machines",
+        (true, true) => return None,
+    };
+    Some(format!("{NOT_CHECKED}{why}"))
 }
 
 /// What a manifest asks for.
@@ -90,6 +110,8 @@ pub struct Machine {
     pub replicas: u64,
     /// Its ports.
     pub ports: Vec<Port>,
+    /// The number of the port that `readyPort` names. It is 0 for `false`.
+    pub ready_port: Option<u16>,
     /// The rest.
     pub shape: Shape,
 }
@@ -209,6 +231,20 @@ fn ports(spec: &Value) -> Result<Vec<Port>, Unreadable> {
     Ok(ports)
 }
 
+fn ready_port(spec: &Value) -> Result<Option<u16>, Unreadable> {
+    let named = &spec[READY_PORT];
+    let is_named = |port: &Port| !port.is_udp && (*named == port.port || *named == port.name);
+    match (named, ports(spec)?.into_iter().find(is_named)) {
+        (Value::Null, _) => Ok(None),
+        (Value::Bool(false), _) => Ok(Some(0)),
+        (_, Some(port)) => Ok(Some(port.port)),
+        (_, None) => wrong(
+            &format!(".spec.{READY_PORT}"),
+            "must be the number or the name of a TCP port in `ports`, or false",
+        ),
+    }
+}
+
 impl Machine {
     /// Reads a manifest for which [`is_machine`] holds.
     ///
@@ -238,7 +274,7 @@ impl Machine {
             ".spec",
             spec,
             &[
-                "cpu", "memory", "disk", "image", "userData", "ports", "replicas",
+                "cpu", "memory", "disk", "image", "userData", "ports", READY_PORT, "replicas",
             ],
         )?;
         let disk = &if spec["disk"].is_object() {
@@ -276,6 +312,7 @@ impl Machine {
             keeps_disk: flag(".spec.disk.keep", &disk["keep"])?,
             replicas: whole(".spec.replicas", &spec["replicas"], REPLICAS_MAX, Some(1))?,
             ports: ports(spec)?,
+            ready_port: ready_port(spec)?,
             shape: Shape::Machine {
                 image: image.to_owned(),
                 user_data: user_data.to_owned(),
@@ -287,7 +324,14 @@ impl Machine {
         known_fields(
             ".spec",
             spec,
-            &["template", "parameters", "needs", "ports", "keep"],
+            &[
+                "template",
+                "parameters",
+                "needs",
+                "ports",
+                READY_PORT,
+                "keep",
+            ],
         )?;
         let needs = &spec["needs"];
         known_fields(".spec.needs", needs, &["cpu", "memory", "disk", "machines"])?;
@@ -321,6 +365,7 @@ impl Machine {
                 Some(1),
             )?,
             ports: ports(spec)?,
+            ready_port: ready_port(spec)?,
             shape: Shape::Stack {
                 template,
                 parameters: spec["parameters"].as_object().cloned().unwrap_or_default(),
@@ -381,9 +426,7 @@ impl Machine {
     /// The fields that cannot change without rebuilding its machines, with their values.
     fn fixed(&self) -> Value {
         match &self.shape {
-            Shape::Machine { image, user_data } => {
-                json!({"cpu": self.cpu, "memory": self.memory, "disk": self.disk, "image": image, "userData": user_data})
-            }
+            Shape::Machine { image, user_data } => json!({"image": image, "userData": user_data}),
             Shape::Stack {
                 template,
                 parameters,
@@ -391,9 +434,19 @@ impl Machine {
         }
     }
 
-    /// A digest that differs if its machines have to be rebuilt.
-    pub fn build(&self) -> String {
+    /// A digest that differs if even machines with data would have to be rebuilt.
+    pub fn content(&self) -> String {
         digest(&self.fixed())
+    }
+
+    /// A digest that differs if its machines have to be rebuilt or resized.
+    pub fn build(&self) -> String {
+        match &self.shape {
+            Shape::Machine { image, user_data } => digest(
+                &json!({"cpu": self.cpu, "memory": self.memory, "disk": self.disk, "image": image, "userData": user_data}),
+            ),
+            Shape::Stack { .. } => self.content(),
+        }
     }
 }
 
@@ -422,6 +475,15 @@ pub fn ignored_user_data(manifest: &Value) -> Option<&'static str> {
         .any(|header| text.starts_with(header))
         || text.contains("mime-version:");
     (!is_known).then_some("cloud-init ignores a text without a header. Write `userData: |`, and begin with the line `#cloud-config`, or with `#!/bin/sh` for a script")
+}
+
+/// The machines with data that a later version gives another size, before and after.
+pub fn resized(before: &[Value], after: &[Value]) -> Vec<(Machine, Machine)> {
+    let pairs = all(before).filter(|old| old.keeps_disk).filter_map(|old| {
+        let new = all(after).find(|new| new.title() == old.title())?;
+        (new.content() == old.content() && new.build() != old.build()).then_some((old, new))
+    });
+    pairs.collect()
 }
 
 /// Why a later version of an application would cost a machine its data, if it would.
@@ -500,10 +562,8 @@ mod tests {
                 None,
             ),
             (json!({"replicas": 1}), Some("fewer replicas")),
-            (
-                json!({"cpu": 4, "image": "other"}),
-                Some("another cpu, image"),
-            ),
+            (json!({"cpu": 4, "image": "other"}), Some("another image.")),
+            (json!({"cpu": 4, "memory": "1Gi", "disk": "40Gi"}), None),
             (
                 json!({"disk": {"size": "20Gi", "keep": false}}),
                 Some("stop keeping"),
@@ -521,12 +581,37 @@ mod tests {
     }
 
     #[test]
+    fn only_another_size_of_a_machine_with_data_is_a_resize() {
+        let count = |old: Value, new: Value| resized(&[machine(old)], &[machine(new)]).len();
+        assert_eq!(count(json!({}), json!({"cpu": 4})), 1);
+        assert_eq!(count(json!({}), json!({"ports": [22]})), 0);
+        assert_eq!(count(json!({}), json!({"cpu": 4, "image": "other"})), 0);
+        let scratch = json!({"disk": {"size": "1Gi", "keep": false}});
+        assert_eq!(count(scratch, json!({})), 0);
+    }
+
+    #[test]
+    fn the_first_tcp_port_is_checked_unless_the_manifest_says_otherwise() {
+        let ports = json!([{"port": 53, "protocol": "UDP"}, 22, {"port": 80, "name": "web"}]);
+        for (named, expected) in [
+            (Value::Null, Some(22)),
+            (json!(80), Some(80)),
+            (json!("web"), Some(80)),
+            (json!(false), None),
+        ] {
+            let read = Machine::read(&machine(json!({"ports": ports, READY_PORT: named}))).unwrap();
+            assert_eq!(checked_port(&read.ports, read.ready_port), expected);
+        }
+    }
+
+    #[test]
     fn a_wrong_field_is_named_with_its_path() {
         for (change, path) in [
             (json!({"cpu": 0.5}), ".spec.cpu"),
             (json!({"memory": 4}), ".spec.memory"),
             (json!({"userdata": ""}), ".spec.userdata"),
             (json!({"ports": [80, 80]}), ".spec.ports[1]"),
+            (json!({"readyPort": 53}), ".spec.readyPort"),
             (
                 json!({"disk": {"size": "1Gi", "keep": "no"}}),
                 ".spec.disk.keep",

@@ -4,11 +4,12 @@ use serde_json::Value;
 
 const PREFIX: &str = "krake.dev/";
 /// The keys, without their prefix.
-const RESERVED: [&str; 28] = [
+const RESERVED: [&str; 30] = [
     "app",
     "app-uid",
     "build",
     "captured",
+    "content",
     "data-of",
     "elsewhere",
     "exclusive",
@@ -32,6 +33,7 @@ const RESERVED: [&str; 28] = [
     "started",
     "stopped",
     "transfer",
+    "unchecked",
     "waiting",
 ];
 

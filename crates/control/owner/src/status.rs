@@ -19,6 +19,7 @@ use krake_model::{Epoch, Timestamp};
 use krake_spec::constraint::Constraint;
 use krake_traffic::Finding;
 use krake_workload::jobs::{FAILING, JOBS_FAILING, runs_once};
+use krake_workload::machines::NOT_CHECKED;
 use krake_workload::shipped::WITHOUT_RIGHTS;
 
 pub use self::events::{EventDraft, assign_event, status_events};
@@ -663,7 +664,11 @@ fn phase_of_current(
         CopyState::Ready => {
             let text = match copy.message.as_deref() {
                 Some(RESTARTING) => detail("ready"),
-                Some(text) if text.starts_with(WITHOUT_RIGHTS) || text.starts_with(FAILING) => {
+                Some(text)
+                    if [WITHOUT_RIGHTS, FAILING, NOT_CHECKED]
+                        .iter()
+                        .any(|one| text.starts_with(one)) =>
+                {
                     detail("ready")
                 }
                 _ => format!("ready at {}", copy.site),

@@ -1,9 +1,16 @@
 //! What a site's gateway needs from its backend.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use krake_model::traffic::{Mirrors, Wiring};
 
 use crate::BackendError;
+
+/// The ids of those [`Wiring::checks`] that have accepted a connection. `None`: no gateway tries
+/// them, so machines are ready when they are powered on.
+pub type Answered = Option<Arc<BTreeSet<String>>>;
 
 /// Connects the applications of a backend with the site's gateway.
 #[async_trait]
@@ -18,6 +25,9 @@ pub trait Traffic: Send + Sync {
     /// Returns when [`Traffic::wiring`] or the effect of [`Traffic::mirror`] may have changed since
     /// the last call.
     async fn wiring_changed(&self);
+
+    /// Tells what the gateway has found. Before the first call it is `None`.
+    fn note_answers(&self, _answered: Answered) {}
 
     /// The only namespaces that may have mirrors here. Empty means all.
     fn admitted(&self) -> Vec<String> {

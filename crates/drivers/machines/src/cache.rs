@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use krake_driver::{BackendError, Code, Observed};
+use krake_driver::{Answered, BackendError, Code, Observed};
 use krake_model::AppUid;
 use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::Instant;
@@ -26,6 +26,7 @@ pub(crate) struct Entry {
     /// `None` if the unit has no mark, or one that this version cannot read.
     pub(crate) mark: Option<Mark>,
     changed_at: Instant,
+    answered: Answered,
     /// How it was last announced. Deadlines pass without a change of the unit.
     observed: Option<Observed>,
 }
@@ -36,6 +37,7 @@ impl Entry {
             unit: &self.unit,
             mark: self.mark.as_ref()?,
             unchanged: self.changed_at.elapsed(),
+            answered: self.answered.as_deref(),
         })
     }
 
@@ -60,6 +62,7 @@ struct Known {
     listed: Option<Result<(), BackendError>>,
     /// When single units were read. A list that has begun before is older.
     read_at: BTreeMap<String, Instant>,
+    answered: Answered,
 }
 
 pub(crate) struct Cache {
@@ -94,8 +97,10 @@ impl Cache {
                 mark: unit.mark.as_deref().and_then(Mark::read),
                 unit,
                 changed_at: Instant::now(),
+                answered: None,
                 observed: None,
             });
+            entry.answered.clone_from(&known.answered);
             entry.observed = entry.copy().map(Marked::observe);
             entry
         });
@@ -115,6 +120,24 @@ impl Cache {
         known
             .units
             .extend(entry.map(|entry| (name.to_owned(), entry)));
+    }
+
+    /// Judges all units again if the gateway has news.
+    pub(crate) fn note_answers(&self, answered: Answered) {
+        self.known.send_if_modified(|known| {
+            if std::mem::replace(&mut known.answered, answered) == known.answered {
+                return false;
+            }
+            for unit in Vec::from_iter(known.units.values().map(|entry| entry.unit.clone())) {
+                self.put(known, &unit.name.clone(), Some(unit));
+            }
+            true
+        });
+    }
+
+    /// Whether a gateway tries the ports of new machines.
+    pub(crate) fn has_checker(&self) -> bool {
+        self.known.borrow().answered.is_some()
     }
 
     /// Reads a unit again after it was changed.

@@ -37,7 +37,7 @@ fn outdated(newest: Epoch, asked: Epoch) -> Result<(), BackendError> {
     }
 }
 
-/// The pieces that a version has to rebuild, each with the build that it has now.
+/// The pieces that a version has to rebuild or resize, each with the build that it has now.
 ///
 /// # Errors
 /// When it would cost a piece its data.
@@ -50,7 +50,7 @@ fn replaced(copy: Marked<'_>, parts: &[Part]) -> Result<BTreeMap<String, String>
             .find(|part| part.pieces().contains(&piece.name));
         if next.is_some_and(|next| next.build == build && (next.keeps_disk || !piece.has_data)) {
             continue;
-        } else if piece.has_data {
+        } else if piece.has_data && !next.is_some_and(|next| piece.part.is_resized_by(next)) {
             let text = format!(
                 "machine {} has data, and this version would replace or remove it",
                 piece.name
@@ -60,6 +60,48 @@ fn replaced(copy: Marked<'_>, parts: &[Part]) -> Result<BTreeMap<String, String>
         replaced.extend(next.map(|_| (piece.name, build.to_owned())));
     }
     Ok(replaced)
+}
+
+/// The mark that an apply stores, and the pieces that it rebuilds or resizes.
+fn next_mark(
+    workload: &Workload,
+    machines: &[Machine],
+    copy: Option<Marked<'_>>,
+    has_checker: bool,
+) -> Result<(Mark, BTreeSet<String>), BackendError> {
+    let before = copy.map_or(&[][..], |copy| &copy.mark.parts);
+    let mut mark = Mark {
+        uid: workload.uid,
+        app: workload.app.clone(),
+        epoch: workload.epoch,
+        parts: machines.iter().map(|one| Part::of(one, before)).collect(),
+        data: copy.map(Marked::data).unwrap_or_default(),
+        outdated: BTreeMap::new(),
+        unchecked: copy.map(Marked::unchecked).unwrap_or_default(),
+        kept: None,
+        is_off: false,
+        is_aside: false,
+    };
+    let mut due = BTreeSet::new();
+    if let Some(copy) = copy {
+        outdated(copy.mark.epoch, workload.epoch)?;
+        mark.outdated = replaced(copy, &mark.parts)?;
+        let next = Marked {
+            mark: &mark,
+            ..copy
+        };
+        due = &next.due() | &copy.to_rebuild();
+        mark.outdated.retain(|name, _| !due.contains(name));
+    }
+    let staying = &BTreeSet::from_iter(before.iter().flat_map(Part::pieces)) - &(&due - &mark.data);
+    let is_unchecked =
+        |name: &String| mark.unchecked.contains(name) || (has_checker && !staying.contains(name));
+    let checked = (mark.parts.iter()).filter(|part| part.checked_port().is_some());
+    mark.unchecked = checked
+        .flat_map(Part::pieces)
+        .filter(is_unchecked)
+        .collect();
+    Ok((mark, due))
 }
 
 impl Machines {
@@ -88,7 +130,7 @@ impl Machines {
         let split = self.cache.look(|units| {
             let parts = copy_of(units, workload.uid).map_or(&[][..], |copy| &copy.mark.parts);
             machines.iter().cloned().partition::<Vec<_>, _>(|machine| {
-                let next = Part::of(machine);
+                let next = Part::of(machine, parts);
                 parts.iter().any(|part| {
                     (&part.name, &part.build, part.replicas)
                         == (&next.name, &next.build, next.replicas)
@@ -260,28 +302,8 @@ impl Copies for Machines {
             let text = "its machines are missing at the backend. They had data, so they are not rebuilt: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
             return Err(BackendError::new(Code::Conflict, text));
         }
-        let mut mark = Mark {
-            uid: workload.uid,
-            app: workload.app.clone(),
-            epoch: workload.epoch,
-            parts: machines.iter().map(Part::of).collect(),
-            data: copy.map(Marked::data).unwrap_or_default(),
-            outdated: BTreeMap::new(),
-            kept: None,
-            is_off: false,
-            is_aside: false,
-        };
-        let (mut rebuild, platform) = (BTreeSet::new(), &self.cache.platform);
-        if let Some(copy) = copy {
-            outdated(copy.mark.epoch, workload.epoch)?;
-            mark.outdated = replaced(copy, &mark.parts)?;
-            let next = Marked {
-                mark: &mark,
-                ..copy
-            };
-            rebuild = &next.due() | &copy.to_rebuild();
-            mark.outdated.retain(|name, _| !rebuild.contains(name));
-        }
+        let (mark, due) = next_mark(workload, &machines, copy, self.cache.has_checker())?;
+        let platform = &self.cache.platform;
         match copy.filter(|copy| copy.mark.parts == mark.parts) {
             Some(copy) if !copy.needs_build() => {
                 if *copy.mark == mark && copy.stopped().next().is_none() {
@@ -308,7 +330,8 @@ impl Copies for Machines {
                     mark: text,
                     namespace,
                     machines: &machines,
-                    rebuild: &rebuild,
+                    rebuild: &(&due - &mark.data),
+                    resize: &(&due & &mark.data),
                     protected: &mark.data,
                 };
                 let built = platform.build(unit, &order).await;

@@ -26,7 +26,9 @@ fn as_pod(copy: Marked<'_>, instance: &platform::Instance) -> Instance {
             json!({"waiting": {"reason": "Broken", "message": why}}),
         ),
     };
-    let is_ready = instance.state.is_on() && instance.address.is_some();
+    let is_awaited = (copy.pieces().iter())
+        .any(|piece| piece.awaited_port.is_some() && piece.instances.contains(&instance));
+    let is_ready = instance.state.is_on() && instance.address.is_some() && !is_awaited;
     let part = copy
         .mark
         .parts

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use krake_driver::{BackendError, Code, Observed, Phase};
+use krake_workload::machines::why_not_checked;
 
 use crate::mark::{Mark, Part};
 use crate::platform::{Instance, Progress, State, Unit};
@@ -22,6 +23,8 @@ pub(crate) struct Marked<'a> {
     pub(crate) mark: &'a Mark,
     /// The time since it has last changed.
     pub(crate) unchanged: Duration,
+    /// See [`krake_driver::Answered`].
+    pub(crate) answered: Option<&'a BTreeSet<String>>,
 }
 
 /// Something that is built as a whole: one machine, or a stack.
@@ -31,8 +34,10 @@ pub(crate) struct Piece<'a> {
     pub(crate) part: &'a Part,
     pub(crate) instances: Vec<&'a Instance>,
     pub(crate) has_data: bool,
-    /// Whether it is of an earlier version, and waits to be rebuilt.
+    /// Whether it is of an earlier version, and waits to be rebuilt or resized.
     is_outdated: bool,
+    /// The port at which it has to answer for the first time.
+    pub(crate) awaited_port: Option<u16>,
     /// Why it does not run, if waiting does not help.
     pub(crate) fault: Option<String>,
 }
@@ -47,11 +52,15 @@ impl Piece<'_> {
         exists && self.fault.is_none() && self.instances.iter().all(runs)
     }
 
+    fn is_ready(&self, unit: &Unit) -> bool {
+        self.runs(unit) && self.awaited_port.is_none()
+    }
+
     fn impairment(&self) -> Option<&str> {
         self.instances.iter().find_map(|one| one.state.impairment())
     }
 
-    /// Why it does not run, or why that is in doubt.
+    /// Why it is not ready, or why that is in doubt.
     fn trouble(&self) -> String {
         let mut states = self.instances.iter().map(|one| &one.state);
         let state = states.find(|state| **state != State::Running);
@@ -64,7 +73,12 @@ impl Piece<'_> {
             }
             (Some(why), _) | (None, Some(State::Impaired { why, .. })) => why.as_str(),
             (None, Some(State::Stopped)) => "is powered off",
-            (None, None) if !self.instances.is_empty() => "has no address yet",
+            (None, None) if self.instances.iter().any(|one| one.address.is_none()) => {
+                "has no address yet"
+            }
+            (None, None) if let Some(port) = self.awaited_port => {
+                &format!("does not answer at port {port} yet")
+            }
             (None, _) => "is starting",
         };
         format!("machine {} {why}", self.name)
@@ -108,10 +122,17 @@ impl<'a> Marked<'a> {
             // A machine that is powered on may have written. A stack may also have other disks.
             let has_run = instances.iter().any(|one| one.state.is_on())
                 || (part.replicas.is_none() && is_settled);
-            // An outdated machine was built for a version whose disks were no data.
+            // An outdated machine may be of a version whose disks were no data.
             let is_outdated = self.mark.outdated.contains_key(&name);
             let has_data =
-                part.keeps_disk && !is_outdated && (has_run || self.mark.data.contains(&name));
+                part.keeps_disk && ((has_run && !is_outdated) || self.mark.data.contains(&name));
+            // One answer is enough for a stack, because its servers may differ.
+            let is_silent = |answered: &BTreeSet<String>| {
+                !instances.is_empty() && instances.iter().all(|one| !answered.contains(&one.id))
+            };
+            let awaited_port = part.checked_port().filter(|_| {
+                self.mark.unchecked.contains(&name) && self.answered.is_some_and(is_silent)
+            });
             let broken = instances.iter().find_map(|one| match &one.state {
                 State::Broken(why) => Some(format!("is broken: {why}")),
                 _ => None,
@@ -125,6 +146,7 @@ impl<'a> Marked<'a> {
                 instances,
                 has_data,
                 is_outdated,
+                awaited_port,
                 fault,
             });
         }
@@ -138,6 +160,12 @@ impl<'a> Marked<'a> {
             .filter(|piece| piece.has_data)
             .map(|piece| piece.name)
             .collect()
+    }
+
+    /// The names of the pieces that have never been ready.
+    pub(crate) fn unchecked(self) -> BTreeSet<String> {
+        let waiting = (self.pieces().into_iter()).filter(|piece| !piece.is_ready(self.unit));
+        &BTreeSet::from_iter(waiting.map(|piece| piece.name)) & &self.mark.unchecked
     }
 
     /// Whether the backend may be building a stack. Heat stores a mark by an update, and an update
@@ -173,22 +201,24 @@ impl<'a> Marked<'a> {
             .collect()
     }
 
-    /// The outdated pieces whose turn has come. Those that do not run lose nothing, so they go at
-    /// once. One that runs goes only while all replicas of its manifest are known to run.
+    /// The outdated pieces whose turn has come. Those that are not ready lose nothing, so they go
+    /// at once. A ready one goes only while all replicas of its manifest are known to be ready.
     pub(crate) fn due(self) -> BTreeSet<String> {
         let (pieces, mut due) = (self.pieces(), BTreeSet::new());
-        let is_idle = !self.unit.progress.is_working() || self.failure().is_some();
+        let is_idle = self.unit.progress == Progress::Done || self.failure().is_some();
         for replicas in pieces.chunk_by(|one, other| one.part.name == other.part.name) {
             let mut outdated = replicas.iter().filter(|piece| piece.is_outdated);
             let is_sound =
-                |piece: &Piece<'_>| piece.runs(self.unit) && piece.impairment().is_none();
+                |piece: &Piece<'_>| piece.is_ready(self.unit) && piece.impairment().is_none();
             if is_idle && replicas.iter().all(is_sound) {
                 due.extend(outdated.next().map(|piece| piece.name.clone()));
             } else {
                 // One that cannot be seen may run.
                 let down = outdated.filter(|piece| {
-                    let is_down = !piece.runs(self.unit) && piece.impairment().is_none();
-                    piece.part.replicas.is_none() || is_down
+                    let is_down = !piece.is_ready(self.unit) && piece.impairment().is_none();
+                    // Backends resize only machines that run.
+                    let can_change = !piece.has_data || (is_idle && piece.runs(self.unit));
+                    piece.part.replicas.is_none() || (is_down && can_change)
                 });
                 due.extend(down.map(|piece| piece.name.clone()));
             }
@@ -220,7 +250,7 @@ impl<'a> Marked<'a> {
         instances.filter(|one| one.state == State::Stopped)
     }
 
-    /// What a copy waits for, or else a warning. `waiting` is a piece that does not run.
+    /// What a copy waits for, or else a warning. `waiting` is a piece that is not ready.
     fn reason(self, pieces: &[Piece<'_>], waiting: Option<&Piece<'_>>) -> Option<String> {
         let impaired = pieces.iter().find(|piece| piece.impairment().is_some());
         let faulty = waiting.filter(|piece| piece.fault.is_some());
@@ -228,12 +258,14 @@ impl<'a> Marked<'a> {
             (None, Progress::Advancing(text)) => Some(text.clone()),
             (piece, _) => piece.or(waiting).map(Piece::trouble),
         };
-        let outdated = self.mark.outdated.len();
-        let rollout =
-            (outdated > 0).then(|| format!("machines that wait to be rebuilt: {outdated}"));
+        let rollout = [(false, "rebuilt"), (true, "resized")].map(|(has_data, change)| {
+            let waits = |piece: &&Piece<'_>| piece.is_outdated && piece.has_data == has_data;
+            let count = pieces.iter().filter(waits).count();
+            (count > 0).then(|| format!("machines that wait to be {change}: {count}"))
+        });
         trouble
             .into_iter()
-            .chain(rollout)
+            .chain(rollout.into_iter().flatten())
             .reduce(|one, other| format!("{one}; {other}"))
     }
 
@@ -242,14 +274,17 @@ impl<'a> Marked<'a> {
         let mut observed = Observed::new(mark.uid, mark.app.clone(), mark.epoch);
         observed.namespace.clone_from(&self.unit.name);
         observed.wanted = pieces.len() as u32;
-        observed.ready = pieces.iter().filter(|piece| piece.runs(self.unit)).count() as u32;
+        observed.ready = pieces
+            .iter()
+            .filter(|piece| piece.is_ready(self.unit))
+            .count() as u32;
         observed
             .claims
             .extend(self.claim().map(|part| part.name.clone()));
         observed.has_data = !observed.claims.is_empty();
         let waiting = pieces
             .iter()
-            .filter(|piece| !piece.runs(self.unit))
+            .filter(|piece| !piece.is_ready(self.unit))
             .min_by_key(|piece| piece.fault.is_none());
         let reason = self.reason(&pieces, waiting);
         let is_damaged = waiting.is_some_and(|piece| piece.has_data && piece.fault.is_some());
@@ -265,13 +300,21 @@ impl<'a> Marked<'a> {
                 (Phase::Degraded, Some(failure.message))
             }
             None if waiting.is_some_and(|piece| piece.fault.is_some()) => (Phase::Degraded, reason),
-            None if waiting.is_none() && is_built && mark.outdated.is_empty() => {
-                (Phase::Ready, reason)
+            // An answer counts once the mark has it, so that no restart can take it back.
+            None if waiting.is_none()
+                && is_built
+                && mark.outdated.is_empty()
+                && mark.unchecked.is_empty() =>
+            {
+                let have_ports = mark.parts.iter().all(|part| part.checked_port().is_some());
+                let warning = || why_not_checked(self.answered.is_some(), have_ports);
+                (Phase::Ready, reason.or_else(warning))
             }
             None => (Phase::Progressing, reason),
         };
         observed.continues = self.unit.progress == Progress::Incomplete
             || !self.due().is_empty()
+            || (self.unchecked() != mark.unchecked && self.unit.progress == Progress::Done)
             || (self.data() != mark.data && !self.builds_stack());
         observed.drifted = self.needs_build() || self.stopped().next().is_some();
         for piece in &pieces {
@@ -333,6 +376,7 @@ mod tests {
             unit,
             mark,
             unchanged,
+            answered: None,
         }
     }
 
@@ -364,6 +408,25 @@ mod tests {
             let seen = copy.observe();
             assert_eq!(seen.continues, !due.is_empty());
             assert!(seen.phase != Phase::Ready && !seen.has_data, "{seen:?}");
+        }
+    }
+
+    #[test]
+    fn a_silent_machine_holds_up_the_others_and_is_never_rebuilt_for_that() {
+        let failed = Progress::Failed(BackendError::new(Code::Busy, "no host"));
+        let mut both = outdated([const { State::Running }; 3], failed);
+        both.1.outdated.remove("web-0");
+        both.1.unchecked.insert("web-0".into());
+        (both.1.parts[0].ready_port, both.1.parts[0].keeps_disk) = (Some(80), false);
+        let (none, first) = (BTreeSet::new(), BTreeSet::from(["0".to_owned()]));
+        for (answered, is_ready) in [(Some(&none), false), (Some(&first), true), (None, true)] {
+            let copy = Marked {
+                answered,
+                ..marked(&both, DEADLINE)
+            };
+            assert!(copy.to_rebuild().is_empty());
+            assert_eq!(copy.unchecked().is_empty(), is_ready);
+            assert_eq!(copy.due().contains("web-1"), is_ready);
         }
     }
 
@@ -401,9 +464,12 @@ mod tests {
                 disk: 0,
                 build: String::new(),
                 ports: Vec::new(),
+                ready_port: None,
+                content: None,
             }],
             data: BTreeSet::new(),
             outdated: BTreeMap::new(),
+            unchecked: BTreeSet::new(),
             kept: None,
             is_off: false,
             is_aside: false,
@@ -428,6 +494,7 @@ mod tests {
                 unit: &unit,
                 mark,
                 unchanged: Duration::ZERO,
+                answered: None,
             };
             let seen = marked.observe();
             (seen.phase, seen.has_data, seen.continues)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::volume::Keeping;
 use krake_model::{AppKey, AppUid, Epoch};
-use krake_workload::machines::{Machine, Port};
+use krake_workload::machines::{Machine, Port, checked_port};
 use serde::{Deserialize, Serialize};
 
 /// The mark of a unit, as JSON. New fields need defaults.
@@ -21,9 +21,12 @@ pub struct Mark {
     /// The instances and stacks that keep their disks and have run, and so have data.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub data: BTreeSet<String>,
-    /// The instances of an earlier version that wait to be rebuilt, each with its [`Part::build`].
+    /// The instances of an earlier version that wait for their turn, each with its [`Part::build`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outdated: BTreeMap<String, String>,
+    /// The new instances and stacks that have not answered at their port yet.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unchecked: BTreeSet<String>,
     /// Set if the unit is a kept volume, and no copy any more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Keeping>,
@@ -50,18 +53,40 @@ pub struct Part {
     pub build: String,
     /// Its ports.
     pub ports: Vec<Port>,
+    /// See [`Machine::ready_port`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ready_port: Option<u16>,
+    /// See [`Machine::content`]. The marks of 0.5.0 lack it, and get it with their next build.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub content: Option<String>,
 }
 
 impl Part {
-    pub(crate) fn of(machine: &Machine) -> Self {
+    /// `before` has the parts of the mark that is stored.
+    pub(crate) fn of(machine: &Machine, before: &[Self]) -> Self {
+        let build = machine.build();
+        let same = (before.iter()).find(|part| part.name == machine.name && part.build == build);
         Self {
             name: machine.name.clone(),
             replicas: (!machine.is_stack()).then_some(machine.replicas),
             keeps_disk: machine.keeps_disk,
             disk: machine.disk,
-            build: machine.build(),
+            build,
             ports: machine.ports.clone(),
+            ready_port: machine.ready_port,
+            content: same.map_or_else(|| Some(machine.content()), |part| part.content.clone()),
         }
+    }
+
+    pub(crate) fn checked_port(&self) -> Option<u16> {
+        checked_port(&self.ports, self.ready_port)
+    }
+
+    /// Whether its machines can become those of `next` and keep their disks. Without a
+    /// [`Self::content`], the node that has admitted the change is believed.
+    pub(crate) fn is_resized_by(&self, next: &Self) -> bool {
+        let are_machines = self.replicas.is_some() && next.replicas.is_some();
+        are_machines && next.keeps_disk && (self.content.is_none() || self.content == next.content)
     }
 
     /// The names of what is built as a whole: its instances, or the stack.

@@ -130,8 +130,10 @@ pub struct Order<'a> {
     /// They have no data, and are rebuilt. Instances in [`crate::Mark::outdated`] wait for their
     /// turn: only their ports may change.
     pub rebuild: &'a BTreeSet<String>,
-    /// The names of instances, and of stacks, that have data. They must be neither changed, nor
-    /// replaced, nor created again if they are missing. Only their ports may change.
+    /// Those of `protected` that get the size of their manifest now. A disk never shrinks.
+    pub resize: &'a BTreeSet<String>,
+    /// The names of instances, and of stacks, that have data. They must be neither replaced, nor
+    /// created again if they are missing. Only their ports and their size may change.
     pub protected: &'a BTreeSet<String>,
 }
 

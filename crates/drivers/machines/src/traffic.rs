@@ -3,30 +3,28 @@
 use std::net::SocketAddr;
 
 use async_trait::async_trait;
-use krake_driver::{BackendError, Traffic};
+use krake_driver::{Answered, BackendError, Traffic};
 use krake_model::traffic::Wiring;
 
 use crate::backend::Machines;
 use crate::cache::Entry;
 use crate::judge::Marked;
 
-/// Adds the running machines of a copy.
+/// Adds the running machines of a copy. A new one is only checked until it has answered.
 fn wire(copy: Marked<'_>, wiring: &mut Wiring) {
-    for part in &copy.mark.parts {
-        let instances = copy
-            .unit
-            .instances
-            .iter()
-            .filter(|one| one.part == part.name && one.state.is_on());
-        let addresses: Vec<_> = instances.filter_map(|one| one.address).collect();
-        for port in part.ports.iter().filter(|port| !port.is_udp) {
-            let endpoints = addresses
-                .iter()
-                .map(|address| SocketAddr::new(*address, port.port));
-            wiring.endpoints.insert(
-                (copy.mark.uid, part.name.clone(), port.port),
-                endpoints.collect(),
-            );
+    for piece in copy.pieces() {
+        let running = piece.instances.iter().filter(|one| one.state.is_on());
+        let at = |port| {
+            let all = running.clone();
+            all.filter_map(move |one| Some((one.id.clone(), SocketAddr::new(one.address?, port))))
+        };
+        if copy.mark.unchecked.contains(&piece.name) {
+            (wiring.checks).extend(piece.part.checked_port().into_iter().flat_map(at));
+        }
+        for port in piece.part.ports.iter().filter(|port| !port.is_udp) {
+            let key = (copy.mark.uid, piece.part.name.clone(), port.port);
+            let ready = at(port.port).filter(|_| piece.awaited_port.is_none());
+            (wiring.endpoints.entry(key).or_default()).extend(ready.map(|(_, address)| address));
         }
     }
 }
@@ -44,6 +42,10 @@ impl Traffic for Machines {
             })
             .await?;
         Ok(wiring)
+    }
+
+    fn note_answers(&self, answered: Answered) {
+        self.cache.note_answers(answered);
     }
 
     async fn wiring_changed(&self) {

@@ -292,11 +292,7 @@ impl Offer {
                 &one.name,
             )
         });
-        let flavor = smallest.ok_or_else(|| {
-            let code = if self.flavors.is_empty() { Code::Unsupported } else { Code::NoCapacity };
-            let (memory, disk) = (memory.div_ceil(1 << 20), disk.div_ceil(1 << 30));
-            refused(code, &format!("no flavour of this site has {} CPU, {memory} MiB of memory and {disk} GiB of disk", machine.cpu))
-        })?;
+        let flavor = smallest.ok_or_else(|| self.lacks_flavor(machine, memory, disk))?;
         let volume = (flavor.disk == 0).then_some(size);
         if volume.is_some() {
             if let Some(problem) = &self.volume_problem {
@@ -309,6 +305,42 @@ impl Offer {
             flavor,
             volume,
         })
+    }
+
+    /// The smallest flavour to which Nova can resize a machine. `local` is the size that its local
+    /// disk has now, and `None` if it boots from a volume.
+    pub(crate) fn resize(
+        &self,
+        machine: &Machine,
+        image: &str,
+        local: Option<u64>,
+    ) -> Result<&Flavor, BackendError> {
+        let least = self.images.get(image).map_or(0, |image| image.memory_min);
+        let (memory, disk) = (
+            machine.memory.max(least),
+            local.map_or(0, |now| now.max(machine.disk)),
+        );
+        let fits =
+            |one: &&Flavor| one.cpu >= machine.cpu && one.memory >= memory && one.disk >= disk;
+        let fitting = self.flavors.iter().filter(fits);
+        let smallest = fitting.min_by_key(|one| (one.cpu, one.memory, one.disk, &one.name));
+        smallest.ok_or_else(|| self.lacks_flavor(machine, memory, disk))
+    }
+
+    fn lacks_flavor(&self, machine: &Machine, memory: u64, disk: u64) -> BackendError {
+        let code = if self.flavors.is_empty() {
+            Code::Unsupported
+        } else {
+            Code::NoCapacity
+        };
+        let (title, cpu) = (machine.title(), machine.cpu);
+        let (memory, disk) = (memory.div_ceil(1 << 20), disk.div_ceil(1 << 30));
+        BackendError::new(
+            code,
+            format!(
+                "{title}: no flavour of this site has {cpu} CPU, {memory} MiB of memory and {disk} GiB of disk"
+            ),
+        )
     }
 
     /// The room under Nova's absolute limits, and under [`Offer::quota_of_all`].

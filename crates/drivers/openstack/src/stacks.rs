@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::client::{Client, Service, with_query};
-use crate::offer::Offer;
+use crate::offer::{Offer, number};
 use crate::template::{PORT_SUFFIX, STACK_SUFFIX, Template, VOLUME_SUFFIX};
 use crate::{items, tags, text};
 
@@ -262,6 +262,34 @@ async fn before_update(
     Ok(resources)
 }
 
+/// The GiB that the disks of these machines have. After a failed resize the template has others.
+async fn disks<'a>(
+    client: &Client,
+    resources: &[Value],
+    machines: &'a BTreeSet<String>,
+) -> Result<BTreeMap<&'a str, u64>, BackendError> {
+    let id_of = |name: &str| {
+        let found = resources.iter().find(|one| one["resource_name"] == name)?;
+        Some(text(&found["physical_resource_id"]))
+    };
+    let mut disks = BTreeMap::new();
+    for name in machines {
+        let (service, path, pointer) = match (id_of(&format!("{name}{VOLUME_SUFFIX}")), id_of(name))
+        {
+            (Some(id), _) => (Service::Cinder, format!("volumes/{id}"), "/volume/size"),
+            (None, Some(id)) => (
+                Service::Nova,
+                format!("servers/{id}"),
+                "/server/flavor/disk",
+            ),
+            (None, None) => continue,
+        };
+        let found = client.call(service, Method::GET, &path, None).await?;
+        disks.insert(&**name, found.pointer(pointer).map_or(0, number));
+    }
+    Ok(disks)
+}
+
 pub(crate) async fn build(
     client: &Client,
     unit: Option<&Unit>,
@@ -269,14 +297,14 @@ pub(crate) async fn build(
     offer: &Offer,
 ) -> Result<(), BackendError> {
     let quota = offer.quota(client).await;
-    let body = |before: &Value| {
-        let mut body = Template::of(order, offer, quota, before)?.body();
+    let body = |before: &Value, disks: &BTreeMap<&str, u64>| {
+        let mut body = Template::of(order, offer, quota, before, disks)?.body();
         body["tags"] = tags::encode(order.mark).into();
         body["environment"] = forbid_replacement(order.protected);
         Ok::<_, BackendError>(body)
     };
     let Some(unit) = unit else {
-        let mut body = body(&Value::Null)?;
+        let mut body = body(&Value::Null, &BTreeMap::new())?;
         body["stack_name"] = order.name.into();
         return client
             .call(Service::Heat, Method::POST, "stacks", Some(&body))
@@ -298,14 +326,15 @@ pub(crate) async fn build(
             format!("Heat answers with no template for stack {}", unit.name),
         ));
     }
-    let body = body(&before["resources"])?;
+    let disks = disks(client, &resources, order.resize).await?;
+    let body = body(&before["resources"], &disks)?;
     let some_wait = Mark::read(order.mark).is_some_and(|mark| !mark.outdated.is_empty());
     if some_wait && !order.rebuild.is_empty() {
         // Heat may refuse the image or the flavour of a replica that waits. That must not cost one.
         let path = format!("{}/preview", path_of(unit));
         (client.call(Service::Heat, Method::PUT, &path, Some(&body))).await?;
     }
-    condemn(client, unit, &resources, &(order.rebuild - order.protected)).await?;
+    condemn(client, unit, &resources, order.rebuild).await?;
     client
         .call(Service::Heat, Method::PUT, &path_of(unit), Some(&body))
         .await

@@ -2,6 +2,8 @@
 //!
 //! A resource is named after its machine or manifest. All but servers have a suffix after `_`.
 
+use std::collections::BTreeMap;
+
 use krake_driver::BackendError;
 use krake_machines::{Machine, Order, Shape};
 use serde_json::{Map, Value, json};
@@ -27,12 +29,14 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// `before` has the resources of the stack's present template.
+    /// `before` has the resources of the stack's present template. `disks` has the machines that
+    /// are resized, with the GiB that their disks have now.
     pub(crate) fn of(
         order: &Order<'_>,
         offer: &Offer,
         mut quota: Option<Quota>,
         before: &Value,
+        disks: &BTreeMap<&str, u64>,
     ) -> Result<Self, BackendError> {
         let mut template = Self::default();
         for machine in order.machines {
@@ -47,7 +51,7 @@ impl Template {
                         let is_protected = order.protected.contains(&name);
                         let stays = is_protected || !order.rebuild.contains(&name);
                         // An existing machine keeps its definition, whatever the site offers now.
-                        let own = match before.get(&name).filter(|_| stays) {
+                        let mut own = match before.get(&name).filter(|_| stays) {
                             Some(server) => [
                                 server.clone(),
                                 before[format!("{name}{PORT_SUFFIX}")].clone(),
@@ -59,6 +63,14 @@ impl Template {
                                 new_machine(&machine.name, &name, &choice, offer)
                             }
                         };
+                        if let (Some(&now), [server, _, volume]) = (disks.get(&*name), &mut own) {
+                            let local = volume.is_null().then_some(now << 30);
+                            let flavor = offer.resize(machine, image, local)?;
+                            server["properties"]["flavor"] = flavor.id.as_str().into();
+                            if let Some(size) = volume.pointer_mut("/properties/size") {
+                                *size = now.max(machine.disk.div_ceil(1 << 30)).into();
+                            }
+                        }
                         template.add_machine(machine, &name, own, offer, before);
                     }
                 }
@@ -191,19 +203,24 @@ mod tests {
 
     /// The resources for `db-0` with two CPUs. It has data if it was there before.
     fn resources(offer: &Offer, before: &Value) -> Value {
+        resized(offer, before, &BTreeMap::new())
+    }
+
+    fn resized(offer: &Offer, before: &Value, disks: &BTreeMap<&str, u64>) -> Value {
         let order = Order {
             name: "stack",
             mark: "",
             namespace: "default",
             machines: &[Machine::read(&krake_conformance::machine("db", 2, true)).unwrap()],
             rebuild: &BTreeSet::new(),
+            resize: &BTreeSet::new(),
             protected: &before
                 .get("db-0")
                 .map(|_| "db-0".to_owned())
                 .into_iter()
                 .collect(),
         };
-        Template::of(&order, offer, PLENTY, before)
+        Template::of(&order, offer, PLENTY, before, disks)
             .unwrap()
             .resources
             .into()
@@ -228,6 +245,18 @@ mod tests {
                 "metadata": {"krake.stack": {"get_param": "OS::stack_id"}, "krake.part": "db", "krake.name": "db-0"}}}});
         assert_eq!(resources(&with_all_keys(), &released), released);
         assert_eq!(resources(&offer(false), &Value::Null), released);
+    }
+
+    #[test]
+    fn a_resize_keeps_the_kind_of_disk_and_never_shrinks_it() {
+        let (offer, disks) = (offer(true), BTreeMap::from([("db-0", 20)]));
+        let mut before = json!({"db-0": {"properties": {"flavor": "small"}}});
+        let local = resized(&offer, &before, &disks);
+        assert_eq!(local["db-0"]["properties"]["flavor"], "large");
+        before["db-0_volume"] = json!({"properties": {"size": 900}});
+        let next = resized(&offer, &before, &disks);
+        assert_eq!(next["db-0"]["properties"]["flavor"], "diskless-2");
+        assert_eq!(next["db-0_volume"]["properties"]["size"], 20);
     }
 
     #[test]

@@ -24,7 +24,7 @@ async fn until(what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> 
         }
         Ok(())
     };
-    tokio::time::timeout(Duration::from_secs(120), wait)
+    tokio::time::timeout(Duration::from_secs(240), wait)
         .await
         .context(what.to_owned())?
 }
@@ -133,6 +133,31 @@ pub async fn a_failed_check_costs_no_data(cloud: &Cloud) -> Result<()> {
     survives_a_check(cloud, &*cloud.open(&cloud.entry, other_lists)?, &mut app).await
 }
 
+/// Nova gives a machine with data another flavour.
+pub async fn resize(cloud: &Cloud) -> Result<()> {
+    let driver = &*cloud.driver(false).await?;
+    let mut app = workload("grown", vec![machine("grown", 1, true)]);
+    ready(driver, &app).await?;
+    let path = cloud.server("grown").await?;
+    app.epoch.index += 1;
+    app.components[0]["spec"]["cpu"] = 2.into();
+    ready(driver, &app).await?;
+    until("the update is complete", async || {
+        Ok(cloud.own("stacks").await?[0]["stack_status"] == "UPDATE_COMPLETE")
+    })
+    .await?;
+    let server = &cloud.call("nova", Method::GET, &path, Value::Null).await?["server"];
+    let flavor = format!("flavors/{}", text(&server["flavor"]["id"]));
+    let flavor = &cloud
+        .call("nova", Method::GET, &flavor, Value::Null)
+        .await?["flavor"];
+    ensure!(
+        server["status"] == "ACTIVE" && flavor["name"] == "medium",
+        "{server} {flavor}"
+    );
+    finish(cloud, driver, &app).await
+}
+
 /// Also covers the zone and the config drive.
 pub async fn volumes(cloud: &Cloud) -> Result<()> {
     let keys = toml::toml! {
@@ -174,6 +199,16 @@ pub async fn volumes(cloud: &Cloud) -> Result<()> {
             && lasting == [server["os-extended-volumes:volumes_attached"][0]["id"].clone()],
         "{server}"
     );
+
+    app.epoch.index += 1;
+    app.components[0]["spec"]["disk"]["size"] = "3Gi".into();
+    ready(driver, &app).await?;
+    until("the volume has grown", async || {
+        let all = cloud.own("volumes").await?;
+        let is_grown = |one: &Value| one["id"] == lasting[0] && one["size"] == 3;
+        Ok(all.iter().any(is_grown) && is_at_rest().await?)
+    })
+    .await?;
 
     let action = json!({"forceDelete": null});
     cloud

@@ -8,14 +8,16 @@ mod cloud;
 mod features;
 
 use anyhow::{Result, ensure};
-use futures::FutureExt as _;
-use futures::future::{LocalBoxFuture, join_all};
+use futures::future::LocalBoxFuture;
+use futures::{FutureExt as _, StreamExt as _, stream};
 
 use crate::cloud::{Cloud, Running};
 
 type Case = fn(&Cloud) -> LocalBoxFuture<'_, Result<()>>;
 
-const CASES: [(&str, Case); 9] = [
+/// With more cases at once, the drivers' lists leave the services no time for their work.
+const AT_ONCE: usize = 4;
+const CASES: [(&str, Case); 10] = [
     ("contract", |cloud| {
         krake_conformance::all(cloud).boxed_local()
     }),
@@ -29,6 +31,7 @@ const CASES: [(&str, Case); 9] = [
         features::a_failed_check_costs_no_data(cloud).boxed_local()
     }),
     ("volumes", |cloud| features::volumes(cloud).boxed_local()),
+    ("resize", |cloud| features::resize(cloud).boxed_local()),
     ("heat-stack", |cloud| {
         features::heat_stack(cloud).boxed_local()
     }),
@@ -62,7 +65,11 @@ async fn openstack() -> Result<()> {
                 println!("{name} after {:.0?}: {said}", begun.elapsed());
                 outcome.err().map(|_| *name)
             });
-    let failed: Vec<&str> = join_all(cases).await.into_iter().flatten().collect();
+    let outcomes: Vec<_> = stream::iter(cases)
+        .buffer_unordered(AT_ONCE)
+        .collect()
+        .await;
+    let failed: Vec<&str> = outcomes.into_iter().flatten().collect();
     ensure!(failed.is_empty(), "failed: {failed:?}");
     let servers = Cloud::new(directory.clone())
         .await?

@@ -13,6 +13,7 @@ use crate::xml::{Element, Reference, leaf, node};
 
 /// The time that a guest gets to shut down.
 const SHUTDOWN_TIME: Duration = Duration::from_secs(60);
+const DEVICES: &str = "config.hardware.device";
 
 /// The image and the user data of a manifest.
 pub(crate) fn source(machine: &Machine) -> Result<(&str, &str)> {
@@ -33,6 +34,14 @@ pub(crate) const fn memory(machine: &Machine) -> u64 {
     machine.memory.next_multiple_of(4 << 20)
 }
 
+fn size(cpu: u64, memory: u64) -> [Element; 3] {
+    [
+        leaf("numCPUs", cpu),
+        leaf("numCoresPerSocket", 1),
+        leaf("memoryMB", memory >> 20),
+    ]
+}
+
 /// The arguments of `CloneVM_Task`. The clone stays powered off.
 pub(crate) fn clone_arguments(
     machine: &Machine,
@@ -45,15 +54,10 @@ pub(crate) fn clone_arguments(
         "location",
         [datastore.named("datastore"), pool.named("pool")],
     );
-    let size = [
-        leaf("numCPUs", machine.cpu),
-        leaf("numCoresPerSocket", 1),
-        leaf("memoryMB", memory(machine) >> 20),
-    ];
     let spec = [
         location,
         leaf("template", false),
-        node("config", size),
+        node("config", size(machine.cpu, memory(machine))),
         leaf("powerOn", false),
     ];
     vec![
@@ -68,6 +72,63 @@ fn edit(mut device: Element) -> Element {
     node("deviceChange", [leaf("operation", "edit"), device])
 }
 
+fn first_disk(config: &Element) -> Option<&Element> {
+    let mut devices = config.all(DEVICES).flat_map(|all| &all.children);
+    devices.find(|device| device.class.as_deref() == Some("VirtualDisk"))
+}
+
+/// The change that gives a disk the size of a manifest, if it is smaller.
+fn growth(disk: &Element, machine: &Machine) -> Option<Element> {
+    let (mut disk, bytes) = (disk.clone(), machine.disk.next_multiple_of(1 << 20));
+    (disk.number("capacityInKB") < Some(bytes >> 10)).then(|| {
+        disk.replace(leaf("capacityInKB", bytes >> 10));
+        disk.replace(leaf("capacityInBytes", bytes));
+        edit(disk)
+    })
+}
+
+/// Restarts a machine with the size of its manifest, or else with the size that it had.
+pub(crate) async fn resize(
+    client: &Client,
+    vm: &Vm,
+    machine: &Machine,
+    stamp: &Stamp,
+) -> Result<()> {
+    let own = &vm.reference;
+    // The disk grows while the guest runs, so a full datastore costs no restart.
+    let config = client.get(own, &[DEVICES]).await?;
+    if let Some(change) = first_disk(&config).and_then(|disk| growth(disk, machine)) {
+        reconfigure(client, own, vec![change]).await?;
+    }
+    if vm.is_on {
+        shut_down(client, own).await?;
+    }
+    let spec = |size: [Element; 3], stamp: Option<&Stamp>| {
+        Vec::from_iter(
+            size.into_iter()
+                .chain(stamp.into_iter().flat_map(Stamp::options)),
+        )
+    };
+    let started = async {
+        let wanted = size(machine.cpu, memory(machine));
+        reconfigure(client, own, spec(wanted, Some(stamp))).await?;
+        power_on(client, own).await
+    };
+    match started.await {
+        Err(fault) if fault.error.code != Code::Unreachable => {
+            // If this fails, the machine never had the new size, or its start fails next.
+            let _ = reconfigure(
+                client,
+                own,
+                spec(size(vm.cpu, vm.memory), vm.stamp.as_ref()),
+            )
+            .await;
+            power_on(client, own).await.and(Err(fault))
+        }
+        started => started,
+    }
+}
+
 /// Gives a clone its disk size, its network, its data for cloud-init and its stamp, in one task.
 pub(crate) async fn configure(
     client: &Client,
@@ -77,7 +138,6 @@ pub(crate) async fn configure(
     instance: &str,
     stamp: &Stamp,
 ) -> Result<()> {
-    const DEVICES: &str = "config.hardware.device";
     let ((image, user_data), mut spec) = (source(machine)?, Vec::new());
     let config = client.get(vm, &[DEVICES]).await?;
     let devices = || config.all(DEVICES).flat_map(|all| &all.children);
@@ -87,16 +147,10 @@ pub(crate) async fn configure(
             format!("the template of the image {image} has no {what}"),
         )
     };
-    let disk = devices().find(|device| device.class.as_deref() == Some("VirtualDisk"));
-    let (mut disk, bytes) = (
-        disk.ok_or_else(|| lacks("disk"))?.clone(),
-        machine.disk.next_multiple_of(1 << 20),
-    );
-    if disk.number("capacityInKB") < Some(bytes >> 10) {
-        disk.replace(leaf("capacityInKB", bytes >> 10));
-        disk.replace(leaf("capacityInBytes", bytes));
-        spec.push(edit(disk));
-    }
+    spec.extend(growth(
+        first_disk(&config).ok_or_else(|| lacks("disk"))?,
+        machine,
+    ));
     if let Some(network) = places.network.clone()? {
         let adapter = devices().find(|device| device.child("addressType").is_some());
         let mut adapter = adapter.ok_or_else(|| lacks("network adapter"))?.clone();

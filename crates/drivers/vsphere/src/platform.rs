@@ -30,6 +30,7 @@ enum Step {
     /// Configures a clone, and powers it on.
     Configure(Reference, Arc<Places>, Box<Machine>, Stamp),
     Ports(Reference, Stamp),
+    Resize(Vm, Box<Machine>, Stamp),
     Power(Reference, bool),
     Destroy(Vm),
 }
@@ -60,6 +61,9 @@ impl Step {
             }
             Self::Ports(vm, stamp) => {
                 machine::reconfigure(client, &vm, stamp.options().into()).await
+            }
+            Self::Resize(vm, manifest, stamp) => {
+                machine::resize(client, &vm, &manifest, &stamp).await
             }
             Self::Power(vm, true) => machine::power_on(client, &vm).await,
             Self::Power(vm, false) => machine::shut_down(client, &vm).await,
@@ -126,6 +130,8 @@ fn plan(
                     stamp,
                 ),
                 Need::Ports => Step::Ports(vm.reference.clone(), stamp),
+                Need::Size if work.refused.contains(&instance) => continue,
+                Need::Size => Step::Resize(vm.clone(), Box::new(manifest.clone()), stamp),
                 Need::Removal => Step::Destroy(vm.clone()),
             },
         };
@@ -258,6 +264,12 @@ impl Vsphere {
 }
 
 async fn work(vcenter: Arc<VCenter>, unit: String, instance: String, step: Step) {
+    let is_resize = matches!(step, Step::Resize(..));
+    let subject = if is_resize {
+        "the new size of machine"
+    } else {
+        "machine"
+    };
     let failure = match step.take(&vcenter, &unit, &instance).await {
         Ok(()) => None,
         // The next read shows what is left to do after an outage or a task of another client.
@@ -277,7 +289,7 @@ async fn work(vcenter: Arc<VCenter>, unit: String, instance: String, step: Step)
         }
         Err(fault) => Some(BackendError::new(
             fault.error.code,
-            format!("machine {instance}: {}", fault.error.message),
+            format!("{subject} {instance}: {}", fault.error.message),
         )),
     };
     // The step ends only when its effect is known. Otherwise it would be taken twice.
@@ -288,6 +300,8 @@ async fn work(vcenter: Arc<VCenter>, unit: String, instance: String, step: Step)
         record.work.running.remove(&instance);
         record.work.copied.remove(&instance);
         record.work.failed.remove(&instance);
+        record.work.refused.remove(&instance);
+        (record.work.refused).extend((is_resize && failure.is_some()).then(|| instance.clone()));
         record
             .work
             .failed
@@ -418,8 +432,10 @@ impl Platform for Vsphere {
                 .await?;
         }
         self.vcenter.read(order.name).await?;
-        self.vcenter
-            .with(order.name, |record| record.work.failed.clear());
+        self.vcenter.with(order.name, |Record { work, .. }| {
+            work.refused.retain(|one| !order.resize.contains(one));
+            work.failed.retain(|one, _| work.refused.contains(one));
+        });
         self.begin(order.name, |record| plan(order, record, &places))
     }
 

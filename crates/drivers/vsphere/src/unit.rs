@@ -57,7 +57,7 @@ pub(crate) struct Vm {
     address: Option<IpAddr>,
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
-    stamp: Option<Stamp>,
+    pub(crate) stamp: Option<Stamp>,
 }
 
 /// What a machine that exists needs next.
@@ -66,6 +66,7 @@ pub(crate) enum Need {
     Nothing,
     Configuration,
     Ports,
+    Size,
     Removal,
 }
 
@@ -173,6 +174,7 @@ impl Vm {
                     Need::Ports
                 }
             }
+            (Some(_), Some(_)) if has_data && self.lost.is_none() => Need::Size,
             _ if has_data => Need::Nothing,
             (None, Some(_)) if !self.is_on && self.lost.is_none() => Need::Configuration,
             _ => Need::Removal,
@@ -198,6 +200,8 @@ pub(crate) struct Objects {
 pub(crate) struct Work {
     pub(crate) running: BTreeSet<String>,
     pub(crate) failed: BTreeMap<String, BackendError>,
+    /// The instances that could not get their size. Each further attempt would cost a restart.
+    pub(crate) refused: BTreeSet<String>,
     /// The build for which each instance was last cloned. A clone has no stamp yet.
     pub(crate) cloned: BTreeMap<String, String>,
     /// The percentage of each running clone that is done.
@@ -320,7 +324,8 @@ impl Objects {
         for (instance, vm) in self.machines.iter().filter(|(_, vm)| !vm.is_being_cloned()) {
             let need = vm.need(wanted.get(instance), has_data(instance));
             is_incomplete |= need != Need::Nothing;
-            let is_current = matches!(need, Need::Nothing | Need::Ports);
+            let is_current = matches!(need, Need::Nothing | Need::Ports)
+                || (need == Need::Size && !work.running.contains(instance));
             let address = vm.own_address(addresses);
             let state = match vm.lost_state() {
                 Some(state) => state,

@@ -63,6 +63,11 @@ async fn a_machine_of_the_last_release_keeps_its_mark_and_is_not_restarted() -> 
         "{requests}"
     );
 
+    app.components[0]["spec"]["cpu"] = 2.into();
+    app.epoch.index = 4;
+    ready(driver, &app).await?;
+    assert_eq!(simulator.inventory().await?["machines"][0]["cpu"], 2);
+
     let keeping = keep_claim(driver, &app, KeptReason::Moved).await?;
     driver.change_volume(&keeping).await?;
     delete(driver, &app).await?;

@@ -1,9 +1,12 @@
 //! Lost hosts, shared addresses, slow clones and new versions: machines that serve go on serving.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use anyhow::Result;
 use krake_conformance::{delete, drive, machine, ready, workload};
 use krake_driver::{Backend, Observed, Phase, Workload};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::simulator::Simulator;
 use crate::{app, until};
@@ -180,4 +183,74 @@ async fn replicas_are_rebuilt_one_by_one() -> Result<()> {
     .await?;
     assert_eq!(cpus(&simulator).await?, [1; 3]);
     delete(driver, &app).await
+}
+
+/// Plays a gateway for which the machine that is being checked accepts a connection.
+async fn answer(driver: &dyn Backend) -> Result<()> {
+    let checks = driver.wiring().await?.checks;
+    assert_eq!(Vec::from_iter(checks.values().map(|at| at.port())), [5432]);
+    driver.note_answers(Some(Arc::new(BTreeSet::from_iter(checks.into_keys()))));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_version_that_never_answers_costs_one_replica() -> Result<()> {
+    let (simulator, mut app) = (Simulator::start().await?, app("web"));
+    let driver = &*simulator.open(|_| ())?;
+    app.components[0]["spec"]["replicas"] = 2.into();
+    assert!(says(&ready(driver, &app).await?, "not checked"));
+    driver.note_answers(Some(Arc::default()));
+    assert_eq!(ready(driver, &app).await?.message, None);
+
+    set_cpu(&mut app, 3);
+    let waits = "web-0 does not answer at port 5432 yet; machines that wait to be rebuilt: 1";
+    until_it_says(driver, &app, waits).await?;
+    let driver = &*simulator.open(|_| ())?;
+    driver.note_answers(Some(Arc::default()));
+    let seen = until_it_says(driver, &app, waits).await?;
+    assert_eq!((seen.ready, endpoints(driver).await?), (1, 1));
+    assert_eq!(destroyed(&simulator).await?, 1);
+
+    answer(driver).await?;
+    until_it_says(driver, &app, "web-1 does not answer").await?;
+    answer(driver).await?;
+    ready(driver, &app).await?;
+    // Only the first answer counts.
+    driver.note_answers(Some(Arc::default()));
+    assert_eq!(driver.observe().await?[0].phase, Phase::Ready);
+    assert!(driver.wiring().await?.checks.is_empty());
+    Ok(())
+}
+
+#[tokio::test]
+async fn machines_with_data_are_resized_one_by_one_or_keep_their_size() -> Result<()> {
+    let simulator = Simulator::start().await?;
+    let driver = &*simulator.open(|_| ())?;
+    let mut app = workload("db", vec![machine("db", 1, true)]);
+    app.components[0]["spec"]["replicas"] = 2.into();
+    ready(driver, &app).await?;
+
+    simulator.act("faults?no-room=ReconfigVM_Task").await?;
+    set_cpu(&mut app, 8);
+    let is_refused =
+        |seen: &Observed| seen.ready == 2 && says(seen, "the new size of machine db-0");
+    drive(driver, &app, "both run as before", is_refused).await?;
+    assert_eq!(cpus(&simulator).await?, [1; 2]);
+
+    simulator.act("faults").await?;
+    set_cpu(&mut app, 2);
+    app.components[0]["spec"]["disk"]["size"] = "2Gi".into();
+    until(async || {
+        driver.apply(&app).await?;
+        assert!(endpoints(driver).await? >= 1);
+        Ok(driver.observe().await?[0].phase == Phase::Ready)
+    })
+    .await?;
+    let inventory = simulator.inventory().await?;
+    for one in inventory["machines"].as_array().into_iter().flatten() {
+        let found = json!([one["cpu"], one["diskBytes"], one["power"]]);
+        assert_eq!(found, json!([2, 2_u64 << 30, "poweredOn"]));
+    }
+    assert_eq!(inventory["requests"]["CloneVM_Task"], 2);
+    Ok(())
 }

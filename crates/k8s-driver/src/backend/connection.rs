@@ -111,6 +111,7 @@ impl Inner {
             mirroring: tokio::sync::Mutex::default(),
             diversions: parking_lot::Mutex::default(),
             moving: parking_lot::Mutex::default(),
+            answered: parking_lot::Mutex::default(),
             rewired: Arc::default(),
         });
         tokio::spawn(notice_trouble(Arc::downgrade(&inner), pods));
@@ -122,6 +123,7 @@ impl Inner {
     async fn begin_anew(&self) -> Result<Arc<Self>, BackendError> {
         let next = Self::connect(&self.config, self.context.clone(), self.changes.clone()).await?;
         next.moving.lock().policy = self.moving.lock().policy.clone();
+        *next.answered.lock() = self.answers();
         next.goes_on().await?;
         Ok(next)
     }

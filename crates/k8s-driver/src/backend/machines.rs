@@ -6,16 +6,17 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use krake_driver::{BackendError, Code, Workload};
+use krake_driver::{Answered, BackendError, Code, Workload};
 use krake_model::AppUid;
+use krake_model::resources::parse_quantity;
 use krake_workload::data::CLAIM;
-use krake_workload::machines::MACHINE;
-use kube::api::{Api, DynamicObject};
+use krake_workload::machines::{MACHINE, why_not_checked};
+use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use super::{Inner, Known, KubernetesBackend};
 use crate::cluster::call;
-use crate::kubevirt::{self, SOURCE, build_of, data_of};
+use crate::kubevirt::{self, SOURCE, UNCHECKED_ANNOTATION, build_of, data_of, is_awaited};
 use crate::ledger::{Ledger, ObjectRef};
 
 /// Why an object that has had data is not ready when it does not exist.
@@ -28,11 +29,12 @@ async fn read(api: &Api<DynamicObject>, object: &ObjectRef) -> Result<Option<Val
     Ok(found.map(|found| json!(found)))
 }
 
-/// Adapts a rendered manifest to the object that exists. Refuses another build of one with data.
+/// Adapts a rendered manifest to the object that exists. Refuses to rebuild one with data.
 pub(super) async fn keep_built(
     api: &Api<DynamicObject>,
     object: &ObjectRef,
     namespace: &str,
+    answered: &Answered,
     manifest: &mut Value,
 ) -> Result<(), BackendError> {
     if build_of(manifest).is_none() {
@@ -41,6 +43,10 @@ pub(super) async fn keep_built(
     let found = read(api, object).await?;
     if object.kind == MACHINE {
         kubevirt::prepare_restarts(manifest, found.as_ref(), namespace);
+        let waits = (found.as_ref()).map_or(answered.is_some(), |one| is_awaited(one, answered));
+        if let Some(annotations) = manifest["metadata"]["annotations"].as_object_mut() {
+            annotations.retain(|key, _| waits || key != UNCHECKED_ANNOTATION);
+        }
     }
     let Some(found) = found else {
         return Ok(());
@@ -50,13 +56,24 @@ pub(super) async fn keep_built(
     match object.kind.as_str() {
         // CDI refuses changes, and the operator may have mapped the image to another reference.
         SOURCE => manifest["spec"] = found["spec"].clone(),
-        // A claim that was set aside has no source, and cannot get one.
-        CLAIM if found["spec"]["dataSourceRef"].is_null() => {
+        CLAIM => {
+            // A disk never shrinks.
+            let size = |one: &Value| {
+                parse_quantity(one["spec"]["resources"]["requests"]["storage"].as_str()?).ok()
+            };
+            if size(&found) > size(manifest) {
+                manifest["spec"]["resources"] = found["spec"]["resources"].clone();
+            }
+            // A claim that was set aside has no source, and cannot get one.
             if let Some(spec) = manifest["spec"].as_object_mut() {
-                spec.remove("dataSourceRef");
+                spec.retain(|key, _| key != "dataSourceRef" || !found["spec"][key].is_null());
             }
         }
-        MACHINE if data_of(&found).is_some() && build_of(&found) != build_of(manifest) => {
+        MACHINE
+            if data_of(&found).is_some()
+                && build_of(&found) != build_of(manifest)
+                && !kubevirt::is_resized_by(&found, manifest) =>
+        {
             let message = format!("{object} has data, and this version would rebuild it");
             return Err(BackendError::new(Code::Invalid, message));
         }
@@ -109,7 +126,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether a prepared manifest may be applied. Removes a machine of another build first.
+    /// Whether a prepared manifest may be applied. A machine of another build is removed first, or
+    /// stopped if it has data.
     pub(super) async fn may_build(
         &self,
         api: &Api<DynamicObject>,
@@ -120,17 +138,79 @@ impl Inner {
         if manifest["metadata"]["uid"].is_null() {
             return Ok(!ledger.with_data.contains(object));
         }
-        if object.kind == MACHINE
-            && data_of(manifest).is_none()
-            && let Some(found) = read(api, object).await?
-            && build_of(&found) != build_of(manifest)
-        {
+        let found = match object.kind == MACHINE {
+            true => read(api, object).await?,
+            false => None,
+        };
+        let Some(found) = found.filter(|found| build_of(found) != build_of(manifest)) else {
+            return Ok(true);
+        };
+        let first = (self.unready_before(ledger, object, manifest))
+            .filter(|_| kubevirt::health(&found).is_ready());
+        let is_halted = found["spec"]["runStrategy"] == "Halted";
+        let why = if let Some(first) = first {
+            format!("{object} waits for its turn: {first}")
+        } else if data_of(&found).is_none() {
             self.remove_one(ledger.uid, object, &ledger.namespace)
                 .await?;
-            let message = format!("{object} is being replaced by its new version");
-            return Err(BackendError::new(Code::Busy, message));
-        }
-        Ok(true)
+            format!("{object} is being replaced by its new version")
+        } else if is_halted && found["status"]["printableStatus"] == "Stopped" {
+            return Ok(true);
+        } else {
+            // KubeVirt uses a new size only for the next start.
+            let halt = Patch::Merge(json!({"spec": {"runStrategy": "Halted"}}));
+            let params = PatchParams::default();
+            call(&object.to_string(), api.patch(&object.name, &params, &halt)).await?;
+            format!("{object} is being stopped for its new size")
+        };
+        Err(BackendError::new(Code::Busy, why))
+    }
+
+    /// Why one of the replicas before a machine is not ready with the build of `manifest`.
+    fn unready_before(
+        &self,
+        ledger: &Ledger,
+        object: &ObjectRef,
+        manifest: &Value,
+    ) -> Option<String> {
+        let (stem, index) = object.name.rsplit_once('-')?;
+        (0..index.parse::<u64>().ok()?).find_map(|index| {
+            let other = ObjectRef {
+                name: format!("{stem}-{index}"),
+                ..object.clone()
+            };
+            let found = self.cache.get(ledger.uid, &other, &ledger.namespace);
+            let why = match found.filter(|found| build_of(found) == build_of(manifest)) {
+                Some(found) => kubevirt::health(&found).message?,
+                None => "it is not there yet".to_owned(),
+            };
+            Some(format!("{other}: {why}"))
+        })
+    }
+
+    pub(super) fn answers(&self) -> Answered {
+        self.answered.lock().clone()
+    }
+
+    /// The rendered machines of an application that the cluster has.
+    pub(super) fn machines_of(&self, ledger: &Ledger) -> Vec<Arc<Value>> {
+        let machines = ledger.objects.iter().filter(|one| one.kind == MACHINE);
+        let found = machines.filter_map(|one| self.cache.get(ledger.uid, one, &ledger.namespace));
+        found.filter(|found| build_of(found).is_some()).collect()
+    }
+
+    /// Whether an apply has to note that a machine needs no more checks.
+    pub(super) fn has_new_answer(&self, ledger: &Ledger) -> bool {
+        let mut machines = self.machines_of(ledger).into_iter();
+        machines.any(|one| {
+            kubevirt::unchecked_port(&one).is_some() && !is_awaited(&one, &self.answers())
+        })
+    }
+
+    /// The warning for an application whose machines no gateway checks.
+    pub(super) fn why_not_checked(&self, ledger: &Ledger) -> Option<String> {
+        self.machines_of(ledger).first()?;
+        why_not_checked(self.answers().is_some(), true)
     }
 
     /// One finding for each risk that machines with kept disks run at a restart or a drain.

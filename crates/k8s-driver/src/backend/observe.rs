@@ -376,7 +376,9 @@ impl Inner {
             self.observe_plain(known, &mut observed);
         }
         if observed.message.is_none() {
-            observed.message = self.lacking(&known.ledger).or_else(|| known.failing_runs());
+            observed.message = (self.lacking(&known.ledger))
+                .or_else(|| known.failing_runs())
+                .or_else(|| self.why_not_checked(&known.ledger));
         }
         observed
     }
@@ -480,7 +482,7 @@ impl Inner {
                 .collect(),
             homeless,
             drifted: known.drifted,
-            continues: continues || known.rewirings > 0,
+            continues: continues || known.rewirings > 0 || self.has_new_answer(ledger),
             objects: BTreeMap::new(),
             jobs: self.timed_jobs(known),
         }

@@ -49,7 +49,7 @@ impl Inner {
         }
         drop_server_fields(&mut manifest);
         unmark(api, &object, &mut manifest).await?;
-        keep_built(api, &object, namespace, &mut manifest).await?;
+        keep_built(api, &object, namespace, &self.answers(), &mut manifest).await?;
         leave_to_platform(api, &object, &mut manifest).await?;
         encode_texts(&object, &mut manifest);
         keep_ignored(api, &object, &mut manifest).await?;

@@ -5,14 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use krake_driver::{BackendError, Code, Traffic, admit_namespace};
+use krake_driver::{Answered, BackendError, Code, Traffic, admit_namespace};
 use krake_model::AppUid;
 use krake_model::traffic::{Mirrors, Source, Wiring};
 use krake_mover::control::DATA_PORT;
+use krake_workload::machines::MACHINE;
 
 use super::mirrors::{is_service, selector_of};
 use super::{Inner, KubernetesBackend};
 use crate::endpoints::Index;
+use crate::kubevirt::unchecked_port;
 use crate::ledger::ObjectRef;
 
 impl Inner {
@@ -24,8 +26,18 @@ impl Inner {
         let (mut services, mut namespaces) = (Vec::new(), self.moving.lock().places());
         let receivers = self.moving.lock().receivers();
         let mut owners = Vec::<(AppUid, String, ObjectRef)>::new();
+        let mut unchecked = Vec::new();
         for known in self.known.lock().values() {
             let (ledger, uid) = (&known.ledger, known.ledger.uid);
+            unchecked.extend(self.machines_of(ledger).iter().filter_map(|one| {
+                let text = |key: &str| one["metadata"][key].as_str().map(str::to_owned);
+                Some((
+                    text("uid")?,
+                    ledger.namespace.clone(),
+                    text("name")?,
+                    unchecked_port(one)?,
+                ))
+            }));
             if !namespaces.contains_key(&ledger.namespace) {
                 namespaces.insert(ledger.namespace.clone(), ledger.app.namespace.clone());
             }
@@ -72,7 +84,18 @@ impl Inner {
             }
             for (key, pod) in addressed {
                 let (namespace, name) = key.split_once('/').unwrap_or_default();
-                let placed = pods.get(namespace, name).filter(|_| !owners.is_empty());
+                let placed = pods
+                    .get(namespace, name)
+                    .filter(|_| !owners.is_empty() || !unchecked.is_empty());
+                let machine = unchecked.iter().find(|(_, place, machine, _)| {
+                    placed.is_some_and(|pod| pod.is_of(place, MACHINE, machine))
+                });
+                if let Some(((id, .., port), ip)) = machine.zip(pod.addresses.first()) {
+                    wiring
+                        .checks
+                        .insert(id.clone(), SocketAddr::new(*ip, *port));
+                    (wiring.endpoints.values_mut()).for_each(|all| all.retain(|at| at.ip() != *ip));
+                }
                 let owner = owners.iter().find(|(_, place, object)| {
                     placed.is_some_and(|pod| pod.is_of(place, &object.kind, &object.name))
                 });
@@ -101,6 +124,19 @@ impl Traffic for KubernetesBackend {
     async fn wiring_changed(&self) {
         let rewired = Arc::clone(&self.inner().rewired);
         rewired.notified().await;
+    }
+
+    fn note_answers(&self, answered: Answered) {
+        let inner = self.inner();
+        if std::mem::replace(&mut *inner.answered.lock(), answered.clone()) == answered {
+            return;
+        }
+        for (uid, known) in inner.known.lock().iter() {
+            if !inner.machines_of(&known.ledger).is_empty() {
+                // An error only means that there is no receiver.
+                let _ = inner.changes.send(*uid);
+            }
+        }
     }
 
     fn admitted(&self) -> Vec<String> {

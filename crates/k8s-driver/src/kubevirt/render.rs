@@ -5,11 +5,14 @@ use std::borrow::Cow;
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::AppUid;
 use krake_workload::data::CLAIM;
-use krake_workload::machines::{MACHINE, Machine, Port, Shape, is_machine};
+use krake_workload::machines::{MACHINE, Machine, Port, Shape, checked_port, is_machine};
 use krake_workload::title;
 use serde_json::{Value, json};
 
-use super::{BUILD_ANNOTATION, DATA_ANNOTATION, Images, MACHINE_LABEL, SOURCE, VERSION};
+use super::{
+    BUILD_ANNOTATION, CONTENT_ANNOTATION, DATA_ANNOTATION, Images, MACHINE_LABEL, SOURCE,
+    UNCHECKED_ANNOTATION, VERSION,
+};
 use crate::ledger::{ObjectRef, UID_LABEL};
 
 const CDI: &str = "cdi.kubevirt.io";
@@ -24,7 +27,12 @@ pub(crate) fn rendered<'a>(
     workload: &'a Workload,
     images: &Images,
 ) -> Result<Cow<'a, Workload>, BackendError> {
-    let marks = [BUILD_ANNOTATION, DATA_ANNOTATION];
+    let marks = [
+        BUILD_ANNOTATION,
+        CONTENT_ANNOTATION,
+        DATA_ANNOTATION,
+        UNCHECKED_ANNOTATION,
+    ];
     let is_marked = |manifest: &Value| {
         let annotations = &manifest["metadata"]["annotations"];
         marks.iter().any(|key| annotations.get(key).is_some())
@@ -179,8 +187,13 @@ fn virtual_machine(machine: &Machine, instance: &str, uid: AppUid, image: &str) 
             "logSerialConsole": true,
         },
     });
+    let mut annotations = annotations(machine, instance);
+    annotations[CONTENT_ANNOTATION] = machine.content().into();
+    if let Some(port) = checked_port(&machine.ports, machine.ready_port) {
+        annotations[UNCHECKED_ANNOTATION] = port.to_string().into();
+    }
     json!({"apiVersion": VERSION, "kind": MACHINE,
-        "metadata": {"name": instance, "annotations": annotations(machine, instance)},
+        "metadata": {"name": instance, "annotations": annotations},
         "spec": {"runStrategy": "Always", "template": {
             "metadata": {"labels": {MACHINE_LABEL: machine.name, UID_LABEL: uid}},
             "spec": {"domain": domain, "networks": [{"name": "default", "pod": {}}], "volumes": volumes}}}})

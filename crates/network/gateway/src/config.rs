@@ -13,7 +13,7 @@ use krake_traffic::routes::{Announcement, CALLS_FORMAT};
 use serde::Deserialize;
 
 /// Every key with its help text.
-pub const KEYS: [(&str, &str); 29] = [
+pub const KEYS: [(&str, &str); 30] = [
     (
         "gateway.backend",
         "The backend whose traffic `krake-node gateway` carries (default: the first one)",
@@ -41,6 +41,10 @@ pub const KEYS: [(&str, &str); 29] = [
     (
         "gateway.pod_proxy",
         "IP:PORT of an HTTP proxy (CONNECT) through which the gateway dials pods",
+    ),
+    (
+        "gateway.check_machines",
+        "false makes a virtual machine ready when it is powered on, and not when it has answered at its port; for a gateway that cannot reach machines (default: true)",
     ),
     (
         "gateway.zone",
@@ -180,6 +184,8 @@ pub struct Config {
     pub pods_advertise: Option<IpAddr>,
     pub trust_all_pods: bool,
     pub pod_proxy: Option<SocketAddr>,
+    #[serde(default = "is_on")]
+    pub check_machines: bool,
     pub zone: Option<String>,
     pub http: Vec<SocketAddr>,
     pub tls: Vec<SocketAddr>,
@@ -207,6 +213,10 @@ pub struct Config {
 
 fn default_listen() -> Vec<SocketAddr> {
     vec![(Ipv4Addr::UNSPECIFIED, 7445).into()]
+}
+
+const fn is_on() -> bool {
+    true
 }
 
 const fn default_per_week() -> usize {

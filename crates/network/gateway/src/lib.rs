@@ -7,11 +7,13 @@
 //! the last ones stay valid without it.
 //!
 //! For HTTPS, `acme` orders the `certificates` that the routes ask for, and all gateways answer its
-//! `challenges`. Each `failure` has a cause, which `usage` counts for its application.
+//! `challenges`. Each `failure` has a cause, which `usage` counts for its application. `checks` tells
+//! the node when a new machine serves.
 
 mod acme;
 mod certificates;
 mod challenges;
+mod checks;
 mod choice;
 pub mod config;
 mod dns;
@@ -33,7 +35,7 @@ mod unready;
 mod usage;
 mod web;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -107,6 +109,8 @@ pub struct Gateway {
     acme: Option<Acme>,
     board: challenges::Board,
     stranger: Mutex<Option<(IpAddr, Instant)>>,
+    /// See [`Poll::answered`].
+    answered: Mutex<BTreeSet<String>>,
     /// See [`Poll::intruded`].
     intruded: Mutex<BTreeMap<String, Instant>>,
     /// Closes the ports.
@@ -166,6 +170,7 @@ impl Gateway {
             slots: Slots::new(open_files),
             meters: Arc::default(),
             stranger: Mutex::default(),
+            answered: Mutex::default(),
             intruded: Mutex::default(),
             stop: CancellationToken::new(),
             ended: CancellationToken::new(),
@@ -179,6 +184,9 @@ impl Gateway {
         let stop = || gateway.stop.clone();
         tokio::spawn(stop().run_until_cancelled_owned(Arc::clone(&gateway).tidy()));
         tokio::spawn(stop().run_until_cancelled_owned(acme::run(Arc::clone(&gateway))));
+        if gateway.config.check_machines {
+            tokio::spawn(stop().run_until_cancelled_owned(checks::run(Arc::clone(&gateway))));
+        }
         Ok(gateway)
     }
 
@@ -328,6 +336,7 @@ impl Gateway {
             stranger: stranger
                 .map(|(address, _)| address)
                 .filter(|address| !is_pod(address)),
+            answered: (self.config.check_machines).then(|| self.answered.lock().clone()),
             problem: ports.problem.clone(),
             traffic: self.meters.traffic(),
             errors: self.meters.failures(|facts| facts.reason),

@@ -469,3 +469,22 @@ async fn floods_of_one_application_and_of_silent_clients_leave_room_for_others()
     .await;
     assert!(net.get("a", "shop.test").await.contains("pod: a"));
 }
+
+#[tokio::test]
+async fn a_new_machine_has_answered_once_it_listens() {
+    let net = Net::start(1000).await;
+    let machine = tokio::net::TcpSocket::new_v4().unwrap();
+    machine.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let (gateway, mut routes) = (net.at("a"), net.routes("a", "a"));
+    routes.local.as_mut().unwrap().checks = BTreeMap::from([
+        ("early".to_owned(), net.gateways["a"].1),
+        ("late".to_owned(), machine.local_addr().unwrap()),
+    ]);
+    gateway.take(routes).await;
+    let answered = || Vec::from_iter(gateway.poll().answered.unwrap());
+    until("one has answered", || answered() == ["early"]).await;
+    let _listener = machine.listen(8).unwrap();
+    until("both have answered", || answered() == ["early", "late"]).await;
+    gateway.take(net.routes("a", "a")).await;
+    until("both are forgotten", || answered().is_empty()).await;
+}

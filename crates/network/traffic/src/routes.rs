@@ -114,6 +114,9 @@ pub struct Poll {
     /// What each gateway says in [`Local::unready`], as far as this one has ports for those pods.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unready: BTreeMap<String, BTreeSet<String>>,
+    /// Those of [`Local::checks`] that have accepted a connection. `None` if it tries none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub answered: Option<BTreeSet<String>>,
     /// The last address that it has refused lately because it is not a pod's of any namespace.
     pub stranger: Option<IpAddr>,
     /// The sealed namespaces whose calls it has lately refused to a gateway of no holder.
@@ -302,4 +305,7 @@ pub struct Local {
     /// The pods of StatefulSets here that have a name and are not ready, such as `default/db-0.db`.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unready: BTreeSet<String>,
+    /// Where new machines have to accept a connection, by their ids.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub checks: BTreeMap<String, SocketAddr>,
 }

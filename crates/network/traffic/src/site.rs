@@ -264,14 +264,16 @@ impl Directory {
         }
         self.add_doors(wiring, &mut routes, &mut local);
         if let Some(wiring) = wiring.filter(|_| !routes.mirrored.is_empty()) {
-            self.add_callers(wiring, &mut local);
+            self.add_instances(wiring, &mut local);
         }
         routes.local = wiring.map(|_| local);
         routes
     }
 
-    /// Notes the namespace of each pod that may call, and its application if that is moving.
-    fn add_callers(&self, wiring: &Wiring, local: &mut Local) {
+    /// Notes the namespace of each pod that may call, and its application if that is moving. Also
+    /// notes the machines that have to be checked.
+    fn add_instances(&self, wiring: &Wiring, local: &mut Local) {
+        local.checks.clone_from(&wiring.checks);
         for (address, source) in &wiring.sources {
             let namespace = source.namespace.clone().unwrap_or_default();
             let apps = source.moving.and(self.namespaces.get(&namespace));

@@ -1,9 +1,10 @@
-//! Warns of a change of policy that restarts pods. Sites give containers variables for some
+//! Warns of a change that restarts pods or machines. Sites give containers variables for some
 //! policies, and Kubernetes replaces a pod whose variables change.
 
 use std::collections::BTreeSet;
 
 use krake_workload::hooks::HOOK;
+use krake_workload::machines::resized;
 use krake_workload::pods::{pods_of, spec_in};
 use krake_workload::{is_custom, list, title};
 use serde_json::Value;
@@ -99,7 +100,16 @@ pub(super) fn of_change(old: &Value, new: &Value) -> Vec<String> {
             variable.name
         ))
     };
-    VARIABLES.iter().filter_map(warning).collect()
+    let machines = resized(manifests_of(old), manifests_of(new)).into_iter();
+    let machines = machines.map(|(_, machine)| {
+        let title = machine.title();
+        format!(
+            "the new size restarts {title}, one replica after the other; the disks keep their data"
+        )
+    });
+    (VARIABLES.iter().filter_map(warning))
+        .chain(machines)
+        .collect()
 }
 
 #[cfg(test)]

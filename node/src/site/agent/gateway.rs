@@ -150,6 +150,7 @@ impl Agent {
             ));
         }
         *state.heard.lock() = Some((Arc::clone(&poll), Instant::now()));
+        (backend.driver).note_answers(poll.answered.clone().map(Arc::new));
         if before
             .as_ref()
             .is_none_or(|before| before.announcement != poll.announcement)
@@ -202,6 +203,9 @@ impl Agent {
                         || begun.elapsed() > SILENT_AFTER
                 }
             };
+            if silent || (heard.is_none() && known.is_none()) {
+                backend.driver.note_answers(None);
+            }
             let announcement = heard
                 .map(|(poll, _)| poll.announcement.clone())
                 .or_else(|| Some(known.clone()?.announcement));

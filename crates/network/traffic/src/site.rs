@@ -263,17 +263,21 @@ impl Directory {
             }
         }
         self.add_doors(wiring, &mut routes, &mut local);
-        if let Some(wiring) = wiring.filter(|_| !routes.mirrored.is_empty()) {
-            self.add_instances(wiring, &mut local);
-        }
-        routes.local = wiring.map(|_| local);
+        routes.local = wiring.map(|wiring| self.completed(local, wiring, &routes));
         routes
     }
 
-    /// Notes the namespace of each pod that may call, and its application if that is moving. Also
-    /// notes the machines that have to be checked.
-    fn add_instances(&self, wiring: &Wiring, local: &mut Local) {
+    /// Adds the machines that have to be checked, and the pods if they have anything to call.
+    fn completed(&self, mut local: Local, wiring: &Wiring, routes: &Routes) -> Local {
         local.checks.clone_from(&wiring.checks);
+        if !routes.mirrored.is_empty() {
+            self.add_callers(wiring, &mut local);
+        }
+        local
+    }
+
+    /// Notes the namespace of each pod that may call, and its application if that is moving.
+    fn add_callers(&self, wiring: &Wiring, local: &mut Local) {
         for (address, source) in &wiring.sources {
             let namespace = source.namespace.clone().unwrap_or_default();
             let apps = source.moving.and(self.namespaces.get(&namespace));

@@ -54,12 +54,11 @@ pub(crate) fn build_of(object: &Value) -> Option<&str> {
     object["metadata"]["annotations"][BUILD_ANNOTATION].as_str()
 }
 
-/// Whether a machine with data can become another one and keep its disk. For one of 0.5.0, the node
-/// that has admitted the change is believed.
+/// Whether a machine with data can become another one and keep its disk.
 pub(crate) fn is_resized_by(found: &Value, manifest: &Value) -> bool {
     let [old, new] =
         [found, manifest].map(|one| &one["metadata"]["annotations"][CONTENT_ANNOTATION]);
-    data_of(manifest).is_some() && (old.is_null() || old == new)
+    data_of(manifest).is_some() && old == new
 }
 
 /// The port at which a machine has not been seen to answer.

@@ -261,7 +261,7 @@ async fn data(cluster: &Cluster, kubeconfig: &Path) -> Result<()> {
     lost_and_kept(cluster, kubeconfig, app).await
 }
 
-/// The machine with data restarts with its new size. The other one is new, and has to answer.
+/// The machine with data restarts with its new size. The other one is new. Both have to answer.
 async fn new_sizes(cluster: &Cluster, own: &dyn Backend, app: &mut Workload) -> Result<()> {
     own.note_answers(Some(Arc::default()));
     for manifest in &mut app.components {
@@ -269,11 +269,11 @@ async fn new_sizes(cluster: &Cluster, own: &dyn Backend, app: &mut Workload) -> 
     }
     until("the apply", async || Ok(Some(own.apply(app).await?))).await?;
     drive(own, app, "the new machine is checked", |seen| {
-        says(seen, "`cache-0`: the machine does not answer at port 5432")
+        says(seen, "the machine does not answer at port 5432")
     })
     .await?;
-    let checks = until("it has an address", async || {
-        Ok(Some(own.wiring().await?.checks).filter(|all| all.len() == 1))
+    let checks = until("both have an address", async || {
+        Ok(Some(own.wiring().await?.checks).filter(|all| all.len() == 2))
     });
     own.note_answers(Some(Arc::new(checks.await?.into_keys().collect())));
     ready(own, app).await.context("a new build")?;

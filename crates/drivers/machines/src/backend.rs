@@ -51,6 +51,8 @@ pub struct Machines {
     identity: OnceCell<String>,
     /// The room that workloads take, with the flavours of the backend, by their manifests.
     pub(crate) sizes: Mutex<BTreeMap<String, Resources>>,
+    /// The contents of the builds whose marks lack them. A node applies each copy when it starts.
+    pub(crate) contents: Mutex<BTreeMap<String, String>>,
     turns: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
@@ -77,6 +79,7 @@ impl Machines {
             site,
             identity: OnceCell::new(),
             sizes: Mutex::default(),
+            contents: Mutex::default(),
             turns: Mutex::default(),
         }
     }

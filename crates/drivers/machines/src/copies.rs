@@ -15,7 +15,7 @@ use crate::backend::{Machines, copy_of};
 use crate::cache::Entry;
 use crate::judge::Marked;
 use crate::mark::{Mark, Part};
-use crate::platform::Order;
+use crate::platform::{Order, Progress};
 
 /// The most sizes that are remembered.
 const SIZES_MAX: usize = 2000;
@@ -41,16 +41,23 @@ fn outdated(newest: Epoch, asked: Epoch) -> Result<(), BackendError> {
 ///
 /// # Errors
 /// When it would cost a piece its data.
-fn replaced(copy: Marked<'_>, parts: &[Part]) -> Result<BTreeMap<String, String>, BackendError> {
+fn replaced(
+    copy: Marked<'_>,
+    parts: &[Part],
+    contents: &BTreeMap<String, String>,
+) -> Result<BTreeMap<String, String>, BackendError> {
     let mut replaced = BTreeMap::new();
     for piece in copy.pieces() {
         let build = copy.mark.build_of(piece.part, &piece.name);
         let next = parts
             .iter()
             .find(|part| part.pieces().contains(&piece.name));
+        let content = (piece.part.content.as_ref()).or(contents.get(&piece.part.build));
+        let only_resizes =
+            |next: &Part| next.keeps_disk && content.is_some() && content == next.content.as_ref();
         if next.is_some_and(|next| next.build == build && (next.keeps_disk || !piece.has_data)) {
             continue;
-        } else if piece.has_data && !next.is_some_and(|next| piece.part.is_resized_by(next)) {
+        } else if piece.has_data && !next.is_some_and(only_resizes) {
             let text = format!(
                 "machine {} has data, and this version would replace or remove it",
                 piece.name
@@ -68,6 +75,7 @@ fn next_mark(
     machines: &[Machine],
     copy: Option<Marked<'_>>,
     has_checker: bool,
+    contents: &mut BTreeMap<String, String>,
 ) -> Result<(Mark, BTreeSet<String>), BackendError> {
     let before = copy.map_or(&[][..], |copy| &copy.mark.parts);
     let mut mark = Mark {
@@ -77,23 +85,36 @@ fn next_mark(
         parts: machines.iter().map(|one| Part::of(one, before)).collect(),
         data: copy.map(Marked::data).unwrap_or_default(),
         outdated: BTreeMap::new(),
+        resized: copy
+            .map(|copy| copy.mark.resized.clone())
+            .unwrap_or_default(),
         unchecked: copy.map(Marked::unchecked).unwrap_or_default(),
         kept: None,
         is_off: false,
         is_aside: false,
     };
+    let released = mark
+        .parts
+        .iter()
+        .zip(machines)
+        .filter(|(part, _)| part.content.is_none());
+    contents.extend(released.map(|(part, machine)| (part.build.clone(), machine.content())));
     let mut due = BTreeSet::new();
     if let Some(copy) = copy {
         outdated(copy.mark.epoch, workload.epoch)?;
-        mark.outdated = replaced(copy, &mark.parts)?;
+        mark.outdated = replaced(copy, &mark.parts, contents)?;
         let next = Marked {
             mark: &mark,
             ..copy
         };
         due = &next.due() | &copy.to_rebuild();
         mark.outdated.retain(|name, _| !due.contains(name));
+        if !due.is_empty() && copy.unit.progress == Progress::Done {
+            mark.resized.clear();
+        }
+        mark.resized.extend(&due & &mark.data);
     }
-    let staying = &BTreeSet::from_iter(before.iter().flat_map(Part::pieces)) - &(&due - &mark.data);
+    let staying = &BTreeSet::from_iter(before.iter().flat_map(Part::pieces)) - &due;
     let is_unchecked =
         |name: &String| mark.unchecked.contains(name) || (has_checker && !staying.contains(name));
     let checked = (mark.parts.iter()).filter(|part| part.checked_port().is_some());
@@ -302,7 +323,14 @@ impl Copies for Machines {
             let text = "its machines are missing at the backend. They had data, so they are not rebuilt: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
             return Err(BackendError::new(Code::Conflict, text));
         }
-        let (mark, due) = next_mark(workload, &machines, copy, self.cache.has_checker())?;
+        let has_checker = self.cache.has_checker();
+        let (mark, due) = next_mark(
+            workload,
+            &machines,
+            copy,
+            has_checker,
+            &mut self.contents.lock(),
+        )?;
         let platform = &self.cache.platform;
         match copy.filter(|copy| copy.mark.parts == mark.parts) {
             Some(copy) if !copy.needs_build() => {

@@ -36,7 +36,7 @@ pub(crate) struct Piece<'a> {
     pub(crate) has_data: bool,
     /// Whether it is of an earlier version, and waits to be rebuilt or resized.
     is_outdated: bool,
-    /// The port at which it has to answer for the first time.
+    /// The port at which it has to answer, because it is new or resized.
     pub(crate) awaited_port: Option<u16>,
     /// Why it does not run, if waiting does not help.
     pub(crate) fault: Option<String>,
@@ -162,7 +162,7 @@ impl<'a> Marked<'a> {
             .collect()
     }
 
-    /// The names of the pieces that have never been ready.
+    /// The names of the pieces that have not been ready since they were built or resized.
     pub(crate) fn unchecked(self) -> BTreeSet<String> {
         let waiting = (self.pieces().into_iter()).filter(|piece| !piece.is_ready(self.unit));
         &BTreeSet::from_iter(waiting.map(|piece| piece.name)) & &self.mark.unchecked
@@ -205,9 +205,17 @@ impl<'a> Marked<'a> {
     /// at once. A ready one goes only while all replicas of its manifest are known to be ready.
     pub(crate) fn due(self) -> BTreeSet<String> {
         let (pieces, mut due) = (self.pieces(), BTreeSet::new());
-        let is_idle = self.unit.progress == Progress::Done || self.failure().is_some();
+        let is_done = self.unit.progress == Progress::Done;
+        let is_idle = is_done || self.failure().is_some();
+        // A size that has failed for one machine is not tried on the next. It can be taken back.
+        let may_change = |piece: &&Piece<'_>| {
+            let is_on =
+                piece.fault.is_none() && piece.instances.iter().any(|one| one.state.is_on());
+            let is_next = is_done || (is_idle && self.mark.resized.contains(&piece.name));
+            piece.is_outdated && (!piece.has_data || (is_on && is_next))
+        };
         for replicas in pieces.chunk_by(|one, other| one.part.name == other.part.name) {
-            let mut outdated = replicas.iter().filter(|piece| piece.is_outdated);
+            let mut outdated = replicas.iter().filter(may_change);
             let is_sound =
                 |piece: &Piece<'_>| piece.is_ready(self.unit) && piece.impairment().is_none();
             if is_idle && replicas.iter().all(is_sound) {
@@ -216,9 +224,7 @@ impl<'a> Marked<'a> {
                 // One that cannot be seen may run.
                 let down = outdated.filter(|piece| {
                     let is_down = !piece.is_ready(self.unit) && piece.impairment().is_none();
-                    // Backends resize only machines that run.
-                    let can_change = !piece.has_data || (is_idle && piece.runs(self.unit));
-                    piece.part.replicas.is_none() || (is_down && can_change)
+                    piece.part.replicas.is_none() || is_down
                 });
                 due.extend(down.map(|piece| piece.name.clone()));
             }
@@ -431,6 +437,21 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_resize_reaches_no_other_replica_and_can_be_taken_back() {
+        let failed = Progress::Failed(BackendError::new(Code::NoCapacity, "no room"));
+        let mut both = outdated([const { State::Running }; 3], failed);
+        both.1.data = both.1.outdated.keys().cloned().collect();
+        both.1.resized.insert("web-1".into());
+        let due = |both: &(Unit, Mark)| Vec::from_iter(marked(both, Duration::ZERO).due());
+        assert_eq!(due(&both), ["web-1"]);
+        both.1.outdated.remove("web-1");
+        assert!(due(&both).is_empty());
+        // A guest that does not boot with its size has no address.
+        (both.0.progress, both.0.instances[2].address) = (Progress::Done, None);
+        assert_eq!(due(&both), ["web-2"]);
+    }
+
+    #[test]
     fn a_failure_rebuilds_no_machine_that_cannot_be_seen() {
         let failed = Progress::Failed(BackendError::new(Code::Busy, "no host"));
         let both = outdated(
@@ -469,6 +490,7 @@ mod tests {
             }],
             data: BTreeSet::new(),
             outdated: BTreeMap::new(),
+            resized: BTreeSet::new(),
             unchecked: BTreeSet::new(),
             kept: None,
             is_off: false,

@@ -24,7 +24,10 @@ pub struct Mark {
     /// The instances of an earlier version that wait for their turn, each with its [`Part::build`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub outdated: BTreeMap<String, String>,
-    /// The new instances and stacks that have not answered at their port yet.
+    /// The instances that were resized last, and those before them whose resize may have failed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub resized: BTreeSet<String>,
+    /// The new or resized instances and stacks that have not answered at their port yet.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unchecked: BTreeSet<String>,
     /// Set if the unit is a kept volume, and no copy any more.
@@ -80,13 +83,6 @@ impl Part {
 
     pub(crate) fn checked_port(&self) -> Option<u16> {
         checked_port(&self.ports, self.ready_port)
-    }
-
-    /// Whether its machines can become those of `next` and keep their disks. Without a
-    /// [`Self::content`], the node that has admitted the change is believed.
-    pub(crate) fn is_resized_by(&self, next: &Self) -> bool {
-        let are_machines = self.replicas.is_some() && next.replicas.is_some();
-        are_machines && next.keeps_disk && (self.content.is_none() || self.content == next.content)
     }
 
     /// The names of what is built as a whole: its instances, or the stack.

@@ -9,6 +9,7 @@ use krake_model::traffic::Wiring;
 use crate::backend::Machines;
 use crate::cache::Entry;
 use crate::judge::Marked;
+use crate::platform::Progress;
 
 /// Adds the running machines of a copy. A new one is only checked until it has answered.
 fn wire(copy: Marked<'_>, wiring: &mut Wiring) {
@@ -18,7 +19,10 @@ fn wire(copy: Marked<'_>, wiring: &mut Wiring) {
             let all = running.clone();
             all.filter_map(move |one| Some((one.id.clone(), SocketAddr::new(one.address?, port))))
         };
-        if copy.mark.unchecked.contains(&piece.name) {
+        // Before its restart, a machine that is being resized would answer with its old size.
+        let is_resizing = copy.mark.resized.contains(&piece.name)
+            && !matches!(copy.unit.progress, Progress::Done | Progress::Failed(_));
+        if copy.mark.unchecked.contains(&piece.name) && !is_resizing {
             (wiring.checks).extend(piece.part.checked_port().into_iter().flat_map(at));
         }
         for port in piece.part.ports.iter().filter(|port| !port.is_udp) {

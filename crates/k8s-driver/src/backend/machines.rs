@@ -43,7 +43,8 @@ pub(super) async fn keep_built(
     let found = read(api, object).await?;
     if object.kind == MACHINE {
         kubevirt::prepare_restarts(manifest, found.as_ref(), namespace);
-        let waits = (found.as_ref()).map_or(answered.is_some(), |one| is_awaited(one, answered));
+        let same = found.as_ref().filter(|one| build_of(one) == build_of(manifest));
+        let waits = same.map_or(answered.is_some(), |one| is_awaited(one, answered));
         if let Some(annotations) = manifest["metadata"]["annotations"].as_object_mut() {
             annotations.retain(|key, _| waits || key != UNCHECKED_ANNOTATION);
         }
@@ -145,7 +146,7 @@ impl Inner {
         let Some(found) = found.filter(|found| build_of(found) != build_of(manifest)) else {
             return Ok(true);
         };
-        let first = (self.unready_before(ledger, object, manifest))
+        let first = (self.unready_replica(ledger, object, manifest))
             .filter(|_| kubevirt::health(&found).is_ready());
         let is_halted = found["spec"]["runStrategy"] == "Halted";
         let why = if let Some(first) = first {
@@ -166,23 +167,19 @@ impl Inner {
         Err(BackendError::new(Code::Busy, why))
     }
 
-    /// Why one of the replicas before a machine is not ready with the build of `manifest`.
-    fn unready_before(
-        &self,
-        ledger: &Ledger,
-        object: &ObjectRef,
-        manifest: &Value,
-    ) -> Option<String> {
-        let (stem, index) = object.name.rsplit_once('-')?;
-        (0..index.parse::<u64>().ok()?).find_map(|index| {
-            let other = ObjectRef {
-                name: format!("{stem}-{index}"),
-                ..object.clone()
-            };
-            let found = self.cache.get(ledger.uid, &other, &ledger.namespace);
-            let why = match found.filter(|found| build_of(found) == build_of(manifest)) {
+    /// Why another replica of a machine is not ready. Those before it need the build of `manifest`.
+    fn unready_replica(&self, ledger: &Ledger, object: &ObjectRef, manifest: &Value) -> Option<String> {
+        let place = |one: &ObjectRef| {
+            let (stem, index) = one.name.rsplit_once('-').filter(|_| one.kind == MACHINE)?;
+            Some((stem.to_owned(), index.parse::<u64>().ok()?))
+        };
+        let own = place(object)?;
+        ledger.objects.iter().find_map(|other| {
+            let (_, index) = place(other).filter(|other| other.0 == own.0 && other.1 != own.1)?;
+            let found = self.cache.get(ledger.uid, other, &ledger.namespace);
+            let why = match found.filter(|one| index > own.1 || build_of(one) == build_of(manifest)) {
                 Some(found) => kubevirt::health(&found).message?,
-                None => "it is not there yet".to_owned(),
+                None => "it does not have this version yet".to_owned(),
             };
             Some(format!("{other}: {why}"))
         })

@@ -203,7 +203,8 @@ impl Agent {
                         || begun.elapsed() > SILENT_AFTER
                 }
             };
-            if silent || (heard.is_none() && known.is_none()) {
+            // A gateway that is only silent releases no machine (I11).
+            if heard.is_none() && known.is_none() {
                 backend.driver.note_answers(None);
             }
             let announcement = heard

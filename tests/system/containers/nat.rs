@@ -13,7 +13,7 @@ use krake_tests::testnet::while_asking;
 use krake_tests::{curl, program, run_within, succeeded, wait_for};
 use serde_json::{Value, json};
 
-const SOON: Duration = Duration::from_secs(150);
+const SOON: Duration = Duration::from_secs(120);
 const PUBLIC: [&str; 2] = ["oslo", "paris"];
 
 struct Sites {
@@ -29,7 +29,8 @@ impl Sites {
         let script = r#"mount --bind ../hosts /etc/hosts && exec "$0" "$@""#;
         command.args(["--mount", "sh", "-c", script]).arg(program);
         command.args(line.split_whitespace());
-        command.env("KRAKE_SERVER", "unix://krake-data/api.sock");
+        let socket = self.lab.machine(site).home.join("krake-data/api.sock");
+        command.env("KRAKE_SERVER", format!("unix://{}", socket.display()));
         command
     }
 
@@ -43,7 +44,9 @@ impl Sites {
     }
 
     fn ctl(&self, site: &str, line: &str) -> String {
-        succeeded(&self.run(site, "krakectl", line))
+        let output = self.run(site, "krakectl", line);
+        succeeded(&output);
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     /// Repeats a command until it succeeds, and says this.

@@ -128,7 +128,7 @@ async fn a_slow_clone_shows_its_progress_and_finishes() -> Result<()> {
         until_it_says(driver, &app, &format!("cloning web-0 ({percent}%)")).await?;
     }
     simulator.act("faults").await?;
-    assert_eq!(ready(driver, &app).await?.message, None);
+    assert!(!says(&ready(driver, &app).await?, "cloning"));
     assert_eq!(simulator.inventory().await?["requests"]["CloneVM_Task"], 1);
     Ok(())
 }

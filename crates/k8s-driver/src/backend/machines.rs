@@ -43,7 +43,9 @@ pub(super) async fn keep_built(
     let found = read(api, object).await?;
     if object.kind == MACHINE {
         kubevirt::prepare_restarts(manifest, found.as_ref(), namespace);
-        let same = found.as_ref().filter(|one| build_of(one) == build_of(manifest));
+        let same = found
+            .as_ref()
+            .filter(|one| build_of(one) == build_of(manifest));
         let waits = same.map_or(answered.is_some(), |one| is_awaited(one, answered));
         if let Some(annotations) = manifest["metadata"]["annotations"].as_object_mut() {
             annotations.retain(|key, _| waits || key != UNCHECKED_ANNOTATION);
@@ -168,7 +170,12 @@ impl Inner {
     }
 
     /// Why another replica of a machine is not ready. Those before it need the build of `manifest`.
-    fn unready_replica(&self, ledger: &Ledger, object: &ObjectRef, manifest: &Value) -> Option<String> {
+    fn unready_replica(
+        &self,
+        ledger: &Ledger,
+        object: &ObjectRef,
+        manifest: &Value,
+    ) -> Option<String> {
         let place = |one: &ObjectRef| {
             let (stem, index) = one.name.rsplit_once('-').filter(|_| one.kind == MACHINE)?;
             Some((stem.to_owned(), index.parse::<u64>().ok()?))
@@ -177,7 +184,8 @@ impl Inner {
         ledger.objects.iter().find_map(|other| {
             let (_, index) = place(other).filter(|other| other.0 == own.0 && other.1 != own.1)?;
             let found = self.cache.get(ledger.uid, other, &ledger.namespace);
-            let why = match found.filter(|one| index > own.1 || build_of(one) == build_of(manifest)) {
+            let why = match found.filter(|one| index > own.1 || build_of(one) == build_of(manifest))
+            {
                 Some(found) => kubevirt::health(&found).message?,
                 None => "it does not have this version yet".to_owned(),
             };

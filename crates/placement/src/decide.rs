@@ -7,6 +7,7 @@ pub(crate) mod preference;
 mod problem;
 mod record;
 mod scores;
+mod tipping;
 mod wording;
 
 use krake_model::decision::{DecisionRecord, Rejection, Target, Verdict};
@@ -22,6 +23,7 @@ pub(crate) use self::record::record_of;
 pub(crate) use self::scores::{
     Judged, bonus, depends_on_load, expected_metrics, judge_all, normalized, order, tie,
 };
+pub use self::tipping::what_would_move;
 
 /// A decision, and what the next one needs to know about it.
 #[derive(Debug, Clone, PartialEq)]

@@ -20,6 +20,7 @@ use crate::{Memory, StoredApp, departed, full_names, revisions, transfers};
 /// How long the answers of sites about claims are used.
 const CLAIMS_AGE_MS: u64 = 10_000;
 /// Why an application does not move for a better score.
+const PINNED: &str = "it is pinned to";
 const UNPROVEN: &str = "the application's newest revision has not been ready yet";
 /// Begins the reason why an application stays with the data at a site that leaves.
 const HELD: &str = "the application's data is at";
@@ -367,12 +368,19 @@ pub fn explain(app: &StoredApp, record: &mut DecisionRecord) {
         .or(transfers::asked(app, PinVolumes::Copy))
         .is_some_and(|pin| pin.site == chosen.site)
     {
-        record.reason = format!("it is pinned to {chosen}, until `krakectl move {name} --auto`");
+        record.reason = format!("{PINNED} {chosen}, until `krakectl move {name} --auto`");
     } else if inherited(app) == Some(chosen) {
         record.reason = format!(
             "{chosen} keeps the volumes of a deleted application {name}, and it starts with them"
         );
     } else if rejections.any(|rejection| rejection.message == UNPROVEN) {
-        record.reason = format!("{chosen} stays: {UNPROVEN}");
+        // An update is no reason for a site. A reason for staying may have ended with it.
+        let before = (app.decision.as_ref())
+            .filter(|before| before.chosen.as_ref() == Some(chosen))
+            .map(|before| before.reason.clone())
+            .filter(|reason| !reason.starts_with(PINNED) && !reason.contains(" stays"));
+        record.reason = before.unwrap_or_else(|| {
+            format!("{chosen} stays: an update starts where the application runs")
+        });
     }
 }

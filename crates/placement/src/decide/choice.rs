@@ -9,7 +9,7 @@ use krake_spec::constraint::Constraint;
 use super::filters::filter_of;
 use super::preference::{by_wishes, continues, explain, explain_move, is_drawn, mended};
 use super::scores::{limits_load, weighs_load};
-use super::wording::{best_of, first_rejection, stickiness_text, unplaceable};
+use super::wording::{best_of, first_rejection, stickiness_text, still_best, unplaceable};
 use super::{Judged, Problem, SiteState, gains};
 
 pub(crate) struct Choice {
@@ -53,7 +53,7 @@ pub(super) fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
         return Choice {
             outcome: Outcome::Placed,
             chosen: Some(best.site.target.clone()),
-            reason: explain(problem, judged, best_of(judged)),
+            reason: explain(problem, judged, best_of(problem, judged)),
             better_since: None,
         };
     };
@@ -64,21 +64,12 @@ pub(super) fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
         better_since: None,
     };
     if best.site.target == *current {
-        let next = judged.get(1).and_then(|j| Some((j, j.candidate.score?)));
-        let reason = match (next, best.candidate.score) {
-            (Some((next, score)), Some(own)) => format!(
-                "{current} stays: {} is better by {:.3} at most, {}",
-                next.site.target,
-                (score - (own - best.candidate.stickiness)).max(0.0),
-                match problem.policy.uses_min_gains {
-                    true => format!("and only a gain beyond {} counts", gains::text(problem)),
-                    false => format!("the stickiness is {}", stickiness_text(problem, Some(best))),
-                }
-            ),
-            _ => format!("{current} stays: no other site fits"),
-        };
         return stay(
-            explain(problem, judged, by_wishes(judged).unwrap_or(reason)),
+            explain(
+                problem,
+                judged,
+                by_wishes(judged).unwrap_or_else(|| still_best(problem, judged)),
+            ),
             None,
         );
     }

@@ -1,6 +1,6 @@
 //! The reasons for which a site cannot run an application.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::decision::{DecisionRecord, Filter, Outcome, Trigger};
 use krake_model::resources::Resources;
@@ -10,6 +10,9 @@ use krake_workload::machines::IMAGE_PREFIX;
 use krake_workload::needs::Needs;
 
 use super::{Problem, SiteState};
+
+/// The most images of a site that a message names.
+const IMAGES_MAX: usize = 10;
 
 /// Calls `reject` with each reason against a site. The message is only written if `reject` asks for
 /// it.
@@ -85,7 +88,7 @@ pub(crate) fn filter(
     let mut missing = kinds.filter(|kind| !site.kinds.contains(*kind)).peekable();
     if site.report_age.is_some() && missing.peek().is_some() {
         let missing: Vec<&str> = missing.map(String::as_str).collect();
-        reject(Filter::Kind, &|| kind_message(&missing));
+        reject(Filter::Kind, &|| kind_message(&missing, &site.kinds));
     }
     if site.gateway < problem.policy.gateway {
         let lack = match site.gateway {
@@ -99,7 +102,8 @@ pub(crate) fn filter(
     } else {
         (&problem.needs.resources, "")
     };
-    if !needs.fits(&site.free) {
+    // The room of a site without a report is unknown, not zero.
+    if site.report_age.is_some() && !needs.fits(&site.free) {
         reject(Filter::Capacity, &|| {
             format!("{subject}{}", capacity_message(needs, &site.free))
         });
@@ -168,14 +172,24 @@ pub(super) fn broken(problem: &Problem, record: &DecisionRecord) -> Option<Vec<S
 }
 
 /// What a backend lacks. Its images do not matter if it has no machines.
-fn kind_message(missing: &[&str]) -> String {
+fn kind_message(missing: &[&str], served: &BTreeSet<String>) -> String {
     let images = missing
         .iter()
         .filter_map(|one| one.strip_prefix(IMAGE_PREFIX));
     let kinds = missing.iter().filter(|one| !one.starts_with(IMAGE_PREFIX));
     match Vec::from_iter(kinds.copied()).join(", ") {
         kinds if kinds.is_empty() => {
-            format!("it has no image {}", Vec::from_iter(images).join(", "))
+            let offered = served
+                .iter()
+                .filter_map(|one| one.strip_prefix(IMAGE_PREFIX));
+            let only = match Vec::from_iter(offered.take(IMAGES_MAX)).join(", ") {
+                offered if offered.is_empty() => offered,
+                offered => format!(" (it offers {offered})"),
+            };
+            format!(
+                "it has no image {}{only}",
+                Vec::from_iter(images).join(", ")
+            )
         }
         kinds => format!("its cluster does not serve {kinds}"),
     }

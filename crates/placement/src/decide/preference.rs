@@ -125,7 +125,7 @@ fn missed<'a, 'b>(problem: &Problem, judged: &'a [Judged<'b>]) -> Option<&'a Jud
 /// Explains a move. `why` says what is wrong with the current site, or how much better the new one
 /// is. It is left out if home explains the move.
 pub(super) fn explain_move(problem: &Problem, judged: &[Judged<'_>], why: &str) -> String {
-    let reason = explain(problem, judged, best_of(judged));
+    let reason = explain(problem, judged, best_of(problem, judged));
     let current = problem.current.as_ref();
     let own = judged
         .iter()

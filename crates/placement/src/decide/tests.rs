@@ -24,6 +24,8 @@ use crate::appraisal::{Entry, appraise, best_site};
 use krake_spec::constraint;
 use krake_spec::home::Home;
 
+mod sentences;
+
 fn target(name: &str) -> Target {
     Target {
         node: NodeId::from_bytes([name.as_bytes()[0]; 32]),
@@ -423,7 +425,7 @@ fn a_decision_is_the_same_on_every_machine() {
     running.current = Some(target("dresden"));
     running.trigger = Trigger::SpecChanged;
     running.sites[2].cordoned = true;
-    assert_eq!(decide(&running).record.id, "d-9d2a4e41");
+    assert_eq!(decide(&running).record.id, "d-9a7f9116");
 }
 
 /// A metric's name, its value and its weight.

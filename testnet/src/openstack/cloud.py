@@ -52,7 +52,7 @@ def run(*commands: str | list[str]) -> None:
 
 
 def end_with_parent() -> None:
-    """Covers the services of Nova and Heat, which leave the process group."""
+    """Covers processes that leave their parent's group: a migration, and Nova's and Heat's."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, int(signal.SIGKILL))
 
 
@@ -125,6 +125,7 @@ def start_bus() -> None:
 
 
 def migrate() -> None:
+    end_with_parent()
     run(["mariadb-install-db", *DATABASE, "--auth-root-authentication-method=normal",
          "--skip-test-db"])
     database = start_database().cursor()

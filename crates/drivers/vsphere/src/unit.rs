@@ -18,9 +18,10 @@ pub(crate) const CONNECTION: &str = "runtime.connectionState";
 pub(crate) const ADDRESS: &str = "guest.ipAddress";
 const CPU: &str = "config.hardware.numCPU";
 const MEMORY: &str = "config.hardware.memoryMB";
+const CREATED: &str = "config.createDate";
 /// The properties of a machine that [`Vm`] needs.
 pub(crate) const PROPERTIES: &[&str] = &[
-    "name", "parent", POWER, CONNECTION, ADDRESS, CPU, MEMORY, STAMP,
+    "name", "parent", POWER, CONNECTION, ADDRESS, CPU, MEMORY, CREATED, STAMP,
 ];
 
 /// How long a machine may be inaccessible, orphaned or invalid before it counts as broken. An
@@ -57,6 +58,7 @@ pub(crate) struct Vm {
     address: Option<IpAddr>,
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
+    created: Option<String>,
     pub(crate) stamp: Option<Stamp>,
 }
 
@@ -103,6 +105,7 @@ impl Vm {
                 .filter(|address| is_on && is_usable(address)),
             cpu: properties.number(CPU).unwrap_or(0),
             memory: properties.number(MEMORY).unwrap_or(0) << 20,
+            created: Some(properties.text_of(CREATED).to_owned()).filter(|time| !time.is_empty()),
             stamp: stamp.filter(|stamp| stamp.name == properties.text_of("name")),
         }
     }
@@ -350,7 +353,7 @@ impl Objects {
                 state,
                 address,
                 public_address: address,
-                created: None,
+                created: vm.created.clone(),
             });
         }
         let progress = match work.failed.values().next() {

@@ -96,7 +96,7 @@ fn it_goes_to_the_greener_site_and_is_explained(net: &Testnet) {
     succeeded(&net.krakectl(&["apply", "-f", EXAMPLE, "--wait"]));
     runs_only_at(net, "db", "paris");
     runs_only_at(net, "front", "stockholm");
-    let why = succeeded(&ctl(net, "why db"));
+    let why = succeeded(&ctl(net, "why db --details"));
     assert!(
         why.contains("does not serve krake.dev/v1/VirtualMachine"),
         "{why}"

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use axum::Json;
 use axum::extract::State;
 use futures::future::join_all;
-use krake_answers::doctor::{Finding, Reported, of_lacking_metrics};
+use krake_answers::doctor::{Finding, Reported, Severity, of_lacking_metrics};
 use krake_metric_sources::values::SourceState;
 use krake_model::decision::Target;
 use krake_model::report::Reading;
@@ -79,12 +79,12 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
             &shared.parts.admin_token_file,
         ))
         .chain(super::transfers::findings(federation));
-    findings.extend(told.map(|(problem, help)| Finding { problem, help }));
+    findings.extend(told.map(|(problem, help)| Finding::new(problem, help)));
     findings.extend(backends);
-    findings.extend(issuers.into_iter().map(|(issuer, why)| Finding {
-        problem: format!("{} cannot read the keys of the issuer {issuer}: {why}", federation.site),
-        help: "check the Issuer's url and certificateAuthority; logins work only with the keys that a node has read before".to_owned(),
-    }));
+    findings.extend(issuers.into_iter().map(|(issuer, why)| Finding::new(
+        format!("{} cannot read the keys of the issuer {issuer}: {why}", federation.site),
+        "check the Issuer's url and certificateAuthority; logins work only with the keys that a node has read before",
+    )));
     if shared.has_old_certificate.load(Ordering::Relaxed) {
         findings.push(old_certificate(&federation.site));
     }
@@ -133,7 +133,7 @@ async fn of_backends(shared: &ApiState) -> Vec<Finding> {
     });
     let found = join_all(asked).await.into_iter().flatten();
     found
-        .map(|(problem, help)| Finding { problem, help })
+        .map(|(problem, help)| Finding::new(problem, help))
         .collect()
 }
 
@@ -144,10 +144,10 @@ fn of_volumes(federation: &Federation) -> impl Iterator<Item = Finding> + use<> 
         .map(|one| one.spec);
     let stuck = kept.filter(|kept| kept.volume.bound && !kept.volume.can_set_aside);
     let targets: std::collections::BTreeSet<Target> = stuck.map(|kept| kept.target).collect();
-    targets.into_iter().map(|target| Finding {
-        problem: format!("{target} cannot set its kept volumes aside, so their applications cannot return there with empty ones"),
-        help: "give its node the right to patch persistentvolumes, as in examples/cluster-role.yaml".to_owned(),
-    })
+    targets.into_iter().map(|target| Finding::new(
+        format!("{target} cannot set its kept volumes aside, so their applications cannot return there with empty ones"),
+        "give its node the right to patch persistentvolumes, as in examples/cluster-role.yaml",
+    ))
 }
 
 /// The findings about the assignments in this node's replicas.
@@ -162,15 +162,15 @@ fn of_assignments(federation: &Federation) -> Vec<Finding> {
                 let mut targets = assign.copies.iter().map(|copy| &copy.target);
                 let is_old = |at: &&Target| !world.knows_leases(&at.node) && !world.has_left(&at.node);
                 let old = assign.lease.and_then(|_| targets.find(is_old))?;
-                Some(Finding {
-                    problem: format!("the exclusive application {app} is at {}, whose krake-node knows no leases", old.site),
-                    help: "upgrade that node. Until then the application does not fail over, and it can run twice if that node leads its shard".to_owned(),
-                })
+                Some(Finding::new(
+                    format!("the exclusive application {app} is at {}, whose krake-node knows no leases", old.site),
+                    "upgrade that node. Until then the application does not fail over, and it can run twice if that node leads its shard",
+                ).of(app))
             }
-            Err(error) => Some(Finding {
-                problem: format!("{} cannot read the assignment of {app}: {error}", federation.site),
-                help: "this node neither moves nor removes the application. If a newer krake-node wrote the record, upgrade this one".to_owned(),
-            }),
+            Err(error) => Some(Finding::new(
+                format!("{} cannot read the assignment of {app}: {error}", federation.site),
+                "this node neither moves nor removes the application. If a newer krake-node wrote the record, upgrade this one",
+            ).of(app)),
         }
     });
     findings.take(APPLICATIONS_MAX).collect()
@@ -190,10 +190,10 @@ fn of_clocks(own: &str, others: Vec<Offset>) -> Vec<Finding> {
         let direction = if offset > 0 { "ahead" } else { "behind" };
         let by = Duration::from_secs(offset.unsigned_abs() / 1000);
         let by = humantime::format_duration(by);
-        Finding {
-            problem: format!("the clock of {site} is {by} {direction}"),
-            help: "let a time service such as chrony set it; times in statuses and the validity of invitations depend on it".to_owned(),
-        }
+        Finding::new(
+            format!("the clock of {site} is {by} {direction}"),
+            "let a time service such as chrony set it; times in statuses and the validity of invitations depend on it",
+        ).at(site).rated(Severity::Minor)
     };
     let clocks = clocks.into_iter();
     let offsets = clocks.map(|(site, offset)| (site, offset - middle));
@@ -219,21 +219,21 @@ fn of_sources(site: &str, sources: &BTreeMap<String, SourceState>) -> Vec<Findin
     let sources = sources.iter();
     let finding = |(source, state): (&String, &SourceState)| {
         let (metrics, problem) = state.trouble()?;
-        Some(Finding {
-            problem: format!("the source {source} of {site} delivers no {metrics}: {problem}"),
-            help: format!(
+        Some(Finding::new(
+            format!("the source {source} of {site} delivers no {metrics}: {problem}"),
+            format!(
                 "its last values stay until they are too old; krake-node metrics test at {site} asks the source again, and systemctl reload krake-node applies a corrected configuration"
             ),
-        })
+        ).at(site).rated(Severity::Minor))
     };
     sources.filter_map(finding).collect()
 }
 
 fn old_certificate(site: &str) -> Finding {
-    Finding {
-        problem: format!("the API's certificate of {site} has no Authority Key Identifier, so some programs refuse it (Python 3.13)"),
-        help: "remove tls.key, tls.crt and ca.crt from the node's data directory and restart it; then put the new ca.crt into the kubeconfigs for this node".to_owned(),
-    }
+    Finding::new(
+        format!("the API's certificate of {site} has no Authority Key Identifier, so some programs refuse it (Python 3.13)"),
+        "remove tls.key, tls.crt and ca.crt from the node's data directory and restart it; then put the new ca.crt into the kubeconfigs for this node",
+    ).rated(Severity::Minor)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 
 use super::ApiState;
@@ -15,23 +15,38 @@ use crate::federation::Federation;
 
 /// How long a coverage is reused. Computing it takes a look at every member.
 const COVERAGE_AGE: Duration = Duration::from_millis(250);
+/// The most sites that `krake-unheard` names.
+const UNHEARD_MAX: usize = 5;
 
-/// The value of `krake-coverage`, and when it was computed.
+/// The headers `krake-coverage` and `krake-unheard`, and when they were computed.
 #[derive(Default)]
-pub(super) struct Coverage(Mutex<Option<(Instant, HeaderValue)>>);
+pub(super) struct Coverage(Mutex<Option<(Instant, HeaderMap)>>);
+
+fn coverage(federation: &Federation) -> HeaderMap {
+    let (heard, members) = federation.coverage();
+    let unheard = federation.network.unheard();
+    let all = (heard < members).then(|| federation.catalog.members());
+    let silent = all
+        .iter()
+        .flatten()
+        .filter(|member| unheard.contains_key(&member.node));
+    let names = silent.map(|member| &member.site.name).take(UNHEARD_MAX);
+    let texts = [
+        ("krake-coverage", format!("{heard}/{members}")),
+        ("krake-unheard", itertools::join(names, ",")),
+    ];
+    let texts = texts.into_iter().filter(|(_, text)| !text.is_empty());
+    texts
+        .filter_map(|(name, text)| Some((HeaderName::from_static(name), text.parse().ok()?)))
+        .collect()
+}
 
 impl Coverage {
-    fn of(&self, federation: &Federation) -> Option<HeaderValue> {
+    fn of(&self, federation: &Federation) -> HeaderMap {
         let mut known = self.0.lock();
-        if known
-            .as_ref()
-            .is_none_or(|(at, _)| at.elapsed() >= COVERAGE_AGE)
-        {
-            let (heard, members) = federation.coverage();
-            let text = HeaderValue::from_str(&format!("{heard}/{members}"));
-            *known = text.ok().map(|text| (Instant::now(), text));
-        }
-        known.as_ref().map(|(_, text)| text.clone())
+        known.take_if(|(at, _)| at.elapsed() >= COVERAGE_AGE);
+        let (_, headers) = known.get_or_insert_with(|| (Instant::now(), coverage(federation)));
+        headers.clone()
     }
 }
 
@@ -49,8 +64,6 @@ pub(super) async fn add(State(shared): State<ApiState>, request: Request, next: 
     if let Ok(site) = HeaderValue::from_str(&federation.site) {
         headers.insert("krake-served-by", site);
     }
-    if let Some(coverage) = shared.coverage.of(federation) {
-        headers.insert("krake-coverage", coverage);
-    }
+    headers.extend(shared.coverage.of(federation));
     response
 }

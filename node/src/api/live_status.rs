@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_model::report::{BackendReport, SiteReport};
-use krake_model::{GroupId, NodeId};
+use krake_model::{GroupId, NodeId, Timestamp};
 use serde_json::{Value, json};
 
 use crate::federation::{Federation, liveness};
@@ -105,6 +105,12 @@ fn add_site(federation: &Federation, object: &mut Value) {
             status["readings"] = json!(seen.report.readings);
         }
         status["backends"] = json!(backends);
+        for (name, millis) in &seen.report.silences {
+            if let Some(backend) = status["backends"].get_mut(name) {
+                let silence = Duration::from_millis(*millis);
+                backend["silentSince"] = json!(second_before(seen.report.observed_at, silence));
+            }
+        }
     }
     object["status"] = status;
 }
@@ -164,6 +170,12 @@ fn backend_json(backend: &BackendReport, kinds: usize) -> Value {
         "reservedCpu": cores(backend.reserved.cpu_millis),
         "kinds": kinds,
     })
+}
+
+/// The start of a silence. It is a whole second, so that it stays the same at each look.
+pub(super) fn second_before(now: Timestamp, silence: Duration) -> Timestamp {
+    let start = now.plus_millis(-(silence.as_millis() as i64));
+    start.plus_millis(-start.as_millis().rem_euclid(1000))
 }
 
 fn age(age: Duration) -> String {

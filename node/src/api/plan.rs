@@ -17,7 +17,7 @@ use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
 use krake_model::several::{SlotRecord, Variant};
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
 use krake_owner::restart::liveness_of;
-use krake_placement::decide::{Problem, SiteState, decide};
+use krake_placement::decide::{Problem, SiteState, decide, what_would_move};
 use krake_spec::expose::entrances_anywhere;
 use krake_spec::{ResolvedPolicy, cluster_kinds, validate};
 use krake_workload::needs::Needs;
@@ -110,6 +110,8 @@ struct Planned {
     /// The decisions about all of several sites.
     slots: Vec<DecisionRecord>,
     warnings: Vec<String>,
+    /// What would make it move. Only `why` asks for that.
+    moves: Option<String>,
 }
 
 /// What is decided, and what the chosen site is asked.
@@ -125,6 +127,8 @@ struct Question {
     /// The application has kinds that belong to a whole cluster, so the operator of each site
     /// decides whether it may run there.
     is_for_some: bool,
+    /// Whether the answer has to say what would make the application move.
+    is_why: bool,
 }
 
 /// Whether `spec` differs from the one that the application has now. A new spec may move it at
@@ -189,17 +193,18 @@ async fn refusal_of(
     }
 }
 
-/// Decides as the owner would. Its preferences give way when the preferred sites have refused.
-fn decided(question: &Question, memory: &Memory) -> DecisionRecord {
+/// The problem as the owner would see it. Its preferences give way when the preferred sites have
+/// refused.
+fn restricted(question: &Question, memory: &Memory) -> Problem {
     let mut problem = question.problem.clone();
     krake_owner::anticipate(&question.app, &mut problem);
     krake_owner::restrict(&question.app, memory, &mut problem);
-    decide(&problem).record
+    problem
 }
 
 /// Asks the best sites at once, so that the plan shows which of them admit the application.
 async fn ask_all(parts: &ApiParts, question: &mut Question, memory: &Memory) {
-    let decision = decided(question, memory);
+    let decision = decide(&restricted(question, memory)).record;
     let candidates = decision.candidates.iter();
     let asked = candidates.filter(|one| {
         one.verdict != Verdict::Filtered && Some(&one.target) != question.problem.current.as_ref()
@@ -228,7 +233,7 @@ async fn decide_one(parts: &ApiParts, question: &mut Question, memory: &Memory) 
     }
     let mut asked = 0;
     loop {
-        let mut decision = decided(question, memory);
+        let mut decision = decide(&restricted(question, memory)).record;
         decision.trigger = Trigger::Plan;
         krake_owner::explain(&question.app, &mut decision);
         leases::explain(question.problem.policy.failover_mode, &mut decision);
@@ -349,7 +354,9 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     let named = warnings
         .iter()
         .map(|warning| escaped(&format!("{}: {warning}", app.name)));
+    let moves = (question.is_why && slots.is_empty()).then(|| restricted(&question, &memory));
     Planned {
+        moves: moves.as_ref().and_then(what_would_move),
         decision,
         slots,
         warnings: named.collect(),
@@ -505,6 +512,7 @@ fn question(
         old: stored,
         object: object.clone(),
         is_for_some: !cluster_kinds(&spec).is_empty(),
+        is_why: false,
     })
 }
 
@@ -521,7 +529,10 @@ async fn appraise(parts: &ApiParts, object: &Value) -> Option<Planned> {
     if object.pointer("/metadata/deletionTimestamp").is_some() {
         return None;
     }
-    let question = question(parts, &parts.federation.moment(), 0, object).ok()?;
+    let mut question = question(parts, &parts.federation.moment(), 0, object).ok()?;
+    question.is_why = true;
+    // An application runs only after its Jobs have completed.
+    question.problem.jobs_done = object["status"]["phase"] == "Running";
     let answer = tokio::time::timeout(APPRAISED_WITHIN, answer(parts, question));
     answer.await.ok()
 }
@@ -572,6 +583,7 @@ pub(super) async fn why(
         answer["slots"] = json!(Vec::from_iter(decisions));
         answer["jobs"] = json!(krake_workload::list(&object["status"], "jobs"));
         answer["now"] = json!(now.as_ref().map(|now| &now.decision));
+        answer["moves"] = json!(now.as_ref().map(|now| &now.moves));
         answer["nowSlots"] = json!(now.map(|now| now.slots).unwrap_or_default());
     }
     Ok(with_staleness(Json(answer).into_response(), staleness))

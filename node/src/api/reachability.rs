@@ -84,6 +84,7 @@ fn of_addresses(member: &Member, is_own: bool) -> Finding {
             "nodes can only wait for connections from {site}; set `peers.advertise` there to an address that others reach, {unless}"
         ),
     )
+    .at(site)
 }
 
 async fn relayed(federation: &Federation, members: &[Member]) -> Relayed {

@@ -85,11 +85,14 @@ fn period(since: Option<&str>, until: Option<Timestamp>) -> Result<Period, ApiEr
     Ok(Period { since, until, now })
 }
 
-/// The part of a period that lies in the day of a testnet, if one has begun.
+/// The start and the end of the day of a testnet, if one has begun.
+pub(super) fn played_day(shared: &ApiState) -> Option<[Timestamp; 2]> {
+    serde_json::from_slice(&std::fs::read(shared.parts.day_file.as_ref()?).ok()?).ok()
+}
+
+/// The part of a period that lies in that day.
 fn within_played_day(shared: &ApiState, period: Period) -> Period {
-    let file = shared.parts.day_file.as_ref();
-    let day = file.and_then(|file| serde_json::from_slice(&std::fs::read(file).ok()?).ok());
-    day.map_or(period, |[start, end]: [Timestamp; 2]| {
+    played_day(shared).map_or(period, |[start, end]| {
         // The present stands still at the end of the day.
         let stopped = period.now.millis_since(end) as i64;
         let is_open = period.until == period.now;

@@ -12,8 +12,9 @@ use serde_json::{Value, json};
 
 use super::ApiState;
 use super::json::{Answer, ProblemJson, unavailable};
-use super::live_status::shown_state;
+use super::live_status::{second_before, shown_state};
 use crate::catalog::Catalog;
+use crate::clock::now;
 use crate::federation::Federation;
 use crate::membership::upgrade::{self, Unfinished};
 use crate::{level, operators};
@@ -62,6 +63,19 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
     of(&shared.parts.federation)
 }
 
+/// The processes that run or wait for each core of this machine: the mean of the last minute, which
+/// lags, and of this moment. A container's share of the cores does not count, because the load is
+/// that of the whole machine.
+fn load_per_core() -> Option<f64> {
+    let text = std::fs::read_to_string("/proc/loadavg").ok()?;
+    let mut numbers = text.split([' ', '/']).map(str::parse::<f64>);
+    let (minute, moment) = (numbers.next()?.ok()?, numbers.nth(2)?.ok()?);
+    let lines = std::fs::read_to_string("/proc/stat").ok()?;
+    // The first of these lines has the sum of all cores.
+    let cores = (lines.lines().filter(|line| line.starts_with("cpu")).skip(1)).count();
+    (cores > 0).then(|| (f64::midpoint(minute, moment) / cores as f64 * 10.0).round() / 10.0)
+}
+
 pub(super) fn of(federation: &Federation) -> Answer {
     let members = federation.catalog.members();
     let names: BTreeMap<u64, String> = members
@@ -96,13 +110,18 @@ pub(super) fn of(federation: &Federation) -> Answer {
         })
         .collect();
     let (moment, read_only) = (federation.moment(), federation.read_only());
+    let unheard = federation.network.unheard();
     let sites: Vec<Value> = members
         .iter()
         .map(|member| {
             let liveness = moment.liveness(&member.node, federation.lost_after);
             let is_read_only = read_only.contains(&member.node);
             let state = shown_state(federation, &member.node, liveness, is_read_only);
-            json!({"name": member.site.name, "node": member.node, "state": state, "addresses": member.addresses})
+            let mut site = json!({"name": member.site.name, "node": member.node, "state": state, "addresses": member.addresses});
+            if let Some(silence) = unheard.get(&member.node) {
+                site["silentSince"] = json!(second_before(now(), *silence));
+            }
+            site
         })
         .collect();
     let id = federation.genesis.federation_id().map_err(unavailable)?;
@@ -114,6 +133,8 @@ pub(super) fn of(federation: &Federation) -> Answer {
         "servedBy": &*federation.site,
         "isolated": moment.isolated(),
         "catalogAgeSeconds": federation.catalog.age().map(|age| age.as_secs_f64()),
+        "now": now(),
+        "loadPerCore": load_per_core(),
         "sites": sites,
         "groups": groups,
     })))

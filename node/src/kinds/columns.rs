@@ -193,6 +193,22 @@ fn backends(site: &Value) -> Value {
     })
 }
 
+fn platforms(site: &Value) -> Value {
+    let backends = site["spec"]["backends"].as_object();
+    let is_single = backends.is_some_and(|backends| backends.len() == 1);
+    let named = backends
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, backend)| {
+            let platform = backend["platform"].as_str()?;
+            Some(match is_single {
+                true => platform.to_owned(),
+                false => format!("{name}:{platform}"),
+            })
+        });
+    json!(Some(itertools::join(named, ",")).filter(|text| !text.is_empty()))
+}
+
 pub(super) fn site() -> Vec<Column> {
     vec![
         Column::new(
@@ -253,6 +269,12 @@ pub(super) fn site() -> Vec<Column> {
             "Leaving",
             ".status.leaving",
             "What the site is waiting for before it can leave.",
+        )
+        .wide(),
+        Column::computed(
+            "Platform",
+            "Whether each backend is Kubernetes, OpenShift, OpenStack or vSphere.",
+            platforms,
         )
         .wide(),
     ]

@@ -54,7 +54,7 @@ pub(super) fn site() -> Value {
                 "cordoned": {"type": "boolean", "description": CORDONED},
                 "draining": {"type": "boolean", "description": "As cordoned, and the applications of the site move to other sites where possible. The site remains a member and a voter; in a federation of two sites, it hands its votes to the other."},
                 "location": free("The country, place and power grid zone of the site."),
-                "backends": free("The backends that run applications, by name, with the API kinds that each of them serves, the namespaces that have their real name there, and the namespaces that may call the site home."),
+                "backends": free("The backends that run applications, by name, with their platforms, the API kinds that each of them serves, the namespaces that have their real name there, and the namespaces that may call the site home."),
                 "labels": {"type": "object", "additionalProperties": {"type": "string"}, "description": "Labels that the constraints of applications refer to. A site also has the labels site, operator, country, location (the country), place and grid-zone."},
             })),
             "status": free("The newest report of the site, as the node that answers has received it."),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use krake_access::identity::NodeApi;
+use krake_config::drivers::Driver;
 use krake_config::{BackendConfig, Config};
 use krake_consensus::{Command, Expect};
 use krake_driver::Inventory;
@@ -138,9 +139,21 @@ fn keep_decisions(spec: &mut Value, known: &Value) {
     }
 }
 
-/// The backends for the Site object, with the API kinds that they serve, their real names, their
-/// own labels, how long each may be silent, and the namespaces that may call the site home. A
-/// backend that does not answer keeps the kinds and names that it had before (I11).
+fn platform(backend: &BackendConfig, kinds: &Value) -> &'static str {
+    let mut kinds = kinds.as_array().into_iter().flatten();
+    match backend.driver {
+        Driver::OpenStack(_) => "OpenStack",
+        Driver::Vsphere(_) => "vSphere",
+        Driver::Kubernetes(_) if kinds.any(|kind| kind == "route.openshift.io/v1/Route") => {
+            "OpenShift"
+        }
+        Driver::Kubernetes(_) => "Kubernetes",
+    }
+}
+
+/// The backends for the Site object, with their platforms, the API kinds that they serve, their
+/// real names, their own labels, how long each may be silent, and the namespaces that may call the
+/// site home. A backend that does not answer keeps the kinds and names that it had before (I11).
 ///
 /// The namespaces are here because nodes that do not know them accept any field of a backend. They
 /// refuse to cordon a site that has other unknown fields.
@@ -157,7 +170,7 @@ fn backends(config: &Config, served: &BTreeMap<String, Inventory>, known: Option
                 (known.get("kinds")?.clone(), known.get("realNames").cloned())
             }
         };
-        let mut record = json!({"kinds": kinds});
+        let mut record = json!({"platform": platform(backend, &kinds), "kinds": kinds});
         if let Some(real_names) = real_names {
             record["realNames"] = real_names;
         }
@@ -188,7 +201,12 @@ mod tests {
         };
         let answers = BTreeMap::from([("default".to_owned(), inventory.clone())]);
         let known = backends(&config, &answers, None);
-        assert_eq!(known, json!({"default": {"kinds": ["v1/Secret"]}}));
+        assert_eq!(
+            known,
+            json!({"default": {"kinds": ["v1/Secret"], "platform": "Kubernetes"}})
+        );
+        let routes = json!(["route.openshift.io/v1/Route"]);
+        assert_eq!(platform(&config.backends[0], &routes), "OpenShift");
         assert_eq!(backends(&config, &BTreeMap::new(), Some(&known)), known);
         let old = json!({"default": {"kinds": []}, "gone": {"kinds": ["v1/Secret"]}});
         assert_eq!(backends(&config, &answers, Some(&old)), known);
@@ -209,7 +227,7 @@ mod tests {
         let config: Config = toml::from_str(text).unwrap();
         let answers = BTreeMap::from([("default".to_owned(), Inventory::default())]);
         let labels = json!({"arch": "arm64"});
-        let expected = json!({"default": {"kinds": [], "labels": labels, "lostAfter": "10m"}});
+        let expected = json!({"default": {"kinds": [], "platform": "Kubernetes", "labels": labels, "lostAfter": "10m"}});
         assert_eq!(backends(&config, &answers, None), expected);
     }
 

@@ -295,12 +295,14 @@ impl Site {
         let missing = || ApiError::not_found("", "pods", &name);
         let driver = self.driver(&backend).ok_or_else(missing)?;
         let can = driver.capabilities();
-        if (is_shell && !can.shells) || (part == "log" && !can.logs) {
-            return Err(failed(driver.lacks(if is_shell {
-                "shells and forwarded ports"
-            } else {
-                "logs"
-            })));
+        if is_shell && !can.shells {
+            return Err(failed(driver.lacks("shells and forwarded ports")));
+        }
+        if part == "log" && !can.logs {
+            // No right would help, so this is not forbidden.
+            let lack = driver.lacks("logs");
+            let text = format!("{site}: {lack}; its operator can open the machine's console");
+            return Err(ApiError::bad_request(text));
         }
         let pods = driver
             .list_instances(Some(&namespace), Some(&name))

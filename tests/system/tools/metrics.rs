@@ -80,7 +80,7 @@ fn operators_define_metrics_and_every_node_uses_them_at_once() {
         let chosen = wait_for("it is placed", SOON, || site_of(first, name));
         assert_eq!(chosen, second.name, "{name}");
     }
-    let why = succeeded(&net.krakectl(&["why", "boiler"]));
+    let why = succeeded(&net.krakectl(&["why", "boiler", "--details"]));
     assert!(why.contains("useful_heat 2 from"), "{why}");
     assert!(why.contains("heat_demand 4 (pushed,"), "{why}");
 

@@ -33,7 +33,7 @@ fn latency_is_that_from_where_the_users_are() {
             wait_for("it is placed", SOON, || site_of(node, name))
         };
         assert_eq!(placed(), expected, "{name}");
-        let text = succeeded(&net.krakectl(&["why", name]));
+        let text = succeeded(&net.krakectl(&["why", name, "--details"]));
         assert!(text.contains(why), "{text}");
     }
     let mut far = users("site/stockholm");
@@ -60,7 +60,7 @@ fn an_application_follows_the_day_of_the_testnet() {
     wait_for("the shop has moved", SOON * 2, || {
         (site_of(node, "shop")? == "stockholm").then_some(())
     });
-    let why = succeeded(&net.krakectl(&["why", "shop"]));
+    let why = succeeded(&net.krakectl(&["why", "shop", "--details"]));
     assert!(why.contains("carbon 10 (day,"), "{why}");
     let log = std::fs::read_to_string(net.directory().join("day.log")).unwrap();
     assert!(

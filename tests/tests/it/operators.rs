@@ -219,6 +219,6 @@ fn doctor_warns_of_a_site_without_grid_data_until_it_has_a_provider() {
         &net,
         &krake_tests::apps::app_with("shop", &json!({"weights": {"carbon": 1}})),
     );
-    let why = succeeded(&net.krakectl(&["why", "shop"]));
+    let why = succeeded(&net.krakectl(&["why", "shop", "--details"]));
     assert!(why.contains("carbon 302 (energy-charts-carbon,"), "{why}");
 }

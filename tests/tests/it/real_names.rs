@@ -70,7 +70,7 @@ fn full_names_lead_to_a_site_with_the_real_name_or_to_a_warning() {
         assert_eq!(said.contains(WARNING), is_warned, "{namespace}: {said}");
         assert_eq!(place(net, namespace, name), expected);
     }
-    let why = said(&ctl(net, "why full -n taken"));
+    let why = said(&ctl(net, "why full -n taken --details"));
     assert!(why.contains("full names"), "{why}");
     let kept = net.site("stockholm").cluster_get(&["namespaces", "taken"]);
     assert!(kept.unwrap()["metadata"]["labels"]["krake.dev/namespace"].is_null());

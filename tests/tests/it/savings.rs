@@ -135,7 +135,7 @@ fn the_built_in_day_saves_carbon_and_cost_and_its_clock_stops() {
         );
         assert!(actual < total["withoutWaiting"][quantity].as_f64(), "{log}");
     }
-    let why = succeeded(&ctl(&net, "why render"));
+    let why = succeeded(&ctl(&net, "why render --details"));
     assert!(why.contains("over 8 hours (published)"), "{why}");
     let day = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/day.csv");
     let replayed = succeeded(&net.krakectl(&["simulate", "--trace", day]));

@@ -64,7 +64,7 @@ fn each_site_gets_its_share_and_its_values(net: &Testnet) {
         table.contains(" paris,stockholm ") && table.contains("/2 sites"),
         "{table}"
     );
-    let why = succeeded(&ctl(net, "why shop"));
+    let why = succeeded(&ctl(net, "why shop --details"));
     assert!(
         why.contains("runs at stockholm, paris") && why.contains("Slot 1, paris"),
         "{why}"

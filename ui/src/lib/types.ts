@@ -47,6 +47,7 @@ export interface App {
   /** Whether a drain leaves it where it is. */
   stays: boolean;
   transfer: AppTransfer | null;
+  unreadySince: Timestamp | null;
   /** Changes whenever its details do. */
   version: string;
   /** The wishes that are not met. */
@@ -87,9 +88,12 @@ export type AppUid = string;
 /** A backend of a site. */
 export interface Backend {
   free: Resources;
+  gateway: SeenGateway | null;
   healthy: boolean;
   message: string;
   name: string;
+  /** Kubernetes, OpenShift, OpenStack or vSphere. Nodes up to version 0.5.0 do not tell it. */
+  platform: string | null;
   reserved: Resources;
   total: Resources;
 }
@@ -301,10 +305,18 @@ export interface Failure {
 
 /** The federation, as the node that serves the stream sees it. */
 export interface Federation {
+  /** The number of the catalog's groups. */
+  groups: number;
   /** Whether that node has lost contact with most others. */
   isolated: boolean;
+  /** How many of them each site leads. */
+  leads: Record<string, number>;
   name: string;
+  /** The start and the end of the day that a testnet plays. Empty if it plays none. */
+  playedDay: Timestamp[];
   servedBy: string;
+  /** In how many of them each site votes. */
+  votes: Record<string, number>;
 }
 
 /** The figures of some applications over some time. */
@@ -332,10 +344,20 @@ export type Filter = 'Lost' | 'Cordoned' | 'Stale' | 'Label' | 'Metric' | 'Kind'
 
 /** A problem of the federation. */
 export interface Finding {
-  /** How to fix it. */
+  /** The first applications that it affects, as `NAMESPACE/NAME`. */
+  applications: string[];
+  /** How to fix it. The safe step comes first. */
   help: string;
+  /** What it means for applications, if the problem does not say that. */
+  impact: string[];
   /** What is wrong. */
   problem: string;
+  /** How urgent it is. */
+  severity: Severity;
+  /** When it began, if that is known. */
+  since: Timestamp | null;
+  /** The sites that it is about. */
+  sites: string[];
 }
 
 /**
@@ -639,6 +661,19 @@ export interface Scenario {
   set: Setting[];
 }
 
+/**
+ * The gateway of a backend. Its certificates are only counted, because their names are those of
+ * other users' applications.
+ */
+export interface SeenGateway {
+  /** The number of certificates that it has or wants. */
+  certificates: number;
+  /** How many of these it lacks, or cannot renew. */
+  failingCertificates: number;
+  /** Whether it has stopped asking its node for routes. */
+  silent: boolean;
+}
+
 /** Another value of a metric at a site. */
 export interface Setting {
   /** The metric. */
@@ -648,6 +683,9 @@ export interface Setting {
   /** The value, in the metric's unit. */
   value: number;
 }
+
+/** How urgent a finding is. The worst comes first. */
+export type Severity = 'critical' | 'major' | 'minor';
 
 /** What would happen. */
 export interface Simulation {
@@ -844,6 +882,11 @@ export interface Why {
   history: DecisionSummary[];
   /** Its Jobs that may wait. */
   jobs: JobStatus[];
+  /**
+   * What would make it move, after the words "it moves". Absent at several sites, and at nodes
+   * up to version 0.5.0.
+   */
+  moves: string | null;
   /** What the answering node would decide now. Nodes of version 0.1.0 do not say it. */
   now: DecisionRecord | null;
   /** What the answering node would decide now for each slot. */

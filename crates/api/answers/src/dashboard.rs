@@ -14,6 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::applications::{Placement, StoredApp};
+pub use self::event::SeenGateway;
 #[cfg(test)]
 pub(crate) use self::event::Update;
 pub use self::model::{Cursor, Examined, Model};

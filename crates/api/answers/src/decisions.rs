@@ -15,6 +15,10 @@ pub struct Why {
     /// What the answering node would decide now. Nodes of version 0.1.0 do not say it.
     #[serde(default)]
     pub now: Option<DecisionRecord>,
+    /// What would make it move, after the words "it moves". Absent at several sites, and at nodes
+    /// up to version 0.5.0.
+    #[serde(default)]
+    pub moves: Option<String>,
     /// The decision of each slot, if the application runs at several sites.
     #[serde(default)]
     pub slots: Vec<DecisionRecord>,

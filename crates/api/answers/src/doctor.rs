@@ -1,29 +1,71 @@
 //! The rules by which `krakectl doctor` and the dashboard find problems in the answers of a node.
 
 mod applications;
+mod causes;
 mod links;
 mod metrics;
 
+use krake_model::Timestamp;
 use krake_model::application::CONTAINER_TROUBLE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 pub use self::applications::{of_data, of_drained, of_transfers};
+pub use self::causes::{Resident, diagnose, of_overload};
 pub use self::links::{Relayed, note_on_relays, of_only_relays};
 pub use self::metrics::{Reported, of_lacking_metrics};
-use crate::status::{ConsensusPeers, FederationStatus, SiteStatus};
+use crate::status::ConsensusPeers;
 
 /// The most applications that are named.
 pub const APPLICATIONS_MAX: usize = 20;
 
+/// How urgent a finding is. The worst comes first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub enum Severity {
+    /// Applications are down, lack their data, or cannot be changed.
+    Critical,
+    /// Something does not work, or the next failure would cost more than it should.
+    #[default]
+    Major,
+    /// It can wait for the next working day.
+    Minor,
+}
+
+impl Severity {
+    /// The word for it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Critical => "critical",
+            Self::Major => "major",
+            Self::Minor => "minor",
+        }
+    }
+}
+
 /// A problem of the federation.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Finding {
     /// What is wrong.
     pub problem: String,
-    /// How to fix it.
+    /// How to fix it. The safe step comes first.
     pub help: String,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// When it began, if that is known.
+    pub since: Option<Timestamp>,
+    /// What it means for applications, if the problem does not say that.
+    pub impact: Vec<String>,
+    /// The sites that it is about.
+    pub sites: Vec<String>,
+    /// The first applications that it affects, as `NAMESPACE/NAME`.
+    pub applications: Vec<String>,
+    /// Whether it affects all applications at its sites.
+    #[serde(skip)]
+    is_of_whole_site: bool,
 }
 
 impl Finding {
@@ -32,94 +74,42 @@ impl Finding {
         Self {
             problem: problem.into(),
             help: help.into(),
+            ..Self::default()
         }
     }
-}
 
-/// The problems that a node's status shows, and how to fix them.
-pub fn of_status(status: &FederationStatus) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let has_leaders = status.groups.iter().all(|group| group.leader.is_some());
-    if status.sites.is_empty() || (has_leaders && status.catalog_age_seconds.is_none()) {
-        let asked = &status.served_by;
-        findings.push(Finding::new(
-            format!("{asked} does not have the whole catalog yet"),
-            format!("it copies the catalog from the other nodes; if that does not end, the log of {asked} says why"),
-        ));
+    /// Sets how urgent it is.
+    #[must_use]
+    pub fn rated(self, severity: Severity) -> Self {
+        Self { severity, ..self }
     }
-    if status.isolated {
-        let problem = format!(
-            "{} has lost contact with most other sites: its applications stay there until it reaches them again",
-            status.served_by
-        );
-        let help =
-            "start their nodes, or fix its network: nodes reach each other on TCP or UDP port 7444";
-        findings.push(Finding::new(problem, help));
-    }
-    let wrong = status.sites.iter().filter(|site| site.state != "Alive");
-    findings.extend(wrong.map(site_finding));
-    findings.extend(group_findings(status));
-    findings
-}
 
-fn site_finding(site: &SiteStatus) -> Finding {
-    let name = &site.name;
-    match site.state.as_str() {
-        "Unknown" => Finding::new(
-            format!("{name} has not been heard yet"),
-            "wait a moment; if it stays silent, start its node, or fix its network",
-        ),
-        "Restarting" => Finding::new(
-            format!("{name} is restarting: its node was stopped in order"),
-            "start its node; most of its applications wait up to 2 minutes before they fail over",
-        ),
-        "ReadOnly" => Finding::new(
-            format!("{name} is read-only: its disk is full or hangs (see its log)"),
-            "free space on the disk of its data directory; it then recovers by itself",
-        ),
-        state => Finding::new(
-            format!("{name} is {}", state.to_lowercase()),
-            format!(
-                "start its node, or fix its network; if it is permanently lost: `krakectl delete site {name} --force`"
-            ),
-        ),
+    /// Names a site that it is about. While that site is silent, its silence counts as the cause.
+    #[must_use]
+    pub fn at(mut self, site: &str) -> Self {
+        self.sites.push(site.to_owned());
+        self
     }
-}
 
-fn group_findings(status: &FederationStatus) -> Vec<Finding> {
-    let help = "`krakectl consensus status` shows which voters are missing: start their nodes; if a majority is permanently lost: `krake-node restore --help`";
-    let mut findings = Vec::new();
-    let alive = |voter: &&String| {
-        let site = status.sites.iter().find(|site| site.name == **voter);
-        site.is_some_and(|site| site.state == "Alive")
-    };
-    let leaderless: Vec<&str> = status
-        .groups
-        .iter()
-        .filter(|group| group.leader.is_none())
-        .map(|group| group.group.as_str())
-        .collect();
-    if !leaderless.is_empty() {
-        let problem = format!(
-            "no leader for {}: their applications cannot be changed now",
-            ranges(&leaderless)
-        );
-        findings.push(Finding::new(problem, help));
+    /// Names an application that it affects.
+    #[must_use]
+    pub fn of(mut self, application: &str) -> Self {
+        self.applications.push(application.to_owned());
+        self
     }
-    let minority: Vec<&str> = status
-        .groups
-        .iter()
-        .filter(|group| {
-            let there = group.voters.iter().filter(alive).count();
-            group.leader.is_some() && !group.voters.is_empty() && there * 2 <= group.voters.len()
-        })
-        .map(|group| group.group.as_str())
-        .collect();
-    if !minority.is_empty() {
-        let problem = format!("no majority of voters is alive for {}", ranges(&minority));
-        findings.push(Finding::new(problem, help));
+
+    /// Takes the beginning from a time in an object.
+    fn since(self, time: &Value) -> Self {
+        let since = Timestamp::deserialize(time).ok();
+        Self { since, ..self }
     }
-    findings
+
+    fn at_all_of(self, site: &str) -> Self {
+        Self {
+            is_of_whole_site: true,
+            ..self.at(site)
+        }
+    }
 }
 
 /// Names of groups with ranges, such as `meta, 0–3, 7`.
@@ -171,19 +161,19 @@ pub fn of_peers(peers: &ConsensusPeers) -> Vec<Finding> {
             findings.push(Finding::new(
                 format!("{asked} is not connected to {site} ({addresses})"),
                 format!("check that its node runs and that {asked} can reach it there; to change the address, set `peers.advertise` at {site} or, if {asked} cannot learn the new address from other nodes, `peers.contacts` at {asked}"),
-            ));
+            ).at(site));
         } else if peer.state == "Silent" {
             findings.push(Finding::new(
                 format!("the catalog of {site} does not answer, although its node runs"),
-                "its log says why; restart its node",
-            ));
+                "run `krakectl doctor` there, because its machine may be overloaded; otherwise its log says why, and a restart of its node helps",
+            ).at(site));
         } else if peer.reluctant {
             findings.push(Finding::new(
                 format!(
                     "leadership moves away from {site}: its disk is slow, or a replica there failed"
                 ),
                 "its log says which; check what else uses the disk, or report the failure",
-            ));
+            ).at(site).rated(Severity::Minor));
         }
     }
     findings
@@ -205,12 +195,14 @@ pub fn of_backends(site: &Value) -> Option<Finding> {
             format!("{backend}: {reason}")
         })
         .collect();
+    let silent = backends.values().map(|backend| &backend["silentSince"]);
+    let latest = silent.max_by_key(|since| since.as_str())?;
     Some(Finding::new(
         format!("{name} has no healthy backend ({})", reasons.join("; ")),
         format!(
             "check that its cluster or cloud runs, and that [[backends]] at {name} gives access to it"
         ),
-    ))
+    ).at_all_of(name).since(latest))
 }
 
 /// The finding for an Application or a Placement whose containers fail or cannot start.
@@ -219,9 +211,11 @@ pub fn of_containers(placement: &Value) -> Option<Finding> {
     let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
     placement["status"]["copies"].as_array()?.iter().find_map(|copy| {
         let message = copy["message"].as_str().filter(|text| text.contains(CONTAINER_TROUBLE))?;
-        Some(Finding::new(
-            format!("{namespace}/{name} is not ready at {}: {message}", copy["site"].as_str()?),
-            format!("check its image and its command; krakectl logs {namespace}/{name} shows its output"),
-        ))
+        let (app, site) = (format!("{namespace}/{name}"), copy["site"].as_str()?);
+        let finding = Finding::new(
+            format!("{app} is not ready at {site}: {message}"),
+            format!("`krakectl logs {app}` shows its output; check its image and its command, or go back with `krakectl rollout undo {app}`"),
+        );
+        Some(finding.of(&app).at(site).since(&copy["since"]))
     })
 }

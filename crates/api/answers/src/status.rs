@@ -1,5 +1,6 @@
 //! The answers of a node that the rules read.
 
+use krake_model::Timestamp;
 use serde::{Deserialize, Serialize};
 
 /// The answer of `/v1/status`.
@@ -17,6 +18,12 @@ pub struct FederationStatus {
     /// state of all groups yet, or a group has no leader.
     #[serde(default = "just_now")]
     pub catalog_age_seconds: Option<f64>,
+    /// That node's clock. Nodes up to version 0.5.0 tell neither this nor the load.
+    #[serde(default)]
+    pub now: Option<Timestamp>,
+    /// The processes that run or wait on its machine, for each core.
+    #[serde(default)]
+    pub load_per_core: Option<f64>,
     /// The sites of all members.
     pub sites: Vec<SiteStatus>,
     /// The groups of the catalog.
@@ -55,6 +62,9 @@ pub struct SiteStatus {
     /// Addresses where other nodes reach it.
     #[serde(default)]
     pub addresses: Vec<String>,
+    /// Since when the answering node has not heard it. That is never before the node's own start.
+    #[serde(default, rename = "silentSince")]
+    pub silent_since: Option<Timestamp>,
 }
 
 /// A group of the catalog as the answering node sees it.

@@ -435,6 +435,9 @@ pub struct WhyArgs {
     /// The application, as NAME or NAMESPACE/NAME
     #[arg(value_name = "[NS/]APP")]
     pub app: String,
+    /// Also show the numbers of all sites, the copies and earlier decisions
+    #[arg(long)]
+    pub details: bool,
     /// How recent the answer must be [default: strong]
     #[arg(long, value_enum, value_name = "strong|session|local")]
     pub consistency: Option<WhyConsistency>,

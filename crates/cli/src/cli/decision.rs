@@ -5,7 +5,7 @@ mod slots;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use krake_model::application::CopyStatus;
+use krake_model::application::{CopyState, CopyStatus};
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
 use krake_model::jobs::JobState;
 use krake_model::{AppKey, Timestamp};
@@ -14,6 +14,7 @@ use serde_json::json;
 use super::apply;
 use super::args::{PlanArgs, WhyArgs};
 use super::exit::Exit;
+use super::format::Format;
 use super::output::{Table, cell, number_text, or_dash};
 use super::report::{Failure, Outcome, Report};
 use super::session::Session;
@@ -319,13 +320,25 @@ fn copies(copies: &[CopyStatus], now: Timestamp) -> String {
         .to_string()
 }
 
-/// The decision of an application at one site, and what would be decided now.
-fn explained(app: &AppKey, record: &DecisionRecord, why: &Why, now: Timestamp) -> String {
-    let mut text = match &record.chosen {
-        Some(site) => format!("{app} runs at {site}"),
-        None => format!("{app} runs nowhere"),
+/// Where an application at one site runs, why, and what would make it move.
+fn brief(app: &AppKey, record: &DecisionRecord, why: &Why) -> String {
+    let place =
+        (record.chosen.as_ref()).map_or_else(|| "nowhere".to_owned(), |site| format!("at {site}"));
+    let outlook = match (&why.moves, &why.now) {
+        _ if record.chosen.is_none() => "it starts as soon as a site fits".to_owned(),
+        (Some(moves), _) => format!("it moves  {moves}"),
+        (None, Some(now)) => format!("now       {}", now.reason),
+        (None, None) => "the node does not tell what would make it move".to_owned(),
     };
-    let _ = writeln!(text, ": {}", record.reason);
+    format!(
+        "{app} runs {place}\n  because   {}\n  {outlook}\n",
+        record.reason
+    )
+}
+
+/// The numbers of that decision, and what would be decided now.
+fn details(record: &DecisionRecord, why: &Why, now: Timestamp) -> String {
+    let mut text = "\n".to_owned();
     let trigger = json!(record.trigger);
     let _ = writeln!(
         text,
@@ -351,14 +364,18 @@ fn explained(app: &AppKey, record: &DecisionRecord, why: &Why, now: Timestamp) -
     text
 }
 
-/// The text that `why` prints.
-pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
+/// The text that `why` prints. The tables are only part of it `with_details`.
+pub fn why_text(app: &AppKey, why: &Why, now: Timestamp, with_details: bool) -> String {
     let mut text = match &why.decision {
-        _ if !why.slots.is_empty() => slots::why_text(app, why, now),
+        _ if !why.slots.is_empty() && with_details => {
+            slots::brief(app, why) + &slots::details(why, now)
+        }
+        _ if !why.slots.is_empty() => slots::brief(app, why),
         _ if why.copies.is_empty() && !why.jobs.is_empty() => {
             format!("{app} waits for a better hour; no site has reserved room for it yet\n")
         }
-        Some(record) => explained(app, record, why, now),
+        Some(record) if with_details => brief(app, record, why) + &details(record, why, now),
+        Some(record) => brief(app, record, why),
         None if app.name == krake_model::plain::APP => {
             return format!(
                 "{app} has no placement decision yet; a site is chosen when an object of the namespace has pods\n"
@@ -370,7 +387,12 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
             );
         }
     };
-    if !why.copies.is_empty() {
+    let is_unwell = |copy: &CopyStatus| copy.state != CopyState::Ready && copy.message.is_some();
+    if why
+        .copies
+        .iter()
+        .any(|copy| with_details || is_unwell(copy))
+    {
         let _ = write!(text, "\n{}", copies(&why.copies, now));
     }
     if !why.jobs.is_empty() {
@@ -380,7 +402,7 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
     if why.jobs.iter().any(|job| job.state == JobState::Waiting) {
         let _ = writeln!(text, "  `krakectl start {app}` ends the waiting");
     }
-    if !why.history.is_empty() {
+    if with_details && !why.history.is_empty() {
         let table = Table::indented("  ", &why.history)
             .column("EARLIER", |entry| clock(entry.decided_at, now))
             .column("OUTCOME", |entry| entry.outcome)
@@ -412,11 +434,16 @@ pub async fn why(session: &Session, arguments: &WhyArgs) -> Outcome {
     let answer = session.client.send(&Request::get(path)).await;
     let answer = answer.map_err(|error| missing(&app, error))?;
     let text = if arguments.output.is_table() {
-        why_text(&app, &answer.json()?, now())
+        let with_details = arguments.details || arguments.output == Format::Wide;
+        why_text(&app, &answer.json()?, now(), with_details)
     } else {
         arguments.output.print(&answer.json()?)
     };
     session.ui.out(&text)?;
+    if session.ui.terminal && arguments.output == Format::Table && !arguments.details {
+        let dimmed = anstyle::Style::new().dimmed();
+        (session.ui).note_in(dimmed, "--details shows the numbers of all sites");
+    }
     session.footer();
     Ok(())
 }

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use krake_answers::doctor::{
-    APPLICATIONS_MAX, Finding, of_backends, of_containers, of_data, of_drained, of_peers,
-    of_refusal, of_status, of_transfers,
+    APPLICATIONS_MAX, Finding, Resident, diagnose, of_backends, of_containers, of_data, of_drained,
+    of_overload, of_peers, of_refusal, of_transfers,
 };
 use krake_answers::transfers::facts;
 use serde::Deserialize;
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::applications::{around, key_of, local};
 use super::args::TableOutput;
-use super::decision::now;
+use super::decision::{now, short_duration};
 use super::exit::Exit;
 use super::login::Identity;
 use super::report::{Failure, Outcome};
@@ -34,17 +34,29 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     let mut findings = examine(session, &status).await?;
     let Checks {
         findings: checked,
-        warnings,
+        mut warnings,
         mut notes,
     } = checks(session).await?;
     findings.extend(checked);
-    let (about_data, on_data) = data_and_drains(session).await?;
-    notes.extend(on_data);
-    findings.extend(about_data);
+    let sites = local(session, SITES).await?;
+    let apps = applications(session, &sites).await?;
+    findings.extend(sites.iter().filter_map(|site| of_drained(site, &apps)));
+    findings.extend(apps.iter().filter_map(of_data).take(APPLICATIONS_MAX));
+    findings.extend(apps.iter().flat_map(of_transfers).take(APPLICATIONS_MAX));
     findings.extend(containers(session).await?);
+    notes.extend(apps.iter().flat_map(on_transfers).take(APPLICATIONS_MAX));
+    let residents = Vec::from_iter(apps.iter().map(|app| (key_of(app), Resident::of(app))));
+    let residents = Vec::from_iter(residents.iter().map(|(key, one)| (key, one)));
+    let findings = diagnose(&status, findings, &residents);
+    let is_news = |one: &Finding| {
+        !findings
+            .iter()
+            .any(|found| found.problem.contains(&one.problem))
+    };
+    warnings.extend(of_overload(&status).filter(is_news));
     let output = &arguments.output;
     session.ui.out(&if output.is_table() {
-        text(&status.served_by, &notes, &findings, &warnings)
+        text(&status, &notes, &findings, &warnings)
     } else {
         output.print(
             &json!({"servedBy": status.served_by, "findings": findings, "warnings": warnings}),
@@ -75,15 +87,11 @@ async fn containers(session: &Session) -> Outcome<Vec<Finding>> {
     Ok(findings.take(APPLICATIONS_MAX).collect())
 }
 
-/// Applications that lack their data, and those that stay at drained sites. A user who may not list
-/// all applications learns of those at its sites and in the current namespace. The notes are about
-/// standbys and moves with data, also those that are well.
-async fn data_and_drains(session: &Session) -> Outcome<(Vec<Finding>, Vec<String>)> {
-    let mut drained = local(session, SITES).await?;
-    drained.retain(|site| site["spec"]["draining"] == true);
-    let names = drained
-        .iter()
-        .filter_map(|site| site["metadata"]["name"].as_str());
+/// The applications. A user who may not list all gets those at its sites and in the current
+/// namespace.
+async fn applications(session: &Session, sites: &[Value]) -> Outcome<Vec<Value>> {
+    let drained = sites.iter().filter(|site| site["spec"]["draining"] == true);
+    let names = drained.filter_map(|site| site["metadata"]["name"].as_str());
     let apps = match around(session, &names.collect::<Vec<_>>()).await {
         Err(error) if error.is_forbidden() => {
             let own = Resource::applications().collection(Some(&session.namespace));
@@ -96,18 +104,13 @@ async fn data_and_drains(session: &Session) -> Outcome<(Vec<Finding>, Vec<String
         }
         all => all,
     };
-    let apps = unless_refused(apps)?;
-    let staying = drained.iter().filter_map(|site| of_drained(site, &apps));
-    let lacking = apps.iter().filter_map(of_data).take(APPLICATIONS_MAX);
-    let copying = apps.iter().flat_map(of_transfers).take(APPLICATIONS_MAX);
-    let notes = apps.iter().flat_map(|app| {
-        let facts = facts(app, now()).into_iter();
-        facts.map(|(heading, fact)| format!("{heading} of {}: {fact}", key_of(app)))
-    });
-    Ok((
-        staying.chain(lacking).chain(copying).collect(),
-        notes.take(APPLICATIONS_MAX).collect(),
-    ))
+    unless_refused(apps)
+}
+
+/// Notes about an application's standby and its move with data, also if they are well.
+fn on_transfers(app: &Value) -> impl Iterator<Item = String> {
+    let facts = facts(app, now()).into_iter();
+    facts.map(|(heading, fact)| format!("{heading} of {}: {fact}", key_of(app)))
 }
 
 fn unless_refused(objects: Result<Vec<Value>, ClientError>) -> Outcome<Vec<Value>> {
@@ -128,12 +131,12 @@ struct Checks {
     notes: Vec<String>,
 }
 
-/// Finds all problems that the answering node knows of. `status` is its answer to `/v1/status`.
+/// Finds the problems of members and backends. `status` is the node's answer to `/v1/status`.
 ///
 /// # Errors
 /// When no node answers.
 pub async fn examine(session: &Session, status: &FederationStatus) -> Outcome<Vec<Finding>> {
-    let mut findings = of_status(status);
+    let mut findings = Vec::new();
     let peers = Request::get("/v1/consensus/peers");
     match session.client.send(&peers).await {
         Ok(answer) => findings.extend(of_peers(&answer.json()?)),
@@ -147,15 +150,36 @@ pub async fn examine(session: &Session, status: &FederationStatus) -> Outcome<Ve
     Ok(findings)
 }
 
-fn text(asked: &str, notes: &[String], findings: &[Finding], warnings: &[Finding]) -> String {
-    let mut text = format!("as {asked} sees it\n\n");
+fn text(
+    status: &FederationStatus,
+    notes: &[String],
+    findings: &[Finding],
+    warnings: &[Finding],
+) -> String {
+    let mut text = format!("as {} sees it\n\n", status.served_by);
     if !notes.is_empty() {
         let _ = writeln!(text, "{}\n", notes.join("\n"));
     }
-    for Finding { problem, help } in findings {
-        let _ = writeln!(text, "! {problem}\n  help: {help}");
+    for finding in findings {
+        let _ = write!(text, "! {}\n  {}", finding.problem, finding.severity.name());
+        if let Some(since) = finding.since {
+            let lasted = short_duration(status.now.unwrap_or_else(now).millis_since(since));
+            let _ = write!(text, ", since {} ({lasted} ago)", since.to_seconds_string());
+        }
+        text.push('\n');
+        for impact in &finding.impact {
+            let _ = writeln!(text, "  {impact}");
+        }
+        if !finding
+            .applications
+            .iter()
+            .all(|app| finding.problem.contains(app))
+        {
+            let _ = writeln!(text, "  affects: {}", finding.applications.join(", "));
+        }
+        let _ = writeln!(text, "  help: {}", finding.help);
     }
-    for Finding { problem, help } in warnings {
+    for Finding { problem, help, .. } in warnings {
         let _ = writeln!(text, "warning: {problem}\n  help: {help}");
     }
     if findings.is_empty() && warnings.is_empty() {

@@ -49,7 +49,10 @@ pub fn find<'a>(resources: &'a [Resource], word: &str) -> Outcome<&'a Resource> 
     )
     .note("kubectl shows plain objects, such as Deployments and custom resources");
     let all: Vec<&str> = resources.iter().map(|r| r.name.as_str()).collect();
+    let is_machine =
+        ["vm", "machine", "virtualmachine"].contains(&word.to_lowercase().trim_end_matches('s'));
     Err(match closest(word, names()) {
+        _ if is_machine => report.help("machines are listed as pods: `krakectl get pods`"),
         Some(close) => report.help(format!("did you mean `{close}`?")),
         None => report.help(format!("kinds: {}", all.join(", "))),
     }

@@ -73,12 +73,13 @@ fn obstacles<'a>(decision: &'a DecisionRecord, site: &str) -> Vec<&'a str> {
         .collect()
 }
 
-/// The warning for an application whose machines with data leave another site than `to`.
+/// The warning for an application whose machines with data leave a silent site for `to`.
 fn twice(app: &Value, to: &str) -> Option<String> {
     let manifests = app["spec"]["source"]["manifests"].as_array()?;
     let machine = Claims::of(manifests).machines.pop_first()?;
     let copies = app["status"]["copies"].as_array()?.iter();
-    let mut sites = copies.filter_map(|copy| copy["site"].as_str());
+    let silent = copies.filter(|copy| copy["state"] == "Unknown");
+    let mut sites = silent.filter_map(|copy| copy["site"].as_str());
     let left = sites.find(|site| *site != to)?;
     Some(format!(
         "warning: if {left} is only cut off, it still runs {machine}. That machine is powered off and kept when the site is reached"

@@ -344,9 +344,16 @@ impl Session {
             text = format!("{text}{dot} {heard}/{members} sites");
         }
         if is_partial {
-            self.ui.note(&format!(
-                "warning: {text}; it has no contact with the others"
-            ));
+            let missing = view.coverage.map_or(0, |(heard, members)| members - heard) as usize;
+            let sites = match (
+                view.unheard.join(", "),
+                missing.saturating_sub(view.unheard.len()),
+            ) {
+                (named, 0) => named,
+                (named, more) if named.is_empty() => format!("{more} of them"),
+                (named, more) => format!("{named} and {more} more"),
+            };
+            (self.ui).note(&format!("warning: {text}; no contact with {sites}"));
         } else {
             self.ui.note_in(anstyle::Style::new().dimmed(), &text);
         }

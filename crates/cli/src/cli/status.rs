@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use krake_answers::doctor::{Finding, ranges};
+use krake_answers::doctor::{Finding, diagnose, ranges};
 use tokio::time::Instant;
 
 use super::args::StatusArgs;
@@ -148,14 +148,12 @@ const fn may_pass(exit: Exit) -> bool {
 async fn look(session: &Session) -> Outcome<(serde_json::Value, FederationStatus, Vec<Finding>)> {
     let answer = session.client.send(&Request::get("/v1/status")).await?;
     let status: FederationStatus = answer.json()?;
-    let findings = doctor::examine(session, &status).await?;
+    let findings = diagnose(&status, doctor::examine(session, &status).await?, &[]);
     Ok((answer.json()?, status, findings))
 }
 
 #[cfg(test)]
 mod tests {
-    use krake_answers::doctor::of_status;
-
     use super::*;
 
     fn status() -> FederationStatus {
@@ -178,44 +176,7 @@ mod tests {
 
     #[test]
     fn a_healthy_federation_has_no_problems() {
-        assert_eq!(of_status(&status()), []);
+        assert_eq!(diagnose(&status(), Vec::new(), &[]), []);
         insta::assert_snapshot!(text(&status(), &[]));
-    }
-
-    fn problems(status: &FederationStatus) -> Vec<String> {
-        let findings = of_status(status).into_iter();
-        findings.map(|finding| finding.problem).collect()
-    }
-
-    #[test]
-    fn a_node_without_the_catalog_is_not_well() {
-        let why = "dresden does not have the whole catalog yet";
-        let mut copying = status();
-        copying.catalog_age_seconds = None;
-        assert_eq!(problems(&copying), [why]);
-        let mut new = status();
-        (new.sites, new.groups) = (Vec::new(), Vec::new());
-        assert_eq!(problems(&new), [why]);
-    }
-
-    #[test]
-    fn what_is_wrong_is_said() {
-        let mut status = status();
-        status.sites[1].state = "Lost".to_owned();
-        status.sites[2].state = "Suspect".to_owned();
-        status.sites[0].state = "ReadOnly".to_owned();
-        status.groups[3].leader = None;
-        status.isolated = true;
-        assert_eq!(
-            problems(&status),
-            [
-                "dresden has lost contact with most other sites: its applications stay there until it reaches them again",
-                "dresden is read-only: its disk is full or hangs (see its log)",
-                "paris is lost",
-                "lisbon is suspect",
-                "no leader for 2: their applications cannot be changed now",
-                "no majority of voters is alive for meta, 0-1, 3",
-            ]
-        );
     }
 }

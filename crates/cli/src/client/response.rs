@@ -48,6 +48,8 @@ pub struct View {
     pub age: Option<String>,
     /// The number of members that the node has contact with, and of all members.
     pub coverage: Option<(u32, u32)>,
+    /// The first sites that it has no contact with. Nodes up to version 0.5.0 name none.
+    pub unheard: Vec<String>,
 }
 
 impl View {
@@ -67,6 +69,9 @@ impl View {
             served_by: header_text(headers, "krake-served-by"),
             age,
             coverage,
+            unheard: (header_text(headers, "krake-unheard").iter())
+                .flat_map(|names| names.split(',').map(str::to_owned))
+                .collect(),
         }
     }
 

@@ -381,12 +381,15 @@ fn plan_and_why_explain() {
     );
     assert_eq!(federation.app("shop"), None, "a plan changes nothing");
 
-    let why = krakectl.run(&["why", "team/shop"]).ok();
+    let short = krakectl.run(&["why", "team/shop"]).ok().stdout;
+    assert_eq!(short.lines().count(), 3, "{short}");
+    let why = krakectl.run(&["why", "team/shop", "--details"]).ok();
+    assert!(why.stdout.starts_with(&short));
     insta::assert_snapshot!("why", why.stdout);
     // Nodes of version 0.1.0 only tell the stored decision.
-    let why = krakectl.run(&["why", "settled"]).ok().stdout;
+    let why = krakectl.run(&["why", "settled", "--details"]).ok().stdout;
     let [stored, now] = [
-        "runs at dresden: dresden has the best score",
+        "runs at dresden\n  because   dresden has the best score",
         "Now, as dresden sees it: dresden stays: paris is no better",
     ];
     assert!(why.contains(stored) && why.contains(now), "{why}");
@@ -394,14 +397,14 @@ fn plan_and_why_explain() {
         serde_json::from_str(&krakectl.run(&["why", "shop", "-o", "json"]).ok().stdout).unwrap();
     assert_eq!(json["decision"]["app"]["namespace"], "default");
     for consistency in ["strong", "session", "local"] {
-        let why = krakectl.run(&["why", "shop", "--consistency", consistency]);
+        let why = krakectl.run(&["why", "shop", "--details", "--consistency", consistency]);
         // The test's node returns the consistency level that it was asked for.
         let asked = format!("consistency={consistency}");
         assert!(why.ok().stdout.contains(&asked), "{asked}");
     }
     let session = ["--consistency", "session", "--resource-version", "7"];
     let why = krakectl
-        .run(&[&["why", "shop"][..], &session].concat())
+        .run(&[&["why", "shop", "--details"][..], &session].concat())
         .ok();
     let asked = "consistency=session&resourceVersion=7";
     assert!(why.stdout.contains(asked), "{}", why.stdout);

@@ -63,7 +63,8 @@ fn what_a_node_without_a_majority_has_is_shown_as_it_advises() {
         assert!(shown.stdout.contains("shop"), "{}", shown.stdout);
         let age = "as dresden has it: up to 4s 200ms old";
         assert!(shown.stderr.contains(age), "{}", shown.stderr);
-        let view = "warning: view of dresden, up to 4s 200ms old · 1/2 sites";
+        let view =
+            "warning: view of dresden, up to 4s 200ms old · 1/2 sites; no contact with 1 of them";
         assert!(shown.stderr.contains(view), "{}", shown.stderr);
         let quiet = krakectl.run(&[&local[..], &["-q"]].concat()).ok();
         assert_eq!(quiet.stderr, "");

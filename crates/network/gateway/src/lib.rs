@@ -7,8 +7,8 @@
 //! the last ones stay valid without it.
 //!
 //! For HTTPS, `acme` orders the `certificates` that the routes ask for, and all gateways answer its
-//! `challenges`. Each `failure` has a cause, which `usage` counts for its application. `checks` tells
-//! the node when a new machine serves.
+//! `challenges`. Each `failure` has a cause, which `usage` counts for its application. `checks`
+//! tells the node when a new machine serves.
 
 mod acme;
 mod certificates;

@@ -9,7 +9,8 @@ use crate::Node;
 
 const NODES: &str = "other nodes";
 const DIALS_OUT: &str = "Without its port for other nodes, this site can only dial out. It is still a full member:
-  - It reaches other such sites through a site that both reach. A gateway that relays for them can read the traffic of applications.
+  - It reaches other such sites through a site that both reach. A gateway that relays for them can
+    read the traffic of applications.
   - If only one site of the federation can be dialled, its loss can stop the catalog. `krakectl doctor` warns of that.";
 
 /// A port of this site that others have to reach.

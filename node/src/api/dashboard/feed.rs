@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
-use krake_answers::dashboard::{Cursor, Examined, Model, Scope, SeenSite, StoredApp};
+use krake_answers::dashboard::{Cursor, Examined, Model, Scope, SeenGateway, SeenSite, StoredApp};
 use krake_consensus::Entry;
 use krake_gossip::Seen;
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::findings::Examinations;
 use crate::access::Caller;
-use crate::api::{ApiState, status};
+use crate::api::{ApiState, savings, status};
 use crate::catalog::{Catalog, parse};
 use crate::clock::now;
 use crate::federation::Federation;
@@ -60,6 +60,22 @@ fn stored_app(
     })
 }
 
+/// The gateways of each node, by backend.
+fn gateways(federation: &Federation) -> BTreeMap<NodeId, BTreeMap<String, SeenGateway>> {
+    let mut all = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for (at, gateway) in federation.gateways().into_values() {
+        let certificates = gateway.announcement.certificates.values();
+        let seen = SeenGateway {
+            silent: gateway.is_silent,
+            certificates: certificates.len(),
+            failing_certificates: (certificates.filter(|one| !one.valid || one.problem.is_some()))
+                .count(),
+        };
+        all.entry(at.node).or_default().insert(at.backend, seen);
+    }
+    all
+}
+
 impl Feed {
     pub(super) fn new() -> Self {
         Self {
@@ -76,7 +92,7 @@ impl Feed {
         cursor: &mut Cursor,
     ) -> String {
         if self.updated_at.is_none_or(|at| at.elapsed() >= LASTS) {
-            self.update(&shared.parts.federation);
+            self.update(shared);
         }
         let grants = (shared.parts.access.directory().policy).grants(&caller.principal);
         let namespaces = Vec::from_iter(grants.iter().map(|grant| grant.namespace.as_str()));
@@ -92,14 +108,15 @@ impl Feed {
         self.model.event(&scope, examined, cursor, now())
     }
 
-    fn update(&mut self, federation: &Federation) {
+    fn update(&mut self, shared: &ApiState) {
+        let federation = &shared.parts.federation;
         self.model.next_version();
         self.read_sites(federation);
         self.read_applications(&federation.catalog);
         let status = status::of(federation).ok();
         let status = status.and_then(|one| serde_json::from_value(one.0).ok());
         let name = &federation.genesis.name;
-        (self.model).set_federation(name, &federation.site, status.as_ref());
+        (self.model).set_federation(name, &federation.site, status, savings::played_day(shared));
         self.model.set_metrics(&federation.definitions());
         self.updated_at = Some(Instant::now());
     }
@@ -154,6 +171,7 @@ impl Feed {
         }
         let view = federation.network.view().borrow().clone();
         let (mut names, mut sites) = (BTreeMap::new(), Vec::new());
+        let mut gateways = gateways(federation);
         for (_, mut object, _) in catalog.read_all::<Value>(GroupId::META, "sites/") {
             let node = object["spec"]["node"].as_str();
             let node = node.and_then(|node| node.parse().ok());
@@ -176,6 +194,7 @@ impl Feed {
                 object,
                 report: seen.map(|seen| &*seen.report),
                 heard_at,
+                gateways: gateways.remove(&node).unwrap_or_default(),
             });
         }
         self.model.set_sites(sites);

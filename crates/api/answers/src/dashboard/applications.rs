@@ -19,13 +19,17 @@ use super::field;
 use super::scope::Scope;
 use super::table::Table;
 use crate::decisions::DecisionSummary;
-use crate::doctor::{APPLICATIONS_MAX, Finding, of_containers, of_data, of_drained, of_transfers};
+use crate::doctor::{
+    APPLICATIONS_MAX, Finding, Resident, of_containers, of_data, of_drained, of_transfers,
+};
 use crate::transfers;
 
 /// The most moves that a stream has.
 const MOVES_MAX: usize = 100;
 /// The most characters of a message. The application's page reads the whole one.
 const MESSAGE_MAX: usize = 300;
+/// The reason why an application is not ready while an earlier revision runs.
+const ROLLED_BACK: &str = "RolledBack";
 
 /// An application, as a node has read it from its replica.
 pub struct StoredApp {
@@ -45,15 +49,13 @@ pub struct StoredApp {
 pub(super) struct App {
     pub(super) row: Encoded<event::App>,
     pub(super) group: GroupId,
-    sites: BTreeSet<String>,
+    resident: Resident,
     /// Also the sites where it was before. Their operators must learn that it has left.
     sites_ever: BTreeSet<String>,
     moves: Vec<RecentMove>,
     /// What [`of_drained`] reads of it, as JSON. A text takes less memory than a value.
     presence: String,
-    loss: Option<Finding>,
-    trouble: Option<Finding>,
-    copying: Option<Finding>,
+    findings: Vec<Finding>,
 }
 
 #[derive(Default)]
@@ -148,6 +150,7 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
         // Pages count these phases as healthy.
         Some("Running" | "Moving") if loss.is_some() => STARTED_WITHOUT_DATA,
         Some("Running") if failing.is_some() => "Degraded",
+        Some("Running") if unready.is_some_and(|one| one["reason"] == ROLLED_BACK) => ROLLED_BACK,
         phase => phase.unwrap_or("Pending"),
     };
     let copies = items(&status["copies"]).map(|copy| AppCopy {
@@ -170,6 +173,7 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
         rollout: field(&status["rollout"]),
         wishes: wishes.map(message).unwrap_or_default(),
         message: unready.or(failing).map(message).unwrap_or_default(),
+        unready_since: unready.and_then(|one| field(&one["lastTransitionTime"])),
         copies: copies.collect(),
         addresses: field(&status["addresses"]),
         pin: field(&object["spec"]["placement"]["pin"]["site"]),
@@ -209,7 +213,8 @@ fn presence(app: &AppKey, object: &Value) -> Value {
 
 impl App {
     pub(super) fn is_in(&self, scope: &Scope, key: &AppKey) -> bool {
-        scope.namespaces.has(&key.namespace) || self.sites.iter().any(|site| scope.sites.has(site))
+        scope.namespaces.has(&key.namespace)
+            || self.resident.sites().any(|site| scope.sites.has(site))
     }
 
     pub(super) fn was_in(&self, scope: &Scope, key: &AppKey) -> bool {
@@ -221,8 +226,8 @@ impl App {
 impl Applications {
     pub(super) fn put(&mut self, stored: StoredApp, version: u64) {
         let (app, object) = (stored.key, stored.object);
-        let sites = items(&object["status"]["copies"]).filter_map(|copy| copy["site"].as_str());
-        let sites: BTreeSet<String> = sites.map(str::to_owned).collect();
+        let resident = Resident::of(&object);
+        let findings = of_data(&object).into_iter().chain(of_transfers(&object));
         let before = self
             .table
             .last(&app)
@@ -231,13 +236,11 @@ impl Applications {
         let new = App {
             row: Encoded::new(&row(&app, &object, stored.modified)),
             group: stored.group,
-            sites_ever: before.chain(&sites).cloned().collect(),
-            sites,
+            sites_ever: before.chain(resident.sites()).cloned().collect(),
+            resident,
             moves: moves(&app, stored.placement.status),
             presence: presence(&app, &object).to_string(),
-            loss: of_data(&object),
-            copying: of_transfers(&object).into_iter().next(),
-            trouble: of_containers(&object),
+            findings: findings.chain(of_containers(&object)).collect(),
         };
         self.table.put(app, new, version);
     }
@@ -261,15 +264,14 @@ impl Applications {
     }
 
     pub(super) fn findings(&self, scope: &Scope) -> Vec<Finding> {
-        let some = |finding: fn(&App) -> Option<&Finding>| {
-            let found = self.visible(scope).filter_map(move |(_, app)| finding(app));
-            found.take(APPLICATIONS_MAX).cloned()
-        };
-        let losses = some(|app| app.loss.as_ref());
-        losses
-            .chain(some(|app| app.copying.as_ref()))
-            .chain(some(|app| app.trouble.as_ref()))
-            .collect()
+        let all = self.visible(scope).flat_map(|(_, app)| &app.findings);
+        let worst = all.k_smallest_by_key(APPLICATIONS_MAX, |one| (one.severity, &one.problem));
+        worst.cloned().collect()
+    }
+
+    pub(super) fn residents(&self, scope: &Scope) -> Vec<(&AppKey, &Resident)> {
+        let all = self.visible(scope);
+        all.map(|(key, app)| (key, &app.resident)).collect()
     }
 
     /// The finding for a drained Site at which applications stay.
@@ -277,7 +279,7 @@ impl Applications {
         let name = site["metadata"]["name"].as_str()?;
         let there = self
             .visible(scope)
-            .filter(|(_, app)| app.sites.contains(name));
+            .filter(|(_, app)| app.resident.sites().any(|site| site == name));
         let there = there.filter_map(|(_, app)| serde_json::from_str(&app.presence).ok());
         of_drained(site, &there.collect::<Vec<Value>>())
     }

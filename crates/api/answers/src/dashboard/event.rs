@@ -71,6 +71,14 @@ pub(crate) struct Federation {
     pub(super) served_by: String,
     /// Whether that node has lost contact with most others.
     pub(super) isolated: bool,
+    /// The number of the catalog's groups.
+    pub(super) groups: usize,
+    /// In how many of them each site votes.
+    pub(super) votes: BTreeMap<String, usize>,
+    /// How many of them each site leads.
+    pub(super) leads: BTreeMap<String, usize>,
+    /// The start and the end of the day that a testnet plays. Empty if it plays none.
+    pub(super) played_day: Vec<Timestamp>,
 }
 
 /// The definition of a metric.
@@ -139,11 +147,28 @@ pub(crate) struct Reading {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub(crate) struct Backend {
     pub(super) name: String,
+    /// Kubernetes, OpenShift, OpenStack or vSphere. Nodes up to version 0.5.0 do not tell it.
+    pub(super) platform: Option<String>,
+    pub(super) gateway: Option<SeenGateway>,
     pub(super) healthy: bool,
     pub(super) message: String,
     pub(super) total: Resources,
     pub(super) free: Resources,
     pub(super) reserved: Resources,
+}
+
+/// The gateway of a backend. Its certificates are only counted, because their names are those of
+/// other users' applications.
+#[derive(Clone, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct SeenGateway {
+    /// Whether it has stopped asking its node for routes.
+    pub silent: bool,
+    /// The number of certificates that it has or wants.
+    pub certificates: usize,
+    /// How many of these it lacks, or cannot renew.
+    pub failing_certificates: usize,
 }
 
 /// The row of an application.
@@ -168,6 +193,7 @@ pub(crate) struct App {
     pub(super) wishes: String,
     /// Why it is not ready.
     pub(super) message: String,
+    pub(super) unready_since: Option<Timestamp>,
     pub(super) copies: Vec<AppCopy>,
     pub(super) addresses: Vec<String>,
     /// The site to which it is pinned.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools as _;
 use krake_model::metric::{Direction, MetricDefinition};
 use krake_model::{AppKey, GroupId, Timestamp};
 
@@ -9,7 +10,7 @@ use super::applications::{Applications, StoredApp};
 use super::event::{Encoded, Federation, Metric, RecentMove, Update, User};
 use super::scope::Scope;
 use super::sites::{SeenSite, Sites};
-use crate::doctor::{Finding, of_status};
+use crate::doctor::{Finding, diagnose};
 use crate::status::FederationStatus;
 
 /// What the dashboard shows of the federation.
@@ -19,7 +20,7 @@ pub struct Model {
     version: u64,
     federation: Federation,
     metrics: BTreeMap<String, Metric>,
-    of_status: Vec<Finding>,
+    status: Option<FederationStatus>,
     sites: Sites,
     applications: Applications,
 }
@@ -82,14 +83,28 @@ impl Model {
         self.version += 1;
     }
 
-    /// Sets the federation's name, the node's own site, and the status if the node has one.
-    pub fn set_federation(&mut self, name: &str, site: &str, status: Option<&FederationStatus>) {
-        self.of_status = status.map(of_status).unwrap_or_default();
+    /// Sets the federation's name, the node's own site, its status if it has one, and the start and
+    /// the end of a played day.
+    pub fn set_federation(
+        &mut self,
+        name: &str,
+        site: &str,
+        status: Option<FederationStatus>,
+        played_day: Option<[Timestamp; 2]>,
+    ) {
+        let groups = || status.iter().flat_map(|status| &status.groups);
+        let voters = groups().flat_map(|group| group.voters.clone());
+        let leaders = groups().filter_map(|group| group.leader.clone());
         self.federation = Federation {
             name: name.to_owned(),
             served_by: site.to_owned(),
-            isolated: status.is_some_and(|status| status.isolated),
+            isolated: status.as_ref().is_some_and(|status| status.isolated),
+            groups: groups().count(),
+            votes: voters.counts().into_iter().collect(),
+            leads: leaders.counts().into_iter().collect(),
+            played_day: played_day.into_iter().flatten().collect(),
         };
+        self.status = status;
     }
 
     /// Replaces the definitions of all metrics.
@@ -165,17 +180,24 @@ impl Model {
         }
     }
 
-    /// The findings in the order of `krakectl doctor`, without those of single applications.
-    fn findings(&self, scope: &Scope, examined: Examined) -> Vec<Finding> {
-        let mut findings = self.of_status.clone();
-        findings.extend(examined.peers);
+    /// The findings of `krakectl doctor`.
+    fn findings(&self, scope: &Scope, examined: Examined, of_apps: &[Finding]) -> Vec<Finding> {
+        let mut findings = examined.peers;
         if scope.reads_sites {
             findings.extend_from_slice(&self.sites.findings);
         }
         findings.extend(examined.checks);
         let drained = self.sites.drained.iter().filter(|_| scope.reads_sites);
         findings.extend(drained.filter_map(|site| self.applications.staying_at(scope, site)));
-        findings
+        findings.extend_from_slice(of_apps);
+        let Some(status) = &self.status else {
+            return findings;
+        };
+        // A healthy federation needs no look at each application.
+        match diagnose(status, findings.clone(), &[]) {
+            found if found.iter().all(|one| one.sites.is_empty()) => found,
+            _ => diagnose(status, findings, &self.applications.residents(scope)),
+        }
     }
 
     /// The next server-sent event of a stream. It replaces everything if the changes after the
@@ -201,8 +223,7 @@ impl Model {
             cursor.of_applications = self.applications.findings(scope);
             update.moves = unless_sent(&mut sent.moves, &self.applications.moves(scope));
         }
-        let mut findings = self.findings(scope, examined);
-        findings.extend_from_slice(&cursor.of_applications);
+        let findings = self.findings(scope, examined, &cursor.of_applications);
         update.findings = unless_sent(&mut sent.findings, &findings);
         update.user = unless_sent(&mut sent.user, &scope.user);
         update.federation = unless_sent(&mut sent.federation, &self.federation);

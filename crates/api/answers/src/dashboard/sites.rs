@@ -7,7 +7,7 @@ use krake_model::Timestamp;
 use krake_model::report::SiteReport;
 use serde_json::{Map, Value};
 
-use super::event::{Backend, Encoded, Reading, RoundTrips, Site};
+use super::event::{Backend, Encoded, Reading, RoundTrips, SeenGateway, Site};
 use super::field;
 use super::table::Table;
 use crate::doctor::{Finding, of_backends};
@@ -26,6 +26,8 @@ pub struct SeenSite<'a> {
     pub report: Option<&'a SiteReport>,
     /// When that report arrived.
     pub heard_at: Option<Timestamp>,
+    /// Its gateways, by backend.
+    pub gateways: BTreeMap<String, SeenGateway>,
 }
 
 #[derive(Default)]
@@ -65,6 +67,8 @@ fn row(site: &SeenSite) -> Site {
     let backends = site.report.iter().flat_map(|report| &report.backends);
     let backends = backends.map(|(name, one)| Backend {
         name: name.clone(),
+        platform: field(&spec["backends"][name]["platform"]),
+        gateway: site.gateways.get(name).cloned(),
         healthy: one.healthy,
         message: one.message.clone(),
         total: one.total,

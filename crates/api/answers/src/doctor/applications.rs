@@ -1,10 +1,14 @@
 //! Applications that lack their data, or that a drained site still runs.
 
 use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
+use krake_model::transfer::{DATA_MOVED, STANDBY_CURRENT};
 use serde_json::Value;
 
-use super::{APPLICATIONS_MAX, Finding};
+use super::{APPLICATIONS_MAX, Finding, Severity};
 use crate::transfers::{failure, standby_trouble, too_slow};
+
+/// The field of a condition with the time at which it got its status.
+const CHANGED: &str = "lastTransitionTime";
 
 fn items<'a>(app: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     app["status"][field].as_array().into_iter().flatten()
@@ -30,7 +34,7 @@ pub fn of_data(app: &Value) -> Option<Finding> {
             format!(
                 "`krakectl get volumes -A` shows the volumes that are kept; `krakectl confirm {name}` accepts the loss"
             ),
-        ));
+        ).rated(Severity::Critical).of(&name).since(&started[CHANGED]));
     }
     let placed = condition(app, "Placed").filter(|placed| placed["reason"] == WAITS_FOR_DATA)?;
     Some(Finding::new(
@@ -41,18 +45,24 @@ pub fn of_data(app: &Value) -> Option<Finding> {
             ),
             None => "let that site join again under its name, or abandon the data".to_owned(),
         },
-    ))
+    ).rated(Severity::Critical).of(&name).since(&placed[CHANGED]))
 }
 
 /// The findings for an Application whose standby is not current, or whose data does not move.
 pub fn of_transfers(app: &Value) -> Vec<Finding> {
     let name = name_of(app).unwrap_or_default();
     let cancel = format!("`krakectl move {name} --cancel`");
+    let changed = |kind: &str| &condition(app, kind).unwrap_or(&Value::Null)[CHANGED];
     let old = standby_trouble(app).map(|why| {
-        Finding::new(
+        let finding = Finding::new(
             format!("the standby of {name} is not current: {why}"),
             "a loss of its site may cost more than standby.maxLoss: see docs/databases.md",
-        )
+        );
+        let ends = items(app, "copies").chain([&app["status"]["standby"]]);
+        let sites = ends
+            .filter(|end| end["role"] != "deleting")
+            .filter_map(|end| end["site"].as_str());
+        sites.fold(finding.since(changed(STANDBY_CURRENT)), Finding::at)
     });
     let failed = failure(app).map(|why| {
         Finding::new(
@@ -66,7 +76,9 @@ pub fn of_transfers(app: &Value) -> Vec<Finding> {
             format!("raise migration.maxDowntime, lower its load, or run {cancel}"),
         )
     });
-    [old, failed, slow].into_iter().flatten().collect()
+    let unmoved = [failed, slow].map(|one| Some(one?.since(changed(DATA_MOVED))));
+    let all = [old].into_iter().chain(unmoved).flatten();
+    all.map(|finding| finding.of(&name)).collect()
 }
 
 /// The finding for a drained Site that still runs some of these Applications. An application that
@@ -91,14 +103,16 @@ fn of_staying(site: &str, apps: &[String]) -> Option<Finding> {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    Some(Finding::new(
+    let finding = Finding::new(
         format!(
             "{site} is drained, but these applications stay there, and stop with it: {named}{more}"
         ),
         format!(
             "`krakectl why {first}` says why, and `krakectl move` moves an application; `krakectl site uncordon {site}` ends the drain"
         ),
-    ))
+    );
+    let named = apps.iter().take(APPLICATIONS_MAX);
+    Some(named.fold(finding, |finding, app| finding.of(app)))
 }
 
 #[cfg(test)]

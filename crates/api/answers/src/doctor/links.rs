@@ -52,6 +52,7 @@ pub fn of_only_relays(relayed: &Relayed, groups: &BTreeSet<BTreeSet<String>>) ->
             ),
             "let a second site take connections: open or forward its port for other nodes, and name that address in `peers.advertise`",
         )
+        .rated(super::Severity::Minor)
     };
     relayed.keys().filter(stops_without).map(finding).collect()
 }

@@ -149,6 +149,7 @@ fn warning(
             "in the site's node.toml, {provider}give values under [metrics] or [[metric_sources]]; then restart its node"
         ),
     )
+    .rated(super::Severity::Minor)
 }
 
 #[cfg(test)]

@@ -72,12 +72,27 @@ pub(super) fn plan_text(first: &DecisionRecord, slots: &[DecisionRecord]) -> Str
     )
 }
 
-/// The decisions that `why` prints.
-pub(super) fn why_text(app: &AppKey, why: &Why, now: Timestamp) -> String {
+/// The beginning of `why`: a line for each slot.
+pub(super) fn brief(app: &AppKey, why: &Why) -> String {
     let mut text = match sites(&why.slots) {
         Some(sites) => format!("{app} runs at {sites}\n"),
         None => format!("{app} runs nowhere\n"),
     };
+    let width = why
+        .slots
+        .iter()
+        .map(|one| site(one).len())
+        .max()
+        .unwrap_or(0);
+    for record in &why.slots {
+        let _ = writeln!(text, "  {:width$}   {}", site(record), record.reason);
+    }
+    text
+}
+
+/// The decisions with their numbers.
+pub(super) fn details(why: &Why, now: Timestamp) -> String {
+    let mut text = "\n".to_owned();
     if let Some(record) = why.slots.first() {
         let _ = writeln!(text, "  weights     {}", weights(record));
     }

@@ -1,0 +1,428 @@
+//! One finding for each cause. A silent site or an overloaded machine has many symptoms, and they
+//! all become part of its finding.
+
+use itertools::Itertools as _;
+use krake_model::AppKey;
+use krake_workload::data::deletion::data_of;
+use krake_workload::list;
+use serde_json::Value;
+
+use super::{APPLICATIONS_MAX, Finding, Severity};
+use crate::status::{FederationStatus, GroupStatus, SiteStatus};
+
+/// How long a site must be silent before its removal is proposed. A removal cannot be taken back,
+/// and most outages are shorter.
+const REMOVAL_AFTER_MILLIS: u64 = 3_600_000;
+/// With more processes for each core, nodes miss heartbeats, and groups lose their leaders.
+const LOAD_MAX: f64 = 20.0;
+/// The most sites that a sentence names, and the most symptoms that a finding repeats.
+const NAMED_MAX: usize = 5;
+
+/// Where an application is, as far as the findings about sites need it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Resident {
+    /// The site of each copy, and whether that copy is meant to run.
+    copies: Vec<(String, bool)>,
+    has_data: bool,
+}
+
+impl Resident {
+    /// Reads an Application.
+    pub fn of(app: &Value) -> Self {
+        let copies = list(&app["status"], "copies").iter();
+        let copies = copies
+            .filter_map(|copy| Some((copy["site"].as_str()?.to_owned(), copy["role"] == "active")));
+        Self {
+            copies: copies.collect(),
+            has_data: !data_of(app).is_empty(),
+        }
+    }
+
+    /// The sites of all its copies.
+    pub fn sites(&self) -> impl Iterator<Item = &String> + Clone {
+        self.copies.iter().map(|(site, _)| site)
+    }
+
+    fn runs_at(&self, is_meant: impl Fn(&String) -> bool) -> bool {
+        (self.copies.iter()).any(|(site, is_active)| *is_active && is_meant(site))
+    }
+}
+
+type Residents<'a> = [(&'a AppKey, &'a Resident)];
+
+fn named<T: ToString>(all: &[T], most: usize) -> String {
+    let first = all.iter().take(most).map(T::to_string).join(", ");
+    match all.len().saturating_sub(most) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
+}
+
+/// A number of applications with its verb, unless there are none.
+fn counted(apps: &[&AppKey], one: &str, several: &str) -> Option<String> {
+    match apps.len() {
+        0 => None,
+        1 => Some(format!("1 application {one}")),
+        count => Some(format!("{count} applications {several}")),
+    }
+}
+
+fn keys<'a>(residents: &Residents<'a>, holds: impl Fn(&Resident) -> bool) -> Vec<&'a AppKey> {
+    let found = residents.iter().filter(|(_, one)| holds(one));
+    found.map(|(key, _)| *key).collect()
+}
+
+fn affecting<'a>(finding: Finding, apps: impl IntoIterator<Item = &'a AppKey>) -> Finding {
+    let named = apps.into_iter().take(APPLICATIONS_MAX);
+    named.fold(finding, |finding, app| finding.of(&app.to_string()))
+}
+
+fn is_silent(site: &SiteStatus) -> bool {
+    !matches!(&*site.state, "Alive" | "ReadOnly")
+}
+
+/// The warning for an answering node whose machine is overloaded.
+pub fn of_overload(status: &FederationStatus) -> Option<Finding> {
+    let (load, site) = (status.load_per_core?, &status.served_by);
+    (load >= LOAD_MAX).then(|| Finding {
+        sites: vec![site.clone()],
+        ..Finding::new(
+            format!("the machine of {site} is overloaded, with {load:.0} processes for each core"),
+            "find what uses its processors or its disk (`top`), and stop that; a restart of the node does not help",
+        )
+    })
+}
+
+/// The finding for a node on whose side some groups have no majority. It cannot tell whether the
+/// other sites are down, so it proposes nothing that cannot be taken back.
+fn of_minority(status: &FederationStatus, stuck: usize, residents: &Residents<'_>) -> Finding {
+    let asked = &status.served_by;
+    let away = status.sites.iter().filter(|site| site.state != "Alive");
+    let silent = Vec::from_iter(away.clone().filter(|site| is_silent(site)));
+    let names = named(
+        &Vec::from_iter(away.map(|site| &site.name).sorted()),
+        NAMED_MAX,
+    );
+    let which = if stuck < status.groups.len() {
+        "some "
+    } else {
+        ""
+    };
+    let cause = match status.isolated {
+        true => format!("{asked} has lost contact with most other sites ({names})"),
+        false => format!("too few sites vote without {names}"),
+    };
+    let sites = Vec::from_iter(silent.iter().map(|site| site.name.clone()));
+    let there = keys(residents, |one| one.runs_at(|site| sites.contains(site)));
+    let unknown = counted(
+        &there,
+        "is at one of these sites, and its state is unknown",
+        "are at these sites, and their state is unknown",
+    );
+    let here = format!(
+        "applications at the sites that {asked} reaches keep running, except exclusive ones"
+    );
+    // Overload can make a node miss the others, but they may as well be down.
+    let overload = of_overload(status).map(|overload| overload.problem);
+    let finding = Finding {
+        severity: Severity::Critical,
+        // The majority was lost with the last of them.
+        since: silent.iter().filter_map(|site| site.silent_since).max(),
+        impact: [unknown, Some(here), overload]
+            .into_iter()
+            .flatten()
+            .collect(),
+        sites,
+        ..Finding::new(
+            format!("{cause}: {which}applications cannot be changed now"),
+            format!(
+                "ask one of those sites with `krakectl doctor`. If it answers, fix the network of {asked} (TCP or UDP port 7444); if not, start their nodes. Only if they will never come back, see docs/operate/recovery.md"
+            ),
+        )
+    };
+    affecting(finding, there)
+}
+
+/// The finding for a silent site, on the side of the majority.
+fn of_silent(status: &FederationStatus, site: &SiteStatus, residents: &Residents<'_>) -> Finding {
+    let (name, asked) = (&site.name, &status.served_by);
+    let has_copy = |one: &Resident| one.sites().any(|site| site == name);
+    let is_here = |one: &Resident| one.runs_at(|site| site == name);
+    let is_elsewhere = |one: &Resident| one.runs_at(|site| site != name);
+    let waiting = keys(residents, |one| is_here(one) && !is_elsewhere(one));
+    let weakened = keys(residents, |one| is_here(one) && is_elsewhere(one));
+    let gone = keys(residents, |one| {
+        has_copy(one) && !is_here(one) && is_elsewhere(one)
+    });
+    let at = match site.addresses.first() {
+        Some(address) => format!(" at {address}"),
+        None => String::new(),
+    };
+    let start = format!("start its node, or check that {asked} reaches it{at} (TCP or UDP)");
+    let (problem, mut help, severity) = match &*site.state {
+        "Unknown" => (
+            format!("{name} has not been heard yet"),
+            format!("wait a moment; if it stays silent, {start}"),
+            Severity::Minor,
+        ),
+        "Restarting" => (
+            format!("{name} is restarting: its node was stopped in order"),
+            "start its node; most of its applications wait up to 2 minutes before they fail over"
+                .to_owned(),
+            Severity::Minor,
+        ),
+        state => (
+            format!("{name} is {}", state.to_lowercase()),
+            start,
+            match state == "Lost" && !waiting.is_empty() {
+                true => Severity::Critical,
+                false => Severity::Major,
+            },
+        ),
+    };
+    let silence = status.now.zip(site.silent_since);
+    if silence.is_some_and(|(now, since)| now.millis_since(since) >= REMOVAL_AFTER_MILLIS) {
+        let data = match &keys(residents, |one| one.has_data && has_copy(one))[..] {
+            [] => String::new(),
+            apps => format!("the data of {}, and ", named(apps, APPLICATIONS_MAX)),
+        };
+        help = format!(
+            "{help}. If it will never come back, `krakectl delete site {name} --force` removes it. That leaves behind {data}any volumes that `krakectl get volumes -A` lists there"
+        );
+    }
+    let impact = [
+        counted(
+            &waiting,
+            "has its only copy there, and may be down",
+            "have their only copy there, and may be down",
+        ),
+        counted(
+            &weakened,
+            "has one of its copies there",
+            "have one of their copies there",
+        ),
+        counted(
+            &gone,
+            "has moved to another site",
+            "have moved to other sites",
+        ),
+    ];
+    let finding = Finding {
+        severity,
+        since: site.silent_since,
+        impact: impact.into_iter().flatten().collect(),
+        ..Finding::new(problem, help).at(name)
+    };
+    affecting(finding, [waiting, weakened, gone].concat())
+}
+
+/// The problems that a node's status shows, apart from silent sites and missing majorities.
+fn of_catalog(status: &FederationStatus, leaderless: usize) -> Vec<Finding> {
+    let (mut findings, asked) = (Vec::new(), &status.served_by);
+    let has_leaders = status.groups.iter().all(|group| group.leader.is_some());
+    if status.sites.is_empty() || (has_leaders && status.catalog_age_seconds.is_none()) {
+        findings.push(Finding::new(
+            format!("{asked} does not have the whole catalog yet"),
+            format!("it copies the catalog from the other nodes; if that does not end, the log of {asked} says why"),
+        ));
+    }
+    for SiteStatus { name, .. } in status.sites.iter().filter(|site| site.state == "ReadOnly") {
+        let finding = Finding::new(
+            format!("{name} is read-only: its disk is full or hangs (see its log)"),
+            "free space on the disk of its data directory; it then recovers by itself",
+        );
+        findings.push(finding.at_all_of(name));
+    }
+    if leaderless > 0 {
+        let all = status.groups.len();
+        let finding = Finding::new(
+            format!(
+                "there is no leader for {leaderless} of the catalog's {all} groups: their applications cannot be changed now"
+            ),
+            "an election takes seconds; if this lasts, `krakectl consensus status` shows which voters take no part, and their logs say why",
+        );
+        let finding = match of_overload(status) {
+            Some(Finding { problem, help, .. }) => Finding::new(
+                format!("{problem}; {}", finding.problem),
+                format!("{help}. After that, {}", finding.help),
+            ),
+            None => finding,
+        };
+        findings.push(finding.rated(Severity::Critical));
+    }
+    findings
+}
+
+/// All findings, the worst first: those of a node's status, and the `others` that have another
+/// cause. `residents` are the applications that the user may see.
+pub fn diagnose(
+    status: &FederationStatus,
+    others: Vec<Finding>,
+    residents: &Residents<'_>,
+) -> Vec<Finding> {
+    let is_alive = |voter: &&String| {
+        (status.sites.iter()).any(|site| site.name == **voter && site.state == "Alive")
+    };
+    let is_stuck = |group: &&GroupStatus| {
+        let voters = &group.voters;
+        !voters.is_empty() && voters.iter().filter(is_alive).count() * 2 <= voters.len()
+    };
+    let stuck = status.groups.iter().filter(is_stuck).count();
+    let leaderless = status.groups.iter().filter(|group| group.leader.is_none());
+    let (mut causes, leaderless) = match stuck {
+        0 => {
+            let silent = status.sites.iter().filter(|site| is_silent(site));
+            let causes = silent.map(|site| of_silent(status, site, residents));
+            (Vec::from_iter(causes), leaderless.count())
+        }
+        _ => (vec![of_minority(status, stuck, residents)], 0),
+    };
+    let mut rest = Vec::new();
+    for mut finding in of_catalog(status, leaderless).into_iter().chain(others) {
+        let is_about = |site: &String| finding.sites.contains(site);
+        if let Some(cause) = causes
+            .iter_mut()
+            .find(|cause| cause.sites.iter().any(is_about))
+        {
+            if !finding.applications.is_empty() && cause.impact.len() < NAMED_MAX {
+                cause.impact.push(finding.problem);
+            }
+            let all = cause.applications.drain(..).chain(finding.applications);
+            cause.applications = all.unique().take(APPLICATIONS_MAX).collect();
+            continue;
+        }
+        if finding.is_of_whole_site {
+            let there = keys(residents, |one| one.runs_at(is_about));
+            finding
+                .impact
+                .extend(counted(&there, "is there", "are there"));
+            finding = affecting(finding, there);
+        }
+        rest.push(finding);
+    }
+    causes.append(&mut rest);
+    causes.sort_by_key(|finding| (finding.severity, finding.applications.is_empty()));
+    causes
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_model::Timestamp;
+    use serde_json::json;
+
+    use super::*;
+
+    const MINUTE: i64 = 60_000;
+
+    /// Three voters as oslo sees them, of which some have been silent for so many minutes.
+    fn status(silent: &[(&str, i64)]) -> FederationStatus {
+        let (names, now) = (["oslo", "paris", "lund"], 1000 * MINUTE);
+        let site = |name: &str| match silent.iter().find(|(site, _)| *site == name) {
+            Some((_, minutes)) => json!({"name": name, "node": name, "state": "Lost",
+                "silentSince": Timestamp::from_millis(now - minutes * MINUTE)}),
+            None => json!({"name": name, "node": name, "state": "Alive"}),
+        };
+        let group = |name| json!({"group": name, "leader": "oslo", "voters": names});
+        serde_json::from_value(json!({
+            "federation": {"name": "test", "id": "f-1", "shards": 1}, "servedBy": "oslo",
+            "isolated": silent.len() > 1, "now": Timestamp::from_millis(now),
+            "sites": names.map(site), "groups": [group("meta"), group("shard-0")],
+        }))
+        .unwrap()
+    }
+
+    /// The findings with a database at paris, and an application that has left it.
+    fn found(status: &FederationStatus, others: Vec<Finding>) -> Vec<Finding> {
+        let resident = |copies: &[(&str, bool)], has_data| Resident {
+            copies: (copies.iter().map(|(site, is)| ((*site).to_owned(), *is))).collect(),
+            has_data,
+        };
+        let keys = ["db", "web", "far"].map(|name| AppKey::new("shop", name));
+        let residents = [
+            resident(&[("paris", true)], true),
+            resident(&[("paris", false), ("oslo", true)], false),
+            resident(&[("oslo", true)], true),
+        ];
+        diagnose(status, others, &Vec::from_iter(keys.iter().zip(&residents)))
+    }
+
+    fn only(findings: Vec<Finding>) -> Finding {
+        findings.into_iter().exactly_one().unwrap()
+    }
+
+    #[test]
+    fn a_lost_site_is_one_finding_with_its_applications() {
+        let symptoms = vec![
+            Finding::new("oslo is not connected to paris", "").at("paris"),
+            Finding::new("its standby is old", "")
+                .at("oslo")
+                .at("paris")
+                .of("shop/far"),
+        ];
+        let lost = only(found(&status(&[("paris", 59)]), symptoms));
+        assert_eq!(
+            (&*lost.problem, lost.severity),
+            ("paris is lost", Severity::Critical)
+        );
+        assert_eq!(lost.since, Some(Timestamp::from_millis(941 * MINUTE)));
+        assert_eq!(lost.applications, ["shop/db", "shop/web", "shop/far"]);
+        assert_eq!(lost.impact.last().unwrap(), "its standby is old");
+        assert!(!lost.help.contains("delete"), "{}", lost.help);
+        assert_eq!(
+            only(found(&status(&[("lund", 1)]), Vec::new())).severity,
+            Severity::Major
+        );
+    }
+
+    #[test]
+    fn a_removal_is_proposed_after_an_hour_and_only_to_the_majority() {
+        let help = only(found(&status(&[("paris", 60)]), Vec::new())).help;
+        assert!(help.starts_with("start its node") && help.contains("delete site paris --force"));
+        assert!(
+            help.contains("leaves behind the data of shop/db, and"),
+            "{help}"
+        );
+        let mut alone = status(&[("paris", 600), ("lund", 600)]);
+        alone.groups[0].leader = None;
+        let cut = only(found(&alone, Vec::new()));
+        assert_eq!(
+            cut.problem,
+            "oslo has lost contact with most other sites (lund, paris): applications cannot be changed now"
+        );
+        assert!(!cut.help.contains("delete"), "{}", cut.help);
+    }
+
+    #[test]
+    fn overload_is_the_cause_of_missing_leaders() {
+        let mut status = status(&[]);
+        status.load_per_core = Some(40.0);
+        assert_eq!(found(&status, Vec::new()), []);
+        status.groups[1].leader = None;
+        let cause = only(found(&status, Vec::new()));
+        assert!(
+            cause
+                .problem
+                .starts_with("the machine of oslo is overloaded")
+        );
+        assert!(cause.help.starts_with("find what uses its processors"));
+        status.load_per_core = Some(3.0);
+        assert!(
+            only(found(&status, Vec::new()))
+                .problem
+                .starts_with("there is no leader for 1 of")
+        );
+    }
+
+    #[test]
+    fn the_worst_comes_first_and_a_node_without_the_catalog_is_not_well() {
+        let mut status = status(&[]);
+        status.catalog_age_seconds = None;
+        let others = vec![
+            Finding::new("a clock", "").rated(Severity::Minor),
+            Finding::new("a loss", "").rated(Severity::Critical),
+        ];
+        let problems = found(&status, others).into_iter().map(|one| one.problem);
+        let copying = "oslo does not have the whole catalog yet";
+        assert_eq!(Vec::from_iter(problems), ["a loss", copying, "a clock"]);
+    }
+}

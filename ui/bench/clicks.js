@@ -12,14 +12,15 @@ const STEPS = [
   ['next page', '.card button:last-of-type', 'tbody:not(:has([href$="/app-0"]))'],
   ['search', '[type=search]', 'a[href$="/app-9900"]', 'app-9900'],
   ['open an application', 'tbody a', '[role=slider] svg'],
-  ['open a site', 'main a[href*="/sites/"]', '[aria-label="carbon over time"] svg'],
+  ['open a site', 'main .row a[href$="/sites/site-0"]', '[aria-label="carbon over time"] svg'],
   ['plan a drain', 'main .fields button:last-child', 'dialog li'],
   ['cancel', 'dialog .foot button', 'main:not(:has(dialog))'],
+  ['open the sites', 'nav a[href$=sites]', 'tbody a[href*="/sites/"]'],
   ['open the savings', 'nav a[href$=savings]', '[role=slider] svg'],
   ['open what if', 'nav a[href$=what-if]', '.arc'],
   ['fail a site', '[type=checkbox]', '[data-site=site-0].down'],
   ['drag a metric', '[type=range]:enabled', '[aria-valuetext^="900"]', '900'],
-  ['open the overview', 'nav a', '[aria-label=Saved] [role=slider] svg'],
+  ['open the overview', 'nav a', '[aria-label=Saved] tbody'],
 ];
 
 /** Runs in the page: the time from an input to the first frame with the complete result. */
@@ -44,6 +45,7 @@ const browser = await chromium.launch({
   executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
 });
 const page = await browser.newPage({ viewport: { width: 1440, height: 900 } });
+page.on('pageerror', (error) => console.error(error));
 await page.addInitScript(() => localStorage.setItem('krake.session', 'benchmark'));
 await page.goto(`http://127.0.0.1:${server.address().port}/ui/`);
 await page.waitForSelector('.land[d]');

@@ -13,12 +13,15 @@
   import Overview from './pages/Overview.svelte';
   import Savings from './pages/Savings.svelte';
   import Site from './pages/Site.svelte';
+  import Sites from './pages/Sites.svelte';
   import WhatIf from './pages/WhatIf.svelte';
+  import Health from './parts/Health.svelte';
   import Title from './parts/Title.svelte';
 
   let isLoggingIn = $state(true);
   let loginError = $state('');
   const [page, first, second] = $derived(route.path.split('/'));
+  const isOverview = $derived(page === '' || page === 'login');
 
   async function arrive() {
     await logInFromAddress().catch((error) => (loginError = messageOf(error)));
@@ -48,18 +51,15 @@
         <b role="alert">The connection to the node is interrupted.</b>
         These values are {duration(live.now - live.heardAt)} old. The page keeps trying.
       </p>
-    {:else if live.summary.federation.isolated}
-      <p class="note" role="alert">
-        <b>{live.summary.federation.servedBy} is cut off from most sites.</b>
-        This page shows what its node heard last. Open the dashboard of another site.
-      </p>
     {/if}
+    {#if !isOverview}<Health subject={second ? `${first}/${second}` : first} />{/if}
     {#key route.path}
       <div class={['stack', { frozen: live.problem }]}>
-        {#if page === '' || page === 'login'}<Overview />
+        {#if isOverview}<Overview />
         {:else if page === 'apps' && second}<Application namespace={first} name={second} />
         {:else if page === 'apps'}<Applications />
         {:else if page === 'sites' && first}<Site name={first} />
+        {:else if page === 'sites'}<Sites />
         {:else if page === 'savings'}<Savings />
         {:else if page === 'what-if'}<WhatIf />
         {:else}
@@ -86,7 +86,7 @@
   }
   footer {
     margin-top: auto;
-    padding-bottom: 1.5rem;
+    padding-block: 0.7rem;
   }
   .frozen {
     filter: grayscale(1);

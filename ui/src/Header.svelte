@@ -1,6 +1,7 @@
 <!-- @component The bar above every page. -->
 <script lang="ts">
   import { session } from './lib/api.svelte';
+  import { sentence } from './lib/format';
   import { live } from './lib/live.svelte';
   import { logOut } from './lib/login';
   import { links, route } from './lib/route.svelte';
@@ -9,12 +10,16 @@
   const PAGES = [
     ['Overview', links.overview],
     ['Applications', links.apps],
+    ['Sites', links.sites],
     ['Savings', links.savings],
     ['What if', links.whatIf],
   ];
   const THEME = 'krake.theme';
   let theme = $state(localStorage.getItem(THEME) ?? '');
   const summary = $derived(session.secret ? live.summary : undefined);
+  const health = $derived(
+    live.problem ? 'Offline' : sentence(live.troubles[0]?.severity ?? 'all is well'),
+  );
   const current = $derived(links.overview + route.path.split('/')[0]);
 
   $effect(() => {
@@ -45,7 +50,9 @@
     {/if}
     <div class="row small end">
       {#if summary}
-        <State state={live.problem ? 'Offline' : 'Live'} />
+        <a class="health" href={links.overview} aria-label="Health: {health}">
+          <State state={health} />
+        </a>
         <span class="muted wide-only">{summary.user.name} at {summary.federation.servedBy}</span>
       {/if}
       <button class="small" aria-label="Switch between light and dark" onclick={switchTheme}>
@@ -72,6 +79,9 @@
     gap: 0.5rem;
     font-size: 1.15rem;
   }
+  .health {
+    text-decoration: none;
+  }
   .end {
     margin-left: auto;
   }
@@ -82,7 +92,7 @@
     margin-left: 1rem;
   }
   nav a {
-    padding: 0.4rem clamp(0.5rem, 2vw, 0.8rem);
+    padding: 0.4rem clamp(0.25rem, 1.2vw, 0.8rem);
     font-weight: 500;
     color: var(--muted);
     text-align: center;

@@ -49,6 +49,33 @@ test("an application is applied, moved, undone and deleted", async ({ page, faul
   forgive(faults, /status of 404.*diary/);
 });
 
+test("plain manifests are applied after a diff, and can be read", async ({ page }) => {
+  const [deployment] = application("default", "till").spec.source.manifests;
+  await logInAsOperator(page);
+  for (const [image, diff] of [
+    ["nginx", /Deployment\/till\s*\+ the object/],
+    ["httpd", /image\s*− "nginx"\s*\+ "httpd"/],
+  ] as const) {
+    deployment.spec.template.spec.containers[0].image = image;
+    await page.goto("/ui/apps");
+    await button(page, "Apply…").click();
+    await page.getByRole("textbox", { name: "Manifest" }).fill(JSON.stringify(deployment));
+    await page.getByLabel("Name, for plain objects").fill("till");
+    await button(page, "Show the plan").click();
+    await expect(page.getByRole("list", { name: "Changes" })).toContainText(diff);
+    await confirm(page, "Apply", "--name till");
+    krakectl("wait app till --for condition=Ready");
+  }
+  const why = krakectl("why till").split("\n");
+  expect(why[1]).toContain("scores best of 3 sites");
+  expect(why[2]).toMatch(/it moves +to \w+ if .* g\/kWh/);
+  await page.goto("/ui/apps/default/till");
+  await expect(page.getByRole("region", { name: "Manifests" })).toContainText("image: httpd");
+  await expect(page.getByRole("heading", { name: "Deployment/till" })).toBeInViewport();
+  await page.goto("about:blank");
+  krakectl("delete app till --wait");
+});
+
 test("a site is cordoned, drained and used again", async ({ page }) => {
   await logInAsOperator(page);
   await page.goto(`/ui/sites/${other.name}`);

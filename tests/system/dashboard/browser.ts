@@ -63,3 +63,20 @@ export async function expectAccessible(page: Page) {
     expect.soft(found, `${page.url()}, ${colorScheme}`).toEqual([]);
   }
 }
+
+/** With KRAKE_SCREENSHOTS, saves the first screen there: wide and narrow, light and dark. */
+export async function photograph(page: Page, name: string) {
+  const [directory, size] = [process.env.KRAKE_SCREENSHOTS, page.viewportSize()!];
+  if (!directory) return;
+  // A page whose node has no majority may wait for long, and is pictured as it is then.
+  const busy = page.locator("[aria-busy=true]").first();
+  await busy.waitFor({ state: "detached", timeout: 2000 }).catch(() => {});
+  for (const width of [390, 1440]) {
+    await page.setViewportSize({ width, height: 900 });
+    for (const colorScheme of ["dark", "light"] as const) {
+      await page.emulateMedia({ colorScheme });
+      await page.screenshot({ path: `${directory}/${name}-${width}-${colorScheme}.png` });
+    }
+  }
+  await page.setViewportSize(size);
+}

@@ -1,19 +1,6 @@
 import { type Page, expect } from "@playwright/test";
-import { button, expectAccessible, forgive, logInAsOperator, test } from "./browser.js";
-import { application, krakectl } from "./testnet.js";
-
-/** Runs an application with the claim `rows`. */
-function withData(name: string, spec: object = {}) {
-  const app = application("default", name);
-  const claim = {
-    apiVersion: "v1",
-    kind: "PersistentVolumeClaim",
-    metadata: { name: `${name}-rows` },
-    spec: { accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Gi" } } },
-  };
-  const source = { manifests: [...app.spec.source.manifests, claim] };
-  krakectl("apply -f - --wait", { ...app, spec: { ...spec, source } });
-}
+import { button, expectAccessible, forgive, logInAsOperator, photograph, test } from "./browser.js";
+import { krakectl, withData } from "./testnet.js";
 
 async function open(page: Page, name: string, action: string) {
   await page.goto(`/ui/apps/default/${name}`);
@@ -39,6 +26,7 @@ test("Delete names the data, offers to keep it, and wants the name", async ({ pa
     await dialog.getByRole("textbox").fill(name);
     if (keeps) {
       await expectAccessible(page);
+      await photograph(page, "deletion");
       await dialog.getByRole("checkbox", { name: "Keep" }).check();
       await expect(dialog).toContainText(`The volume ${name}-rows is kept`);
       await expect(dialog).toContainText("--keep-volumes");
@@ -77,4 +65,7 @@ test("a start without data is not green until it is confirmed", async ({ page })
   await page.goto("/ui/apps");
   await expect(row).toContainText("Running");
   krakectl("delete app cache --wait");
+  // The embedded cluster cannot set them aside, which would be a finding in later tests.
+  for (const volume of krakectl("get volumes -o name").split("\n").filter(Boolean))
+    krakectl(`delete ${volume} --yes`);
 });

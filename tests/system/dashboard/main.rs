@@ -29,7 +29,8 @@ const FILES: &[(&str, &str)] = &files![
     "data.spec.ts",
     "login.spec.ts",
     "pages.spec.ts",
-    "stream.spec.ts"
+    "stream.spec.ts",
+    "trouble.spec.ts"
 ];
 
 /// Starts the OpenID provider, and makes it the issuer `campus`.

@@ -17,6 +17,7 @@ test("each page shows data at its own URL, and is accessible", async ({ page }) 
     ["", home.name],
     ["apps", "shop"],
     ["apps/default/shop", "carbon"],
+    ["sites", "Kubernetes"],
     [`sites/${home.name}`, "g/kWh"],
     ["savings", "hindsight"],
     [`what-if?fail=${home.name}`, home.name],
@@ -25,6 +26,7 @@ test("each page shows data at its own URL, and is accessible", async ({ page }) 
     await expect(page.getByRole("heading", { level: 1 })).toBeVisible();
     await expect(page.getByRole("main")).toContainText(shown);
     await expect(page.locator("[aria-busy=true]")).toHaveCount(0);
+    await expect(page.getByRole("main")).not.toContainText(/`|\berf\b|energy_cost|\b0\.000\d/);
     await expectAccessible(page);
   }
 });
@@ -58,7 +60,8 @@ test("hostile names, labels and messages stay text", async ({ page }) => {
       site.operator = site.location.place = HOSTILE;
       site.labels = { [HOSTILE]: HOSTILE };
     }
-    event.findings.push({ problem: HOSTILE, help: `run \`${HOSTILE}\`` });
+    const finding = { problem: HOSTILE, help: `run \`${HOSTILE}\``, severity: "minor" };
+    event.findings.push({ ...finding, impact: [HOSTILE], sites: [HOSTILE], applications: [] });
     event.applications.push({ ...event.applications[0], name: HOSTILE, message: HOSTILE });
     const body = `id: 0\ndata: ${JSON.stringify(event)}\n\n`;
     await route.fulfill({ contentType: "text/event-stream", body });

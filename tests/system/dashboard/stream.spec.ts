@@ -1,10 +1,10 @@
 import { once } from "node:events";
 import { type AddressInfo, type Socket, connect, createServer } from "node:net";
 import { expect } from "@playwright/test";
-import { forgive, logInAsOperator, onMap, test } from "./browser.js";
-import { application, chaos, krakectl, setup } from "./testnet.js";
+import { test } from "./browser.js";
+import { application, krakectl, setup } from "./testnet.js";
 
-const [home, , last] = setup.sites;
+const [home] = setup.sites;
 
 test("the stream resumes with what happened while it was broken", async ({ page }) => {
   const [open, wire] = [new Set<Socket>(), { isCut: false, answers: "" }];
@@ -34,16 +34,4 @@ test("the stream resumes with what happened while it was broken", async ({ page 
   expect(wire.answers).not.toContain('"reset":true');
   proxy.close();
   for (const end of open) end.destroy();
-});
-
-test("a killed site changes the map, and keeps its last values", async ({ page, faults }) => {
-  await logInAsOperator(page);
-  await expect(onMap(page, last.name)).toHaveAttribute("data-state", "Alive");
-  chaos("kill", last.name);
-  await expect(onMap(page, last.name)).toHaveAttribute("data-state", "Lost");
-  await expect(page.getByRole("main")).toContainText(`${last.name} is lost`);
-  await page.goto(`/ui/sites/${last.name}`);
-  await expect(page.getByRole("main")).toContainText(/\d\s*g\/kWh/);
-  // Reads may fail while the groups of the killed site elect their leaders.
-  forgive(faults, /status of 503/);
 });

@@ -46,3 +46,16 @@ export function application(namespace: string, name: string, placement: object =
     spec: { placement, source: { manifests: [deployment] } },
   };
 }
+
+/** Runs an application with the claim `rows`. */
+export function withData(name: string, spec: object = {}) {
+  const app = application("default", name);
+  const claim = {
+    apiVersion: "v1",
+    kind: "PersistentVolumeClaim",
+    metadata: { name: `${name}-rows` },
+    spec: { accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Gi" } } },
+  };
+  const source = { manifests: [...app.spec.source.manifests, claim] };
+  krakectl("apply -f - --wait", { ...app, spec: { ...spec, source } });
+}

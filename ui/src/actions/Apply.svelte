@@ -1,9 +1,11 @@
-<!-- @component Applies a manifest of Applications, by server-side apply. -->
+<!-- @component Applies Applications or plain manifests, by server-side apply. -->
 <script lang="ts">
-  import { appPath, ask } from '../lib/api.svelte';
+  import { appPath, ask, keyOf } from '../lib/api.svelte';
   import { word } from '../lib/format';
   import { live, mayEdit } from '../lib/live.svelte';
   import type { AppObject } from '../lib/kubernetes';
+  import { changes, ofObject } from './changes';
+  import Changes from './Changes.svelte';
   import Dialog from './Dialog.svelte';
   import { planFor } from './plan';
   import PlanView from './PlanView.svelte';
@@ -12,29 +14,45 @@
   let text = $state('');
   let file = $state('app.yaml');
   let namespace = $state(mayEdit('default') ? 'default' : (live.user?.edit[0] ?? ''));
+  let name = $state('');
   let force = $state(false);
   let plan = $state.raw<ReturnType<typeof makePlan>>();
 
   // krakectl refuses `-n` for a manifest that names another namespace.
   let planned = $state.raw<AppObject[]>([]);
   const option = $derived(
-    planned.every((app) => app.metadata.namespace === namespace) ? ` -n ${word(namespace)}` : '',
+    (name ? ` --name ${word(name)}` : '') +
+      (planned.every((app) => app.metadata.namespace === namespace)
+        ? ` -n ${word(namespace)}`
+        : ''),
   );
 
   async function apply(objects: AppObject[], more = '') {
     const query = 'fieldManager=krakectl&fieldValidation=Strict' + (force ? '&force=true' : '');
     const headers = { 'content-type': 'application/apply-patch+yaml' };
+    const applied = [];
     for (const body of objects) {
-      await ask(`${appPath(body.metadata)}?${query}${more}`, { method: 'PATCH', body, headers });
+      const path = `${appPath(body.metadata)}?${query}${more}`;
+      applied.push(await ask<AppObject>(path, { method: 'PATCH', body, headers }));
     }
+    return applied;
+  }
+
+  async function diffOf(after: AppObject) {
+    const key = keyOf(after.metadata);
+    const before = live.appByKey.has(key)
+      ? await ask<AppObject>(appPath(after.metadata))
+      : undefined;
+    return { key, changes: changes(ofObject(before), ofObject(after)) };
   }
 
   async function makePlan() {
-    const body = { text, namespace };
+    const body = { text, namespace, name };
     const { applications } = await ask<{ applications: AppObject[] }>('/v1/manifests', { body });
     planned = applications;
-    await apply(applications, '&dryRun=All');
-    return { applications, ...(await planFor(applications)) };
+    const rehearsed = await apply(applications, '&dryRun=All');
+    const diffs = await Promise.all(rehearsed.map(diffOf));
+    return { applications, diffs, ...(await planFor(applications)) };
   }
 
   async function open(chosen?: File) {
@@ -59,7 +77,7 @@
           rows={plan ? 4 : 12}
           spellcheck="false"
           bind:value={text}
-          placeholder="Paste Applications as YAML or JSON. krakectl init writes one to start from."
+          placeholder="Paste Applications or plain Kubernetes manifests, as YAML or JSON."
         ></textarea>
       </label>
       <div class="row fields">
@@ -72,6 +90,7 @@
           />
         </label>
         <label>Default namespace <input size="14" bind:value={namespace} /></label>
+        <label>Name, for plain objects <input size="16" bind:value={name} /></label>
       </div>
       <div class="row apart">
         <label class="inline">
@@ -87,5 +106,11 @@
       </div>
     </div>
   {/snippet}
-  {#snippet children(plan)}<PlanView {plan} />{/snippet}
+  {#snippet children(plan)}
+    {#each plan.diffs as { key, changes }, index (index)}
+      <h3>Changes of {key}</h3>
+      <Changes {changes} />
+    {/each}
+    <PlanView {plan} />
+  {/snippet}
 </Dialog>

@@ -3,8 +3,8 @@
   import { ask, keyOf, writeQuery } from '../lib/api.svelte';
   import type { AppObject } from '../lib/kubernetes';
   import type { AppKey, Revision } from '../lib/types';
-  import Paged from '../parts/Paged.svelte';
-  import { changes } from './changes';
+  import { changes, ofRevision } from './changes';
+  import Changes from './Changes.svelte';
   import Dialog from './Dialog.svelte';
   import { planFor } from './plan';
   import PlanView from './PlanView.svelte';
@@ -32,20 +32,7 @@
 >
   {#snippet children(plan)}
     <p>These fields change. The placement policy stays as it is.</p>
-    <Paged items={changes(from, to)} size={10}>
-      {#snippet children(rows)}
-        <ul class="lines">
-          {#each rows as { path, from, to } (path)}
-            <li>
-              <code>
-                <span class="muted">{path}</span><br />{from ?? 'not set'} →
-                <b>{to ?? 'not set'}</b>
-              </code>
-            </li>
-          {/each}
-        </ul>
-      {/snippet}
-    </Paged>
+    <Changes changes={changes(ofRevision(from), ofRevision(to))} />
     <PlanView {plan} />
   {/snippet}
 </Dialog>

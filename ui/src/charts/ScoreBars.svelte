@@ -1,10 +1,12 @@
 <!-- @component Why here and why not there: each site's score, as the sum of its parts. -->
 <script lang="ts">
   import { GREY, series } from '../lib/colors';
-  import { measure, number } from '../lib/format';
+  import { number } from '../lib/format';
   import { live } from '../lib/live.svelte';
   import type { Candidate, DecisionRecord } from '../lib/types';
+  import { measure, metricName } from '../lib/words';
   import Paged from '../parts/Paged.svelte';
+  import Prose from '../parts/Prose.svelte';
 
   let { decision, size = 8 }: { decision: DecisionRecord; size?: number } = $props();
   const ORIGINS = { published: 'published', guessed: 'guessed', partlyGuessed: 'partly guessed' };
@@ -15,7 +17,7 @@
     const weights = terms.reduce((sum, term) => sum + term.weight, 0) || 1;
     const parts = terms.map(({ metric, raw, expected, normalized, weight }) => ({
       text:
-        `${metric} ${measure(expected?.mean ?? raw, live.metrics[metric]?.unit)}` +
+        `${metricName(metric)} ${measure(expected?.mean ?? raw, live.metrics[metric])}` +
         (expected ? ` over ${expected.hours} hours, ${ORIGINS[expected.origin]}` : ''),
       points: (normalized * weight) / weights,
       color: series(Math.max(metrics.indexOf(metric), 0)),
@@ -25,11 +27,11 @@
   }
 </script>
 
-<p>{decision.reason}</p>
+<p><Prose text={decision.reason} /></p>
 <ul class="row small muted" aria-label="Weights">
   {#each metrics as metric, index (metric)}
     <li>
-      <span class="swatch" style:background={series(index)}></span>{metric}, weight {number(
+      <span class="swatch" style:background={series(index)}></span>{metricName(metric)}, weight {number(
         decision.weights[metric],
       )}
     </li>
@@ -61,10 +63,12 @@
               </p>
             {/if}
             {#each candidate.rejections as { message }, index (index)}<p>
-                {message}
+                <Prose text={message} />
               </p>{/each}
-            {#each candidate.wishes ?? [] as text, index (index)}<p>Breaks a wish: {text}</p>{/each}
-            {#each candidate.warnings ?? [] as text, index (index)}<p>{text}</p>{/each}
+            {#each candidate.wishes ?? [] as text, index (index)}<p>
+                Breaks a wish: <Prose {text} />
+              </p>{/each}
+            {#each candidate.warnings ?? [] as text, index (index)}<p><Prose {text} /></p>{/each}
             {#if roomPrice != null}<p>The site is full. Room costs {roomPrice.toFixed(3)}.</p>{/if}
           </div>
           {#if score === null}<span class="small muted number">ruled out</span>

@@ -1,6 +1,6 @@
 <!-- @component Where an application ran: one lane for each site. -->
 <script lang="ts">
-  import { moment } from '../lib/format';
+  import { chartTime } from '../lib/live.svelte';
   import type { Report } from '../lib/types';
 
   let { report }: { report: Report } = $props();
@@ -22,7 +22,7 @@
           ])}
           <span
             role="img"
-            title="{moment(from)} to {stay.to ? moment(to) : 'now'}"
+            title="{chartTime(from)} to {stay.to ? chartTime(to) : 'now'}"
             style:left="{percent(from)}%"
             style:right="{100 - percent(to)}%"
           ></span>
@@ -30,7 +30,9 @@
       </dd>
     {/each}
     <dt><span class="unseen">Period</span></dt>
-    <dd class="row apart muted axis"><time>{moment(start)}</time><time>{moment(end)}</time></dd>
+    <dd class="row apart muted axis">
+      <time>{chartTime(start)}</time><time>{chartTime(end)}</time>
+    </dd>
   </dl>
 </div>
 

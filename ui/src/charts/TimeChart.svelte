@@ -14,8 +14,9 @@
 </script>
 
 <script lang="ts">
-  import { moment, tick, type Amount } from '../lib/format';
-  import { means, timeTicks, valueTicks } from './scale';
+  import { tick, type Amount } from '../lib/format';
+  import { chartTime, live } from '../lib/live.svelte';
+  import { means, playedTicks, timeTicks, valueTicks } from './scale';
 
   interface Props {
     label: string;
@@ -42,7 +43,7 @@
   }: Props = $props();
   const id = $props.id();
   const DASHES = ['', '6 4', '2 4', '9 3 2 3'];
-  const [LEFT, TOP] = [62, 26];
+  const [LEFT, TOP] = [74, 26];
   let width = $state(0);
   let pointed = $state<number>();
 
@@ -56,6 +57,12 @@
   const [from, to] = $derived([times[0], times[periods]]);
   const known = $derived(lines.flatMap((line) => line.values).filter((value) => value != null));
   const ticks = $derived(valueTicks(Math.min(0, ...known), Math.max(0, ...known)));
+  const labels = $derived.by(() => {
+    const [most, day] = [(width - LEFT) / 66, live.playedDay];
+    return day.length
+      ? playedTicks(from, to, most, day).map((time) => ({ time, text: chartTime(time) }))
+      : timeTicks(from, to, most).map((time) => ({ time, text: tick(time, to - from) }));
+  });
   const bottom = $derived(height - 24);
   const x = (time: number) => LEFT + ((time - from) / (to - from || 1)) * (width - LEFT - 8);
   const y = (value: number) =>
@@ -118,7 +125,7 @@
   aria-valuemin={0}
   aria-valuemax={last}
   aria-valuenow={at}
-  aria-valuetext="{moment(times[at])}: {reading.join(', ')}"
+  aria-valuetext="{chartTime(times[at])}: {reading.join(', ')}"
   onpointermove={point}
   onkeydown={step}
   onpointerleave={() => (pointed = undefined)}
@@ -140,9 +147,9 @@
         <path class="grid" d="M{LEFT},{y(value)}H{width - 8}" />
         <text x={LEFT - 7} y={y(value) + 4} text-anchor="end">{format(value)}</text>
       {/each}
-      {#each timeTicks(from, to, (width - LEFT) / 66) as time (time)}
+      {#each labels as { time, text } (time)}
         {#if x(time) < width - 26}
-          <text x={x(time)} y={height - 5} text-anchor="middle">{tick(time, to - from)}</text>
+          <text x={x(time)} y={height - 5} text-anchor="middle">{text}</text>
         {/if}
       {/each}
       <path d={area.join('')} style:fill={lines[0].color} opacity="0.15" />
@@ -162,7 +169,7 @@
   {/if}
   {#if pointed !== undefined}
     <div class={['tip small', { left: left(at) > width / 2 }]}>
-      <b>{moment(times[at])}</b>
+      <b>{chartTime(times[at])}</b>
       {#each reading as text (text)}<div>{text}</div>{/each}
       {#each within.slice(0, 3) as mark, index (index)}<div class="muted">{mark.text}</div>{/each}
       {#if within.length > 3}<div class="muted">and {within.length - 3} more</div>{/if}

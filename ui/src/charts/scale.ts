@@ -24,6 +24,15 @@ export function timeTicks(from: number, to: number, most: number): number[] {
   return ticks;
 }
 
+/** At most `most` whole hours of a day that is played from `start` to `end`. */
+export function playedTicks(from: number, to: number, most: number, [start, end]: number[]) {
+  const hour = (end - start) / 24;
+  const step = hour * ([1, 2, 3, 6, 12].find((hours) => (to - from) / hour / hours <= most) ?? 24);
+  const first = Math.ceil((from - start) / step);
+  const length = Math.min(Math.floor((to - start) / step) - first + 1, most + 1);
+  return Array.from({ length }, (_, index) => start + (first + index) * step);
+}
+
 /** The mean of each `size` neighbours. Unknown values do not count, and are not zero. */
 export const means = (values: (number | null | undefined)[], size: number) =>
   Array.from({ length: Math.ceil(values.length / size) }, (_, index) => {

@@ -12,6 +12,14 @@ export function number(value: number): string {
   return format.format(size < 1e-9 ? 0 : value).replace('-', '−');
 }
 
+/** A number with these decimals at most. One that they cannot show does not become zero. */
+export function roughly(value: number, decimals: number): string {
+  const least = 10 ** -decimals;
+  const size = Math.abs(value);
+  if (size > 1e-9 && size < least) return value > 0 ? `< ${number(least)}` : `> ${number(-least)}`;
+  return number(+value.toFixed(decimals));
+}
+
 /** Formats an amount. An unknown amount is never shown as zero. */
 export type Amount = (value: number | null | undefined) => string;
 
@@ -28,17 +36,13 @@ const scaled = (units: string[], factor = 1) =>
     return `${number(rest)} ${units[step]}`;
   });
 
-export const grams = scaled(['g', 'kg', 't']);
+const weight = scaled(['mg', 'g', 'kg', 't'], 1000);
+export const grams: Amount = (value) => (value === 0 ? '0 g' : weight(value));
 export const kilowattHours = scaled(['Wh', 'kWh', 'MWh', 'GWh'], 1000);
-export const euros = amount((value) =>
-  value !== 0 && Math.abs(value) < 1 ? `${number(value * 100)} ct` : `${number(value)} €`,
-);
-
-/** A metric's value with its unit. */
-export function measure(value: number | null | undefined, unit = ''): string {
-  if (value == null) return 'no data';
-  return unit === 'ratio' ? number(value) : `${number(value)} ${unit.replace('EUR', '€')}`.trim();
-}
+export const euros = amount((value) => {
+  if (value === 0 || Math.abs(value) >= 1) return `${number(value)} €`;
+  return `${roughly(value * 100, Math.abs(value) < 0.01 ? 2 : 1)} ct`;
+});
 
 export const count = (size: number, noun: string) =>
   `${number(size)} ${noun}${size === 1 ? '' : 's'}`;
@@ -59,6 +63,13 @@ const dates = (options: Intl.DateTimeFormatOptions) => new Intl.DateTimeFormat('
 const day = dates({ day: 'numeric', month: 'short' });
 const minute = dates({ timeStyle: 'short' });
 const second = dates({ timeStyle: 'medium' });
+
+/** The time on the clock of the day that a testnet plays from `start` to `end`. */
+export function playedTime(time: number, [start, end]: number[]): string {
+  const minutes = Math.round(((time - start) / (end - start)) * 1440);
+  const shown = minutes === 1440 ? minutes : ((minutes % 1440) + 1440) % 1440;
+  return [Math.floor(shown / 60), shown % 60].map((part) => `${part}`.padStart(2, '0')).join(':');
+}
 
 /** A local date and time. */
 export const moment = (time: number) => `${day.format(time)}, ${second.format(time)}`;

@@ -5,14 +5,24 @@ import type { AppKey, Loss } from './types';
 /** An Application as the Kubernetes API has it. */
 export interface AppObject {
   metadata: AppKey & { uid?: string };
-  spec: unknown;
+  spec: { source?: { manifests?: unknown[] } };
   status?: { losses?: Loss[] };
 }
 
 export interface Pod {
-  metadata: { name: string; labels: Record<string, string> };
+  metadata: {
+    name: string;
+    labels: Record<string, string>;
+    ownerReferences?: { kind: string; name: string }[];
+  };
   spec: { containers: { name: string }[] };
-  status: { phase: string; containerStatuses?: { ready: boolean; restartCount: number }[] };
+  status: { phase: string; containerStatuses?: ContainerStatus[] };
+}
+
+interface ContainerStatus {
+  ready: boolean;
+  restartCount: number;
+  state?: { waiting?: { reason?: string } };
 }
 
 export interface AppEvent {

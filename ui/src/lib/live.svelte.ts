@@ -1,6 +1,7 @@
 // The state of the federation, kept current by one event stream.
 import { keyOf, messageOf, pieces, send } from './api.svelte';
-import { duration } from './format';
+import { duration, moment, playedTime } from './format';
+import { troubles } from './health';
 import type { App, Site, Update } from './types';
 
 /** A node sends an event every second. After this long without one, the stream is broken. */
@@ -27,6 +28,9 @@ class Live {
   user = $derived(this.summary?.user);
   sites = $derived([...this.siteByName.values()].sort((a, b) => (a.name < b.name ? -1 : 1)));
   apps = $derived([...this.appByKey.keys()].sort().map((key) => this.appByKey.get(key)!));
+  troubles = $derived(troubles(this.summary?.findings ?? [], this.apps));
+  /** The start and the end of the day that a testnet plays, or nothing. */
+  playedDay = $derived(this.summary?.federation.playedDay.map(Date.parse) ?? []);
   appsAt = $derived.by(() => {
     const counts = new Map<string, number>();
     for (const { sites } of this.appByKey.values())
@@ -117,6 +121,10 @@ export async function follow(stop: AbortSignal) {
 }
 
 export const ago = (time: string) => `${duration(live.now - Date.parse(time))} ago`;
+
+/** A time in a chart. A played day has its own clock. */
+export const chartTime = (time: number) =>
+  live.playedDay.length ? playedTime(time, live.playedDay) : moment(time);
 
 const covers = (names: string[] = [], name: string) => names.includes('*') || names.includes(name);
 export const mayEdit = (namespace: string) => covers(live.user?.edit, namespace);

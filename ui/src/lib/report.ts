@@ -1,7 +1,7 @@
 // The terms of the savings report, and its parts as charts need them.
 import type { Mark } from '../charts/TimeChart.svelte';
 import { keyOf } from './api.svelte';
-import { euros, grams, kilowattHours } from './format';
+import { euros, grams, kilowattHours, number } from './format';
 import { route } from './route.svelte';
 import type { Amounts, Baselines, Failure, Figures, Report } from './types';
 
@@ -44,6 +44,18 @@ export const amountsOf = (figures: Figures, baseline: Compared) =>
 export function saved(figures: Figures, baseline: Compared, key: keyof Amounts): number | null {
   const [actual, other] = [figures.actual[key], amountsOf(figures, baseline)[key]];
   return actual === null || other === null ? null : other - actual;
+}
+
+/** The use against a baseline, such as `12 % more`. A loss has a colour just as a gain has. */
+export function compared(figures: Figures, baseline: Compared, key: keyof Amounts) {
+  const [amount, other] = [saved(figures, baseline, key), amountsOf(figures, baseline)[key] ?? 0];
+  if (amount === null) return { text: 'no data' };
+  const percent = other ? Math.round((amount / Math.abs(other)) * 1000) / 10 : 0;
+  if (!percent) return { text: 'the same' };
+  return {
+    text: `${number(Math.abs(percent))} % ${percent > 0 ? 'less' : 'more'}`,
+    tone: percent > 0 ? ('good' as const) : ('bad' as const),
+  };
 }
 
 /** The start of each period, and the end of the last one. */

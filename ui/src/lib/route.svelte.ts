@@ -30,6 +30,7 @@ const write = () => history.replaceState(null, '', url);
 export const links = {
   overview: BASE,
   apps: `${BASE}apps`,
+  sites: `${BASE}sites`,
   savings: `${BASE}savings`,
   whatIf: `${BASE}what-if`,
   app: (app: { namespace: string; name: string }) =>

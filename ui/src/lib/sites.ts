@@ -1,9 +1,10 @@
 // How sites are ranked, coloured and drawn.
 import type { Flow, Pin } from '../map/Map.svelte';
-import { GREY, shade } from './colors';
-import { measure } from './format';
+import { GREY, badnessOf, shade } from './colors';
+import { count } from './format';
 import { ago, live } from './live.svelte';
 import type { App, Site } from './types';
+import { measure } from './words';
 
 const CUT_OFF = ['Suspect', 'Lost', 'Restarting', 'Unknown'];
 
@@ -37,23 +38,20 @@ export interface Ranked {
 
 /** All sites by a metric, best first. Those that are down or have no value come last. */
 export function rank(metric: string, read = valueOf, isDown = isCutOff): Ranked[] {
-  const { unit, lowerIsBetter } = live.metrics[metric] ?? {};
-  const known = live.sites.map((site) => read(site, metric)).filter((value) => value !== null);
-  const [low, high] = [Math.min(...known), Math.max(...known)];
+  const range = live.metrics[metric];
+  const largest = Math.max(...live.sites.map((site) => Math.abs(read(site, metric) ?? 0)));
   const rows = live.sites.map((site) => {
     const value = read(site, metric);
-    const position = ((value ?? 0) - low) / (high - low);
-    const badness = high > low ? (lowerIsBetter ? position : 1 - position) : 0;
-    const isGrey = value === null || isDown(site);
+    const isGrey = value === null || !range || isDown(site);
     const row = {
       site,
       value,
-      text: measure(value, unit),
-      color: isGrey ? GREY : shade(badness),
-      share: Math.abs(value ?? 0) / (Math.max(high, -low) || 1),
+      text: measure(value, range),
+      color: isGrey ? GREY : shade(badnessOf(value, range)),
+      share: Math.abs(value ?? 0) / (largest || 1),
       isDown: isDown(site),
     };
-    return { row, order: isGrey ? 2 : badness };
+    return { row, order: isGrey ? Number.MAX_VALUE : range.lowerIsBetter ? value : -value };
   });
   return rows.sort((a, b) => a.order - b.order).map(({ row }) => row);
 }
@@ -68,7 +66,9 @@ export const pinsOf = (ranked: Ranked[], apps = live.appsAt): Pin[] =>
       name: site.name,
       place: [site.location.longitude, site.location.latitude],
       color,
-      text: isCutOff(site) && site.heardAt ? `${text}, ${ago(site.heardAt)}` : text,
+      text: isCutOff(site)
+        ? `${site.state.toLowerCase()}, ${count(apps.get(site.name) ?? 0, 'application')}`
+        : text,
       apps: apps.get(site.name) ?? 0,
       state: site.state,
       isDown,

@@ -46,9 +46,11 @@
     points
       .map(([x, y], index) => {
         const pin = pins[index];
-        const radius = isCrowded ? 8 : pin.apps ? 13 + Math.min(Math.log10(pin.apps) * 2, 6) : 9;
+        const usual = isCrowded ? 8 : pin.apps ? 13 + Math.min(Math.log10(pin.apps) * 2, 6) : 9;
+        const radius = pin.isDown ? (isCrowded ? 13 : 21) : usual;
+        const color = pin.isDown ? 'var(--bad)' : pin.color;
         const width = Math.max(textWidth(pin.name, 600), textWidth(pin.text, 400)) + 14;
-        return { ...pin, x, y, radius, width, height: 36 };
+        return { ...pin, color, x, y, radius, width, height: 36 };
       })
       .sort((a, b) => +b.isDown - +a.isDown),
   );
@@ -121,7 +123,7 @@
         />
         <circle class="dot" cx={x} cy={y} r={radius} style:fill={mark.color} />
         {#if mark.isDown}
-          <path class="cross" d="M{x - 4},{y - 4}l8,8m0,-8l-8,8" />
+          <path class="cross" d="M{x - 6},{y - 6}l12,12m0,-12l-12,12" />
         {:else if mark.apps && !isCrowded}
           <circle class="core" cx={x} cy={y} r={radius - 4.5} />
           <text class="strong" {x} y={y + 4} text-anchor="middle">
@@ -141,7 +143,7 @@
 <style>
   .map {
     position: relative;
-    height: clamp(22rem, min(var(--map-height, 62vh), 100vw), 50rem);
+    height: clamp(20rem, min(var(--map-height, 62vh), 100vw), 50rem);
     overflow: hidden;
     border-radius: 10px;
     background: var(--sea);
@@ -201,14 +203,14 @@
     fill: var(--card);
   }
   .down .halo {
-    fill-opacity: 0;
+    fill-opacity: 0.25;
     opacity: 1;
     stroke: var(--bad);
-    stroke-dasharray: 3 3;
+    stroke-width: 2;
   }
   .cross {
     stroke: var(--card);
-    stroke-width: 2;
+    stroke-width: 3;
     stroke-linecap: round;
   }
   rect {
@@ -220,8 +222,14 @@
     fill: var(--text);
     font-weight: 600;
   }
-  .value,
-  .down .strong {
+  .value {
     fill: var(--muted);
+  }
+  .down rect {
+    fill: var(--bad);
+    stroke: none;
+  }
+  .down text {
+    fill: var(--card);
   }
 </style>

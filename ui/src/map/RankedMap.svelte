@@ -1,20 +1,24 @@
 <!-- @component The map of ranked sites, with its legend. -->
 <script lang="ts">
   import { GRADIENT } from '../lib/colors';
+  import { live } from '../lib/live.svelte';
   import { hasPlace, pinsOf, type Ranked } from '../lib/sites';
+  import { measure } from '../lib/words';
   import SiteMap, { type Flow } from './Map.svelte';
 
   interface Props {
     ranked: Ranked[];
+    metric: string;
     flows: Flow[];
     /** What the arcs stand for. */
     arcs: string;
     /** The number of applications at each site, if it is not the present one. */
     apps?: Map<string, number>;
   }
-  let { ranked, flows, arcs, apps }: Props = $props();
+  let { ranked, metric, flows, arcs, apps }: Props = $props();
   /** More arcs than this hide the sites. */
   const ARCS = 12;
+  const range = $derived(live.metrics[metric]);
   const pins = $derived(pinsOf(ranked, apps));
   const placeless = $derived(ranked.map(({ site }) => site).filter((site) => !hasPlace(site)));
 </script>
@@ -26,8 +30,15 @@
       flows={flows.toSorted((a, b) => +b.isActive - +a.isActive || b.size - a.size).slice(0, ARCS)}
     />
     <ul class="row small muted">
-      <li>best <span class="meter" style:background={GRADIENT}></span> worst</li>
-      <li><span class="ring">n</span> number of applications</li>
+      {#if range}
+        {const { min, max, lowerIsBetter } = $derived(range)}
+        <li>
+          {measure(lowerIsBetter ? min : max, range)}
+          <span class="meter" style:background={GRADIENT}></span>
+          {measure(lowerIsBetter ? max : min, range)}
+        </li>
+      {/if}
+      <li><span class="ring">n</span> applications</li>
       <li>
         <b class="arrow">→</b>
         {arcs}{flows.length > ARCS ? `; the ${ARCS} largest of ${flows.length} routes` : ''}

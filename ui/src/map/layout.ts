@@ -56,12 +56,11 @@ type Mark = { x: number; y: number; radius: number; width: number; height: numbe
 
 /** A free place beside each mark for its label, or none. Earlier marks choose first. */
 export function placeLabels(marks: Mark[], right: number, bottom: number): (Box | undefined)[] {
-  const taken = marks.map(({ x, y, radius: r }) => ({
-    x: x - r,
-    y: y - r,
-    width: 2 * r,
-    height: 2 * r,
-  }));
+  const taken = marks.map(({ x, y, radius }) => {
+    // A label that touches another site's mark would seem to be its label.
+    const r = radius + 4;
+    return { x: x - r, y: y - r, width: 2 * r, height: 2 * r };
+  });
   const isFree = (box: Box) =>
     box.x > 2 &&
     box.y > 2 &&

@@ -13,6 +13,7 @@
   import Data from './application/Data.svelte';
   import Events from './application/Events.svelte';
   import History from './application/History.svelte';
+  import Manifests from './application/Manifests.svelte';
   import Placement from './application/Placement.svelte';
   import Pods from './application/Pods.svelte';
   import Revisions from './application/Revisions.svelte';
@@ -21,6 +22,9 @@
   let { namespace, name }: { namespace: string; name: string } = $props();
   const key = $derived({ namespace, name });
   const app = $derived(live.appByKey.get(keyOf(key)));
+  const isInFinding = $derived(
+    live.troubles.some((one) => one.impact.some((text) => app?.message.startsWith(text))),
+  );
   let action = $state<'confirm' | 'move' | 'delete'>();
   const onclose = () => (action = undefined);
 </script>
@@ -45,16 +49,17 @@
   {#if app.loss !== null}
     <p class="note bad"><b>It has started without its data:</b> <Prose text={app.loss} /></p>
   {/if}
-  {#if app.message}<p class="note">{name}: <Prose text={app.message} /></p>{/if}
+  {#if app.message && !isInFinding}<p class="note"><Prose text={app.message} /></p>{/if}
   {#if app.wishes}<p class="note">Wishes not met: <Prose text={app.wishes} /></p>{/if}
-  <Jobs apps={[app]} />
   <Data {app} />
-  <Placement {app}><Traffic {app} /><Revisions {app} /></Placement>
-  <History {app} />
-  <div class="columns">
+  <div class="sides">
     <Pods {app} />
     <Events {app} />
   </div>
+  <Jobs apps={[app]} />
+  <Placement {app}><Traffic {app} /><Revisions {app} /></Placement>
+  <Manifests {app} />
+  <History {app} />
 {:else}
   <Title text={keyOf(key)} />
   <p class="empty">

@@ -1,7 +1,8 @@
 <script lang="ts">
   import ReportChart from '../charts/ReportChart.svelte';
   import { messageOf, send } from '../lib/api.svelte';
-  import { count, moment, number, sentence } from '../lib/format';
+  import { count, number, roughly, sentence } from '../lib/format';
+  import { chartTime } from '../lib/live.svelte';
   import { remote } from '../lib/remote.svelte';
   import {
     BASELINES,
@@ -54,7 +55,7 @@
       'a price': total.hoursWithoutPrice,
     })
       .filter(([, hours]) => hours > 0)
-      .map(([what, hours]) => `${number(hours)} without ${what}`);
+      .map(([what, hours]) => `${roughly(hours, 1)} without ${what}`);
 </script>
 
 <Title text="Savings">
@@ -71,7 +72,7 @@
   {#snippet children(report)}
     {const { total } = $derived(report)}
     {#if report.groups.length}
-      <Card title="Used since {moment(Date.parse(report.since))}">
+      <Card title="Used since {chartTime(Date.parse(report.since))}">
         <div class="columns tiles">
           <Tile
             label="Energy"

@@ -65,7 +65,7 @@
 {:else}
   <Title text={name} />
   <p class="empty">
-    The federation has no such site. The <a href={links.overview}>overview</a> has all sites.
+    The federation has no such site. <a href={links.sites}>Show all sites.</a>
   </p>
 {/if}
 {#if verb}<SiteAction site={name} {verb} onclose={() => (verb = undefined)} />{/if}

@@ -1,10 +1,10 @@
 <script lang="ts">
-  import { measure } from '../lib/format';
   import { live } from '../lib/live.svelte';
   import { remote } from '../lib/remote.svelte';
   import { route } from '../lib/route.svelte';
   import { flowsOf, isCutOff, metricOr, rank, valueOf } from '../lib/sites';
   import type { Simulation } from '../lib/types';
+  import { measure, metricName } from '../lib/words';
   import RankedMap from '../map/RankedMap.svelte';
   import Card from '../parts/Card.svelte';
   import Command from '../parts/Command.svelte';
@@ -50,7 +50,7 @@
   <button onclick={() => route.set({ fail: [], set: [] })}>Reset</button>
 </Title>
 <div class="sides">
-  <div class="card"><RankedMap {ranked} {flows} {apps} arcs="would move" /></div>
+  <div class="card"><RankedMap {ranked} {metric} {flows} {apps} arcs="would move" /></div>
   <Controls {scenario} {metric} />
 </div>
 <Card title="What would happen">
@@ -62,8 +62,8 @@
       {/each}
       {#each scenario.set as { site, metric, value }, index (index)}
         <button class="small" title="Take this back" onclick={() => setMetric(site, metric)}>
-          {site}: {metric}
-          {measure(value, live.metrics[metric]?.unit)} ✕
+          {site}: {metricName(metric)}
+          {measure(value, live.metrics[metric])} ✕
         </button>
       {/each}
     </div>{/snippet}

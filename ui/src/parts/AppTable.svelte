@@ -9,6 +9,7 @@
   import AppSites from './AppSites.svelte';
   import Column from './Column.svelte';
   import Paged from './Paged.svelte';
+  import Prose from './Prose.svelte';
   import State from './State.svelte';
   import Table from './Table.svelte';
 
@@ -24,8 +25,8 @@
           <AppLink app={row} />
           {#if row.loss !== null}<p class="small">It has started without its data.</p>{/if}
           {#if row.standbyTrouble}<p class="small">Its standby is not current.</p>{/if}
-          {#if row.transfer}<p class="small muted">{row.transfer.activity}</p>{/if}
-          {#if row.message}<p class="small muted">{row.message}</p>{/if}
+          {#if row.transfer}<p class="small muted"><Prose text={row.transfer.activity} /></p>{/if}
+          {#if row.message}<p class="small muted"><Prose text={row.message} /></p>{/if}
         </Column>
         <Column heading="State" {row}><State state={row.phase} /></Column>
         <Column heading="Site" {row}>

@@ -3,13 +3,14 @@
   import type { Snippet } from 'svelte';
   import { sentence } from '../lib/format';
   import type { Remote } from '../lib/remote.svelte';
+  import Prose from './Prose.svelte';
 
   let { from, children }: { from: Remote<T>; children: Snippet<[T]> } = $props();
 </script>
 
 {#if from.error}
   <p class="note small" role="status">
-    {sentence(from.error)}
+    <Prose text={sentence(from.error)} />
     {#if from.value}<b>The values below are from an earlier answer.</b>{/if}
   </p>
 {/if}

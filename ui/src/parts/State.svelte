@@ -1,9 +1,32 @@
 <!-- @component The state of a site, an application or a pod: a word, a colour and a shape. -->
 <script lang="ts" module>
   const TONES = {
-    good: ['Alive', 'Running', 'Ready', 'Live', 'Healthy', 'Succeeded', 'Completed'],
-    busy: ['Pending', 'Progressing', 'Moving', 'Deleting', 'Restarting', 'Applied'],
-    bad: ['Lost', 'Failed', 'Unplaceable', 'Offline', 'Unhealthy', 'StartedWithoutData'],
+    good: ['Alive', 'Running', 'Ready', 'Healthy', 'All is well', 'Succeeded', 'Completed'],
+    busy: [
+      'Pending',
+      'Progressing',
+      'Moving',
+      'Deleting',
+      'Restarting',
+      'Applied',
+      'ContainerCreating',
+    ],
+    bad: [
+      'Lost',
+      'Failed',
+      'Unplaceable',
+      'Offline',
+      'Unhealthy',
+      'StartedWithoutData',
+      'Critical',
+      'CrashLoopBackOff',
+      'ImagePullBackOff',
+      'ErrImagePull',
+    ],
+  };
+  const WORDS: Record<string, string> = {
+    ReadOnly: 'Read-only',
+    RolledBack: 'Rolled back',
   };
 </script>
 
@@ -12,7 +35,7 @@
   const tone = $derived(Object.entries(TONES).find(([, states]) => states.includes(state))?.[0]);
 </script>
 
-<span class={tone}>{state === 'ReadOnly' ? 'Read-only' : state}</span>
+<span class={tone}>{WORDS[state] ?? state}</span>
 
 <style>
   span {

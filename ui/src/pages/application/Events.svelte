@@ -6,6 +6,7 @@
   import Card from '../../parts/Card.svelte';
   import Loaded from '../../parts/Loaded.svelte';
   import Paged from '../../parts/Paged.svelte';
+  import Prose from '../../parts/Prose.svelte';
   import State from '../../parts/State.svelte';
 
   let { app }: { app: App } = $props();
@@ -20,7 +21,7 @@
 <Card title="Events">
   <Loaded from={answer}>
     {#snippet children({ items })}
-      <Paged items={items.toSorted(newestFirst)} size={6}>
+      <Paged items={items.toSorted(newestFirst)} size={4}>
         {#snippet children(rows)}
           <ol class="lines">
             {#each rows as event (event.metadata.name)}
@@ -32,7 +33,7 @@
                   </b>
                   <span class="small muted">{ago(event.lastTimestamp)}</span>
                 </div>
-                <p class="small muted">{event.message}</p>
+                <p class="small muted"><Prose text={event.message} /></p>
               </li>
             {:else}
               <li class="empty">Nothing has happened lately. Moves and failures appear here.</li>

@@ -12,6 +12,7 @@
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
   import Loaded from '../../parts/Loaded.svelte';
+  import Prose from '../../parts/Prose.svelte';
   import State from '../../parts/State.svelte';
 
   let { app, children: more }: { app: App; children: Snippet } = $props();
@@ -38,6 +39,7 @@
       {#snippet children(why)}
         {const decision = $derived(slot ?? (isNow ? why.now : why.decision))}
         {#if decision}
+          {#if why.moves}<p><b>It moves</b> <Prose text={why.moves} /></p>{/if}
           <ScoreBars {decision} />
           <p class="small muted">
             {isNow ? 'Computed' : 'Decided'} by {decision.decidedBy} on {moment(
@@ -53,7 +55,7 @@
   <div class="stack">
     {#if app.rollout}
       <Card title="Rollout">
-        <p>{app.rollout.message}</p>
+        <p><Prose text={app.rollout.message} /></p>
         <p class="small muted">
           Has the newest revision: {app.rollout.updated.join(', ') || 'no site'}
         </p>
@@ -78,7 +80,7 @@
                   {copy.role}, {copy.ready} ready, changed {ago(copy.since)}
                   {#if site && isCutOff(site)}(site {lastHeard(site)}){/if}
                 </p>
-                {#if copy.message}<p class="small">{copy.message}</p>{/if}
+                {#if copy.message}<p class="small"><Prose text={copy.message} /></p>{/if}
               </li>
             {:else}
               <li class="empty">No site has a copy. The decision says why.</li>

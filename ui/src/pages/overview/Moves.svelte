@@ -2,9 +2,11 @@
 <script lang="ts">
   import { ago, live } from '../../lib/live.svelte';
   import { links } from '../../lib/route.svelte';
+  import { gist } from '../../lib/words';
   import AppLink from '../../parts/AppLink.svelte';
   import Card from '../../parts/Card.svelte';
   import Paged from '../../parts/Paged.svelte';
+  import Prose from '../../parts/Prose.svelte';
 
   const moves = $derived(live.summary?.moves ?? []);
 </script>
@@ -20,7 +22,7 @@
                 <span><AppLink app={move} /> {move.from} → {move.to}</span>
                 <span class="small muted">{ago(move.at)}</span>
               </div>
-              <p class="small muted reason" title={move.reason}>{move.reason}</p>
+              <p class="small muted reason"><Prose text={gist(move.reason)} /></p>
             </li>
           {/each}
         </ol>

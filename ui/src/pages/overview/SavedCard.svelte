@@ -1,40 +1,52 @@
-<!-- @component What the last seven days have saved. -->
+<!-- @component What the last seven days have saved or lost against each baseline. -->
 <script lang="ts">
   import ReportChart from '../../charts/ReportChart.svelte';
   import { remote } from '../../lib/remote.svelte';
-  import { BASELINES, CARBON, COST, chosenBaseline } from '../../lib/report';
+  import { BASELINES, CARBON, COST, compared, type Baseline } from '../../lib/report';
   import { links } from '../../lib/route.svelte';
   import type { Report } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
-  import Choice from '../../parts/Choice.svelte';
+  import Column from '../../parts/Column.svelte';
   import Loaded from '../../parts/Loaded.svelte';
   import NoRecords from '../../parts/NoRecords.svelte';
-  import Saved from '../../parts/Saved.svelte';
+  import Table from '../../parts/Table.svelte';
 
+  let { hasChart }: { hasChart: boolean } = $props();
   const answer = remote<Report>(() => ({ path: '/v1/report?since=7d&by=site' }));
-  const baseline = $derived(chosenBaseline());
+  const baselines = Object.keys(BASELINES) as Baseline[];
 </script>
 
 <Card title="Saved">
-  {#snippet controls()}
-    <Choice label="Against the" name="baseline" options={BASELINES} value={baseline} />
-  {/snippet}
+  {#snippet controls()}<a class="small" href={links.savings}>Estimates for 7 days</a>{/snippet}
   <Loaded from={answer}>
     {#snippet children(report)}
       {#if report.groups.length}
-        <div class="columns tiles">
-          <Saved figures={report.total} {baseline} quantity={CARBON} />
-          <Saved figures={report.total} {baseline} quantity={COST} />
-        </div>
-        <ReportChart {report} quantity={CARBON} baselines={[baseline]} height={140} />
-        <p class="small muted">
-          Estimates for the last 7 days. <a href="{links.savings}?baseline={baseline}">
-            See the full report.
-          </a>
-        </p>
+        <Table rows={baselines} key={(baseline) => baseline}>
+          {#snippet columns(row)}
+            <Column heading="Against the" class="small" {row}>{BASELINES[row]}</Column>
+            {#each [CARBON, COST] as { key, name } (key)}
+              <Column heading={name} class="number" {row}>
+                {const { text, tone } = $derived(compared(report.total, row, key))}
+                <b class={tone}>{text}</b>
+              </Column>
+            {/each}
+          {/snippet}
+        </Table>
+        {#if hasChart}
+          <ReportChart {report} quantity={CARBON} baselines={['average']} height={105} />
+        {/if}
       {:else}
         <NoRecords waitsFor={report.waitsFor} />
       {/if}
     {/snippet}
   </Loaded>
 </Card>
+
+<style>
+  .good {
+    color: var(--accent);
+  }
+  .bad {
+    color: var(--bad);
+  }
+</style>

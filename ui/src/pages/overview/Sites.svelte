@@ -4,6 +4,7 @@
   import { live } from '../../lib/live.svelte';
   import { links, route } from '../../lib/route.svelte';
   import { flowsOf, lastHeard, metricOr, movesOf, rank, stateOf } from '../../lib/sites';
+  import { metricName, metricNames } from '../../lib/words';
   import RankedMap from '../../map/RankedMap.svelte';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
@@ -34,18 +35,19 @@
 
 <Card title="Sites">
   {#snippet controls()}
-    <Choice label="Colour by" name="metric" options={Object.keys(live.metrics)} value={metric} />
+    <Choice label="Colour by" name="metric" options={metricNames(live.metrics)} value={metric} />
   {/snippet}
   <div class="split">
     <RankedMap
       {ranked}
+      {metric}
       flows={flowsOf([...underWay, ...recent])}
       arcs="latest moves, dashed while under way"
     />
     <div class="stack">
-      <Paged items={ranked} size={7}>
+      <Paged items={ranked} size={6}>
         {#snippet children(rows)}
-          <ol class="lines" aria-label="Sites by {metric}, best first">
+          <ol class="lines" aria-label="Sites by {metricName(metric)}, best first">
             {#each rows as { site, text, color, share, isDown } (site.name)}
               <li>
                 <div class={['row apart', { stale: isDown }]}>

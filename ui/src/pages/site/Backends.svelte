@@ -1,8 +1,9 @@
 <!-- @component The backends of a site, and the room in each. -->
 <script lang="ts">
-  import { number } from '../../lib/format';
+  import { number, roughly } from '../../lib/format';
   import type { Site } from '../../lib/types';
   import Card from '../../parts/Card.svelte';
+  import Prose from '../../parts/Prose.svelte';
   import State from '../../parts/State.svelte';
 
   let { site }: { site: Site } = $props();
@@ -14,19 +15,20 @@
 </script>
 
 <Card title="Backends and room">
-  {#each site.backends as { name, healthy, message, total, free } (name)}
+  {#each site.backends as { name, platform, healthy, message, total, free } (name)}
     <div class="row">
       <h3>{name}</h3>
+      {#if platform}<span class="chip">{platform}</span>{/if}
       <State state={healthy ? 'Healthy' : 'Unhealthy'} />
     </div>
-    {#if message}<p class="note small">{message}</p>{/if}
+    {#if message}<p class="note small"><Prose text={message} /></p>{/if}
     {#each RESOURCES.filter(({ key }) => total[key]) as { key, name, unit, size } (key)}
       <div class="stack tight">
         <p class="row apart small">
           {name}
           <span class="muted">
-            {number(free[key] / size)} of {number(total[key] / size)}
-            {unit} free
+            {roughly((total[key] - free[key]) / size, 1)} of {number(total[key] / size)}
+            {unit} used
           </span>
         </p>
         <div class="meter"><span style:width="{(1 - free[key] / total[key]) * 100}%"></span></div>

@@ -2,9 +2,9 @@
 <script lang="ts">
   import TimeChart from '../../charts/TimeChart.svelte';
   import { series } from '../../lib/colors';
-  import { measure } from '../../lib/format';
   import { live } from '../../lib/live.svelte';
   import type { Site } from '../../lib/types';
+  import { measure, metricName } from '../../lib/words';
   import Card from '../../parts/Card.svelte';
 
   let { site }: { site: Site } = $props();
@@ -30,17 +30,16 @@
   <Card title="The coming hours">
     <div class="columns">
       {#each charts as { name, values, times, published, origin } (name)}
-        {const unit = $derived(live.metrics[name]?.unit)}
         <div class="stack tight">
-          <p class="small muted"><b>{name}</b>{unit ? ` in ${unit}` : ''}: {origin}</p>
+          <p class="small muted"><b>{metricName(name)}</b>: {origin}</p>
           <TimeChart
-            label="{name} in the coming hours"
+            label="{metricName(name)} in the coming hours"
             height={125}
-            format={measure}
+            format={(value) => measure(value, live.metrics[name])}
             {times}
             isPartial={(at) => at > published}
             hatching="guessed"
-            lines={[{ name, color: series(0), values }]}
+            lines={[{ name: metricName(name), color: series(0), values }]}
           />
         </div>
       {/each}

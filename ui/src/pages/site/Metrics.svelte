@@ -2,11 +2,12 @@
 <script lang="ts">
   import TimeChart from '../../charts/TimeChart.svelte';
   import { series } from '../../lib/colors';
-  import { measure, sentence } from '../../lib/format';
+  import { sentence } from '../../lib/format';
   import { ago, live } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
   import { PERIODS, chosenPeriod, failureMarks, timesOf } from '../../lib/report';
   import type { Site, SiteHistory } from '../../lib/types';
+  import { measure, metricName } from '../../lib/words';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
   import NoRecords from '../../parts/NoRecords.svelte';
@@ -30,6 +31,10 @@
     ),
   );
 
+  /** A chart of a constant says nothing. */
+  const varies = (values: (number | null)[] = []) =>
+    new Set(values.flatMap((value) => value?.toPrecision(6) ?? [])).size > 1;
+
   function origin(name: string) {
     if (!site.metrics[name]) return 'not reported now';
     const { source, measuredAt } = site.metrics[name];
@@ -52,19 +57,19 @@
       {const now = $derived(site.metrics[name])}
       <div class="stack tight">
         <Tile
-          label={name}
-          value={measure(now?.value, live.metrics[name]?.unit)}
+          label={sentence(metricName(name))}
+          value={measure(now?.value, live.metrics[name])}
           detail={origin(name)}
         />
         {#if now?.problem}<p class="note small">{sentence(now.problem)}</p>{/if}
-        {#if history?.metrics[name]}
+        {#if history && varies(history.metrics[name])}
           <TimeChart
-            label="{name} over time"
+            label="{metricName(name)} over time"
             height={125}
-            format={measure}
+            format={(value) => measure(value, live.metrics[name])}
             times={timesOf(history.times, history.until)}
             marks={failureMarks(history.failures)}
-            lines={[{ name, color: series(0), values: history.metrics[name] }]}
+            lines={[{ name: metricName(name), color: series(0), values: history.metrics[name] }]}
           />
         {/if}
       </div>

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { measure } from '../../lib/format';
+  import { roughly } from '../../lib/format';
   import { live } from '../../lib/live.svelte';
   import { links } from '../../lib/route.svelte';
   import { isCutOff } from '../../lib/sites';
@@ -24,7 +24,7 @@
         <div class={['stack tight', { stale: isCutOff(site) }]}>
           <p class="row apart small">
             <a href={links.site(site.name)}>{site.name}</a>
-            <span class="muted">{measure(millis, 'ms')}</span>
+            <span class="muted">{roughly(millis, 1)} ms</span>
           </p>
           <div class="meter"><span style:width="{(millis / longest) * 100}%"></span></div>
         </div>

@@ -1,22 +1,23 @@
 <!-- @component For each site: a switch that fails it, and a slider for a metric. -->
 <script lang="ts">
-  import { measure } from '../../lib/format';
   import { live } from '../../lib/live.svelte';
   import { valueOf } from '../../lib/sites';
   import type { Scenario } from '../../lib/types';
+  import { measure, metricName, metricNames } from '../../lib/words';
   import Card from '../../parts/Card.svelte';
   import Choice from '../../parts/Choice.svelte';
   import Paged from '../../parts/Paged.svelte';
   import { setFailed, setMetric, settingOf } from './scenario';
 
   let { scenario, metric }: { scenario: Scenario; metric: string } = $props();
-  const { min = 0, max = 1, unit = '' } = $derived(live.metrics[metric] ?? {});
+  const range = $derived(live.metrics[metric]);
+  const { min = 0, max = 1 } = $derived(range ?? {});
   const step = $derived(10 ** Math.floor(Math.log10((max - min) / 100)));
 </script>
 
 <Card title="Scenario">
   {#snippet controls()}
-    <Choice label="Metric" name="metric" options={Object.keys(live.metrics)} value={metric} />
+    <Choice label="Metric" name="metric" options={metricNames(live.metrics)} value={metric} />
   {/snippet}
   <Paged items={live.sites} size={6}>
     {#snippet children(sites)}
@@ -32,8 +33,8 @@
             <div class="row apart">
               <span>
                 <b>{name}</b>
-                <span class="small muted">{measure(real, set === undefined ? unit : '')}</span>
-                {#if set !== undefined}<b class="small">→ {measure(set, unit)}</b>{/if}
+                <span class="small muted">{measure(real, range)}</span>
+                {#if set !== undefined}<b class="small">→ {measure(set, range)}</b>{/if}
               </span>
               <label class="inline">
                 <input
@@ -47,12 +48,12 @@
             </div>
             <input
               type="range"
-              aria-label="{metric} at {name}"
+              aria-label="{metricName(metric)} at {name}"
               {min}
               {max}
               {step}
               value={set ?? real ?? min}
-              aria-valuetext={measure(set ?? real, unit)}
+              aria-valuetext={measure(set ?? real, range)}
               disabled={isFailed}
               oninput={(event) => setMetric(name, metric, event.currentTarget.valueAsNumber)}
             />

@@ -5,6 +5,7 @@
   import type { AppKey, Simulation } from '../../lib/types';
   import AppLink from '../../parts/AppLink.svelte';
   import Paged from '../../parts/Paged.svelte';
+  import Prose from '../../parts/Prose.svelte';
   import State from '../../parts/State.svelte';
   import Tile from '../../parts/Tile.svelte';
 
@@ -18,7 +19,7 @@
     if (result.unknown && !before && !after) return { value: 'no data', detail: '' };
     return {
       value: `${after > before ? '+' : ''}${format(after - before)}`,
-      detail: `from ${format(before)} to ${format(after)}`,
+      detail: `estimated, from ${format(before)} to ${format(after)}`,
       tone: after > before ? ('bad' as const) : after < before ? ('good' as const) : undefined,
     };
   }
@@ -36,8 +37,8 @@
     tone={unplaced.length ? 'bad' : undefined}
     detail="or would wait for their site"
   />
-  <Tile label="Carbon an hour, estimated" {...change('carbonGramsPerHour', grams)} />
-  <Tile label="Cost an hour, estimated" {...change('costPerHour', euros)} />
+  <Tile label="Change of carbon an hour" {...change('carbonGramsPerHour', grams)} />
+  <Tile label="Change of cost an hour" {...change('costPerHour', euros)} />
 </div>
 {#if result.unknown}
   <p class="note small">
@@ -52,7 +53,7 @@
           <AppLink {app} />
           {app.from ?? 'no site'} →
           {#if app.to}<b>{app.to}</b>{:else}<State state="Unplaceable" />{/if}
-          <p class="small muted">{app.reason}</p>
+          <p class="small muted"><Prose text={app.reason} /></p>
         </li>
       {:else}
         <li class="empty">

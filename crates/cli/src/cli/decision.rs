@@ -5,7 +5,7 @@ mod slots;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use krake_model::application::{CopyState, CopyStatus};
+use krake_model::application::CopyStatus;
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
 use krake_model::jobs::JobState;
 use krake_model::{AppKey, Timestamp};
@@ -387,12 +387,8 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp, with_details: bool) -> 
             );
         }
     };
-    let is_unwell = |copy: &CopyStatus| copy.state != CopyState::Ready && copy.message.is_some();
-    if why
-        .copies
-        .iter()
-        .any(|copy| with_details || is_unwell(copy))
-    {
+    let has_news = |copy: &CopyStatus| copy.message.as_ref().is_some_and(|text| !text.is_empty());
+    if why.copies.iter().any(|copy| with_details || has_news(copy)) {
         let _ = write!(text, "\n{}", copies(&why.copies, now));
     }
     if !why.jobs.is_empty() {

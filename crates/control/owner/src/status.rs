@@ -117,7 +117,9 @@ fn copies<'a>(inputs: Inputs<'a>, world: &dyn World) -> Vec<Shown<'a>> {
         .map(|copy| (copy, copy_status(copy, epoch, inputs, world, limit)))
         .collect();
     let previous = status_of(&copies, parts.previous);
-    let previous_serves = previous.is_some_and(|copy| copy.state == CopyState::Ready);
+    // A new owner begins the handover again, and the last one may have hidden the old addresses.
+    let previous_serves =
+        previous.is_some_and(|copy| copy.state == CopyState::Ready && !copy.services.is_empty());
     let stage = handover(app, inputs.memory, world.steady());
     let is_hidden = |copy| match stage {
         Some(Handover::Old) if previous_serves => Some(copy) == parts.current,

@@ -69,6 +69,35 @@ fn a_copy_that_serves_stays_ready_through_each_step_of_a_move() {
 }
 
 #[test]
+fn the_status_names_an_address_whenever_the_owner_changes_during_a_move() {
+    for (passed, last) in [(0, 2), (1000, 1), (2000, 1)] {
+        let mut play = Play::with(&[500.0, 300.0], json!({"migration": {"overlap": "3s"}}));
+        play.settle();
+        play.report(2, ReportedState::Ready);
+        play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+        for passed in [5000, HOLD] {
+            play.pass(passed);
+            play.show();
+        }
+        play.report(1, ReportedState::Ready);
+        play.show();
+        play.pass(passed);
+        let first = |play: &mut Play| {
+            play.show();
+            let mut copies = play.app.status.copies.iter();
+            copies.find_map(|copy| Some(copy.services.get("web")?[0].clone()))
+        };
+        assert_eq!(first(&mut play), Some(format!("203.0.113.{last}:80")));
+        play.memory = Memory::default();
+        assert!(first(&mut play).is_some(), "no site has reported");
+        for site in [1, 2] {
+            play.report(site, ReportedState::Ready);
+            assert!(first(&mut play).is_some(), "site {site} has reported");
+        }
+    }
+}
+
+#[test]
 fn a_completed_job_says_that_it_has_ended() {
     let mut play = Play::new(&[300.0]);
     play.settle();

@@ -31,7 +31,8 @@ type Key = (ObjectRef, String);
 
 #[derive(Debug, Default)]
 struct State {
-    objects: BTreeMap<AppUid, BTreeMap<Key, Arc<Value>>>,
+    /// Objects as JSON. Parsed, they would take ten times the memory.
+    objects: BTreeMap<AppUid, BTreeMap<Key, Arc<str>>>,
     watched: BTreeSet<(String, String)>,
     synced: BTreeSet<(String, String)>,
 }
@@ -53,6 +54,10 @@ fn uid_of(object: &DynamicObject) -> Option<AppUid> {
         .ok()
 }
 
+fn parse(json: &str) -> Arc<Value> {
+    Arc::new(serde_json::from_str(json).unwrap_or_default())
+}
+
 impl Cache {
     pub(crate) fn new(noticed: mpsc::Sender<Noticed>) -> Self {
         Self {
@@ -67,11 +72,9 @@ impl Cache {
         object: &ObjectRef,
         namespace: &str,
     ) -> Option<Arc<Value>> {
-        let state = self.state.read();
-        let objects = state.objects.get(&uid)?;
-        objects
-            .get(&(object.clone(), namespace.to_owned()))
-            .cloned()
+        let key = (object.clone(), namespace.to_owned());
+        let json = Arc::clone(self.state.read().objects.get(&uid)?.get(&key)?);
+        Some(parse(&json))
     }
 
     /// Like [`Cache::get`], but also finds cluster-scoped objects.
@@ -172,11 +175,11 @@ impl Cache {
         let Ok(value) = serde_json::to_value(&object) else {
             return;
         };
-        let value = Arc::new(value);
+        let (json, value) = (value.to_string().into(), Arc::new(value));
         {
             let mut state = self.state.write();
             let objects = state.objects.entry(uid).or_default();
-            objects.insert(key.clone(), Arc::clone(&value));
+            objects.insert(key.clone(), json);
         }
         let noticed = Noticed {
             uid,
@@ -209,7 +212,7 @@ impl Cache {
     }
 
     async fn forget_others(&self, resource: &ApiResource, keys: &BTreeSet<Key>) {
-        let gone: Vec<(AppUid, Key, Arc<Value>)> = {
+        let gone: Vec<(AppUid, Key, Arc<str>)> = {
             let state = self.state.read();
             state
                 .objects
@@ -226,7 +229,7 @@ impl Cache {
                 .collect()
         };
         for (uid, key, last) in gone {
-            self.remove(uid, key, last).await;
+            self.remove(uid, key, parse(&last)).await;
         }
     }
 }

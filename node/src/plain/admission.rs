@@ -52,7 +52,7 @@ fn check_namespace(catalog: &Catalog, namespace: &str) -> Result<(), ApiError> {
         format!("{namespace:?} cannot be the name of a namespace")
     } else if stored::is_ending(catalog, namespace) {
         format!("the namespace {namespace} is being deleted: wait until it is gone")
-    } else if stored::application(catalog, namespace).is_some_and(|app| !is_composed(&app)) {
+    } else if stored::outline(catalog, namespace).is_some_and(|app| !is_composed(&app)) {
         format!(
             "plain objects need the name {APP} for their Application, and another one in {namespace} has it: rename that one, or use another namespace"
         )

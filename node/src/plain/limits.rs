@@ -46,13 +46,14 @@ pub(super) async fn check(
             "the namespace would store {after} bytes with Helm's releases, the limit is {STORED_BYTES_MAX}: keep fewer releases (helm upgrade --history-max), or use another namespace"
         ));
     }
+    let unread = |error: records::RecordError| ApiError::internal(error.to_string());
+    let rights = || stored::rights(catalog, namespace).map_err(unread);
     let is_small = after <= BYTES_MAX
-        && entries.len() < PLAIN_OBJECTS_MAX / 2
-        && settings["overrides"].is_null();
+        && settings["overrides"].is_null()
+        && (own.is_some() || entries.len() + rights()?.len() < PLAIN_OBJECTS_MAX);
     if !bundle::is_sent(object) || (is_small && !has_quota) {
         return Ok(());
     }
-    let unread = |error: records::RecordError| ApiError::internal(error.to_string());
     let mut objects = stored::parse(&entries).map_err(unread)?;
     let sent = stored::application(catalog, namespace).unwrap_or_default();
     let old = bundle::of(&objects, crate::kinds::manifests_of(&sent));
@@ -61,7 +62,7 @@ pub(super) async fn check(
         None => objects.push(object.clone()),
     }
     let new = bundle::of(&objects, &old);
-    let count = new.len() + stored::rights(catalog, namespace).map_err(unread)?.len();
+    let count = new.len() + rights()?.len();
     if own.is_none() && count > PLAIN_OBJECTS_MAX {
         return refuse(format!(
             "a namespace has at most {PLAIN_OBJECTS_MAX} objects: delete some, or use another namespace"

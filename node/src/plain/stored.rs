@@ -6,7 +6,8 @@ use krake_model::application::WholeNamespace;
 use krake_model::plain::{KINDS, PlainKind, app_of};
 use krake_model::{ApplicationSpec, GroupId};
 use krake_plain::{is_composed, is_deleted};
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
 use crate::catalog::Catalog;
 use crate::custom;
@@ -62,12 +63,32 @@ pub(super) fn application(catalog: &Catalog, namespace: &str) -> Option<Value> {
     Some(object)
 }
 
+/// The spec of that Application, as the only field of an object. Its manifests are skipped, because
+/// each write of a plain object asks for this.
+pub(super) fn outline(catalog: &Catalog, namespace: &str) -> Option<Value> {
+    #[derive(Deserialize, Serialize)]
+    struct Outline {
+        spec: Spec,
+    }
+    #[derive(Deserialize, Serialize)]
+    struct Spec {
+        #[serde(default)]
+        source: Source,
+        #[serde(flatten)]
+        rest: Map<String, Value>,
+    }
+    #[derive(Default, Deserialize, Serialize)]
+    struct Source {
+        namespace: Option<Value>,
+    }
+    let app = app_of(namespace);
+    let (outline, _) = catalog.read::<Outline>(catalog.group_of(&app), &records::app_key(&app))?;
+    serde_json::to_value(outline).ok()
+}
+
 /// The spec of the Application without its manifests, or the one that it would get.
 pub(super) fn settings(catalog: &Catalog, namespace: &str) -> ApplicationSpec {
-    let stored = application(catalog, namespace).map(|mut object| {
-        object["spec"]["source"]["manifests"] = Value::Array(Vec::new());
-        spec_of(&object).0
-    });
+    let stored = outline(catalog, namespace).map(|object| spec_of(&object).0);
     let mut spec = stored.unwrap_or_default();
     spec.source.namespace = Some(WholeNamespace {});
     spec
@@ -95,7 +116,7 @@ pub(crate) fn example(catalog: &Catalog, namespace: &str) -> Option<String> {
 
 /// Whether a namespace has the Application for plain objects.
 pub(crate) fn has_application(catalog: &Catalog, namespace: &str) -> bool {
-    application(catalog, namespace).is_some_and(|object| is_composed(&object))
+    outline(catalog, namespace).is_some_and(|object| is_composed(&object))
 }
 
 /// Whether a namespace has plain objects, or their Application.

@@ -1,20 +1,36 @@
-//! What decisions need of the meta group. It is read again only when that group has changed.
+//! What decisions need of the meta group. It is read again only when those records change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use krake_access::identity::NodeApi;
-use krake_model::{GroupId, NodeId};
+use krake_model::{GroupId, NodeId, Revision};
 use krake_spec::definitions::Definitions;
 use serde_json::Value;
 
 use super::sites::{CommittedSite, committed_site};
 use super::{Federation, metrics};
-use crate::{formats, level, restart};
+use crate::kinds::{METRICS, PLACEMENT_DEFAULTS};
+use crate::{formats, level, records, restart};
+
+/// The beginnings of all keys that [`Committed`] is read from.
+const SOURCES: [&str; 9] = [
+    "sites/",
+    "nodes/",
+    records::MEMBERS,
+    records::DEPARTED,
+    records::GATEWAYS,
+    records::FOUNDING_DEFAULTS,
+    METRICS,
+    PLACEMENT_DEFAULTS,
+    level::KEY,
+];
 
 /// The sites of the federation, and the nodes that left it.
 #[derive(Debug, Default)]
 pub struct Committed {
+    /// The revision of each record that it was read from.
+    sources: Vec<Revision>,
     pub(super) sites: Vec<CommittedSite>,
     pub(super) departed: BTreeSet<NodeId>,
     /// The replica id of each member.
@@ -57,8 +73,14 @@ impl Federation {
     pub(super) fn committed(&self) -> Arc<Committed> {
         let revision = self.catalog.host.revision(GroupId::META);
         let mut known = self.sites.lock();
-        if known.0 != revision {
-            // The sites may be newer than `revision`. Then they are read once more than needed.
+        if std::mem::replace(&mut known.0, revision) == revision {
+            return Arc::clone(&known.1);
+        }
+        // The records may be newer than `sources`. Then they are read once more than needed.
+        let list = |prefix| self.catalog.host.list(GroupId::META, prefix).0;
+        let sources = SOURCES.into_iter().flat_map(list);
+        let sources = Vec::from_iter(sources.map(|(_, entry)| entry.modified));
+        if sources.is_empty() || sources != known.1.sources {
             let sites = self
                 .catalog
                 .read_all::<Value>(GroupId::META, "sites/")
@@ -73,6 +95,7 @@ impl Federation {
                 Some((node["spec"]["site"].as_str()?.to_owned(), api))
             };
             let committed = Committed {
+                sources,
                 apis: nodes.iter().filter_map(api_of).collect(),
                 formats: formats::common(members.iter().map(|member| member.node), &nodes),
                 knows_leases: formats::readers(formats::EXCLUSIVE, &nodes),
@@ -80,8 +103,7 @@ impl Federation {
                 stopped: nodes.iter().filter_map(restart::announced).collect(),
                 definitions: {
                     let new = metrics::definitions(&self.catalog, &self.genesis);
-                    // The meta group changes for many reasons. What was computed with equal
-                    // definitions stays valid.
+                    // What was computed with equal definitions stays valid.
                     let old = &known.1.definitions;
                     if new == **old {
                         Arc::clone(old)
@@ -96,7 +118,7 @@ impl Federation {
                     .map(|member| (member.node, member.replica))
                     .collect(),
             };
-            *known = (revision, Arc::new(committed));
+            known.1 = Arc::new(committed);
         }
         Arc::clone(&known.1)
     }

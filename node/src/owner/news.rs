@@ -10,9 +10,10 @@ use tokio::time::Instant;
 
 /// News within this time are handled together, because a hundred sites have some all the time.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The same for each application that needs a new decision. A decision takes about a tenth of this
-/// time.
+/// The same for each application that needs a new decision, and each [`SITES_OF_INTERVAL`] sites.
+/// A decision takes about a tenth of this time.
 const INTERVAL_OF_APP: Duration = Duration::from_millis(1);
+const SITES_OF_INTERVAL: usize = 50;
 
 /// A smaller change of a site's latency from one report to the next is noise, in milliseconds.
 const LATENCY_NOISE: f64 = 5.0;
@@ -93,7 +94,8 @@ impl News {
         if self.changed && now >= self.next_changed {
             due.all = std::mem::take(&mut self.changed);
             due.backends = std::mem::take(&mut self.backends);
-            self.next_changed = now + INTERVAL.max(INTERVAL_OF_APP * apps as u32);
+            let work = apps * self.reports.len().div_ceil(SITES_OF_INTERVAL).max(1);
+            self.next_changed = now + INTERVAL.max(INTERVAL_OF_APP * work as u32);
         }
         due
     }

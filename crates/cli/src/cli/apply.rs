@@ -291,6 +291,7 @@ fn uid(object: &Value) -> Option<String> {
 
 /// Adds to a failure which objects were applied and which were not.
 fn half_done(work: &[Item], answers: &[Option<Applied>], mut failure: Failure) -> Failure {
+    const NAMES_MAX: usize = 100;
     if work.len() < 2 {
         return failure;
     }
@@ -300,10 +301,14 @@ fn half_done(work: &[Item], answers: &[Option<Applied>], mut failure: Failure) -
             .filter(|(_, answer)| answer.is_some() == is_applied)
             .map(|((_, document), _)| format!("{}/{}", document.namespace(), document.name()))
             .collect();
-        if names.is_empty() {
-            "none".to_owned()
-        } else {
-            names.join(", ")
+        match names.len() {
+            0 => "none".to_owned(),
+            1..=NAMES_MAX => names.join(", "),
+            all => format!(
+                "{} and {} more",
+                names[..NAMES_MAX].join(", "),
+                all - NAMES_MAX
+            ),
         }
     };
     if let Some(report) = failure.reports.last_mut() {

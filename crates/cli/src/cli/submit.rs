@@ -11,7 +11,7 @@ use crate::client::{Applied, Resource};
 use crate::manifest::Document;
 
 /// Requests that are sent at the same time.
-pub(super) const CONCURRENT: usize = 8;
+pub(super) const CONCURRENT: usize = 32;
 /// Up to this many applications in a row are sent one after the other, so that the first ones get a
 /// quota that is too small for all.
 const FEW: usize = 50;

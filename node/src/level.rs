@@ -81,6 +81,8 @@ features! {
     CustomResources = 3,
     /// Sealed namespaces.
     Seals = 3,
+    /// Stored decisions that have only the best sites.
+    ShortDecisions = 3,
     /// Moves with data, and standbys.
     Transfers = 3,
     /// Jobs that wait for a better hour, and `ttlAfterFinished`.

@@ -725,6 +725,7 @@ mod tests {
             needs: resources,
             required_kinds: vec!["apps/v1/Deployment".to_owned()],
             candidates: vec![candidate],
+            others: std::collections::BTreeMap::new(),
         };
         let copy = CopyStatus {
             site: "oslo".to_owned(),

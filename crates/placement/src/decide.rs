@@ -10,7 +10,7 @@ mod scores;
 mod tipping;
 mod wording;
 
-use krake_model::decision::{DecisionRecord, Rejection, Target, Verdict};
+use krake_model::decision::{DecisionRecord, Target, Verdict};
 use krake_model::time::Timestamp;
 pub use krake_workload::jobs::JOB;
 
@@ -20,6 +20,7 @@ use self::filters::broken;
 pub(crate) use self::filters::filter;
 pub use self::problem::{Problem, SiteState};
 pub(crate) use self::record::record_of;
+pub use self::record::{BEST_STORED, remoteness, shorten, summarize};
 pub(crate) use self::scores::{
     Judged, bonus, depends_on_load, expected_metrics, judge_all, normalized, order, tie,
 };
@@ -28,11 +29,8 @@ pub use self::tipping::what_would_move;
 /// A decision, and what the next one needs to know about it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
-    /// The record of the decision, shortened to [`krake_model::decision::DECISION_BYTES_MAX`].
+    /// The record of the decision, with all sites.
     pub record: DecisionRecord,
-    /// All reasons against each site, in the order in which the record lists the sites. The record
-    /// itself may be too small for all reasons.
-    pub rejections: Vec<Vec<Rejection>>,
     /// Constraints that do not hold at the site where the application is kept. `None` if none is
     /// known to be broken, but the site does not report all metrics that the constraints need.
     pub broken: Option<Vec<String>>,
@@ -60,13 +58,10 @@ pub fn decide(problem: &Problem) -> Decision {
             entry.candidate.verdict = Verdict::Chosen;
         }
     }
-    let rejections = judged.iter().map(|entry| &entry.candidate.rejections);
-    let rejections = rejections.cloned().collect();
     let record = record_of(problem, &choice, judged);
     Decision {
         broken: broken(problem, &record),
         record,
-        rejections,
         better_since: choice.better_since,
     }
 }

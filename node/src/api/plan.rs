@@ -305,10 +305,14 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
         warnings.extend(retired.chain(preview.unmet));
         slots = preview.decisions;
     }
-    let decision = match slots.first() {
+    let mut decision = match slots.first() {
         Some(first) => first.clone(),
         None => decide_one(parts, &mut question, &memory).await,
     };
+    // A plan can have hundreds of applications. `why` has one, and shows all sites.
+    if !question.is_why {
+        krake_placement::decide::shorten(&mut decision, question.app.pinned());
+    }
     let all = if slots.is_empty() {
         std::slice::from_ref(&decision)
     } else {

@@ -15,6 +15,7 @@ use krake_model::{AppKey, DecisionRecord, Epoch, Revision};
 use krake_owner::leases;
 use krake_owner::slots::{Change, Commit};
 use krake_owner::status::{EventDraft, says_the_same, status_events};
+use krake_placement::decide::{BEST_STORED, shorten, summarize};
 use serde_json::{Value, json};
 use tracing::info;
 
@@ -24,6 +25,7 @@ use super::slots::{self, Read};
 use crate::catalog::{Catalog, PATIENCE, put};
 use crate::clock::now;
 use crate::kinds::{FINALIZER, event};
+use crate::level::Feature;
 use crate::records::{self, Assigned, DecisionSummary, HISTORY_MAX, PlacementStatus, Tombstone};
 
 /// Events that are kept for each application. Every node has them in memory, so the oldest are
@@ -48,6 +50,16 @@ impl Owner {
             Err(ProposeError::Conflict { key, .. }) => Err(format!("{key} changed meanwhile")),
             Err(error) => Err(error.to_string()),
         }
+    }
+
+    /// The part of a decision that the catalog keeps.
+    fn to_store(&self, loaded: &Loaded, decision: &DecisionRecord) -> DecisionRecord {
+        let (mut stored, pinned) = (decision.clone(), loaded.app.pinned());
+        if Feature::ShortDecisions.is_allowed(self.catalog()) {
+            summarize(&mut stored, BEST_STORED, pinned);
+        }
+        shorten(&mut stored, pinned);
+        stored
     }
 
     pub(super) async fn commit(&self, loaded: &Loaded, commit: &mut Commit) -> Result<(), Later> {
@@ -89,7 +101,7 @@ impl Owner {
         if !shown.is_empty() {
             let mut placement = loaded.placement();
             for decision in shown.into_iter().take(NEWS_MAX) {
-                push_decision(&mut placement.status, decision);
+                push_decision(&mut placement.status, self.to_store(loaded, decision));
             }
             operations.push(put_placement(loaded, placement));
         }
@@ -149,7 +161,7 @@ impl Owner {
         if let Some(decision) = decision {
             // Otherwise the id would need another write.
             after.decision = Some(decision.id.clone());
-            push_decision(&mut placement.status, decision);
+            push_decision(&mut placement.status, self.to_store(loaded, decision));
         }
         let mut object = loaded.object();
         object["status"] = json!(after);
@@ -191,7 +203,7 @@ impl Owner {
         operations.extend([unchanged(loaded), put_assignment(loaded, 0, next)]);
         if let Some(decision) = decision {
             let mut placement = loaded.placement();
-            placement.status.decision = Some(decision.clone());
+            placement.status.decision = Some(self.to_store(loaded, decision));
             operations.push(put_placement(loaded, placement));
         }
         self.propose(&loaded.app.app, operations).await.map(drop)
@@ -372,7 +384,7 @@ fn expect(entry: Option<&Entry>) -> Expect {
     entry.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified))
 }
 
-fn push_decision(placement: &mut PlacementStatus, decision: &DecisionRecord) {
+fn push_decision(placement: &mut PlacementStatus, decision: DecisionRecord) {
     let still = |old: &DecisionRecord| {
         // Repeated attempts to find a site are one entry in the history.
         [old.outcome, decision.outcome] == [Outcome::Unplaceable; 2]
@@ -387,7 +399,7 @@ fn push_decision(placement: &mut PlacementStatus, decision: &DecisionRecord) {
         placement.history.insert(0, DecisionSummary::from(&old));
         placement.history.truncate(HISTORY_MAX);
     }
-    placement.decision = Some(decision.clone());
+    placement.decision = Some(decision);
 }
 
 fn put_placement(loaded: &Loaded, placement: Placement) -> Operation {

@@ -78,6 +78,15 @@
     </ol>
   {/snippet}
 </Paged>
+{#if decision.others}
+  <p class="small muted">
+    Other sites: {Object.entries(decision.others)
+      .map(
+        ([reason, count]) => `${count} ${reason === 'suitable' ? reason : `ruled out (${reason})`}`,
+      )
+      .join(', ')}
+  </p>
+{/if}
 
 <style>
   .candidate {

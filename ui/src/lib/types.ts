@@ -205,13 +205,13 @@ export interface Data {
   outlasts: boolean;
 }
 
-/** A complete record of one decision. */
+/** The record of one decision. */
 export interface DecisionRecord {
   /** The application's namespace and name. */
   app: AppKey;
   /**
-   * All sites that were considered: first the suitable ones, best first, with home before all
-   * others, then the filtered ones by name.
+   * The sites that were considered: first the suitable ones, best first, with home before all
+   * others, then the filtered ones by name. A stored decision has only the best of them.
    */
   candidates: Candidate[];
   /** Where the application runs from now on. `None` if no site fits. */
@@ -231,6 +231,11 @@ export interface DecisionRecord {
    * added pods.
    */
   needs: Resources;
+  /**
+   * How many further sites were considered, by the first filter that excluded them, or as
+   * `suitable`.
+   */
+  others?: Record<string, number>;
   /** The result. */
   outcome: Outcome;
   /** Where the application ran before. */

@@ -12,7 +12,7 @@ use crate::ids::{AppUid, NodeId};
 use crate::resources::Resources;
 use crate::time::Timestamp;
 
-/// The largest size of a decision record as JSON.
+/// The largest size of a stored decision record as JSON.
 pub const DECISION_BYTES_MAX: usize = 32 * 1024;
 
 /// What made the application's owner decide.
@@ -83,7 +83,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// A complete record of one decision.
+/// The record of one decision.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DecisionRecord {
@@ -125,9 +125,13 @@ pub struct DecisionRecord {
     pub needs: Resources,
     /// API kinds that the application needs, as `group/version/Kind`.
     pub required_kinds: Vec<String>,
-    /// All sites that were considered: first the suitable ones, best first, with home before all
-    /// others, then the filtered ones by name.
+    /// The sites that were considered: first the suitable ones, best first, with home before all
+    /// others, then the filtered ones by name. A stored decision has only the best of them.
     pub candidates: Vec<Candidate>,
+    /// How many further sites were considered, by the first filter that excluded them, or as
+    /// `suitable`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub others: BTreeMap<String, usize>,
 }
 
 /// The verdict on a candidate.

@@ -106,6 +106,19 @@ fn candidates(record: &DecisionRecord, past: bool) -> String {
         })
         .column("NOTE", note)
         .to_string()
+        + &others(record)
+}
+
+/// The line that counts the sites which a record does not list.
+fn others(record: &DecisionRecord) -> String {
+    let counts = record.others.iter().map(|(reason, count)| match &**reason {
+        "suitable" => format!("{count} suitable"),
+        filter => format!("{count} filtered ({filter})"),
+    });
+    match Vec::from_iter(counts).join(", ") {
+        counts if counts.is_empty() => counts,
+        counts => format!("  other sites: {counts}\n"),
+    }
 }
 
 /// What a score counts in place of the present value.

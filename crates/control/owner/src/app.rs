@@ -81,6 +81,11 @@ pub struct StoredApp {
 }
 
 impl StoredApp {
+    /// The site that its pin names.
+    pub fn pinned(&self) -> Option<&str> {
+        self.policy.pin.as_ref().map(|pin| pin.site.as_str())
+    }
+
     /// An application that has only a spec. `resolved` is what the spec has been resolved to.
     pub fn new(
         app: AppKey,

@@ -336,7 +336,7 @@ fn keep(app: &StoredApp, record: DecisionRecord, world: &dyn World, memory: &mut
 fn tells_of_site(shown: &DecisionRecord, record: &DecisionRecord) -> bool {
     match (told_of_site(shown), told_of_site(record)) {
         (Some(shown), Some(now)) => shown == now,
-        // The record of a decision between very many sites does not have all of them.
+        // Older versions left the chosen site out of the records of very many sites.
         _ => true,
     }
 }

@@ -26,9 +26,9 @@ use std::sync::Arc;
 
 use krake_model::application::{CopyRole, MigrationStrategy};
 use krake_model::assignment::Assigned;
-use krake_model::decision::Verdict;
 use krake_model::several::{Coordination, SlotNumber, Strict};
 use krake_model::{DecisionRecord, Steady};
+use krake_placement::decide::summarize;
 use krake_placement::wishes::OtherSlots;
 use krake_spec::several::{Several, Sites};
 
@@ -396,13 +396,7 @@ impl<'a> Round<'a> {
 
 /// A decision as a slot stores it.
 fn shortened(mut decision: DecisionRecord, slot: SlotNumber) -> Box<DecisionRecord> {
-    let mut position = 0;
-    decision.candidates.retain(|candidate| {
-        position += 1;
-        position <= CANDIDATES_MAX
-            || candidate.verdict == Verdict::Chosen
-            || decision.previous.as_ref() == Some(&candidate.target)
-    });
+    summarize(&mut decision, CANDIDATES_MAX, None);
     decision.slot = Some(slot);
     Box::new(decision)
 }

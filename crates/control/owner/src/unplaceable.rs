@@ -2,7 +2,7 @@
 
 use krake_model::decision::{Candidate, Filter, Outcome, Rejection};
 use krake_model::{DecisionRecord, Steady};
-use krake_placement::decide::Decision;
+use krake_placement::decide::{BEST_STORED, Decision, remoteness, summarize};
 
 use crate::{Memory, Step, StoredApp};
 
@@ -30,10 +30,11 @@ pub(crate) fn wait_for_site(
     let stored = stored.filter(|stored| stored.outcome == Outcome::Unplaceable);
     let shown = memory.search.unplaceable.take();
     let shown = shown.or_else(|| stored.cloned().map(Box::new));
-    let shown = shown.filter(|shown| still_holds(shown, &decision));
+    let shown = shown.filter(|shown| still_holds(shown, &decision.record));
     let is_shown = shown.is_some();
     let mut shown = shown.unwrap_or_else(|| Box::new(decision.record.clone()));
-    memory.search.excluded = is_excluded(&shown, &decision);
+    summarize(&mut shown, BEST_STORED, app.pinned());
+    memory.search.excluded = is_excluded(&shown, &decision.record);
     // These fields are not read again, and very many applications may wait.
     shown.weights.clear();
     shown.required_kinds = Vec::new();
@@ -69,43 +70,47 @@ pub(crate) fn wait_for_site(
 /// Whether only the committed records of the sites exclude the application: their labels, their API
 /// kinds, or a cordon. It does not hold if another reason is shown, which may end sooner, or if the
 /// application runs somewhere, where it may stay.
-fn is_excluded(shown: &DecisionRecord, decision: &Decision) -> bool {
+fn is_excluded(shown: &DecisionRecord, record: &DecisionRecord) -> bool {
     let is_committed = |rejection: &Rejection| {
         matches!(
             rejection.filter,
             Filter::Label | Filter::Kind | Filter::Cordoned
         )
     };
-    let mut sites = decision.rejections.iter();
+    let mut sites = record.candidates.iter();
     let shown = shown.candidates.iter();
     let mut told = shown.filter_map(|candidate| candidate.rejections.first());
-    decision.record.previous.is_none()
-        && sites.all(|rejections| rejections.iter().any(is_committed))
+    record.previous.is_none()
+        && sites.all(|site| site.rejections.iter().any(is_committed))
         && told.all(is_committed)
 }
 
-/// Whether the shown decision still holds: the first reason against each site is still among the
-/// reasons. While a site restarts, another reason comes first, and the numbers change all the time.
-fn still_holds(shown: &DecisionRecord, decision: &Decision) -> bool {
-    let Decision {
-        record, rejections, ..
-    } = decision;
-    // The record of very many sites lacks some of them, and the numbers decide which.
-    let is_cut = record.candidates.len() < rejections.len();
-    let is_of_all = is_cut || shown.candidates.len() == record.candidates.len();
-    let sites = shown.candidates.iter().zip(&record.candidates);
-    let mut sites = sites.zip(rejections);
-    let holds = |((shown, now), rejections): ((&Candidate, &Candidate), &Vec<Rejection>)| {
-        let first = shown.rejections.first();
-        shown.target == now.target
-            && first.is_some_and(|first| is_still_said(first, now, rejections))
-    };
-    shown.generation == record.generation && is_of_all && sites.all(holds)
+/// Whether the shown decision still holds: the first reason against each of its sites is still among
+/// the reasons, and no other site comes closer. While a site restarts, another reason comes first,
+/// and the numbers change all the time.
+fn still_holds(shown: &DecisionRecord, record: &DecisionRecord) -> bool {
+    let count = shown.candidates.len() + shown.others.values().sum::<usize>();
+    let mut closest = Vec::from_iter(shown.candidates.iter().map(remoteness));
+    closest.sort_unstable();
+    let farthest = closest.into_iter().take(BEST_STORED).next_back();
+    let mut found = 0;
+    let holds = record.candidates.iter().all(|now| {
+        let Some(told) = shown.candidates.iter().find(|one| one.target == now.target) else {
+            return Some(remoteness(now)) >= farthest;
+        };
+        found += 1;
+        let first = told.rejections.first();
+        first.is_some_and(|first| is_still_said(first, now))
+    });
+    holds
+        && shown.generation == record.generation
+        && (found, count) == (shown.candidates.len(), record.candidates.len())
 }
 
 /// Whether an earlier reason against a site is still among the reasons. For measured values and for
 /// a site that is away, only the kind of reason counts, because the details change all the time.
-fn is_still_said(told: &Rejection, site: &Candidate, now: &[Rejection]) -> bool {
+fn is_still_said(told: &Rejection, site: &Candidate) -> bool {
+    let now = &site.rejections;
     let words = |rejection: &Rejection| rejection.message.replace(char::is_numeric, "");
     let has = |filter: Filter| now.iter().any(|now| now.filter == filter);
     let is_silent = has(Filter::Lost) || site.report_age_ms == u64::MAX;

@@ -1,9 +1,14 @@
-//! The stored record of a decision, with its id and within its size.
+//! The record of a decision, with its id, and the part of it that is stored.
 
-use krake_model::decision::{DECISION_BYTES_MAX, DecisionRecord};
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_model::decision::{Candidate, DECISION_BYTES_MAX, DecisionRecord, Filter};
 use krake_model::time::Timestamp;
 
 use super::{Choice, Judged, Problem, gains};
+
+/// The number of best sites that a stored decision keeps.
+pub const BEST_STORED: usize = 5;
 
 pub(crate) fn record_of(
     problem: &Problem,
@@ -29,9 +34,9 @@ pub(crate) fn record_of(
         needs: problem.needs.resources,
         required_kinds: problem.needs.kinds.iter().cloned().collect(),
         candidates: judged.into_iter().map(|entry| entry.candidate).collect(),
+        others: BTreeMap::new(),
     };
     record.id = identify(&record);
-    shorten(&mut record);
     record
 }
 
@@ -48,36 +53,48 @@ fn identify(record: &DecisionRecord) -> String {
     format!("d-{}", &hash[..8])
 }
 
-fn json_bytes(value: &impl serde::Serialize) -> usize {
-    serde_json::to_vec(value).map_or(0, |json| json.len())
+/// Orders excluded sites by how much would have to change. Sites with a lower value come closer.
+pub fn remoteness(candidate: &Candidate) -> [bool; 3] {
+    let has = |filters: &[Filter]| {
+        let mut rejections = candidate.rejections.iter();
+        rejections.any(|rejection| filters.contains(&rejection.filter))
+    };
+    [
+        has(&[Filter::Label]),
+        has(&[Filter::Lost, Filter::Cordoned, Filter::Metric, Filter::Kind]),
+        has(&[Filter::Refused]),
+    ]
 }
 
-/// Shortens the record to [`DECISION_BYTES_MAX`].
-///
-/// First the worst candidates lose their terms and all but one rejection, then they are removed.
-/// The chosen site always stays complete. Each candidate is measured on its own, because there may
-/// be a thousand of them.
-fn shorten(record: &mut DecisionRecord) {
-    /// These candidates keep all details as long as the record has room.
-    const BEST: usize = 10;
-    let mut bytes = json_bytes(record);
-    let chosen = record.chosen.as_ref();
-    let worst = record.candidates.iter_mut().skip(BEST).rev();
-    for candidate in worst.filter(|candidate| Some(&candidate.target) != chosen) {
-        if bytes <= DECISION_BYTES_MAX {
-            return;
+/// Keeps the `best` sites, the chosen and the previous one, and the site that a pin names. All
+/// others are only counted. Where too few sites are suitable, those are kept that come closest.
+pub fn summarize(record: &mut DecisionRecord, best: usize, pinned: Option<&str>) {
+    let mut ranks = Vec::from_iter(0..record.candidates.len());
+    ranks.sort_by_key(|at| remoteness(&record.candidates[*at]));
+    let best = BTreeSet::from_iter(ranks.into_iter().take(best));
+    let all = std::mem::take(&mut record.candidates);
+    for (at, candidate) in all.into_iter().enumerate() {
+        let is_own = [&record.chosen, &record.previous]
+            .iter()
+            .any(|own| own.as_ref() == Some(&candidate.target));
+        if best.contains(&at) || is_own || pinned == Some(&candidate.target.site) {
+            record.candidates.push(candidate);
+        } else {
+            let first = candidate.rejections.first();
+            let reason = first.map_or_else(|| "suitable".to_owned(), |one| one.filter.to_string());
+            *record.others.entry(reason).or_default() += 1;
         }
-        bytes -= json_bytes(candidate);
-        candidate.terms.clear();
-        candidate.rejections.truncate(1);
-        bytes += json_bytes(candidate);
     }
-    let mut left = record.candidates.len();
-    while bytes > DECISION_BYTES_MAX && left > 1 {
-        left -= 1;
-        if Some(&record.candidates[left].target) != chosen {
-            // The comma after the candidate counts, too.
-            bytes -= json_bytes(&record.candidates.remove(left)) + 1;
-        }
+}
+
+/// Keeps as many of the best sites as fit into [`DECISION_BYTES_MAX`], to within a quarter.
+pub fn shorten(record: &mut DecisionRecord, pinned: Option<&str>) {
+    let is_too_long = |record: &DecisionRecord| {
+        serde_json::to_vec(record).is_ok_and(|json| json.len() > DECISION_BYTES_MAX)
+    };
+    let mut best = record.candidates.len();
+    while best > 0 && is_too_long(record) {
+        best = best * 3 / 4;
+        summarize(record, best, pinned.filter(|_| best > 0));
     }
 }

@@ -883,8 +883,11 @@ fn a_record_stays_within_its_limit_and_tells_of_the_chosen_site() {
         .collect();
     let mut problem = problem(sites);
     let chosen = |problem: &Problem| {
-        let record = decide(problem).record;
+        let mut record = decide(problem).record;
+        shorten(&mut record, None);
         assert!(serde_json::to_vec(&record).unwrap().len() <= DECISION_BYTES_MAX);
+        let others: usize = record.others.values().sum();
+        assert_eq!(record.candidates.len() + others, 400);
         let told = |candidate: &&Candidate| Some(&candidate.target) == record.chosen.as_ref();
         record.candidates.iter().find(told).cloned().unwrap()
     };
@@ -895,6 +898,40 @@ fn a_record_stays_within_its_limit_and_tells_of_the_chosen_site() {
         "spec.hooks is not valid".to_owned(),
     )];
     assert_eq!(chosen(&problem).rejections.len(), 1);
+}
+
+#[test]
+fn a_stored_decision_has_the_best_sites_and_its_own_and_counts_the_others() {
+    let numbered = |number: u8| {
+        let mut site = site("stockholm", f64::from(number));
+        site.target.site = format!("site-{number:02}");
+        site.target.node = NodeId::from_bytes([number; 32]);
+        site.cordoned = number >= 15;
+        site
+    };
+    let mut problem = problem((0..20).map(numbered).collect());
+    problem.current = Some(problem.sites[10].target.clone());
+    problem.policy.stickiness = 0.0;
+    problem.policy.uses_min_gains = false;
+    let stored = |problem: &Problem, pinned| {
+        let mut record = decide(problem).record;
+        summarize(&mut record, BEST_STORED, pinned);
+        let sites = record.candidates.iter().map(|one| &one.target.site[5..]);
+        let others = serde_json::to_string(&record.others).unwrap();
+        format!("{} {others}", Vec::from_iter(sites).join(" "))
+    };
+    assert_eq!(
+        stored(&problem, Some("site-17")),
+        r#"00 01 02 03 04 10 17 {"cordoned":4,"suitable":9}"#
+    );
+    // No site fits. The one that has only refused comes closest, although its name is the last.
+    problem.current = None;
+    for site in &mut problem.sites {
+        site.cordoned = true;
+    }
+    problem.sites[19].cordoned = false;
+    problem.sites[19].refusals.push("it is full".to_owned());
+    assert_eq!(stored(&problem, None), r#"00 01 02 03 19 {"cordoned":15}"#);
 }
 
 proptest! {

@@ -136,6 +136,7 @@ impl Round<'_> {
         let problem = problem_for(&view, &slot.memory.planner, self.world, Trigger::Plan);
         let mut decision = decide(&problem).record;
         volumes::explain(&view, &mut decision);
+        krake_placement::decide::shorten(&mut decision, None);
         decision.slot = Some(slot.number);
         decision
     }

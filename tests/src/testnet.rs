@@ -51,7 +51,7 @@ impl Up {
         arguments: &[&str],
     ) -> Self {
         // Gateways double the processes, so only the tests that ask for them get them.
-        let is_own = program.parent() == Some(programs());
+        let is_own = program.parent() == Some(programs()) && !arguments.contains(&"--no-gateways");
         let output = Command::new(program)
             .envs(library.map(|library| ("LD_PRELOAD", library)))
             .args(["up", "--detach", "-o", "json", "--dir"])

@@ -46,7 +46,7 @@ use crate::behaviour::MemberSet;
 use crate::streams::{self, CallError};
 use crate::types::{Handler, NetworkConfig, NetworkError, Peer, Traffic, node_id, peer_id};
 use crate::verdict::{self, Opinions};
-use crate::view::View;
+use crate::view::{Seen, View};
 
 /// How long a contact may take to answer before the next one is dialled, too.
 const HEAD_START: Duration = Duration::from_secs(1);
@@ -388,6 +388,17 @@ impl Network {
         };
         self.shared.take_report(report);
         let _ = self.commands.send(Command::Publish(bytes)).await;
+    }
+
+    /// Takes a report of a node that does not exist, and counts that node as heard until the members
+    /// change. Benchmarks show with it what a large federation costs.
+    pub fn imagine(&self, seen: Seen) {
+        const ALWAYS: Duration = Duration::from_secs(86_400);
+        let (node, mut heard) = (seen.report.node, Heard::now());
+        heard.last += ALWAYS;
+        self.shared.heard.write().insert(node, heard);
+        let view = &self.shared.view;
+        view.send_modify(|view| drop(view.insert(node, seen)));
     }
 
     /// The newest report of each member. Changes wake the receiver.

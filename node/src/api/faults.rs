@@ -79,7 +79,7 @@ pub(super) async fn metric(State(shared): State<ApiState>, request: Request) -> 
     Ok(Json(answer))
 }
 
-/// What a member with a changed program can do. Tests of sealed namespaces need it.
+/// What a member with a changed program can do. Tests of sealed namespaces and benchmarks need it.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 enum Misdeed {
@@ -91,6 +91,8 @@ enum Misdeed {
     Enter(NodeId, Principal, String),
     /// Ask a node what only holders may.
     Ask(NodeId, Value),
+    /// Believe that another node has sent this node's report, with this number and carbon intensity.
+    Imagine(NodeId, u64, f64),
 }
 
 pub(super) async fn misbehave(State(shared): State<ApiState>, request: Request) -> Answer {
@@ -119,6 +121,18 @@ pub(super) async fn misbehave(State(shared): State<ApiState>, request: Request) 
                 .host
                 .propose(group, Command::new(all.collect()), PATIENCE);
             written.await.map_err(unavailable)?;
+            Value::Null
+        }
+        Misdeed::Imagine(node, sequence, carbon) => {
+            let network = &federation.network;
+            let own = network.view().borrow().get(&federation.own).cloned();
+            if let Some(mut seen) = own {
+                let report = std::sync::Arc::make_mut(&mut seen.report);
+                (report.node, report.boot, report.sequence) = (node, 1, sequence);
+                report.metrics.insert("carbon".to_owned(), carbon);
+                seen.arrived = std::time::Instant::now();
+                network.imagine(seen);
+            }
             Value::Null
         }
         Misdeed::Enter(node, principal, path) => {

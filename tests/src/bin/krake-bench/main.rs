@@ -17,9 +17,12 @@ mod crowd;
 mod etcd;
 mod gateway;
 mod kwok;
+mod large;
 mod machine;
 mod measure;
 mod mover;
+mod overload;
+mod plain;
 mod rest;
 mod scale;
 mod sealed;
@@ -549,7 +552,7 @@ struct Arguments {
     /// gateway: measure only this part [default: both]
     #[arg(long, value_name = "PART")]
     only: Option<gateway::Part>,
-    /// gateway: also compare plain HTTP with the krake-node of another build
+    /// gateway, rest: compare with the krake-node of another build
     #[arg(long, value_name = "FILE")]
     before: Option<PathBuf>,
     #[command(flatten)]
@@ -583,6 +586,9 @@ enum Comparison {
         /// That of another build
         before: Option<PathBuf>,
     },
+    /// The part of the scenario `overload` that runs in its own network namespace
+    #[command(hide = true)]
+    FullLink,
     /// The parts of the scenario `mover` that run in their own network namespace
     #[command(hide = true)]
     Copies {
@@ -616,6 +622,12 @@ enum Scenario {
     Machine,
     /// 300 and 3,000 applications at rest: CPU of the nodes, and the time to submit them
     Rest,
+    /// Bytes, CPU and memory of a node with 200 sites and 30,000 applications.
+    Large,
+    /// Writes to a namespace with 500 plain objects, in turn with those to one with 10.
+    Plain,
+    /// Writes, moves and exclusive applications on a starved machine, and on a full link.
+    Overload,
     /// CPU time for reading metrics from a Prometheus.
     Sources,
     /// Cost of rights, time to revoke a token, and logs and ports through another site.
@@ -679,6 +691,7 @@ async fn main() {
             return gateway::in_namespace(&node, before.as_deref()).await;
         }
         Some(Comparison::Copies { setup }) => return mover::in_namespace(&setup).await,
+        Some(Comparison::FullLink) => return overload::in_namespace().await,
         None => {}
     }
     let mut shared = None;
@@ -702,7 +715,13 @@ async fn main() {
             Scenario::Asleep => scale::asleep().await,
             Scenario::Crowd => assignment::run(&arguments.crowd).await,
             Scenario::Machine => machine::run().await,
-            Scenario::Rest => rest::run().await,
+            Scenario::Rest => match &arguments.before {
+                Some(before) => rest::against(before),
+                None => rest::run().await,
+            },
+            Scenario::Large => large::run().await,
+            Scenario::Plain => plain::run().await,
+            Scenario::Overload => overload::run().await,
             Scenario::Sources => sources::run().await,
             Scenario::Users => users::run().await,
             Scenario::Sealed => sealed::run().await,

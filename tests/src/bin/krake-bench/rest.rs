@@ -1,9 +1,10 @@
 //! Applications at rest: what nodes spend on them while nothing changes, and how long it takes
 //! until one client has submitted them.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use krake_tests::{Testnet, succeeded, wait_for};
+use krake_tests::{Testnet, program, succeeded, wait_for};
 use serde_json::{Value, json};
 
 use super::measure::{median, processor, resident, spread};
@@ -18,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(600);
 /// Time for what follows the last change, such as price lists.
 const SETTLES: Duration = Duration::from_secs(20);
 
-fn application(number: usize) -> Value {
+pub fn application(number: usize) -> Value {
     let name = format!("rest-{number:04}");
     let mut deployment = deployment(&name);
     let requests = json!({"cpu": "10m", "memory": "8Mi"});
@@ -34,7 +35,7 @@ pub async fn run() {
         let (mut accepted, mut running) = (Vec::new(), Vec::new());
         for round in 1..=ROUNDS {
             let net = Testnet::up(&["--sites", "5"]);
-            let times = submit(&net, count);
+            let times = submit(&net, (0..count).map(application).collect(), count);
             accepted.push(times.0);
             running.push(times.1);
             if round == ROUNDS {
@@ -55,9 +56,34 @@ pub async fn run() {
     );
 }
 
-/// Returns the seconds until the applications are accepted, and until they all run.
-fn submit(net: &Testnet, count: usize) -> (f64, f64) {
-    let items: Vec<Value> = (0..count).map(application).collect();
+/// Submits the larger number in turn to this build, and to one with another `krake-node`.
+pub fn against(before: &Path) {
+    let other = tempfile::tempdir().unwrap();
+    for name in ["krake-testnet", "krakectl"] {
+        std::fs::copy(program(name), other.path().join(name)).unwrap();
+    }
+    std::fs::copy(before, other.path().join("krake-node")).unwrap();
+    let own = program("krake-node");
+    let mut rates = [own.parent().unwrap(), other.path()].map(|build| (build, Vec::new()));
+    let count = APPS[1];
+    for _ in 0..ROUNDS {
+        for (build, rates) in &mut rates {
+            let net = Testnet::up_from(build, &["--sites", "5", "--no-gateways"]);
+            let (_, took) = submit(&net, (0..count).map(application).collect(), count);
+            rates.push(count as f64 / took);
+            let memory = spread(net.sites().iter().map(|site| resident(site.pid)).collect());
+            eprintln!("{}: {took:.1} s, MiB of a node: {memory}", build.display());
+        }
+    }
+    let [own, other] = rates.map(|(_, rates)| median(rates));
+    println!(
+        "| {count} applications until all run, a second: this build; the other; ratio (goal: 3) | {own:.0}; {other:.0}; {:.2} |",
+        own / other
+    );
+}
+
+/// Returns the seconds until the applications are accepted, and until `count` of them run.
+pub fn submit(net: &Testnet, items: Vec<Value>, count: usize) -> (f64, f64) {
     let file = net.directory().join("apps.json");
     let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
     std::fs::write(&file, list.to_string()).unwrap();
@@ -91,7 +117,7 @@ async fn at_rest(net: &Testnet, count: usize) {
     );
     let memory = pids.iter().map(|pid| resident(*pid));
     println!(
-        "| the same, memory of a node in MiB, p50 / p95 / p99 / max (goal: below 150) | {} |",
+        "| the same, memory of a node in MiB, p50 / p95 / p99 / max (goal: 120) | {} |",
         spread(memory.collect())
     );
 }

@@ -15,7 +15,7 @@ const ROUNDS: usize = 6;
 const OBJECTS: usize = 25;
 
 /// Milliseconds of a server-side apply, and the object's version after it.
-async fn write(api: &Api<DynamicObject>, object: &Value) -> (f64, Option<String>) {
+pub async fn write(api: &Api<DynamicObject>, object: &Value) -> (f64, Option<String>) {
     let (name, start) = (object["metadata"]["name"].as_str().unwrap(), Instant::now());
     let params = PatchParams::apply("krake-bench");
     let written = api

@@ -18,7 +18,7 @@ const LINES: usize = 50;
 /// The size of a download, in MiB.
 const DOWNLOAD: u32 = 128;
 
-fn kubectl(kubeconfig: &Path, line: &str) -> Command {
+pub fn kubectl(kubeconfig: &Path, line: &str) -> Command {
     let mut kubectl = Command::new(krake_tests::kubectl());
     kubectl
         .arg("--kubeconfig")
@@ -120,7 +120,9 @@ async fn rights(net: &Testnet) {
     );
 }
 
-pub async fn run() {
+/// Starts three sites. The first one runs `web`, whose ports send bytes without an end. Returns the
+/// name of its pod, and the namespace in its cluster.
+pub fn with_endless_pod() -> (Testnet, [String; 2]) {
     let source = TcpListener::bind("127.0.0.1:0").unwrap();
     let target = source.local_addr().unwrap().port();
     std::thread::spawn(move || {
@@ -147,10 +149,17 @@ pub async fn run() {
     succeeded(&other.apply(&app));
     succeeded(&net.krakectl(&["wait", "app", "web"]));
     let pods = home.cluster_get(&["pods", "-A"]).unwrap();
-    let [name, namespace] = ["name", "namespace"].map(|field| &pods["items"][0]["metadata"][field]);
-    let pod = name.as_str().unwrap();
-    let there = format!("-n {} {pod}", namespace.as_str().unwrap());
-    let ways = [(&other.api_kubeconfig, pod), (&home.kubeconfig, &there)];
+    let metadata = &pods["items"][0]["metadata"];
+    let names = ["name", "namespace"].map(|field| metadata[field].as_str().unwrap().to_owned());
+    (net, names)
+}
+
+pub async fn run() {
+    let (net, [pod, namespace]) = with_endless_pod();
+    let (home, other) = (&net.sites()[0], &net.sites()[1]);
+    let cluster = home.kubeconfig.parent().unwrap();
+    let there = format!("-n {namespace} {pod}");
+    let ways = [(&other.api_kubeconfig, &pod), (&home.kubeconfig, &there)];
     let [through, direct] = ways.map(|(config, pod)| spread(delays(config, pod, cluster)));
     println!(
         "| a log line through another site | {through} ms |\n| the same from the cluster | {direct} ms |"

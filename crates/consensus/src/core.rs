@@ -9,6 +9,7 @@
 //!   which they leave
 //! - `appends.rs`: entries from other nodes take turns
 //! - `peers.rs`: which nodes this one hears, and which links are lost
+//! - `pauses.rs`: how much longer elections wait on a starved node
 //! - `leaders.rs`: which groups this node hands over, and to which voter
 //! - `pieces.rs`: large snapshots
 //! - `fast_path.rs`: what other threads do with the core while its own thread waits
@@ -17,6 +18,7 @@ mod appends;
 mod fast_path;
 mod leaders;
 mod outbox;
+mod pauses;
 mod peers;
 mod pieces;
 
@@ -32,6 +34,7 @@ use tracing::{debug, error, warn};
 use self::appends::AppendQueue;
 use self::leaders::{FADE_TICKS, Leadership};
 use self::outbox::Outbox;
+use self::pauses::Pauses;
 use self::peers::{Members, Peers};
 use crate::disk::{Change as LogChange, Rollback, Write};
 use crate::gate;
@@ -122,6 +125,7 @@ pub(crate) struct Core {
     changed_status: BTreeSet<GroupId>,
     members: Members,
     peers: Peers,
+    pub(crate) pauses: Pauses,
     leadership: Leadership,
     schedule: Schedule,
     pub(crate) early_round: EarlyRound,
@@ -167,6 +171,7 @@ impl Core {
             changed_status: BTreeSet::new(),
             members: Members::default(),
             peers: Peers::default(),
+            pauses: Pauses::default(),
             leadership: Leadership::default(),
             schedule,
             early_round: EarlyRound::default(),
@@ -272,10 +277,16 @@ impl Core {
         (self.learner_interval() * MISSED_MAX) as usize
     }
 
+    /// The number of ticks that count as one towards an election timeout.
+    fn stretch(&self) -> u64 {
+        self.pauses.stretch(self.settings.election_ticks)
+    }
+
     /// One tick of Raft's time has passed.
     pub(crate) fn tick(&mut self) {
         self.ticks += 1;
-        let ticks = self.ticks;
+        self.pauses.fade();
+        let (ticks, stretch) = (self.ticks, self.stretch());
         let interval = self.settings.heartbeat_ticks as u64;
         self.outbox.pulse_due |= ticks.is_multiple_of(interval);
         self.outbox.learners_due = ticks.is_multiple_of(self.learner_interval());
@@ -283,7 +294,7 @@ impl Core {
         let learner_timeout = self.learner_timeout();
         let mut log_bytes = 0;
         self.each(None, |group, settings| {
-            group.tick(settings, ticks, learner_timeout);
+            group.tick(settings, ticks, stretch, learner_timeout);
             log_bytes += group.raw.store().size();
         });
         self.log_bytes = log_bytes;
@@ -308,7 +319,8 @@ impl Core {
         } else {
             BALANCE_TICKS
         };
-        if ticks.is_multiple_of(often) {
+        // Between starved nodes, a handover would often fail, and no node would lead better.
+        if ticks.is_multiple_of(often) && (stretch == 1 || self.leadership.reluctant) {
             self.balance();
         }
         if ticks.is_multiple_of(FADE_TICKS) {
@@ -437,6 +449,7 @@ impl Core {
                 }
             };
         }
+        let stretch = self.stretch();
         let Some(group) = self.groups.get_mut(&id) else {
             return false;
         };
@@ -490,7 +503,7 @@ impl Core {
                 .leader()
                 .and_then(|leader| self.peers.all.get(&leader));
             let silence = leader.map_or(0, |leader| self.ticks.saturating_sub(leader.heard_at));
-            group.awaken(silence as usize);
+            group.awaken((silence / stretch) as usize);
         }
         let step = |group: &mut Group, settings: &Settings| group.step(message, settings);
         self.guard(id, step).is_some()

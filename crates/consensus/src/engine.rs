@@ -464,6 +464,8 @@ impl Engine {
             }
             let now = Instant::now();
             if now >= next_tick {
+                let missed = (now - next_tick).div_duration_f64(self.tick);
+                self.replica.core.pauses.note(missed as u64);
                 self.replica.tick();
                 self.watch_clock();
                 self.failed_ticks = match self.replica.core.failed.is_empty() {

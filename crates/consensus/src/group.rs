@@ -74,6 +74,8 @@ pub(crate) struct Group {
     /// A new snapshot is needed: a replica was added that the last one does not know, so it could
     /// not start from it.
     snapshot_wanted: bool,
+    /// The last index of the log at the last look whether writes have ended.
+    rested_at: u64,
     /// The status that was last reported.
     shown: Option<Shown>,
     /// Rises with each change of the voters or learners.
@@ -168,6 +170,7 @@ impl Group {
             compaction: None,
             expected: None,
             snapshot_wanted: false,
+            rested_at: 0,
             shown: None,
             configuration_number: 0,
             reconcile: true,
@@ -338,24 +341,33 @@ impl Group {
 
     /// Lets one tick pass. `now` is the tick of the node: all groups that it leads send their
     /// heartbeats at the same ticks, so that these share a frame. A learner that has not heard its
-    /// leader for `learner_timeout` ticks has none any more.
-    pub(crate) fn tick(&mut self, settings: &Settings, now: u64, learner_timeout: usize) {
+    /// leader for `learner_timeout` ticks has none any more. Only one of `stretch` ticks counts
+    /// towards that, and towards an election timeout.
+    pub(crate) fn tick(
+        &mut self,
+        settings: &Settings,
+        now: u64,
+        stretch: u64,
+        learner_timeout: usize,
+    ) {
         self.ticks = now;
+        self.watch_rest(settings);
         if self.wake == Wake::Asleep {
             return;
         }
-        self.raw.tick();
+        if now.is_multiple_of(stretch) {
+            self.raw.tick();
+        } else {
+            self.tick_heartbeat();
+        }
         if now.is_multiple_of(settings.election_ticks as u64) {
             self.lasts = [self.lasts[1], self.raw.raft.raft_log.last_index()];
             self.watch_replicas();
         }
         let phase = (now % settings.heartbeat_ticks as u64) as usize;
         if self.is_leader() && self.raw.raft.heartbeat_elapsed() != phase {
-            // This extra tick must not count: a leader has a full election timeout to hear from a
-            // majority.
-            let elapsed = std::mem::take(&mut self.raw.raft.election_elapsed);
-            self.raw.tick();
-            self.raw.raft.election_elapsed = elapsed;
+            // A leader has a full election timeout to hear from a majority.
+            self.tick_heartbeat();
         }
         let raft = &mut self.raw.raft;
         if !raft.promotable() && raft.leader_id != 0 && raft.election_elapsed > learner_timeout {
@@ -367,6 +379,13 @@ impl Group {
         self.after_tick_reads();
         self.after_change(settings);
         self.dirty |= self.wants_round();
+    }
+
+    /// Gives the library a tick that does not count towards the election timeout.
+    fn tick_heartbeat(&mut self) {
+        let elapsed = std::mem::take(&mut self.raw.raft.election_elapsed);
+        self.raw.tick();
+        self.raw.raft.election_elapsed = elapsed;
     }
 
     /// Whether no leader is known.

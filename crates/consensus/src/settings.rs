@@ -22,6 +22,7 @@ pub(crate) struct Settings {
     /// Entries after their snapshots that all groups may have together. It decides where between
     /// the two bounds of `compact_entries` a node with many groups is.
     pub(crate) compact_entries_together: u64,
+    /// Bytes of entries that call for a snapshot, at the upper bound of `compact_entries`.
     pub(crate) compact_bytes: usize,
     /// Entries kept before a snapshot, for replicas that are a little behind.
     pub(crate) kept_entries: u64,

@@ -158,10 +158,10 @@ impl Core {
                 });
             }
         }
-        let limit = self.settings.election_ticks as u64;
+        let (limit, stretch) = (self.settings.election_ticks as u64, self.stretch());
         let mut fell_silent = Vec::new();
         for (id, peer) in &mut self.peers.all {
-            let silence = now.saturating_sub(peer.heard_at);
+            let silence = now.saturating_sub(peer.heard_at) / stretch;
             if !peer.silent && silence >= limit {
                 peer.silent = true;
                 fell_silent.push((*id, silence as usize));

@@ -16,25 +16,59 @@ use crate::planted::{self, Bug};
 use crate::settings::Settings;
 use crate::wire::{ENTRY_BYTES, Message, Snapshot};
 
+/// Ticks without a write after which a group is at rest. Replicas that are up have its log by then.
+const REST_TICKS: u64 = 50;
+/// A group at rest may keep this fraction of [`Settings::compact_bytes`] as its log.
+const REST_SHARE: usize = 64;
+
 impl Group {
+    /// Whether a replica needs the entries that a snapshot would drop, because it is receiving the
+    /// last one, or has just got it.
+    fn is_log_awaited(&self, kept: u64) -> bool {
+        let applied = self.machine.read().applied;
+        let going = self.raw.store().first()..applied.saturating_sub(kept);
+        // Only a leader knows how far the others are.
+        let mut others = self.raw.raft.prs().iter().filter(|_| self.is_leader());
+        others.any(|(id, progress)| {
+            let is_behind = *id != self.raw.raft.id && going.contains(&progress.next_idx);
+            progress.state == ProgressState::Snapshot || is_behind && progress.recent_active
+        })
+    }
+
+    /// Whether writes have ended, and have left a log of more than half of the map in memory.
+    fn has_idle_log(&self, settings: &Settings) -> bool {
+        let log = self.raw.store();
+        log.last() == self.rested_at
+            && log.bytes() > settings.compact_bytes / REST_SHARE
+            && log.bytes() > self.machine.read().bytes() as usize / 2
+    }
+
+    /// Asks for a snapshot if the log is idle. Groups take turns, so that no round has many.
+    pub(super) fn watch_rest(&mut self, settings: &Settings) {
+        if !(self.ticks + u64::from(self.id.number())).is_multiple_of(REST_TICKS) {
+            return;
+        }
+        let is_new = self.machine.read().applied > self.raw.store().snapshot_index();
+        let is_due = is_new && self.has_idle_log(settings) && !self.is_log_awaited(0);
+        if is_due && !self.is_joint() {
+            (self.snapshot_wanted, self.dirty) = (true, true);
+        } else {
+            self.rested_at = self.raw.store().last();
+        }
+    }
+
     /// Whether the log, with `since` applied entries after the snapshot, is long enough for a new
     /// one: it has many entries or many bytes, and more bytes than the map. So snapshots cost
     /// hardly more writes than entries. Entries before the snapshot do not count, since those that
     /// are kept may be as large.
     fn is_long(&self, since: u64, settings: &Settings, compact_after: u64) -> bool {
-        // A replica that is receiving a snapshot, or has just got it, needs the entries after it.
-        let applied = self.machine.read().applied;
-        let going = self.raw.store().first()..applied.saturating_sub(settings.kept_entries);
-        let mut others = self.raw.raft.prs().iter();
-        let awaited = others.any(|(id, progress)| {
-            let is_behind = *id != self.raw.raft.id && going.contains(&progress.next_idx);
-            progress.state == ProgressState::Snapshot || is_behind && progress.recent_active
-        });
-        let patience = if awaited { 2 } else { 1 };
+        let patience = 1 + usize::from(self.is_log_awaited(settings.kept_entries));
         let map = self.machine.read().bytes() as usize;
         let log = self.raw.store().bytes_since() + since as usize * ENTRY_BYTES;
         let many = since >= compact_after * patience as u64;
-        let large = log > settings.compact_bytes * patience;
+        // Many groups get less room for bytes, as they do for entries.
+        let room = settings.compact_bytes as u64 * compact_after / settings.compact_entries.1;
+        let large = log > room as usize * patience;
         (many || large) && log > map * patience
     }
 
@@ -71,9 +105,12 @@ impl Group {
             configuration: self.configuration(),
             data: data.into(),
         };
-        let kept = settings.kept_entries;
+        let bytes = match self.has_idle_log(settings) {
+            true => settings.compact_bytes / REST_SHARE,
+            false => GROUP_BYTES_MAX,
+        };
         let log = self.raw.mut_store();
-        log.compact(snapshot.clone(), kept, GROUP_BYTES_MAX);
+        log.compact(snapshot.clone(), settings.kept_entries, bytes);
         let mut write = self.empty_write();
         write.snapshot = Some(snapshot);
         self.compaction = Some(write);

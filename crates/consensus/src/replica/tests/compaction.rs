@@ -105,6 +105,37 @@ fn entries_that_are_kept_before_a_snapshot_call_for_no_other_one() {
 }
 
 #[test]
+fn a_log_leaves_the_memory_when_writes_have_ended() {
+    let directory = create(1);
+    let mut replica = restart(1, &directory);
+    replica.bootstrap(vec![GROUP]).unwrap();
+    let pass = |replica: &mut Replica, ticks| {
+        for _ in 0..ticks {
+            replica.tick();
+            replica.rounds(&mut Alone).unwrap();
+        }
+        replica.details().groups[0].snapshot
+    };
+    let first = pass(&mut replica, 1);
+    for key in 0..20 {
+        snapshots_while(&mut replica, 1000, 1, |_| key.to_string());
+        assert_eq!(pass(&mut replica, 45), first);
+    }
+    let second = pass(&mut replica, 200);
+    assert!(second > first);
+    assert_eq!(log(&replica, GROUP).len(), 1);
+    // A few more writes are not worth a snapshot of the whole map.
+    snapshots_while(&mut replica, 1000, 5, |key| key.to_string());
+    assert_eq!(pass(&mut replica, 300), second);
+    let map = |replica: &Replica| replica.core.groups[&GROUP].machine.read().bytes();
+    let before = map(&replica);
+    drop(replica);
+    let mut replica = restart(1, &directory);
+    pass(&mut replica, 20);
+    assert_eq!(map(&replica), before);
+}
+
+#[test]
 fn few_groups_have_longer_logs_than_many() {
     let mut replica = alone();
     let settings = &mut replica.core.settings;

@@ -77,6 +77,8 @@ pub(super) struct Node {
     /// Microseconds of its tick.
     tick: u64,
     pub(super) paused_until: u64,
+    /// Ticks that it has missed since its last one.
+    missed: u64,
     started_at: u64,
     /// It has to give up its votes, and then leaves.
     pub(super) leaving: bool,
@@ -122,6 +124,7 @@ impl Node {
             drift: random.random_range(-50..=50),
             tick: TICK * random.random_range(990..1010) / 1000,
             paused_until: 0,
+            missed: 0,
             started_at: 0,
             leaving: false,
             cordoned: false,
@@ -525,12 +528,17 @@ impl World<'_> {
         let Some(tick) = self.nodes.get(&node).filter(running).map(|node| node.tick) else {
             return Ok(());
         };
-        if let Some(until) = self.paused(node) {
-            self.schedule(until - self.now, Event::Tick { node, boot });
+        let pause = self.paused(node).map(|until| until - self.now);
+        let known = self.nodes.get_mut(&node).map(|node| &mut node.missed);
+        let missed = known.map_or(0, |known| {
+            std::mem::replace(known, pause.map_or(0, |pause| *known + pause / tick))
+        });
+        self.schedule(pause.unwrap_or(tick), Event::Tick { node, boot });
+        if pause.is_some() {
             return Ok(());
         }
-        self.schedule(tick, Event::Tick { node, boot });
         self.step(node, |replica| {
+            replica.core.pauses.note(missed);
             replica.tick();
             Ok(())
         })

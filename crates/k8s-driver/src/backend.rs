@@ -219,6 +219,7 @@ struct Inner {
     /// What the workloads need to which room was promised when the last question came.
     promised: Mutex<BTreeMap<AppUid, Promised>>,
     probed: Mutex<probes::Probed>,
+    checking: tokio::sync::Semaphore,
     /// The namespaces in which the driver has, or had, applications.
     used: Used,
     owners: Mutex<instances::Owners>,

@@ -105,6 +105,7 @@ impl Inner {
             troubled,
             listed: tokio::sync::Mutex::default(),
             probed: parking_lot::Mutex::default(),
+            checking: tokio::sync::Semaphore::new(super::copies::CHECKS_AT_ONCE),
             used: Arc::default(),
             may_rebind: parking_lot::Mutex::default(),
             changes,

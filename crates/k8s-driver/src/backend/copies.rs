@@ -25,6 +25,12 @@ use crate::leases;
 use crate::ledger::{Ledger, ObjectRef};
 use crate::readiness::tells_in_events;
 
+/// Workloads that are checked at once. Hundreds may ask for room together, and each request in flight
+/// takes a connection of its own.
+pub(super) const CHECKS_AT_ONCE: usize = 16;
+/// How long a check waits for its turn at most, so that slow checks of others cannot block it.
+const TURN_TIME: Duration = Duration::from_secs(2);
+
 #[async_trait]
 impl Copies for KubernetesBackend {
     async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
@@ -308,6 +314,7 @@ impl KubernetesBackend {
     /// admitted if the site refuses some of its Roles and bindings.
     async fn check(&self, workload: &Workload, may_lack_rights: bool) -> Result<(), BackendError> {
         let inner = &self.inner();
+        let _turn = tokio::time::timeout(TURN_TIME, inner.checking.acquire()).await;
         let workload = &*self.rendered(workload)?;
         if plain::is_plain(workload) {
             inner.load().await?;

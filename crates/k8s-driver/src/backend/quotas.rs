@@ -83,6 +83,10 @@ fn add(taken: &mut Taken, manifests: &[Value]) {
 impl Inner {
     /// Notes the quotas of a namespace. Those with scopes are left to the probes.
     pub(super) async fn read_quotas(&self, namespace: &str) {
+        // A request for a kind that the cluster lacks would read all of its kinds again.
+        if self.cluster.known("v1", "ResourceQuota").is_none() {
+            return;
+        }
         let mut quotas = self
             .list_all("v1", "ResourceQuota", Some(namespace))
             .await

@@ -7,6 +7,7 @@ pub(crate) mod preference;
 mod problem;
 mod record;
 mod scores;
+mod shared;
 mod tipping;
 mod wording;
 
@@ -24,6 +25,7 @@ pub use self::record::{BEST_STORED, remoteness, shorten, summarize};
 pub(crate) use self::scores::{
     Judged, bonus, depends_on_load, expected_metrics, judge_all, normalized, order, tie,
 };
+pub use self::shared::SharedMap;
 pub use self::tipping::what_would_move;
 
 /// A decision, and what the next one needs to know about it.

@@ -219,7 +219,7 @@ mod tests {
         let forecasts = [("carbon".to_owned(), forecast)].into();
         SiteState {
             outlook: Arc::new(Outlook::new(forecasts, &metrics, &Definitions::default())),
-            metrics,
+            metrics: metrics.into(),
             ..SiteState::unreported(Target {
                 node: NodeId::from_bytes([1; 32]),
                 site: name.to_owned(),

@@ -130,7 +130,7 @@ pub(super) fn site_states(
     measured: &mut dyn FnMut(&Seen, &str) -> Arc<Measured>,
 ) -> Vec<SiteState> {
     let state = |backend: &str| SiteState {
-        labels: site.labels_of(backend),
+        labels: site.labels_of(backend).into(),
         gateway: traffic::ability(site.gateways.get(backend)),
         no_transfers: traffic::no_transfers(site.gateways.get(backend)),
         real_names: site.real_names.get(backend).cloned().unwrap_or_default(),
@@ -178,7 +178,7 @@ pub(super) fn site_states(
             let is_unhealthy = is_asked && !backend.healthy;
             let measured = measured(seen, name);
             SiteState {
-                metrics: measured.values.current.clone(),
+                metrics: measured.values.current.clone().into(),
                 old_metrics: measured.values.old.clone(),
                 readings: Arc::clone(&measured.readings),
                 outlook: Arc::clone(&measured.outlook),

@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The same for each application that needs a new decision, and each [`SITES_OF_INTERVAL`] sites.
 /// A decision takes about a tenth of this time.
 const INTERVAL_OF_APP: Duration = Duration::from_millis(1);
-const SITES_OF_INTERVAL: usize = 50;
+const SITES_OF_INTERVAL: usize = 12;
 
 /// A smaller change of a site's latency from one report to the next is noise, in milliseconds.
 const LATENCY_NOISE: f64 = 5.0;

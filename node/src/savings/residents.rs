@@ -23,7 +23,7 @@ const CLOCKS_DIFFER_MS: i64 = 3_600_000;
 pub(super) fn stamp_of(sites: &[SiteState]) -> u64 {
     let mut hasher = DefaultHasher::new();
     for site in sites {
-        (&site.target.backend, &site.labels, site.kinds.len()).hash(&mut hasher);
+        (&site.target.backend, &*site.labels, site.kinds.len()).hash(&mut hasher);
         (site.gateway as u8, site.runs_nothing).hash(&mut hasher);
     }
     hasher.finish()

@@ -24,6 +24,10 @@ use crate::{
     Memory, Step, StoredApp, full_names, jobs, leases, revisions, transfers, volumes, wishes,
 };
 
+/// An application that waits for a better site is decided again after a second for each of this many
+/// sites. Thousands may wait at once.
+const SITES_EACH_SECOND: usize = 25;
+
 /// Whether a site counts as lost for an application. The site where it runs (`is_current`) counts
 /// as lost only if the application does not wait for its site.
 pub fn counts_as_lost(policy: &ResolvedPolicy, liveness: Liveness, is_current: bool) -> bool {
@@ -310,11 +314,12 @@ fn keep(app: &StoredApp, record: DecisionRecord, world: &dyn World, memory: &mut
             Step::Assign(Box::new(next), Some(Box::new(record)))
         }
         _ => {
-            // While another site is better, its lead is checked every second.
+            // While another site is better, its lead is checked often.
             let now = world.steady();
             if memory.search.better_since.is_some() {
-                memory.search.next_decision =
-                    memory.search.next_decision.min(now.plus_millis(1000));
+                let seconds = world.sites().len().div_ceil(SITES_EACH_SECOND).max(1);
+                let next = now.plus_millis(1000 * seconds as i64);
+                memory.search.next_decision = memory.search.next_decision.min(next);
             }
             let shown = app.decision.as_ref();
             let tells = shown.is_none_or(|shown| {

@@ -126,7 +126,7 @@ impl World for FakeWorld {
 fn site(number: u8, carbon: f64) -> SiteState {
     let (site, backend) = (format!("site{number}"), "default".to_owned());
     SiteState {
-        metrics: BTreeMap::from([("carbon".to_owned(), carbon)]),
+        metrics: [("carbon".to_owned(), carbon)].into(),
         free: Resources {
             cpu_millis: 1000,
             memory_bytes: 1 << 30,

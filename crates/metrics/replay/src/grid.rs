@@ -146,7 +146,7 @@ impl Grid {
             let series = series.filter(|(metric, _)| definitions.contains_key(*metric));
             let series = series.map(|(metric, steps)| (metric.clone(), hourly(steps, span)));
             let series: Hourly = series.collect();
-            let mut constant = site.state.metrics.clone();
+            let mut constant = BTreeMap::clone(&site.state.metrics);
             constant.retain(|metric, _| {
                 !series.contains_key(metric) && definitions.inputs(metric).is_none()
             });
@@ -199,7 +199,7 @@ impl Grid {
                 values.insert(metric.clone(), present);
                 forecasts.insert(metric.clone(), forecast);
             }
-            site.metrics = self.definitions.judge(values, |_| None).current;
+            site.metrics = self.definitions.judge(values, |_| None).current.into();
             site.outlook = Arc::new(Outlook::new(forecasts, &site.metrics, &self.definitions));
         }
     }

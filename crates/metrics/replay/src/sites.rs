@@ -33,7 +33,7 @@ pub(crate) struct Site<'a> {
 
 fn healthy(target: Target, site: &Value) -> SiteState {
     SiteState {
-        labels: labels_of(site),
+        labels: labels_of(site).into(),
         gateway: Gateway::Ingresses,
         no_transfers: None,
         report_age: Some(Duration::ZERO),
@@ -95,7 +95,7 @@ pub(crate) fn of_object<'a>(table: &'a Table, object: &Value) -> Option<Vec<Site
                 pods: status["totalPods"].as_u64().unwrap_or_default(),
             },
             kinds: Arc::new(serde_json::from_value(record["kinds"].clone()).unwrap_or_default()),
-            metrics: krake_model::report::of_backend(&values, name),
+            metrics: krake_model::report::of_backend(&values, name).into(),
             ..healthy(target, object)
         };
         state

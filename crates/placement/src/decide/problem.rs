@@ -21,6 +21,7 @@ use krake_spec::several::Several;
 use krake_workload::jobs::JOB;
 use krake_workload::needs::Needs;
 
+use super::SharedMap;
 use crate::wishes::Wish;
 
 /// A site's backend as the deciding node sees it.
@@ -29,9 +30,9 @@ pub struct SiteState {
     /// The backend and its site.
     pub target: Target,
     /// The site's labels.
-    pub labels: BTreeMap<String, String>,
+    pub labels: SharedMap<String>,
     /// The site's metric values, with derived ones.
-    pub metrics: BTreeMap<String, f64>,
+    pub metrics: SharedMap<f64>,
     /// Values that are too old for a new application. They still count for one that runs here, so
     /// that it does not leave because a source has failed.
     pub old_metrics: BTreeMap<String, f64>,
@@ -87,8 +88,8 @@ impl SiteState {
     pub fn unreported(target: Target) -> Self {
         Self {
             target,
-            labels: BTreeMap::new(),
-            metrics: BTreeMap::new(),
+            labels: SharedMap::default(),
+            metrics: SharedMap::default(),
             old_metrics: BTreeMap::new(),
             readings: Arc::default(),
             outlook: Arc::default(),
@@ -138,7 +139,7 @@ impl SiteState {
             return Cow::Borrowed(&self.metrics);
         }
         let mut metrics = self.old_metrics.clone();
-        metrics.extend(self.metrics.clone());
+        metrics.extend(BTreeMap::clone(&self.metrics));
         Cow::Owned(metrics)
     }
 }

@@ -9,6 +9,9 @@ use super::{Choice, Judged, Problem, gains};
 
 /// The number of best sites that a stored decision keeps.
 pub const BEST_STORED: usize = 5;
+/// The number of best sites that count for the id. With all of 200, it would cost more than the
+/// decision.
+const BEST_IDENTIFYING: usize = 10;
 
 pub(crate) fn record_of(
     problem: &Problem,
@@ -33,10 +36,15 @@ pub(crate) fn record_of(
         min_gains: gains::minimums(problem),
         needs: problem.needs.resources,
         required_kinds: problem.needs.kinds.iter().cloned().collect(),
-        candidates: judged.into_iter().map(|entry| entry.candidate).collect(),
+        candidates: Vec::new(),
         others: BTreeMap::new(),
     };
+    let mut candidates = judged.into_iter().map(|entry| entry.candidate);
+    record
+        .candidates
+        .extend(candidates.by_ref().take(BEST_IDENTIFYING));
     record.id = identify(&record);
+    record.candidates.extend(candidates);
     record
 }
 

@@ -70,7 +70,7 @@ pub(crate) fn expected_metrics<'a>(
         Some(load) if site.site_cpu_millis > 0 => {
             let needed = problem.needs.resources.cpu_millis as f64;
             let load = load + needed / site.site_cpu_millis as f64;
-            let mut metrics = site.metrics.clone();
+            let mut metrics = BTreeMap::clone(&site.metrics);
             metrics.insert(LOAD.to_owned(), load);
             problem.definitions.derive_from_load(&mut metrics);
             Cow::Owned(metrics)

@@ -37,8 +37,8 @@ fn target(name: &str) -> Target {
 fn site(name: &str, carbon: f64) -> SiteState {
     SiteState {
         target: target(name),
-        labels: BTreeMap::from([("country".to_owned(), name[..2].to_uppercase())]),
-        metrics: BTreeMap::from([
+        labels: [("country".to_owned(), name[..2].to_uppercase())].into(),
+        metrics: SharedMap::from([
             ("carbon".to_owned(), carbon),
             ("price".to_owned(), 0.1),
             ("latency".to_owned(), 10.0),
@@ -447,7 +447,7 @@ fn with_the_strategy_krake_sites_score_as_krake_has_scored_them() {
             named.map(|m| (m.0.to_owned(), value(m))).collect()
         };
         let mut only = site("dresden", 0.0);
-        only.metrics = map(|metric| metric.1);
+        only.metrics = map(|metric| metric.1).into();
         let mut problem = problem(vec![only]);
         problem.policy.strategy = ScoreStrategy::Krake;
         problem.policy.weights = map(|metric| metric.2);
@@ -988,7 +988,7 @@ fn an_appraisal_has_the_score_of_the_decision() {
     };
     problem.policy.weights = BTreeMap::from([("carbon".into(), 2.0), ("price".into(), 3.0)]);
     let fresh = scores(&problem);
-    problem.sites[0].old_metrics = std::mem::take(&mut problem.sites[0].metrics);
+    problem.sites[0].old_metrics = std::mem::take(&mut *problem.sites[0].metrics);
     assert_eq!(scores(&problem), fresh, "old values count where it runs");
 
     problem.policy.weights = BTreeMap::from([("load".into(), 2.0)]);

@@ -209,11 +209,8 @@ fn app_of(leaver: &Leaver) -> usize {
 fn unseen(site: usize) -> SiteState {
     SiteState {
         target: target(site),
-        labels: BTreeMap::new(),
-        metrics: METRICS
-            .iter()
-            .map(|metric| ((*metric).to_owned(), 0.0))
-            .collect(),
+        labels: [].into(),
+        metrics: METRICS.map(|metric| (metric.to_owned(), 0.0)).into(),
         old_metrics: BTreeMap::new(),
         readings: std::sync::Arc::default(),
         outlook: Arc::default(),

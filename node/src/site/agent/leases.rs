@@ -23,6 +23,9 @@ use crate::records::{self, CopyReport, Lease, ReportedState};
 
 /// How often the leases are checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a running copy waits for one renewal. On starved nodes a read may take longer than the
+/// time between renewals, and a new read would be no quicker.
+const RENEWAL_PATIENCE: Duration = RENEWAL_MAX.saturating_mul(2);
 /// How often a copy is stopped while it has no lease. A command that was on its way may have
 /// started it again.
 const STOP_INTERVAL: Duration = Duration::from_secs(2);
@@ -143,7 +146,8 @@ impl Agent {
         }
         if leases.left(uid).is_none() {
             let catalog = &self.inner.federation.catalog;
-            self.renew(catalog.group_of(&assignment.app)).await;
+            self.renew(catalog.group_of(&assignment.app), RENEWAL_MAX)
+                .await;
         }
         if let Some(left) = leases.left(uid) {
             return Ok(Some(left));
@@ -184,7 +188,7 @@ impl Agent {
                 if leases.reading.lock().insert(group) {
                     let agent = self.clone();
                     tokio::spawn(async move {
-                        agent.renew(group).await;
+                        agent.renew(group, RENEWAL_PATIENCE).await;
                         agent.inner.leases.reading.lock().remove(&group);
                     });
                 }
@@ -197,11 +201,11 @@ impl Agent {
     }
 
     /// Renews the leases of all copies in a group that are still assigned to this site.
-    async fn renew(&self, group: GroupId) {
+    async fn renew(&self, group: GroupId, patience: Duration) {
         // The lease counts from here: another site may take over that long after the read began.
         let begun = steady();
         let catalog = &self.inner.federation.catalog;
-        if let Err(error) = catalog.host.read_barrier(&[group], RENEWAL_MAX).await {
+        if let Err(error) = catalog.host.read_barrier(&[group], patience).await {
             debug!(%group, %error, "the leases could not be renewed");
             return;
         }

@@ -342,7 +342,7 @@ impl Default for FederationConfig {
     fn default() -> Self {
         Self {
             name: "krake".to_owned(),
-            shards: 16,
+            shards: 64,
             limit_operators: None,
         }
     }

@@ -11,21 +11,23 @@ use serde_json::json;
 
 use crate::measure::{counted, processor, resident};
 use crate::rest::{application, submit};
-use crate::scale::SHARDS;
 
 const SITES: u64 = 200;
 const REAL: u64 = 3;
 const APPS: usize = 30_000;
+/// The default of `krake-node init`.
+const SHARDS: usize = 64;
 /// The number of applications after which the memory is measured first.
 const FIRST: usize = 3_000;
-/// The best site starts this many at once. More would go elsewhere, and move back for a long time.
-const AT_ONCE: usize = 750;
+/// The applications of one namespace, which are submitted together. The best site can start two such
+/// batches at once. More would go elsewhere, and move back for a long time.
+const AT_ONCE: usize = 500;
 /// A member of 200 gets 20 reports a second.
 const REPORT_PAUSE: Duration = Duration::from_millis(50);
 /// Each site's carbon intensity changes once in this time.
 const MINUTE: Duration = Duration::from_secs(60);
 /// Time for what follows the last change.
-const SETTLES: Duration = Duration::from_secs(20);
+const SETTLES: Duration = Duration::from_secs(30);
 const MISBEHAVE: &str = "/v1/testnet/misbehave";
 
 fn node(number: u64) -> NodeId {
@@ -69,14 +71,17 @@ async fn grow(net: &Testnet, from: usize, to: usize) {
     };
     for first in (from..to).step_by(AT_ONCE) {
         let end = to.min(first + AT_ONCE);
-        let (_, took) = submit(net, (first..end).map(without_pods).collect(), end);
-        eprintln!("{end} applications run, the last ones after {took:.0} s");
+        let apps = (first..end).map(without_pods).collect();
+        let (_, took) = submit(net, &format!("team-{first}"), apps);
+        eprintln!("{end} applications run, the last ones after {took:.1} s");
     }
     tokio::time::sleep(SETTLES).await;
 }
 
-pub async fn run() {
-    let net = Testnet::up(&["--sites", &REAL.to_string()]);
+pub async fn run(apps: Option<usize>) {
+    let apps = apps.unwrap_or(APPS);
+    assert!(apps > FIRST, "--apps must be above {FIRST}");
+    let net = Testnet::up(&[&format!("--sites={REAL}"), &format!("--shards={SHARDS}")]);
     let directory = Directory::new(net.directory()).unwrap();
     let client = |name: &str| NodeClient::new(name, &directory.socket(name)).unwrap();
     let clients = Vec::from_iter(net.sites().iter().map(|site| client(&site.name)));
@@ -93,8 +98,23 @@ pub async fn run() {
         let all = Vec::from_iter(pids.iter().map(|pid| resident(*pid)));
         [f64::min, f64::max].map(|pick| all.iter().copied().reduce(pick).unwrap())
     };
+    let at_rest = async |apps: usize| {
+        let (before, start) = (processor(&pids), Instant::now());
+        tokio::time::sleep(MINUTE).await;
+        let share = (processor(&pids) - before) / start.elapsed().as_secs_f64() / REAL as f64;
+        println!(
+            "| a node that owns {} of {apps} applications, {SITES} sites whose metrics change each minute: % of a core (goal: 20) | {:.1} |",
+            apps / REAL as usize,
+            share * 100.0
+        );
+    };
     let empty = bytes().await.unwrap();
-    grow(&net, 0, FIRST).await;
+    // Of 200 members, none leads more than one shard.
+    let shares = APPS / SHARDS * REAL as usize;
+    grow(&net, 0, shares).await;
+    at_rest(shares).await;
+
+    grow(&net, shares, FIRST).await;
     let (each, first) = ((bytes().await.unwrap() - empty) / FIRST as f64, memory());
     println!(
         "| catalog bytes of a small application, {SITES} sites, KB (goal: 9) | {:.1} |",
@@ -106,23 +126,12 @@ pub async fn run() {
         first[0], first[1]
     );
 
-    // Of 200 members, none leads more than one shard.
-    let owned = APPS / usize::from(SHARDS);
-    let shares = owned * REAL as usize;
-    grow(&net, FIRST, shares).await;
-    let (before, start) = (processor(&pids), Instant::now());
-    tokio::time::sleep(MINUTE).await;
-    let share = (processor(&pids) - before) / start.elapsed().as_secs_f64() / REAL as f64;
-    println!(
-        "| a node that owns {owned} applications, {SITES} sites whose metrics change each minute: % of a core (goal: 20) | {:.1} |",
-        share * 100.0
-    );
-
-    grow(&net, shares, APPS).await;
+    grow(&net, FIRST, apps).await;
+    at_rest(apps).await;
     let last = memory();
-    let [least, most] = [0, 1].map(|at| (last[at] - first[at]) * 1024.0 / (APPS - FIRST) as f64);
+    let [least, most] = [0, 1].map(|at| (last[at] - first[at]) * 1024.0 / (apps - FIRST) as f64);
     println!(
-        "| the same nodes with {APPS} applications: MiB; KiB for each further one (goal: 20) | {:.0}, {:.0}; {least:.0}, {most:.0} |",
+        "| the same nodes with {apps} applications: MiB; KiB for each further one (goal: 20) | {:.0}, {:.0}; {least:.0}, {most:.0} |",
         last[0], last[1]
     );
     assert!(!reports.is_finished(), "the reports have stopped");

@@ -544,9 +544,9 @@ struct Arguments {
     scenarios: Vec<Scenario>,
     #[command(flatten)]
     catalog: catalog::Options,
-    /// restart: number of applications
-    #[arg(long, value_name = "N", default_value_t = 100_000)]
-    apps: usize,
+    /// restart, large: number of applications [default: 100000, 30000]
+    #[arg(long, value_name = "N")]
+    apps: Option<usize>,
     #[command(flatten)]
     crowd: assignment::CrowdOptions,
     /// gateway: measure only this part [default: both]
@@ -709,7 +709,7 @@ async fn main() {
                 scale::watchers().await;
                 scale::http_watchers().await;
             }
-            Scenario::Restart => scale::restart(arguments.apps).await,
+            Scenario::Restart => scale::restart(arguments.apps.unwrap_or(100_000)).await,
             Scenario::Pages => scale::pages().await,
             Scenario::Wan => wan::run().await,
             Scenario::Asleep => scale::asleep().await,
@@ -719,7 +719,7 @@ async fn main() {
                 Some(before) => rest::against(before),
                 None => rest::run().await,
             },
-            Scenario::Large => large::run().await,
+            Scenario::Large => large::run(arguments.apps).await,
             Scenario::Plain => plain::run().await,
             Scenario::Overload => overload::run().await,
             Scenario::Sources => sources::run().await,

@@ -20,18 +20,21 @@ use crate::{application, applications, apply, client};
 
 /// How long each load lasts: several times the lease of an exclusive application.
 const TIME: Duration = Duration::from_secs(60);
-const BUSY_EACH_CORE: [usize; 2] = [10, 45];
+/// Busy processes for each core, and whether each has a session of its own. Linux then gives each of
+/// them as much processor time as the whole testnet.
+const BUSY: [(usize, bool); 3] = [(45, false), (10, true), (20, true)];
+/// A new federation has spread its leaders when none has changed for this long.
+const BALANCED_AFTER: Duration = Duration::from_secs(8);
 /// Applications that must neither move nor stop. Every second one is exclusive.
 const APPS: usize = 16;
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 
 pub async fn run() {
     let cores = std::thread::available_parallelism().unwrap().get();
-    for each in BUSY_EACH_CORE {
-        // With a session of its own, each gets as much processor time as a whole node. It ends by
-        // itself if this program is killed.
+    for (each, is_apart) in BUSY {
+        // It ends by itself if this program is killed.
         let busy = |_| {
-            let mut busy = Command::new("setsid");
+            let mut busy = Command::new(if is_apart { "setsid" } else { "env" });
             busy.args(["timeout", &TIME.as_secs().to_string()]);
             let busy = busy.args(["sh", "-c", "while :; do :; done"]);
             busy.spawn().unwrap()
@@ -40,7 +43,12 @@ pub async fn run() {
             let all = Vec::from_iter((0..cores * each).map(busy));
             std::thread::spawn(|| all.into_iter().for_each(|mut one| drop(one.wait())))
         };
-        let label = format!("{each} busy processes for each core");
+        let apart = if is_apart {
+            ", each in its own session"
+        } else {
+            ""
+        };
+        let label = format!("{each} busy processes for each core{apart}");
         endure(&Testnet::up(&["--sites", "5"]), &label, load).await;
     }
     // The namespace cannot download the programs of real clusters.
@@ -127,7 +135,11 @@ async fn endure<T>(net: &Testnet, label: &str, load: impl FnOnce() -> JoinHandle
     for number in 0..APPS {
         succeeded(&net.krakectl(&["wait", "app", &format!("app-{number}")]));
     }
-    let (before, running) = (terms(net), deployments(net));
+    let mut before = 0;
+    while std::mem::replace(&mut before, terms(net)) != before {
+        tokio::time::sleep(BALANCED_AFTER).await;
+    }
+    let running = deployments(net);
     let load = load();
     let (start, mut times) = (Instant::now(), Vec::new());
     for number in (APPS..).take_while(|_| start.elapsed() < TIME) {

@@ -35,7 +35,7 @@ pub async fn run() {
         let (mut accepted, mut running) = (Vec::new(), Vec::new());
         for round in 1..=ROUNDS {
             let net = Testnet::up(&["--sites", "5"]);
-            let times = submit(&net, (0..count).map(application).collect(), count);
+            let times = submit(&net, "default", (0..count).map(application).collect());
             accepted.push(times.0);
             running.push(times.1);
             if round == ROUNDS {
@@ -69,7 +69,7 @@ pub fn against(before: &Path) {
     for _ in 0..ROUNDS {
         for (build, rates) in &mut rates {
             let net = Testnet::up_from(build, &["--sites", "5", "--no-gateways"]);
-            let (_, took) = submit(&net, (0..count).map(application).collect(), count);
+            let (_, took) = submit(&net, "default", (0..count).map(application).collect());
             rates.push(count as f64 / took);
             let memory = spread(net.sites().iter().map(|site| resident(site.pid)).collect());
             eprintln!("{}: {took:.1} s, MiB of a node: {memory}", build.display());
@@ -82,16 +82,16 @@ pub fn against(before: &Path) {
     );
 }
 
-/// Returns the seconds until the applications are accepted, and until `count` of them run.
-pub fn submit(net: &Testnet, items: Vec<Value>, count: usize) -> (f64, f64) {
-    let file = net.directory().join("apps.json");
+/// Returns the seconds until the applications are accepted, and until they run.
+pub fn submit(net: &Testnet, namespace: &str, items: Vec<Value>) -> (f64, f64) {
+    let (file, count) = (net.directory().join("apps.json"), items.len());
     let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
     std::fs::write(&file, list.to_string()).unwrap();
     let begun = Instant::now();
-    succeeded(&net.krakectl(&["apply", "-f", &file.display().to_string()]));
+    succeeded(&net.krakectl(&["apply", "-n", namespace, "-f", &file.display().to_string()]));
     let accepted = begun.elapsed().as_secs_f64();
     wait_for("all applications run", LIMIT, || {
-        let apps = net.krakectl(&["get", "apps", "--no-headers"]);
+        let apps = net.krakectl(&["get", "apps", "-n", namespace, "--no-headers"]);
         let apps = String::from_utf8_lossy(&apps.stdout).into_owned();
         let running = apps.lines().filter(|line| line.contains(" Running "));
         (running.count() == count).then_some(())

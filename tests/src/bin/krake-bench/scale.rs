@@ -25,7 +25,7 @@ const WATCHES_OF_ONE: usize = 50;
 const EVENTS: usize = 200;
 /// Pause between two watched writes.
 const PACE: Duration = Duration::from_millis(50);
-/// Default number of shards of a federation.
+/// Default number of shards of a testnet.
 pub const SHARDS: u16 = 16;
 /// Concurrent writers at each node, which accepts 200 concurrent writes.
 const WRITERS: usize = 64;

@@ -341,7 +341,10 @@ pub(super) async fn follow(store: Weak<CatalogStore>, mut batches: Receiver<Arc<
             _ = judge.tick() => {
                 let Some(store) = store.upgrade() else { return };
                 store.judge_groups(&mut unheard);
-                continue;
+                // A watch wakes this loop before it counts as one, so it may have been missed.
+                if next.is_some() {
+                    continue;
+                }
             }
         }
         let Some(store) = store.upgrade() else { return };

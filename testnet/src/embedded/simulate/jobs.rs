@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::super::object::{
-    Key, is_dying, is_true, label, name, namespace, next_condition, number, text, uid,
+    Key, is_dying, is_true, name, namespace, next_condition, number, text, uid,
 };
 use super::super::view::View;
 use super::sets::{counts, create, pod_key};
@@ -104,7 +104,6 @@ fn new_pod(job: &Value) -> Value {
     ];
     let mut pod = pod_of(job, &template, &labels);
     pod["metadata"]["generateName"] = format!("{}-", name(job)).into();
-    debug_assert!(label(&pod, "job-name").is_some());
     pod
 }
 

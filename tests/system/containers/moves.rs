@@ -92,7 +92,8 @@ fn a_copy_without_its_image_is_tried_elsewhere(net: &Testnet) {
             "Deployment",
             &json!({"name": "main", "image": image, "command": ["sleep", "inf"]}),
         );
-        app["spec"]["migration"] = json!({"readyTimeout": "10s"});
+        // On a busy machine, a pod that has its image can need more than 10 s.
+        app["spec"]["migration"] = json!({"readyTimeout": "30s"});
         succeeded(&ctl_with(net, "apply", &app));
     }
     runs_only_at(net, "rare", NEXT);

@@ -19,8 +19,8 @@ const APPS: usize = 30_000;
 const SHARDS: usize = 64;
 /// The number of applications after which the memory is measured first.
 const FIRST: usize = 3_000;
-/// The applications of one namespace, which are submitted together. The best site can start two such
-/// batches at once. More would go elsewhere, and move back for a long time.
+/// The applications of one namespace, which are submitted together. The best site can start two
+/// such batches at once. More would go elsewhere, and move back for a long time.
 const AT_ONCE: usize = 500;
 /// A member of 200 gets 20 reports a second.
 const REPORT_PAUSE: Duration = Duration::from_millis(50);

@@ -715,10 +715,7 @@ async fn main() {
             Scenario::Asleep => scale::asleep().await,
             Scenario::Crowd => assignment::run(&arguments.crowd).await,
             Scenario::Machine => machine::run().await,
-            Scenario::Rest => match &arguments.before {
-                Some(before) => rest::against(before),
-                None => rest::run().await,
-            },
+            Scenario::Rest => rest::run(arguments.before.as_deref()).await,
             Scenario::Large => large::run(arguments.apps).await,
             Scenario::Plain => plain::run().await,
             Scenario::Overload => overload::run().await,
@@ -736,21 +733,21 @@ async fn main() {
             Scenario::FailoverFast => {
                 let (bench, fast) = (five(&mut shared).await, json!({"detectAfter": "5s"}));
                 bench
-                    .failover(20, fast, Death::Site, "detectAfter 5 s")
+                    .failover(10, fast, Death::Site, "detectAfter 5 s")
                     .await;
             }
             Scenario::Failover => {
                 let bench = five(&mut shared).await;
-                bench.failover(20, json!({}), Death::Site, "default").await;
+                bench.failover(5, json!({}), Death::Site, "default").await;
             }
             Scenario::FailoverCluster => {
                 let (bench, label) = (five(&mut shared).await, "only its cluster");
-                bench.failover(10, json!({}), Death::Cluster, label).await;
+                bench.failover(5, json!({}), Death::Cluster, label).await;
             }
             Scenario::FailoverHang => {
                 let (bench, label) = (five(&mut shared).await, "its cluster hangs");
                 bench
-                    .failover(10, json!({}), Death::ClusterHangs, label)
+                    .failover(5, json!({}), Death::ClusterHangs, label)
                     .await;
             }
         }

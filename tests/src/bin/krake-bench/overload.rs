@@ -20,8 +20,8 @@ use crate::{application, applications, apply, client};
 
 /// How long each load lasts: several times the lease of an exclusive application.
 const TIME: Duration = Duration::from_secs(60);
-/// Busy processes for each core, and whether each has a session of its own. Linux then gives each of
-/// them as much processor time as the whole testnet.
+/// Busy processes for each core, and whether each has a session of its own. Linux then gives each
+/// of them as much processor time as the whole testnet.
 const BUSY: [(usize, bool); 3] = [(45, false), (10, true), (20, true)];
 /// A new federation has spread its leaders when none has changed for this long.
 const BALANCED_AFTER: Duration = Duration::from_secs(8);

@@ -28,14 +28,21 @@ pub fn application(number: usize) -> Value {
         "spec": {"source": {"manifests": [deployment]}}})
 }
 
-/// Measures both numbers of applications, each time in a new federation.
-pub async fn run() {
+/// Measures both numbers of applications, each time in a new federation. The larger number goes in
+/// turn to this build, and to the `krake-node` in `before`.
+pub async fn run(before: Option<&Path>) {
     let mut medians = Vec::new();
     for count in APPS {
-        let (mut accepted, mut running) = (Vec::new(), Vec::new());
+        let before = before.filter(|_| count == APPS[1]);
+        let (mut accepted, mut running, mut other) = (Vec::new(), Vec::new(), Vec::new());
         for round in 1..=ROUNDS {
+            other.extend(before.map(|node| submit_to(node, count)));
             let net = Testnet::up(&["--sites", "5"]);
             let times = submit(&net, "default", (0..count).map(application).collect());
+            eprintln!(
+                "this build: {count} applications run after {:.1} s",
+                times.1
+            );
             accepted.push(times.0);
             running.push(times.1);
             if round == ROUNDS {
@@ -46,6 +53,13 @@ pub async fn run() {
         println!(
             "| {count} applications submitted by one krakectl, median of {ROUNDS}: until accepted; until all run, s | {accepted:.1}; {running:.1} |"
         );
+        if before.is_some() {
+            let other = median(other);
+            println!(
+                "| the other build until all run, s; this build's rate over its rate (goal: 3) | {other:.1}; {:.2} |",
+                other / running
+            );
+        }
         medians.push(running);
     }
     println!(
@@ -56,30 +70,18 @@ pub async fn run() {
     );
 }
 
-/// Submits the larger number in turn to this build, and to one with another `krake-node`.
-pub fn against(before: &Path) {
-    let other = tempfile::tempdir().unwrap();
+/// Returns the seconds until the applications run in a federation of another `krake-node`.
+fn submit_to(node: &Path, count: usize) -> f64 {
+    let build = tempfile::tempdir().unwrap();
     for name in ["krake-testnet", "krakectl"] {
-        std::fs::copy(program(name), other.path().join(name)).unwrap();
+        std::fs::copy(program(name), build.path().join(name)).unwrap();
     }
-    std::fs::copy(before, other.path().join("krake-node")).unwrap();
-    let own = program("krake-node");
-    let mut rates = [own.parent().unwrap(), other.path()].map(|build| (build, Vec::new()));
-    let count = APPS[1];
-    for _ in 0..ROUNDS {
-        for (build, rates) in &mut rates {
-            let net = Testnet::up_from(build, &["--sites", "5", "--no-gateways"]);
-            let (_, took) = submit(&net, "default", (0..count).map(application).collect());
-            rates.push(count as f64 / took);
-            let memory = spread(net.sites().iter().map(|site| resident(site.pid)).collect());
-            eprintln!("{}: {took:.1} s, MiB of a node: {memory}", build.display());
-        }
-    }
-    let [own, other] = rates.map(|(_, rates)| median(rates));
-    println!(
-        "| {count} applications until all run, a second: this build; the other; ratio (goal: 3) | {own:.0}; {other:.0}; {:.2} |",
-        own / other
-    );
+    std::fs::copy(node, build.path().join("krake-node")).unwrap();
+    let net = Testnet::up_from(build.path(), &["--sites", "5", "--no-gateways"]);
+    let (_, took) = submit(&net, "default", (0..count).map(application).collect());
+    let memory = spread(net.sites().iter().map(|site| resident(site.pid)).collect());
+    eprintln!("the other build: they run after {took:.1} s, MiB of a node: {memory}");
+    took
 }
 
 /// Returns the seconds until the applications are accepted, and until they run.

@@ -24,8 +24,8 @@ use crate::{
     Memory, Step, StoredApp, full_names, jobs, leases, revisions, transfers, volumes, wishes,
 };
 
-/// An application that waits for a better site is decided again after a second for each of this many
-/// sites. Thousands may wait at once.
+/// An application that waits for a better site is decided again after a second for each of this
+/// many sites. Thousands may wait at once.
 const SITES_EACH_SECOND: usize = 25;
 
 /// Whether a site counts as lost for an application. The site where it runs (`is_current`) counts

@@ -25,8 +25,8 @@ use crate::leases;
 use crate::ledger::{Ledger, ObjectRef};
 use crate::readiness::tells_in_events;
 
-/// Workloads that are checked at once. Hundreds may ask for room together, and each request in flight
-/// takes a connection of its own.
+/// Workloads that are checked at once. Hundreds may ask for room together, and each request in
+/// flight takes a connection of its own.
 pub(super) const CHECKS_AT_ONCE: usize = 16;
 /// How long a check waits for its turn at most, so that slow checks of others cannot block it.
 const TURN_TIME: Duration = Duration::from_secs(2);

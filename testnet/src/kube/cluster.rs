@@ -598,7 +598,12 @@ fn nodes(name: &str, capacity: &Capacity) -> anyhow::Result<Vec<Value>> {
     Ok(plain.chain(gpus).collect())
 }
 
+/// The number of nodes that take pods. A new node loses its taint a moment after it is ready.
 fn ready_nodes(list: &Value) -> usize {
+    let is_tainted = |node: &Value| {
+        let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
+        taints.any(|taint| taint["key"] == "node.kubernetes.io/not-ready")
+    };
     let is_ready = |node: &Value| {
         node.pointer("/status/conditions")
             .and_then(Value::as_array)
@@ -609,7 +614,8 @@ fn ready_nodes(list: &Value) -> usize {
             })
     };
     list["items"].as_array().map_or(0, |items| {
-        items.iter().filter(|node| is_ready(node)).count()
+        let takes_pods = |node: &&Value| is_ready(node) && !is_tainted(node);
+        items.iter().filter(takes_pods).count()
     })
 }
 
@@ -669,6 +675,16 @@ mod tests {
             "users": [{"name": "c", "user": {}}]});
         std::fs::write(&kubeconfig, text.to_string()).unwrap();
         assert!(client(&kubeconfig).await.is_ok());
+    }
+
+    #[test]
+    fn a_ready_node_counts_once_it_has_lost_its_first_taint() {
+        let with_taint = |key: &str| {
+            let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+            ready_nodes(&json!({"items": [{"spec": {"taints": [{"key": key}]}, "status": status}]}))
+        };
+        assert_eq!(with_taint("node.kubernetes.io/not-ready"), 0);
+        assert_eq!(with_taint("nvidia.com/gpu"), 1);
     }
 
     #[test]

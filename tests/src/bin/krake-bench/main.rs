@@ -733,21 +733,21 @@ async fn main() {
             Scenario::FailoverFast => {
                 let (bench, fast) = (five(&mut shared).await, json!({"detectAfter": "5s"}));
                 bench
-                    .failover(10, fast, Death::Site, "detectAfter 5 s")
+                    .failover(20, fast, Death::Site, "detectAfter 5 s")
                     .await;
             }
             Scenario::Failover => {
                 let bench = five(&mut shared).await;
-                bench.failover(5, json!({}), Death::Site, "default").await;
+                bench.failover(20, json!({}), Death::Site, "default").await;
             }
             Scenario::FailoverCluster => {
                 let (bench, label) = (five(&mut shared).await, "only its cluster");
-                bench.failover(5, json!({}), Death::Cluster, label).await;
+                bench.failover(10, json!({}), Death::Cluster, label).await;
             }
             Scenario::FailoverHang => {
                 let (bench, label) = (five(&mut shared).await, "its cluster hangs");
                 bench
-                    .failover(5, json!({}), Death::ClusterHangs, label)
+                    .failover(10, json!({}), Death::ClusterHangs, label)
                     .await;
             }
         }

@@ -19,6 +19,8 @@ const APPS: usize = 30_000;
 const SHARDS: usize = 64;
 /// The number of applications after which the memory is measured first.
 const FIRST: usize = 3_000;
+/// It is measured again at each multiple of this number.
+const STEP: usize = 10_000;
 /// The applications of one namespace, which are submitted together. The best site can start two
 /// such batches at once. More would go elsewhere, and move back for a long time.
 const AT_ONCE: usize = 500;
@@ -126,14 +128,18 @@ pub async fn run(apps: Option<usize>) {
         first[0], first[1]
     );
 
-    grow(&net, FIRST, apps).await;
+    let mut from = FIRST;
+    for to in (STEP..apps).step_by(STEP).chain([apps]) {
+        grow(&net, from, to).await;
+        let now = memory();
+        let [least, most] = [0, 1].map(|at| (now[at] - first[at]) * 1024.0 / (to - FIRST) as f64);
+        println!(
+            "| the same nodes with {to} applications: MiB; KiB for each further one (goal: 20) | {:.0}, {:.0}; {least:.0}, {most:.0} |",
+            now[0], now[1]
+        );
+        from = to;
+    }
     at_rest(apps).await;
-    let last = memory();
-    let [least, most] = [0, 1].map(|at| (last[at] - first[at]) * 1024.0 / (apps - FIRST) as f64);
-    println!(
-        "| the same nodes with {apps} applications: MiB; KiB for each further one (goal: 20) | {:.0}, {:.0}; {least:.0}, {most:.0} |",
-        last[0], last[1]
-    );
     assert!(!reports.is_finished(), "the reports have stopped");
     reports.abort();
 }

@@ -534,9 +534,9 @@ async fn until_gone(api: &Api<DynamicObject>, name: &str) {
 
 /// Measure Krake, compared with etcd or with the API servers of the sites
 ///
-/// Run it with `cargo run --release -p krake-tests --bin krake-bench`. Each scenario prints rows of
-/// the tables in docs/benchmarks.md. All scenarios take more than an hour; do not use the machine
-/// for anything else meanwhile.
+/// Run it with `cargo run --profile production -p krake-tests --bin krake-bench`. Each scenario
+/// prints rows of the tables in docs/benchmarks.md. All scenarios take over two hours; do not use
+/// the machine for anything else meanwhile.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true)]
 struct Arguments {

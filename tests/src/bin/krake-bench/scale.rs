@@ -9,7 +9,7 @@ use krake_catalog_client::protocol::group_of;
 use krake_catalog_client::{CatalogClient, CatalogPool};
 use krake_consensus::{Command, Expect, Operation};
 use krake_model::ids::GroupId;
-use krake_tests::{Site, Testnet};
+use krake_tests::{Site, Testnet, succeeded};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -321,6 +321,9 @@ async fn written(site: &Site) {
 pub async fn restart(apps: usize) {
     let net = Testnet::up(&["--sites", "3"]);
     let (http, site) = (reqwest::Client::new(), &net.sites()[1]);
+    // Otherwise the namespace stops growing when its shards are three quarters full.
+    let exempt = "krake.dev/catalog-exempt=true";
+    succeeded(&site.kubectl(&["annotate", "namespace", "default", exempt]));
     let start = Instant::now();
     make_all(&net, &http, "default", apps).await;
     quiet(&http, site).await;

@@ -360,8 +360,12 @@ async fn a_user_has_a_limited_number_of_streams() {
     }
     assert_eq!(node.open_events(&token, "").await.status(), 429);
     node.events(&node.token_of('e'), "").await;
+    // Another task makes the events, and gives the place back when it ends.
     open.pop();
-    node.events(&token, "").await;
+    until("the closed stream is free", async || {
+        (node.open_events(&token, "").await.status() == 200).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

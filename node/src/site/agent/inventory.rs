@@ -209,6 +209,15 @@ impl Agent {
         if let Some(why) = self.closed(&app, request.uid) {
             return Err(refused(why.to_owned()));
         }
+        let has_to_wait = || {
+            let is_known = backend.reservations.lock().has(&request.uid);
+            let is_new = terms.is_voluntary && !terms.is_agreed && !is_known;
+            is_new && !backend.market.lock().may_come(now())
+        };
+        // Thousands may wait for their turn, and the driver's checks are requests to the cluster.
+        if has_to_wait() {
+            return Ok(Reply::Later);
+        }
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
             .map_err(|_| refused("the manifests cannot be read".to_owned()))?;
         let described = needs_of(&components).unwrap_or_default().resources;
@@ -247,7 +256,8 @@ impl Agent {
         if terms.is_agreed && !is_known {
             return Err(refused("the promise of room has ended".to_owned()));
         }
-        if terms.is_voluntary && !is_known && !backend.market.lock().may_come(now()) {
+        // Others may have come during the checks.
+        if has_to_wait() {
             return Ok(Reply::Later);
         }
         let is_bid = terms.is_voluntary && !is_known && terms.budget.is_some();

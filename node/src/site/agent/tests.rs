@@ -34,6 +34,8 @@ struct Probe {
     observed: Option<Observed>,
     /// The error of every apply.
     refusal: Option<Code>,
+    /// The applications that it was asked to admit.
+    admitted: Arc<Mutex<Vec<String>>>,
     /// The components of each apply.
     applied: Arc<Mutex<Vec<Vec<Value>>>>,
     /// For how many applications it has room, if it can tell.
@@ -58,6 +60,7 @@ fn probe(federation: &Federation) -> Probe {
         identity: Some("north"),
         observed: None,
         refusal: None,
+        admitted: Arc::default(),
         applied: Arc::default(),
         room: None,
         health: Health::Answers,

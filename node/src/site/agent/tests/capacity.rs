@@ -2,6 +2,7 @@
 
 use krake_driver::Workload;
 use krake_model::Resources;
+use krake_placement::trade::Terms;
 
 use super::*;
 use crate::rpc::{Reply, Reserve};
@@ -66,6 +67,38 @@ async fn for_a_backend_that_cannot_tell_the_sums_count() {
     let left = "not enough is free: 400m CPU, 0 MiB of memory and 0 pods are left";
     assert_eq!(ask(2, 600).await, refused(left));
     assert_eq!(ask(2, 400).await, Reply::Reserved);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_application_that_waits_for_its_turn_costs_the_cluster_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let federation = assigned(directory.path(), None).await;
+    let driver = probe(&federation);
+    let admitted = Arc::clone(&driver.admitted);
+    let (site, _reports) = agent(&federation, directory.path(), driver, UNLIMITED);
+    *site.backends()[0].inventory.lock() = Ok(Inventory::default());
+    let voluntary = Terms {
+        is_voluntary: true,
+        ..Terms::default()
+    };
+    let ask = |number| site.bid(request(number, 0), voluntary);
+    // Of those that ask at once, only three come.
+    let replies = futures::future::join_all((1..=5).map(ask)).await;
+    assert_eq!(replies[..3], [const { Reply::Reserved }; 3]);
+    assert_eq!(replies[3..], [const { Reply::Later }; 2]);
+    admitted.lock().clear();
+    assert_eq!(ask(6).await, Reply::Later);
+    // One that has its turn already, and one that must move, do not wait.
+    assert_eq!(ask(1).await, Reply::Reserved);
+    let urgent = site.bid(request(7, 0), Terms::default());
+    assert_eq!(urgent.await, Reply::Reserved);
+    assert_eq!(*admitted.lock(), ["app-1", "app-7"]);
+    let agreed = Terms {
+        is_agreed: true,
+        ..voluntary
+    };
+    let ended = refused("the promise of room has ended");
+    assert_eq!(site.bid(request(8, 0), agreed).await, ended);
 }
 
 /// An application with one pod that requests so much.

@@ -12,7 +12,8 @@ use crate::site::agent::tests::{Probe, known};
 
 #[async_trait]
 impl Copies for Probe {
-    async fn admit(&self, _: &Workload) -> Result<(), BackendError> {
+    async fn admit(&self, workload: &Workload) -> Result<(), BackendError> {
+        self.admitted.lock().push(workload.app.name.clone());
         Ok(())
     }
 

@@ -17,6 +17,8 @@ const REAL: u64 = 3;
 const APPS: usize = 30_000;
 /// The default of `krake-node init`.
 const SHARDS: usize = 64;
+/// The default of a node. A testnet would decide twelve times as often.
+const INTERVAL: &str = "defaults.reschedule_interval=60s";
 /// The number of applications after which the memory is measured first.
 const FIRST: usize = 3_000;
 /// It is measured again at each multiple of this number.
@@ -83,7 +85,8 @@ async fn grow(net: &Testnet, from: usize, to: usize) {
 pub async fn run(apps: Option<usize>) {
     let apps = apps.unwrap_or(APPS);
     assert!(apps > FIRST, "--apps must be above {FIRST}");
-    let net = Testnet::up(&[&format!("--sites={REAL}"), &format!("--shards={SHARDS}")]);
+    let (sites, shards) = (format!("--sites={REAL}"), format!("--shards={SHARDS}"));
+    let net = Testnet::up(&[&sites, &shards, "--set", INTERVAL]);
     let directory = Directory::new(net.directory()).unwrap();
     let client = |name: &str| NodeClient::new(name, &directory.socket(name)).unwrap();
     let clients = Vec::from_iter(net.sites().iter().map(|site| client(&site.name)));

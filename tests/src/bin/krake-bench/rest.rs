@@ -16,6 +16,8 @@ const APPS: [usize; 2] = [300, 3000];
 const ROUNDS: usize = 3;
 /// How long the nodes may take to submit and run them.
 const LIMIT: Duration = Duration::from_secs(600);
+/// How long they may move afterwards.
+const MOVES_LIMIT: Duration = Duration::from_secs(1800);
 /// Time for what follows the last change, such as price lists.
 const SETTLES: Duration = Duration::from_secs(20);
 
@@ -101,21 +103,49 @@ pub fn submit(net: &Testnet, namespace: &str, items: Vec<Value>) -> (f64, f64) {
     (accepted, begun.elapsed().as_secs_f64())
 }
 
-async fn at_rest(net: &Testnet, count: usize) {
-    // These measure a rate, so they need a fixed time.
-    tokio::time::sleep(SETTLES).await;
-    let pids = net.sites().iter().map(|site| site.pid);
-    let pids: Vec<u32> = pids.collect();
+/// The phase and the site of each application.
+fn places(net: &Testnet) -> Vec<String> {
+    let apps = succeeded(&net.krakectl(&["get", "apps", "--no-headers"]));
+    let place = |line: &str| line.split_whitespace().take(4).collect();
+    apps.lines().map(place).collect()
+}
+
+/// The share of a core that each process needs, in percent.
+async fn shares(pids: &[u32]) -> String {
     let spent = || pids.iter().map(|pid| processor(&[*pid]));
     let (before, start) = (spent().collect::<Vec<f64>>(), Instant::now());
     tokio::time::sleep(IDLE_TIME).await;
     let time = start.elapsed().as_secs_f64();
     let shares = spent().zip(before);
     let shares = shares.map(|(now, before)| (now - before) / time * 100.0);
+    spread(shares.collect())
+}
+
+async fn at_rest(net: &Testnet, count: usize) {
+    let pids = Vec::from_iter(net.sites().iter().map(|site| site.pid));
+    let (begun, mut before) = (Instant::now(), places(net));
+    // In a rush, applications take what is free. Later they move to better sites, a few at a time.
+    for turn in 0.. {
+        tokio::time::sleep(SETTLES).await;
+        let now = places(net);
+        if now == before {
+            break;
+        }
+        if turn == 0 {
+            println!(
+                "| {count} applications while some move to better sites, a node: % of a core p50 / p95 / p99 / max | {} |",
+                shares(&pids).await
+            );
+        }
+        assert!(begun.elapsed() < MOVES_LIMIT, "they move on and on");
+        before = now;
+    }
+    eprintln!("at rest after {:.0} s", begun.elapsed().as_secs_f64());
+    tokio::time::sleep(SETTLES).await;
     println!(
         "| {count} applications at rest on five sites, a node: % of a core p50 / p95 / p99 / max (goal: at most {}) | {} |",
         if count > 1000 { 2 } else { 1 },
-        spread(shares.collect())
+        shares(&pids).await
     );
     let memory = pids.iter().map(|pid| resident(*pid));
     println!(

@@ -194,6 +194,26 @@ impl Agent {
         findings
     }
 
+    /// Checks that a backend would take this generation of an application, if it had room.
+    async fn admit(
+        &self,
+        backend: &SiteBackend,
+        workload: &Workload,
+        terms: Terms,
+        generation: i64,
+    ) -> Result<(), BackendError> {
+        let driver = &backend.driver;
+        if workload.exclusive.is_some() && !driver.capabilities().leases {
+            return Err(driver.lacks("leases, which `failover.mode: exclusive` needs"));
+        }
+        let catalog = &self.inner.federation.catalog;
+        if !terms.is_voluntary && has_run_with_its_rights(catalog, workload, generation) {
+            driver.admit_failover(workload).await
+        } else {
+            driver.admit(workload).await
+        }
+    }
+
     async fn try_reserve(
         &self,
         request: Reserve,
@@ -232,17 +252,8 @@ impl Agent {
             is_copied: false,
             holds_jobs: false,
         });
-        if workload.exclusive.is_some() && !backend.driver.capabilities().leases {
-            return Err(backend
-                .driver
-                .lacks("leases, which `failover.mode: exclusive` needs"));
-        }
-        let catalog = &self.inner.federation.catalog;
-        if !terms.is_voluntary && has_run_with_its_rights(catalog, &workload, request.generation) {
-            backend.driver.admit_failover(&workload).await?;
-        } else {
-            backend.driver.admit(&workload).await?;
-        }
+        self.admit(backend, &workload, terms, request.generation)
+            .await?;
         let silent = |reason| refused(format!("its cluster does not answer: {reason}"));
         let inventory = backend.inventory.lock().clone().map_err(silent)?;
         let _promising = backend.promising.lock().await;

@@ -471,6 +471,20 @@ mod tests {
     }
 
     #[test]
+    fn the_overlap_of_an_exposed_ingress_begins_when_its_controller_gets_clients() {
+        let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+            "metadata": {"name": "door"}, "spec": {"rules": [{"host": "a.example.org"}]}});
+        for (expose, seconds) in [(json!([]), 2), (json!([{"ingress": "door"}]), 6)] {
+            let spec = json!({"source": {"manifests": [ingress]}, "expose": expose,
+                "migration": {"overlap": "2s"}});
+            let spec: ApplicationSpec = serde_json::from_value(spec).unwrap();
+            let (policy, _) =
+                validate(&spec, "shop", &Definitions::default(), &defaults()).unwrap();
+            assert_eq!(policy.overlap, Duration::from_secs(seconds));
+        }
+    }
+
+    #[test]
     fn the_places_metrics_and_cluster_kinds_of_a_spec_are_known() {
         let of_cluster =
             |kind| json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": "b"}});

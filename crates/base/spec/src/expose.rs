@@ -1,5 +1,7 @@
 //! Checks `spec.expose`, and fills in its defaults.
 
+use std::time::Duration;
+
 use krake_model::ApplicationSpec;
 use krake_model::ids::is_dns_label;
 use krake_model::traffic::{Expose, Protocol};
@@ -12,6 +14,9 @@ use crate::FieldError;
 
 /// The most entries of `spec.expose`, and the most hosts of each.
 pub const EXPOSE_MAX: usize = 20;
+/// How long an ingress controller gets to learn of a new copy. Traefik applies changes every two
+/// seconds.
+pub const CONTROLLER_TIME: Duration = Duration::from_secs(4);
 
 /// One way into an application. An Ingress has two, for HTTP and for TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -214,6 +214,10 @@ pub fn resolve(
     policy.several = check
         .several(spec, definitions, policy.overlap)
         .map(Arc::new);
+    if policy.gateway == Gateway::Ingresses {
+        // The old copy gets the clients for that much longer, and must not end under them.
+        policy.overlap += expose::CONTROLLER_TIME;
+    }
     check.ttl(spec, policy.several.as_deref());
     check.errors.extend(expose::errors(spec));
     (policy, needs, shortened(check.errors))

@@ -7,11 +7,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use krake_model::Steady;
+use krake_spec::expose::CONTROLLER_TIME;
 
 use crate::routes::Local;
-
-/// How long a controller gets. Traefik applies changes every two seconds.
-const CONTROLLER_TIME_MS: i64 = 4000;
 
 /// From when the controller here gets the clients of each destination.
 #[derive(Debug, Default)]
@@ -27,9 +25,7 @@ impl Arrivals {
         now: Steady,
     ) -> bool {
         let from = |id: &String| match &self.0 {
-            Some(known) => *known
-                .get(id)
-                .unwrap_or(&now.plus_millis(CONTROLLER_TIME_MS)),
+            Some(known) => *known.get(id).unwrap_or(&(now + CONTROLLER_TIME)),
             None => now,
         };
         let ingresses =

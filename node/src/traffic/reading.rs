@@ -4,13 +4,13 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use krake_model::application::{CopyState, CopyStatus, LastReady};
+use krake_model::application::{CopyStatus, LastReady};
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_model::several::Bundle;
 use krake_model::{AppKey, AppUid, ApplicationSpec};
 use krake_seal::whole::Whole;
-use krake_traffic::{App, Duty, Located, Records, Version, doors, gateway_name};
+use krake_traffic::{App, Duty, Located, Records, Version, doors, gateway_name, state_of};
 use krake_workload::history::History;
 use krake_workload::hosts;
 use krake_workload::possible::{self, Content};
@@ -154,7 +154,7 @@ pub(super) fn read(federation: &Federation, key: &AppKey, known: Option<&App>) -
                 gateway: gateway_name(site, backend),
                 duty,
                 slot,
-                state: shown.map_or(CopyState::Pending, |shown| shown.state),
+                state: state_of(&phase, copy, shown),
                 version: Version::of(&assigned, &copy.target, duty, ready),
             });
         }

@@ -510,7 +510,11 @@ fn copy_status(
         .copies
         .iter()
         .find(|c| c.site == copy.target.site && c.backend == copy.target.backend);
-    let was_removed = old.is_some_and(|old| old.role == CopyRole::Deleting);
+    // A move can return to a copy before any status has shown that it was told to end.
+    let is_arriving = is_current && inputs.parts.previous.is_some();
+    let was_removed = old.is_some_and(|old| {
+        old.role == CopyRole::Deleting || is_arriving && old.role == CopyRole::Outgoing
+    });
     // A new owner has not seen how long the cluster has been silent, and relies on the last status.
     let was_silent = old.is_some_and(|old| old.state == CopyState::Unknown);
     let limit = if was_silent {

@@ -24,6 +24,6 @@ mod tests;
 pub mod usage;
 
 pub use directory::{App, Directory, Gateway, Located, gateway_name};
-pub use duty::Duty;
+pub use duty::{Duty, state_of};
 pub use offering::{Offering, Records, Version};
 pub use reach::{Finding, Reach, Tie};

@@ -69,6 +69,32 @@ fn a_copy_that_serves_stays_ready_through_each_step_of_a_move() {
 }
 
 #[test]
+fn a_copy_that_was_told_to_end_is_not_ready_when_a_move_returns_to_it() {
+    let mut play = Play::new(&[500.0, 300.0]);
+    play.settle();
+    play.report(2, ReportedState::Ready);
+    let running = shown(&play, &ApplicationStatus::default());
+    play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
+    for passed in [5000, HOLD] {
+        play.pass(passed);
+        play.settle();
+    }
+    play.report(1, ReportedState::Ready);
+    let moving = shown(&play, &running);
+    play.settle();
+    assert_eq!(play.copies(), "site2:deleting site1:active");
+    play.report(1, ReportedState::Ready);
+    play.world.sites[0].draining = true;
+    play.memory.decide_now();
+    play.settle();
+    assert_eq!(play.copies(), "site1:outgoing site2:active");
+    let back = shown(&play, &moving);
+    let states = back.copies.iter().map(|copy| (&*copy.site, copy.state));
+    let expected = [("site1", CopyState::Ready), ("site2", CopyState::Pending)];
+    assert_eq!(Vec::from_iter(states), expected);
+}
+
+#[test]
 fn the_status_names_an_address_whenever_the_owner_changes_during_a_move() {
     for (passed, last) in [(0, 2), (1000, 1), (2000, 1)] {
         let mut play = Play::with(&[500.0, 300.0], json!({"migration": {"overlap": "3s"}}));

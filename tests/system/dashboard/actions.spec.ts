@@ -1,5 +1,5 @@
 import { type Page, expect } from "@playwright/test";
-import { button, expectAccessible, forgive, logInAsOperator, test } from "./browser.js";
+import { button, expectAccessible, forgeStream, logInAsOperator, test } from "./browser.js";
 import { application, krakectl, setup } from "./testnet.js";
 
 const [, other] = setup.sites;
@@ -14,7 +14,7 @@ async function confirm(page: Page, verb: string, command: string) {
   await expect(dialog).toHaveCount(0);
 }
 
-test("an application is applied, moved, undone and deleted", async ({ page, faults }) => {
+test("an application is applied, moved, undone and deleted", async ({ page, forgive }) => {
   const app = application("default", "diary");
   const container = (of: typeof app) =>
     of.spec.source.manifests[0].spec.template.spec.containers[0];
@@ -46,12 +46,14 @@ test("an application is applied, moved, undone and deleted", async ({ page, faul
   await expect(page.getByRole("row").filter({ hasText: "shop" })).toBeVisible();
   await expect(page.getByRole("row").filter({ hasText: "diary" })).toHaveCount(0);
   // The page may still be reading the application when it is deleted.
-  forgive(faults, /status of 404.*diary/);
+  forgive(/status of 404.*diary/);
 });
 
 test("plain manifests are applied after a diff, and can be read", async ({ page }) => {
   const [deployment] = application("default", "till").spec.source.manifests;
   await logInAsOperator(page);
+  // The diff must not depend on the stream, which can be late.
+  await forgeStream(page, (event) => (event.applications = []));
   for (const [image, diff] of [
     ["nginx", /Deployment\/till\s*\+ the object/],
     ["httpd", /image\s*− "nginx"\s*\+ "httpd"/],
@@ -66,6 +68,7 @@ test("plain manifests are applied after a diff, and can be read", async ({ page 
     await confirm(page, "Apply", "--name till");
     krakectl("wait app till --for condition=Ready");
   }
+  await page.unrouteAll({ behavior: "ignoreErrors" });
   const why = krakectl("why till").split("\n");
   expect(why[1]).toContain("scores best of 3 sites");
   expect(why[2]).toMatch(/it moves +to \w+ if .* g\/kWh/);

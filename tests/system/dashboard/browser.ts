@@ -3,10 +3,14 @@ import { AxeBuilder } from "@axe-core/playwright";
 import { type Page, test as base, expect } from "@playwright/test";
 import { krakectl, setup } from "./testnet.js";
 
-export const test = base.extend<{ faults: string[] }>({
-  faults: [
+/** Names faults that a test causes on purpose. The browser may report them until the test ends. */
+type Forgive = (expected: RegExp) => void;
+
+export const test = base.extend<{ forgive: Forgive }>({
+  forgive: [
     async ({ page }, use) => {
       const faults: string[] = [];
+      const forgiven: RegExp[] = [];
       const isOurs = (url: string) => setup.sites.some((site) => url.startsWith(`${site.api}/`));
       // Chromium also reports breaches of the content security policy on the console.
       page.on("console", (message) => {
@@ -24,17 +28,12 @@ export const test = base.extend<{ faults: string[] }>({
         if (!isOwn && !request.isNavigationRequest() && isOurs(page.url()))
           faults.push(request.url());
       });
-      await use(faults);
-      expect(faults).toEqual([]);
+      await use((expected) => forgiven.push(expected));
+      expect(faults.filter((fault) => !forgiven.some((one) => one.test(fault)))).toEqual([]);
     },
     { auto: true },
   ],
 });
-
-/** Removes the faults that a test has caused on purpose. */
-export function forgive(faults: string[], expected: RegExp) {
-  faults.splice(0, faults.length, ...faults.filter((fault) => !expected.test(fault)));
-}
 
 export const onMap = (page: Page, site: string) => page.locator(`[data-site="${site}"]`).first();
 export const button = (page: Page, name: RegExp | string) => page.getByRole("button", { name });
@@ -50,6 +49,25 @@ export async function logInWith(page: Page, token: string) {
   await page.getByLabel("Token").fill(token);
   await page.getByRole("button", { name: "Log in", exact: true }).click();
   await expect(onMap(page, setup.sites[0].name)).toBeVisible();
+}
+
+/** From now on, each event stream of the page is the node's first event with this change. */
+export async function forgeStream(page: Page, change: (event: any) => void) {
+  await page.route("/v1/dashboard/events", async (route) => {
+    const stop = new AbortController();
+    const headers = { authorization: route.request().headers().authorization };
+    const answer = await fetch(route.request().url(), { headers, signal: stop.signal });
+    let text = "";
+    for await (const part of answer.body!.pipeThrough(new TextDecoderStream())) {
+      text += part;
+      if (text.includes("\n\n")) break;
+    }
+    stop.abort();
+    const event = JSON.parse(text.split("\n")[1].slice("data: ".length));
+    change(event);
+    const body = `id: 0\ndata: ${JSON.stringify(event)}\n\n`;
+    await route.fulfill({ contentType: "text/event-stream", body });
+  });
 }
 
 export async function expectAccessible(page: Page) {

@@ -1,5 +1,5 @@
 import { type Page, expect } from "@playwright/test";
-import { button, expectAccessible, forgive, logInAsOperator, photograph, test } from "./browser.js";
+import { button, expectAccessible, logInAsOperator, photograph, test } from "./browser.js";
 import { krakectl, withData } from "./testnet.js";
 
 async function open(page: Page, name: string, action: string) {
@@ -10,7 +10,7 @@ async function open(page: Page, name: string, action: string) {
   return dialog;
 }
 
-test("Delete names the data, offers to keep it, and wants the name", async ({ page, faults }) => {
+test("Delete names the data, offers to keep it, and wants the name", async ({ page, forgive }) => {
   await logInAsOperator(page);
   for (const [name, keeps] of [
     ["ledger", true],
@@ -38,7 +38,7 @@ test("Delete names the data, offers to keep it, and wants the name", async ({ pa
   await expect.poll(() => krakectl("get volumes")).toContain("ledger-rows");
   expect(krakectl("get volumes")).not.toContain("scratch-rows");
   // The page may still be reading an application when it is deleted.
-  forgive(faults, /status of 404.*(ledger|scratch)/);
+  forgive(/status of 404.*(ledger|scratch)/);
 });
 
 test("a start without data is not green until it is confirmed", async ({ page }) => {

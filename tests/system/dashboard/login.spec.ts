@@ -2,12 +2,12 @@ import { readFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { expect } from "@playwright/test";
-import { button, forgive, logInAsOperator, logInWith, onMap, session, test } from "./browser.js";
+import { button, logInAsOperator, logInWith, onMap, session, test } from "./browser.js";
 import { application, createUser, krakectl, setup } from "./testnet.js";
 
 const [home] = setup.sites;
 
-test("a link logs in once, and logging out ends the session", async ({ page, faults }) => {
+test("a link logs in once, and logging out ends the session", async ({ page, forgive }) => {
   const link = krakectl("dashboard --no-browser").trim();
   await page.goto(link);
   await expect(onMap(page, home.name)).toBeVisible();
@@ -19,12 +19,12 @@ test("a link logs in once, and logging out ends the session", async ({ page, fau
     .toBe(401);
   await page.goto(link);
   await expect(page.getByText("this link was used already")).toBeVisible();
-  forgive(faults, /status of 401/);
+  forgive(/status of 401/);
 });
 
 test("a viewer cannot act, sees no other namespace, and can be revoked", async ({
   page,
-  faults,
+  forgive,
 }) => {
   krakectl("apply -f - --wait", application("team-v", "visible"));
   await logInWith(page, createUser("vera", "view", "team-v"));
@@ -51,7 +51,7 @@ test("a viewer cannot act, sees no other namespace, and can be revoked", async (
   }
   krakectl("user revoke vera");
   await expect(page.getByLabel("Token")).toBeVisible();
-  forgive(faults, /status of 401/);
+  forgive(/status of 401/);
 });
 
 test("a page of another origin cannot use the session", async ({ page, context }) => {

@@ -96,11 +96,12 @@ fn the_dashboard_works_in_a_browser() {
                 .iter()
                 .flat_map(|only| ["--grep", only]),
         )
-        .current_dir(specs)
+        .current_dir(&specs)
         .env("KRAKE_SETUP", setup.to_string())
         .status();
     assert!(
         status.unwrap().success(),
-        "the output above names the tests that failed"
+        "the output above names the tests that failed; {} has the details until the next run",
+        specs.join("test-results").display()
     );
 }

@@ -1,5 +1,5 @@
 import { expect } from "@playwright/test";
-import { button, expectAccessible, logInAsOperator, onMap, test } from "./browser.js";
+import { button, expectAccessible, forgeStream, logInAsOperator, onMap, test } from "./browser.js";
 import { application, krakectl, setup } from "./testnet.js";
 
 const [home] = setup.sites;
@@ -45,17 +45,7 @@ test("hostile names, labels and messages stay text", async ({ page }) => {
   krakectl("apply -f -", app);
   await logInAsOperator(page);
   // Nodes refuse such names and labels, but the page must not depend on that.
-  await page.route("/v1/dashboard/events", async (route) => {
-    const stop = new AbortController();
-    const headers = { authorization: route.request().headers().authorization };
-    const answer = await fetch(route.request().url(), { headers, signal: stop.signal });
-    let text = "";
-    for await (const part of answer.body!.pipeThrough(new TextDecoderStream())) {
-      text += part;
-      if (text.includes("\n\n")) break;
-    }
-    stop.abort();
-    const event = JSON.parse(text.split("\n")[1].slice("data: ".length));
+  await forgeStream(page, (event) => {
     for (const site of event.sites) {
       site.operator = site.location.place = HOSTILE;
       site.labels = { [HOSTILE]: HOSTILE };
@@ -63,8 +53,6 @@ test("hostile names, labels and messages stay text", async ({ page }) => {
     const finding = { problem: HOSTILE, help: `run \`${HOSTILE}\``, severity: "minor" };
     event.findings.push({ ...finding, impact: [HOSTILE], sites: [HOSTILE], applications: [] });
     event.applications.push({ ...event.applications[0], name: HOSTILE, message: HOSTILE });
-    const body = `id: 0\ndata: ${JSON.stringify(event)}\n\n`;
-    await route.fulfill({ contentType: "text/event-stream", body });
   });
   for (const path of ["", "apps", `sites/${home.name}`, "apps/default/hostile"]) {
     await page.goto(`/ui/${path}`);
@@ -72,7 +60,7 @@ test("hostile names, labels and messages stay text", async ({ page }) => {
     await expect(page.locator("img[src=x]")).toHaveCount(0);
   }
   await page.unrouteAll({ behavior: "ignoreErrors" });
-  krakectl("delete app hostile --yes");
   await page.goto("/ui/");
   await expect(onMap(page, home.name)).toBeVisible();
+  krakectl("delete app hostile --yes");
 });

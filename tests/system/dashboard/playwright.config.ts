@@ -4,8 +4,7 @@ import { setup } from "./testnet.js";
 export default defineConfig({
   // The tests share one testnet, and run in the order of their files' names.
   workers: 1,
-  reporter: "list",
-  outputDir: `${setup.scratch}/results`,
+  reporter: [["list"], ["json", { outputFile: "test-results/report.json" }]],
   timeout: 300_000,
   expect: { timeout: 60_000 },
   use: {

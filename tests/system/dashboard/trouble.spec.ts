@@ -1,6 +1,6 @@
 // A bad night. These tests kill sites, so they run last.
 import { type Page, expect } from "@playwright/test";
-import { expectAccessible, forgive, logInAsOperator, onMap, photograph, test } from "./browser.js";
+import { expectAccessible, logInAsOperator, onMap, photograph, test } from "./browser.js";
 import { application, chaos, krakectl, setup, withData } from "./testnet.js";
 
 const [home, other, last] = setup.sites;
@@ -23,7 +23,10 @@ async function expectEverywhere(page: Page, name: string, app: string, said: Reg
   await expectAccessible(page);
 }
 
-test("a broken version is the headline, and links to its application", async ({ page, faults }) => {
+test("a broken version is the headline, and links to its application", async ({
+  page,
+  forgive,
+}) => {
   const app = application("default", "press");
   krakectl("apply -f - --wait", app);
   const annotations = { "testnet.krake.dev/fail": "CrashLoopBackOff" };
@@ -36,10 +39,10 @@ test("a broken version is the headline, and links to its application", async ({ 
   await worst(page).getByRole("link", { name: "default/press" }).click();
   await expect(page.getByRole("region", { name: /pods/ })).toContainText("CrashLoopBackOff");
   krakectl("delete app press --wait");
-  forgive(faults, /status of 404.*press/);
+  forgive(/status of 404.*press/);
 });
 
-test("a lost site is one finding, with the application that waits", async ({ page, faults }) => {
+test("a lost site is one finding, with the application that waits", async ({ page, forgive }) => {
   withData("books", { placement: { require: [`site is ${last.name}`] } });
   await logInAsOperator(page);
   await expect(onMap(page, last.name)).toHaveAttribute("data-state", "Alive");
@@ -53,15 +56,18 @@ test("a lost site is one finding, with the application that waits", async ({ pag
   await worst(page).getByRole("link", { name: last.name }).click();
   await expect(page.getByRole("main")).toContainText(/\d\s*g\/kWh/);
   // Reads may fail while the groups of the killed site elect their leaders.
-  forgive(faults, /status of 503/);
+  forgive(/status of 503/);
 });
 
-test("without a majority, each page says that nothing can be changed", async ({ page, faults }) => {
+test("without a majority, each page says that nothing can be changed", async ({
+  page,
+  forgive,
+}) => {
   await logInAsOperator(page);
   chaos("kill", other.name);
   const said = new RegExp(`${home.name} has lost contact.*cannot be changed now`);
   await expect(headline(page)).toContainText(said);
   await expectEverywhere(page, "minority", "books", said, "fix the network");
   await expect(page.getByRole("main")).not.toContainText("delete site");
-  forgive(faults, /status of 503/);
+  forgive(/status of 503/);
 });

@@ -1,6 +1,6 @@
 <!-- @component Applies Applications or plain manifests, by server-side apply. -->
 <script lang="ts">
-  import { appPath, ask, keyOf } from '../lib/api.svelte';
+  import { appPath, ask, keyOf, send } from '../lib/api.svelte';
   import { word } from '../lib/format';
   import { live, mayEdit } from '../lib/live.svelte';
   import type { AppObject } from '../lib/kubernetes';
@@ -33,17 +33,16 @@
     const applied = [];
     for (const body of objects) {
       const path = `${appPath(body.metadata)}?${query}${more}`;
-      applied.push(await ask<AppObject>(path, { method: 'PATCH', body, headers }));
+      const answer = await send(path, { method: 'PATCH', body, headers });
+      // The event stream may not know yet of an application that exists.
+      applied.push({ after: (await answer.json()) as AppObject, isNew: answer.status === 201 });
     }
     return applied;
   }
 
-  async function diffOf(after: AppObject) {
-    const key = keyOf(after.metadata);
-    const before = live.appByKey.has(key)
-      ? await ask<AppObject>(appPath(after.metadata))
-      : undefined;
-    return { key, changes: changes(ofObject(before), ofObject(after)) };
+  async function diffOf({ after, isNew }: { after: AppObject; isNew: boolean }) {
+    const before = isNew ? undefined : await ask<AppObject>(appPath(after.metadata));
+    return { key: keyOf(after.metadata), changes: changes(ofObject(before), ofObject(after)) };
   }
 
   async function makePlan() {

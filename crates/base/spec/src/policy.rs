@@ -215,7 +215,7 @@ pub fn resolve(
         .several(spec, definitions, policy.overlap)
         .map(Arc::new);
     if policy.gateway == Gateway::Ingresses {
-        // The old copy gets the clients for that much longer, and must not end under them.
+        // Clients stay at the old copy until the ingress controller has learnt of the new one.
         policy.overlap += expose::CONTROLLER_TIME;
     }
     check.ttl(spec, policy.several.as_deref());

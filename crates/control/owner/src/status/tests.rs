@@ -46,8 +46,8 @@ fn a_new_owner_says_what_the_last_one_said_until_it_hears_of_the_copies() {
     }
 }
 
-#[test]
-fn a_copy_that_serves_stays_ready_through_each_step_of_a_move() {
+/// A move whose old copy has just been told to end, and the last status before that.
+fn at_the_end_of_a_move() -> (Play, ApplicationStatus) {
     let mut play = Play::new(&[500.0, 300.0]);
     play.settle();
     play.report(2, ReportedState::Ready);
@@ -63,6 +63,12 @@ fn a_copy_that_serves_stays_ready_through_each_step_of_a_move() {
     assert_eq!(moving.phase, Some(AppPhase::Moving));
     play.settle();
     assert_eq!(play.copies(), "site2:deleting site1:active");
+    (play, moving)
+}
+
+#[test]
+fn a_copy_that_serves_stays_ready_through_each_step_of_a_move() {
+    let (play, moving) = at_the_end_of_a_move();
     let moved = shown(&play, &moving);
     assert_eq!(moved.phase, Some(AppPhase::Running));
     assert_eq!(moved.copies[1].ready, moving.copies[1].ready);
@@ -70,19 +76,7 @@ fn a_copy_that_serves_stays_ready_through_each_step_of_a_move() {
 
 #[test]
 fn a_copy_that_was_told_to_end_is_not_ready_when_a_move_returns_to_it() {
-    let mut play = Play::new(&[500.0, 300.0]);
-    play.settle();
-    play.report(2, ReportedState::Ready);
-    let running = shown(&play, &ApplicationStatus::default());
-    play.world.sites[0].metrics.insert("carbon".to_owned(), 0.0);
-    for passed in [5000, HOLD] {
-        play.pass(passed);
-        play.settle();
-    }
-    play.report(1, ReportedState::Ready);
-    let moving = shown(&play, &running);
-    play.settle();
-    assert_eq!(play.copies(), "site2:deleting site1:active");
+    let (mut play, moving) = at_the_end_of_a_move();
     play.report(1, ReportedState::Ready);
     play.world.sites[0].draining = true;
     play.memory.decide_now();

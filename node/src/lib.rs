@@ -9,6 +9,7 @@ pub mod api;
 pub mod audit;
 pub mod built_in;
 pub mod catalog;
+pub mod cli;
 pub mod clock;
 pub mod commands;
 mod custom;

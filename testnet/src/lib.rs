@@ -3,6 +3,7 @@
 //! Tests and benchmarks use [`Testnet`]; the program `krake-testnet` is a thin layer over it.
 
 mod certificates;
+pub mod cli;
 pub mod client;
 pub mod containers;
 pub mod day;

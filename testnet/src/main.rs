@@ -1,7 +1,5 @@
 //! Entry point of `krake-testnet`.
 
-mod cli;
-
 fn main() -> std::process::ExitCode {
-    cli::main()
+    krake_testnet::cli::main()
 }

@@ -6,10 +6,10 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use krake_testnet::state::KubeKind;
-use krake_testnet::{embedded, pod_proxy};
 
 use super::output::Output;
+use crate::state::KubeKind;
+use crate::{embedded, pod_proxy};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -101,7 +101,7 @@ pub enum Command {
     PodProxy(pod_proxy::Options),
     /// Give the load balancers of one site their addresses in the foreground
     #[command(hide = true)]
-    LoadBalancer(krake_testnet::load_balancer::Options),
+    LoadBalancer(crate::load_balancer::Options),
     /// Play the day of a running testnet
     #[command(hide = true)]
     PlayDay,

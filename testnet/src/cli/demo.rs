@@ -1,10 +1,10 @@
 //! What `up --demo` says about its applications.
 
-use krake_testnet::Testnet;
-use krake_testnet::state::{KubeKind, State};
 use serde_json::Value;
 
 use super::up::LISTED_MAX;
+use crate::Testnet;
+use crate::state::{KubeKind, State};
 
 /// Explains with the scores of all sites why the demo application runs where it runs.
 pub(super) fn because(why: &Value) -> Vec<String> {

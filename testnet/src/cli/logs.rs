@@ -4,10 +4,10 @@ use std::io::{Read, Seek, SeekFrom};
 use std::time::Duration;
 
 use anyhow::Context;
-use krake_testnet::state::{Directory, unknown};
 
 use super::arguments::LogsArguments;
 use super::output::pass_on;
+use crate::state::{Directory, unknown};
 
 /// How often a followed log is checked for new lines.
 const LOOK: Duration = Duration::from_millis(200);
@@ -33,7 +33,7 @@ fn start_of_last(text: &[u8], lines: usize) -> usize {
 pub async fn logs(directory: &Directory, options: &LogsArguments) -> anyhow::Result<()> {
     let state = directory.require()?;
     let site = state.site(&options.site)?;
-    let known = krake_testnet::logs(directory, site);
+    let known = crate::logs(directory, site);
     let Some(path) = known.get(&options.component) else {
         let names: Vec<&str> = known.keys().map(String::as_str).collect();
         return Err(unknown("log", &options.component, &names));

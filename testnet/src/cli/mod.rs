@@ -1,4 +1,4 @@
-//! The command line, a thin layer over [`krake_testnet::Testnet`].
+//! The command line, a thin layer over [`crate::Testnet`].
 
 mod arguments;
 mod demo;
@@ -13,10 +13,10 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use clap::Parser;
-use krake_testnet::progress::Progress;
-use krake_testnet::state::Directory;
-use krake_testnet::{Testnet, containers, embedded, kube, pod_proxy};
 
+use crate::progress::Progress;
+use crate::state::Directory;
+use crate::{Testnet, containers, embedded, kube, pod_proxy};
 use arguments::{Arguments, Chaos, Command};
 use output::print;
 
@@ -53,9 +53,9 @@ async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
     match arguments.command {
         Command::EmbeddedCluster(options) => embedded::run(options).await?,
         Command::PodProxy(options) => pod_proxy::run(options).await?,
-        Command::LoadBalancer(options) => krake_testnet::load_balancer::run(options).await,
+        Command::LoadBalancer(options) => crate::load_balancer::run(options).await,
         Command::Up(options) => return up::up(directory, options).await,
-        Command::PlayDay => krake_testnet::day::play(&directory, print).await?,
+        Command::PlayDay => crate::day::play(&directory, print).await?,
         Command::Status { output } => status::status(&directory, output).await?,
         Command::Down { purge } => return down(&directory, purge).await,
         Command::Logs(options) => logs::logs(&directory, &options).await?,
@@ -78,7 +78,7 @@ async fn down(directory: &Directory, purge: bool) -> anyhow::Result<ExitCode> {
         print(&format!("there is no testnet in {path}"));
         return Ok(ExitCode::SUCCESS);
     }
-    let stopped = krake_testnet::down(directory).await?;
+    let stopped = crate::down(directory).await?;
     match (stopped.processes, stopped.killed) {
         (0, _) => print(&format!("no processes were running in {path}")),
         (all, 0) => print(&format!("stopped {all} processes of {path}")),

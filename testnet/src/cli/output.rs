@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use clap::CommandFactory;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use krake_testnet::progress::{Event, Progress};
 use parking_lot::Mutex;
 
 use super::arguments::Arguments;
+use crate::progress::{Event, Progress};
 
 /// The format of results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]

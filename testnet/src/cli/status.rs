@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, TableStyle};
-use krake_testnet::GatewayAddresses;
-use krake_testnet::client::NodeClient;
-use krake_testnet::state::{Directory, SiteState, State, Technology, Wish};
 use serde_json::{Value, json};
 
 use super::output::{Output, print, print_json};
+use crate::GatewayAddresses;
+use crate::client::NodeClient;
+use crate::state::{Directory, SiteState, State, Technology, Wish};
 
 /// The federation as one of its nodes sees it.
 #[derive(Debug, Default)]
@@ -213,7 +213,7 @@ pub async fn status(directory: &Directory, output: Output) -> anyhow::Result<()>
     let state = directory.require()?;
     let view = View::of(directory, &state).await;
     if output == Output::Json {
-        let listed = krake_testnet::sites(directory, &state);
+        let listed = crate::sites(directory, &state);
         let sites = state.sites.iter().zip(listed).map(|(site, listed)| {
             let mut value = json!(listed);
             let name = &site.profile.name;

@@ -6,10 +6,6 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use krake_testnet::containers::{IMAGE, WEB_SERVER};
-use krake_testnet::day::{Table, Times, WINTER};
-use krake_testnet::state::{Directory, KubeKind, State, Technology, Wish};
-use krake_testnet::{DEMO, GatewayAddresses, Testnet, UpOptions, demo_host};
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -17,6 +13,10 @@ use super::arguments::UpArguments;
 use super::demo::{because, move_with_data};
 use super::output::{self, Output, notice, print, print_json};
 use super::status::{View, plain_table, site_table};
+use crate::containers::{IMAGE, WEB_SERVER};
+use crate::day::{Table, Times, WINTER};
+use crate::state::{Directory, KubeKind, State, Technology, Wish};
+use crate::{DEMO, GatewayAddresses, Testnet, UpOptions, demo_host};
 
 const MACHINE: &str = include_str!("../../../examples/machine.yaml");
 /// How often the processes are checked.
@@ -108,7 +108,7 @@ pub async fn up(directory: Directory, arguments: UpArguments) -> anyhow::Result<
         print_json(&json!({
             "dir": directory.path(),
             "dashboard": dashboard(&testnet, None).await,
-            "sites": krake_testnet::sites(&directory, &state),
+            "sites": crate::sites(&directory, &state),
         }))?;
     } else {
         show(&testnet, &state, arguments.demo, arguments.detach).await;
@@ -336,7 +336,7 @@ async fn dashboard(testnet: &Testnet, runs_at: Option<&str>) -> Option<String> {
 }
 
 fn reach(directory: &Directory, state: &State, words: &Words) -> Vec<String> {
-    let sites = krake_testnet::sites(directory, state);
+    let sites = crate::sites(directory, state);
     let mut lines = vec![
         "Access to the sites:".to_owned(),
         format!("  all nodes: {} get apps", words.krakectl),

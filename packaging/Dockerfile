@@ -3,6 +3,8 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
+# Released binaries keep the source of entropy that .cargo/config.toml leaves out.
+ENV AWS_LC_SYS_NO_JITTER_ENTROPY=0
 RUN cargo build --locked --profile production --bin krake-node --bin krakectl \
     && strip target/production/krake-node target/production/krakectl \
     && packaging/image-root.sh target/production /image \

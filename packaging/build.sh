@@ -40,6 +40,8 @@ case $(uname -m) in
 esac
 
 if [ -z "$programs" ]; then
+  # Released binaries keep the source of entropy that .cargo/config.toml leaves out.
+  export AWS_LC_SYS_NO_JITTER_ENTROPY=0
   (cd "$repository" && cargo build --locked --profile production --target-dir "$target" \
     --bin krake-node --bin krakectl --bin krake-testnet)
   programs=$target/production

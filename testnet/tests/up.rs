@@ -2,45 +2,20 @@
 //! leftover processes.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
+mod support;
+
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use krake_testnet::client::NodeClient;
 use krake_testnet::process::ProcessId;
 use krake_testnet::progress::Progress;
 use krake_testnet::state::Directory;
-use krake_testnet::{Site, Testnet, UpOptions, is_ready};
+use krake_testnet::{Site, Testnet, UpOptions};
 use serde_json::Value;
-use tokio::sync::RwLock;
 
-const APP: &str = "/apis/krake.dev/v1/namespaces/default/applications/shop";
-const SOON: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(100);
-
-/// Held for writing by a test with many processes. With other tests at the same time, the nodes
-/// would get too little CPU time, and leaders would change all the time.
-static MACHINE: RwLock<()> = RwLock::const_new(());
-
-/// Waits for a state. If it does not come, the error names it with `what`.
-async fn until<T>(what: &str, mut state: impl AsyncFnMut() -> Option<T>) -> T {
-    let end = Instant::now() + SOON;
-    loop {
-        if let Some(found) = state().await {
-            return found;
-        }
-        assert!(Instant::now() < end, "not within {SOON:?}: {what}");
-        tokio::time::sleep(LOOK).await;
-    }
-}
-
-/// The site where the application is ready, as this node sees it.
-async fn ready_at(client: &NodeClient) -> Option<String> {
-    let app = client.get(APP).await.ok().filter(is_ready)?;
-    let copies = app["status"]["copies"].as_array()?;
-    let active = copies.iter().find(|copy| copy["role"] == "active")?;
-    (active["state"] == "Ready").then(|| active["site"].as_str().unwrap().to_owned())
-}
+use self::support::{APP, LOOK, SOON, left_behind, ready_at, until};
 
 async fn state_of(client: &NodeClient, site: &str) -> Option<String> {
     let path = format!("/apis/krake.dev/v1/sites/{site}");
@@ -64,29 +39,6 @@ async fn deployments_at(site: &Site) -> usize {
     let path = "/apis/apps/v1/namespaces/krake-default/deployments";
     let list = ask(&site.kubeconfig, path).await;
     list["items"].as_array().unwrap().len()
-}
-
-/// Processes that were started for the testnet in this directory and still run.
-fn left_behind(directory: &Path) -> Vec<String> {
-    let place = directory.display().to_string();
-    let own = std::process::id();
-    let mut left = Vec::new();
-    for entry in std::fs::read_dir("/proc").unwrap().flatten() {
-        let Some(pid) = entry
-            .file_name()
-            .to_str()
-            .and_then(|name| name.parse().ok())
-        else {
-            continue;
-        };
-        let arguments = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        let arguments = String::from_utf8_lossy(&arguments).replace('\0', " ");
-        let alive = ProcessId::of(pid).is_some_and(ProcessId::is_alive);
-        if pid != own && alive && arguments.contains(&place) {
-            left.push(format!("{pid} {arguments}"));
-        }
-    }
-    left
 }
 
 /// The other sites notice a partition and a pause, and their end.
@@ -136,7 +88,6 @@ async fn partition_and_pause(testnet: &Testnet, dresden: &NodeClient) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_federation_lives_through_faults_and_leaves_nothing_behind() {
-    let _shared = MACHINE.read().await;
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("net");
     let mut options = UpOptions::new(&dir).sites(3).unwrap();
@@ -217,36 +168,6 @@ async fn a_federation_lives_through_faults_and_leaves_nothing_behind() {
     assert_eq!(left_behind(&dir), Vec::<String>::new());
 }
 
-/// With more than twenty members, nodes exchange messages less often and most replicas have no
-/// vote. The first members to join knew few of the others.
-#[tokio::test(flavor = "multi_thread")]
-async fn many_sites_on_one_machine_form_a_federation() {
-    const SITES: usize = 21;
-    let _alone = MACHINE.write().await;
-    let scratch = tempfile::tempdir().unwrap();
-    let dir = scratch.path().join("net");
-    let mut options = UpOptions::new(&dir).sites(SITES).unwrap();
-    options.shards = Some(4);
-    options.demo = true;
-    let testnet = Testnet::up(options).await.unwrap();
-    let sites = testnet.sites().unwrap();
-    assert_eq!(sites.len(), SITES);
-    let last = testnet.client(&sites[SITES - 1].name).unwrap();
-    let at = until("the last one sees the app", async || ready_at(&last).await).await;
-
-    // A node without a vote can write and read like any other, also after a restart.
-    let follower = sites.iter().rev().find(|site| site.name != at).unwrap();
-    testnet.kill(&follower.name, true).await.unwrap();
-    assert!(testnet.restart(&follower.name).await.unwrap());
-    let client = testnet.client(&follower.name).unwrap();
-    until("it has caught up", async || {
-        ready_at(&client).await.filter(|site| *site == at)
-    })
-    .await;
-    testnet.down().await.unwrap();
-    assert_eq!(left_behind(&dir), Vec::<String>::new());
-}
-
 /// The page at a URL of the zone `localhost`, if a gateway answers with one.
 async fn page(url: &str) -> Option<String> {
     page_trusting(url, None).await
@@ -268,7 +189,6 @@ async fn page_trusting(url: &str, ca: Option<&Path>) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_demo_answers_at_the_url_of_the_first_screen() {
-    let _shared = MACHINE.read().await;
     let progress = Progress::default();
     krake_testnet::programs::ensure_programs(&progress)
         .await
@@ -377,7 +297,6 @@ impl Drop for Down<'_> {
 
 #[test]
 fn installed_programs_suggest_commands_that_work_without_the_checkout() {
-    let _shared = MACHINE.blocking_read();
     build_programs();
     let scratch = tempfile::tempdir().unwrap();
     let built = Path::new(env!("CARGO_BIN_EXE_krake-testnet"));
@@ -402,7 +321,6 @@ fn installed_programs_suggest_commands_that_work_without_the_checkout() {
 
 #[test]
 fn the_program_says_one_json_object_and_cleans_up() {
-    let _shared = MACHINE.blocking_read();
     build_programs();
     let scratch = tempfile::tempdir().unwrap();
     let dir = scratch.path().join("net");
@@ -477,7 +395,6 @@ fn the_program_says_one_json_object_and_cleans_up() {
 
 #[test]
 fn an_interrupt_stops_everything_at_any_time() {
-    let _shared = MACHINE.blocking_read();
     build_programs();
     let scratch = tempfile::tempdir().unwrap();
     for (name, ready) in [("early", false), ("late", true), ("down", true)] {

@@ -1,19 +1,19 @@
 //! Requests to a site's node and cluster, without kubectl.
 
+use std::cell::LazyCell;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{ExitStatus, Output};
 use std::time::Duration;
 
 use http::{Method, Request};
-use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::discovery::Scope;
 use serde_json::Value;
 
+use crate::client::{ANSWER_WITHIN, Changes, exchange};
+use crate::testnet::wait_with;
 use crate::{Site, succeeded, wait_for};
 
-/// Time limit for a request, with its repetitions while the server asks for them.
-const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 /// Time limit for a deleted object to go.
 const GONE_WITHIN: Duration = Duration::from_secs(60);
 
@@ -64,11 +64,17 @@ fn path(arguments: &[&str]) -> String {
     format!("{api}{namespace}/{}{query}", words.join("/"))
 }
 
-async fn exchange(kubeconfig: &Path, request: Request<Vec<u8>>) -> anyhow::Result<String> {
-    let file = Kubeconfig::read_from(kubeconfig)?;
-    let config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
-    let client = kube::Client::try_from(config)?;
-    Ok(tokio::time::timeout(ANSWER_WITHIN, client.request_text(request)).await??)
+/// The path of a watch for these arguments of `kubectl get`.
+fn watch_path(arguments: &[&str]) -> String {
+    let (list, only) = match arguments {
+        [plural, name, flags @ ..] if !name.starts_with('-') => (
+            path(&[&[*plural], flags].concat()),
+            format!("&fieldSelector=metadata.name={name}"),
+        ),
+        _ => (path(arguments), String::new()),
+    };
+    let separator = if list.contains('?') { '&' } else { '?' };
+    format!("{list}{separator}watch=true{only}")
 }
 
 /// Sends a request. The result looks like that of a program, for [`succeeded`] and
@@ -86,18 +92,7 @@ pub(crate) fn send(kubeconfig: &Path, method: Method, path: &str, body: Option<&
     }
     let body = body.map(Value::to_string).unwrap_or_default();
     let request = request.body(body.into_bytes()).expect("a valid request");
-    // The caller may be in a runtime, which cannot be blocked on.
-    let answer = std::thread::scope(|scope| {
-        let asking = scope.spawn(|| {
-            let mut runtime = tokio::runtime::Builder::new_current_thread();
-            runtime
-                .enable_all()
-                .build()?
-                .block_on(exchange(kubeconfig, request))
-        });
-        asking.join().expect("the request does not panic")
-    });
-    let (status, stdout, stderr) = match answer {
+    let (status, stdout, stderr) = match exchange(kubeconfig, request) {
         Ok(text) => (0, text, String::new()),
         Err(error) => (1 << 8, String::new(), format!("{error:#}")),
     };
@@ -132,6 +127,25 @@ impl Site {
     /// the node is down.
     pub fn get(&self, arguments: &[&str]) -> Option<Value> {
         json(&self.raw(&path(arguments)))
+    }
+
+    /// Calls `look` with the result of [`Site::get`] now and after each change, until it returns a
+    /// value. After `limit` the test fails, and names `what`.
+    pub fn watch<T>(
+        &self,
+        arguments: &[&str],
+        what: &str,
+        limit: Duration,
+        mut look: impl FnMut(Value) -> Option<T>,
+    ) -> T {
+        let look = || look(self.get(arguments)?);
+        wait_with(what, limit, look, self.until_change(arguments))
+    }
+
+    /// A pause for [`wait_with`] that ends when these objects change.
+    fn until_change(&self, arguments: &[&str]) -> impl Fn(Duration) {
+        let changes = LazyCell::new(|| Changes::watch(&self.api_kubeconfig, watch_path(arguments)));
+        move |_| changes.wait()
     }
 
     /// Like [`Site::get`], from the site's cluster.
@@ -183,9 +197,11 @@ impl Site {
     pub fn delete(&self, arguments: &[&str]) {
         let path = path(arguments);
         succeeded(&send(&self.api_kubeconfig, Method::DELETE, &path, None));
-        wait_for(&format!("{path} is gone"), GONE_WITHIN, || {
+        let is_gone = || {
             let error = String::from_utf8(self.raw(&path).stderr).ok()?;
             error.contains("NotFound").then_some(())
-        });
+        };
+        let what = format!("{path} is gone");
+        wait_with(&what, GONE_WITHIN, is_gone, self.until_change(arguments));
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::{Site, Testnet, succeeded, wait_for};
+use crate::{Site, Testnet, succeeded};
 
 const LATER: Duration = Duration::from_secs(180);
 
@@ -66,11 +66,10 @@ pub fn node(net: &Testnet) -> &Site {
 
 /// Waits until an application runs at a site, and is not moving.
 pub fn runs_at(net: &Testnet, name: &str, site: &str) {
-    wait_for(&format!("{name} runs at {site}"), LATER, || {
-        let app = node(net).get(&["applications", name])?;
-        let mut copies = app["status"]["copies"].as_array()?.iter();
+    until(net, name, &format!("runs at {site}"), |app| {
+        let mut copies = app["status"]["copies"].as_array().into_iter().flatten();
         let is_there = copies.any(|copy| copy["role"] == "active" && copy["site"] == site);
-        (is_there && app["status"]["phase"] == "Running").then_some(())
+        is_there && app["status"]["phase"] == "Running"
     });
 }
 
@@ -98,8 +97,9 @@ pub fn ready_at(net: &Testnet, name: &str, sites: &[&str]) -> Value {
 
 /// Waits until something holds of an application, and returns it.
 pub fn until(net: &Testnet, name: &str, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    wait_for(&format!("{name} {what}"), LATER, || {
-        node(net).get(&["applications", name]).filter(&holds)
+    let what = format!("{name} {what}");
+    node(net).watch(&["applications", name], &what, LATER, |app| {
+        Some(app).filter(&holds)
     })
 }
 
@@ -124,10 +124,8 @@ pub fn ctl_with(net: &Testnet, line: &str, object: &Value) -> Output {
 
 /// Waits until there is a kept volume of this name, and returns its spec.
 pub fn kept(net: &Testnet, name: &str) -> Value {
-    wait_for(&format!("{name} is kept"), LATER, || {
-        node(net).get(&["volumes", name])
-    })["spec"]
-        .take()
+    let what = format!("{name} is kept");
+    node(net).watch(&["volumes", name], &what, LATER, Some)["spec"].take()
 }
 
 /// Applies an application, and waits until it runs at this site.

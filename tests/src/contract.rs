@@ -150,10 +150,10 @@ pub async fn run_on_real(kubeconfig: &Path) {
 
 /// Runs the cases whose names contain `KRAKE_CASE`, or all of them without that variable.
 async fn run_all(kubeconfig: &Path, all: &[Case]) {
-    let wanted = std::env::var("KRAKE_CASE").unwrap_or_default();
+    let all = krake_conformance::selected(all).unwrap_or_else(|error| panic!("{error}"));
     let turns = Arc::new(Semaphore::new(AT_ONCE));
     let mut cases = tokio::task::JoinSet::new();
-    for &(name, case) in all.iter().filter(|(name, _)| name.contains(&wanted)) {
+    for &(name, case) in &all {
         let site = Site {
             kubeconfig: kubeconfig.to_owned(),
             case: name,

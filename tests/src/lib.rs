@@ -9,6 +9,7 @@ mod api;
 pub mod apps;
 pub mod bad_manifests;
 pub mod chromium;
+mod client;
 pub mod contract;
 pub mod custom;
 pub mod differential;

@@ -175,6 +175,11 @@ impl Testnet {
         Self::up_from(programs(), arguments)
     }
 
+    /// Like [`Self::up`], with two shards. Use it unless the test is about shards or their leaders.
+    pub fn small(arguments: &[&str]) -> Self {
+        Self::up(&[arguments, &["--shards=2"]].concat())
+    }
+
     /// Like [`Self::up`], with the programs of another build in this directory.
     pub fn up_from(programs: &Path, arguments: &[&str]) -> Self {
         Self::start(&programs.join("krake-testnet"), None, arguments)
@@ -423,7 +428,22 @@ pub fn run_within(command: &mut Command, limit: Duration) -> Output {
 }
 
 /// Calls `look` until it returns a value. After `limit` the test fails, and names `what`.
-pub fn wait_for<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>) -> T {
+///
+/// This polls. To wait for an object of a node, use [`Site::watch`].
+pub fn wait_for<T>(what: &str, limit: Duration, look: impl FnMut() -> Option<T>) -> T {
+    // A check that starts a program must leave the processor to what it waits for.
+    wait_with(what, limit, look, |took| {
+        std::thread::sleep((took * 4).clamp(LOOK, LOOK_MAX));
+    })
+}
+
+/// Like [`wait_for`]. Between two checks, it calls `pause` with the duration of the last one.
+pub(crate) fn wait_with<T>(
+    what: &str,
+    limit: Duration,
+    mut look: impl FnMut() -> Option<T>,
+    pause: impl Fn(Duration),
+) -> T {
     let start = Instant::now();
     loop {
         let begun = Instant::now();
@@ -435,8 +455,7 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option
             "waited {} s for: {what}",
             limit.as_secs()
         );
-        // A check that starts a program must leave the processor to what it waits for.
-        std::thread::sleep((begun.elapsed() * 2).clamp(LOOK, LOOK_MAX));
+        pause(begun.elapsed());
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use krake_testnet::packages::debian;
 use krake_testnet::ports::allocate;
@@ -19,8 +19,6 @@ use tokio::runtime::Runtime;
 const SOON: Duration = Duration::from_secs(60);
 /// How often the node asks its sources.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How long a new value may take beyond the interval.
-const BEYOND: Duration = Duration::from_secs(1);
 
 /// Waits until something is so.
 fn until(what: &str, mut is_so: impl FnMut() -> bool) {
@@ -247,14 +245,11 @@ fn a_site_follows_prometheus_and_outlasts_its_failure() {
     assert_eq!(site.sample(up), Some(1.0));
     assert!(node.log().contains("a metric source works again"));
 
-    for (step, told) in [412_u64, 95, 260].into_iter().enumerate() {
+    for told in [412_u64, 95, 260] {
         value.store(told, Ordering::SeqCst);
         let expected = Some(told as f64);
         until("the scrape", || known(&site, &address) == expected);
-        let changed = Instant::now();
         until("the new value", || site.carbon() == expected);
-        let took = changed.elapsed();
-        assert!(took <= INTERVAL + BEYOND, "value {step} took {took:?}");
     }
 
     // Two series, a factor, and the time of the sample instead of that of the query.

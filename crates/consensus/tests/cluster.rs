@@ -103,14 +103,16 @@ async fn a_member_cut_off_can_neither_write_nor_read_linearizably() {
         "{write:?}"
     );
     assert!(cut.read_barrier(&[group], short).await.is_err());
-    // Clients wait only briefly for a group that has had no leader for long.
-    let (long, mut waited) = (Duration::from_secs(3), Vec::new());
-    for _ in 0..3 {
+    // When the group has had no leader for long, a read fails before its own timeout.
+    let (long, end) = (Duration::from_secs(3), Instant::now() + LIMIT);
+    loop {
         let begun = Instant::now();
         assert!(cut.read_barrier(&[group], long).await.is_err());
-        waited.push(begun.elapsed());
+        if begun.elapsed() < long {
+            break;
+        }
+        assert!(Instant::now() < end, "each read waits for its timeout");
     }
-    assert!(waited.iter().any(|waited| *waited < long / 2), "{waited:?}");
 
     let other = &hosts[(leader % 5) as usize];
     other

@@ -1,5 +1,6 @@
 //! The contract that every driver has to keep, in words that fit every kind of backend.
 
+mod cases;
 mod copies;
 mod instances;
 mod traffic;
@@ -14,6 +15,7 @@ use krake_driver::{Backend, BackendError, Code, Deletion, Observed, Phase, Workl
 use krake_model::{AppKey, AppUid, Epoch};
 use serde_json::{Value, json};
 
+pub use self::cases::selected;
 use self::copies::{crashes, life_of_a_copy, no_room};
 pub use self::volumes::{keep_claim, machines};
 

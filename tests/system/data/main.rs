@@ -34,8 +34,10 @@ impl App<'_> {
 
     /// Waits until something holds of its status, and returns that.
     fn until(&self, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-        wait_for(&format!("{} {what}", self.name), SOON, || {
-            self.status().filter(&holds)
+        let app = ["applications", self.name, "-n", self.namespace];
+        let what = format!("{} {what}", self.name);
+        node(self.net).watch(&app, &what, SOON, |mut app| {
+            Some(app["status"].take()).filter(&holds)
         })
     }
 

@@ -172,10 +172,12 @@ fn an_adopted_namespace_is_pinned_and_loses_dropped_fields(net: &Testnet) {
     let (site, node) = (net.site(SITE), node(net));
     succeeded(&operator(site, "adopt shop --yes"));
     assert!(succeeded(&operator(site, "adopt shop")).contains("adopted already"));
-    let application = wait_for("the namespace runs", SOON, || {
-        let found = node.get(&["applications", "objects", "-n", "shop"])?;
-        (found["status"]["phase"] == "Running").then_some(found)
-    });
+    let application = node.watch(
+        &["applications", "objects", "-n", "shop"],
+        "the namespace runs",
+        SOON,
+        |found| (found["status"]["phase"] == "Running").then_some(found),
+    );
     assert_eq!(application["spec"]["placement"]["pin"]["site"], SITE);
     assert_eq!(application["spec"]["failover"]["mode"], "never");
     assert!(succeeded(&ctl(net, "why objects -n shop")).contains("pinned"));

@@ -11,7 +11,7 @@ const SOON: Duration = Duration::from_secs(120);
 
 #[test]
 fn a_changed_service_does_not_take_the_addresses_of_its_site_for_its_own() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let node = &net.sites()[0];
     let mut web = app("web", "10m", "carbon")["spec"]["source"]["manifests"][0].take();
     let requests = "/spec/template/spec/containers/0/resources/requests";
@@ -32,12 +32,16 @@ fn a_changed_service_does_not_take_the_addresses_of_its_site_for_its_own() {
     let answer: Value = serde_json::from_slice(&node.apply(&service).stdout).unwrap();
     assert_eq!(answer["spec"], shown["spec"]);
     assert!(answer["metadata"]["annotations"].is_null(), "{answer}");
-    let sent = wait_for("the sites get the label", SOON, || {
-        let objects = node.get(&["applications", "objects"])?;
-        let mut manifests = objects["spec"]["source"]["manifests"].as_array()?.iter();
-        let sent = manifests.find(|one| one["metadata"]["labels"]["tier"] == "front");
-        sent.cloned()
-    });
+    let sent = node.watch(
+        &["applications", "objects"],
+        "the sites get the label",
+        SOON,
+        |objects| {
+            let mut manifests = objects["spec"]["source"]["manifests"].as_array()?.iter();
+            let sent = manifests.find(|one| one["metadata"]["labels"]["tier"] == "front");
+            sent.cloned()
+        },
+    );
     assert!(sent["spec"]["clusterIP"].is_null(), "{sent}");
     assert!(sent["spec"]["ports"][0]["nodePort"].is_null(), "{sent}");
 }

@@ -62,12 +62,16 @@ fn pods_answer(net: &Testnet, site: &str, there: &str) -> [(&'static str, Socket
 
 fn move_database(net: &Testnet, site: &str) {
     succeeded(&ctl(net, &format!("move objects -n shop --to {site}")));
-    wait_for(&format!("it runs only at {site}"), SOON, || {
-        let app = node(net).get(&["applications", "objects", "-n", "shop"])?;
-        let is_there =
-            matches!(&app["status"]["copies"].as_array()?[..], [copy] if copy["site"] == site);
-        (is_there && app["status"]["phase"] == "Running").then_some(())
-    });
+    node(net).watch(
+        &["applications", "objects", "-n", "shop"],
+        &format!("it runs only at {site}"),
+        SOON,
+        |app| {
+            let is_there =
+                matches!(&app["status"]["copies"].as_array()?[..], [copy] if copy["site"] == site);
+            (is_there && app["status"]["phase"] == "Running").then_some(())
+        },
+    );
 }
 
 fn a_caller_without_an_offer_is_told_what_to_write(net: &Testnet) {
@@ -102,7 +106,7 @@ fn a_caller_without_an_offer_is_told_what_to_write(net: &Testnet) {
 fn an_offered_service_and_its_pods_follow_both_namespaces() {
     // The test is no pod, and has to pass for one.
     let options = "--sites 3 --gateways --set gateway.trust_all_pods=true";
-    let net = &Testnet::up(&Vec::from_iter(options.split(' ')));
+    let net = &Testnet::small(&Vec::from_iter(options.split(' ')));
     a_caller_without_an_offer_is_told_what_to_write(net);
 
     for object in database(2, "reports, default") {

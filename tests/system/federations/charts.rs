@@ -162,7 +162,7 @@ fn a_completed_job_gives_its_share_of_a_quota_back(net: &Testnet) {
 
 #[test]
 fn a_chart_is_installed_and_upgraded_as_helm_does_it() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     hooks_run_once_at_their_events(&net);
     a_move_keeps_the_old_copy_while_a_hook_runs(&net);
     a_hook_that_hangs_is_replaced_and_another_job_changes_nothing(&net);

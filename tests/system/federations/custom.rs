@@ -11,26 +11,35 @@ use serde_json::{Value, json};
 const SOON: Duration = Duration::from_secs(120);
 
 fn has_event(node: &Site, reason: &str, kind: &str) {
-    wait_for(&format!("a {kind} has the event {reason}"), SOON, || {
-        let events = node.get(&["events"])?;
-        let is_it = |one: &Value| one["reason"] == reason && one["involvedObject"]["kind"] == kind;
-        events["items"].as_array()?.iter().any(is_it).then_some(())
-    });
+    node.watch(
+        &["events"],
+        &format!("a {kind} has the event {reason}"),
+        SOON,
+        |events| {
+            let is_it =
+                |one: &Value| one["reason"] == reason && one["involvedObject"]["kind"] == kind;
+            events["items"].as_array()?.iter().any(is_it).then_some(())
+        },
+    );
 }
 
 fn is_ready_at(node: &Site, site: &Site, size: u32) {
     site.reconcile_lever(size);
-    wait_for("the Lever shows its status", SOON, || {
-        let lever = node.get(&["levers", "main"])?;
-        let seen = &lever["status"]["conditions"][0]["observedGeneration"];
-        (lever["status"]["site"] == site.name && *seen == lever["metadata"]["generation"])
-            .then_some(())
-    });
+    node.watch(
+        &["levers", "main"],
+        "the Lever shows its status",
+        SOON,
+        |lever| {
+            let seen = &lever["status"]["conditions"][0]["observedGeneration"];
+            (lever["status"]["site"] == site.name && *seen == lever["metadata"]["generation"])
+                .then_some(())
+        },
+    );
 }
 
 #[test]
 fn a_custom_object_starts_its_namespace_where_its_kind_is_served_and_moves_with_it() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let [node, paris] = ["dresden", "paris"].map(|name| net.site(name));
     paris.install_kind("Lever");
     let mut optional = definition("Gauge");
@@ -75,7 +84,7 @@ fn a_custom_object_starts_its_namespace_where_its_kind_is_served_and_moves_with_
 
 #[test]
 fn a_running_namespace_follows_a_kind_that_a_site_serves_later() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let [node, paris] = ["dresden", "paris"].map(|name| net.site(name));
     succeeded(&node.apply(&app("web", "10m", "carbon")["spec"]["source"]["manifests"][0]));
     runs_only_at(&net, "objects", "stockholm");

@@ -112,10 +112,12 @@ fn a_claim_grows(net: &Testnet) {
     claims_are(net, "ledger", &["data-ledger-0"]);
     assert!(succeeded(&patch("?dryRun=All", size("9Gi"))).contains("9Gi"));
     succeeded(&patch("", size("2Gi")));
-    wait_for("the claim has grown", SOON, || {
-        let claim = node(net).get(&[PVC, "data-ledger-0"])?;
-        (claim["status"]["capacity"]["storage"] == "2Gi").then_some(())
-    });
+    node(net).watch(
+        &[PVC, "data-ledger-0"],
+        "the claim has grown",
+        SOON,
+        |claim| (claim["status"]["capacity"]["storage"] == "2Gi").then_some(()),
+    );
     refused(&patch("", size("1Gi")), &["less than previous"]);
     let mark = json!({"metadata": {"labels": {"krake.dev/kept": "Moved"}}});
     refused(&patch("", mark), &["only spec.resources.requests.storage"]);
@@ -156,7 +158,7 @@ fn a_kept_claim_is_deleted_and_the_next_installation_is_empty(net: &Testnet) {
 
 #[test]
 fn plain_workloads_show_their_pods_and_claims() {
-    let net = Testnet::up(&["--sites", "2"]);
+    let net = Testnet::small(&["--sites", "2"]);
     pods_are_under_the_objects_that_the_node_lists(&net);
     a_listed_job_can_be_written_back(&net);
     a_claim_grows(&net);
@@ -213,7 +215,7 @@ fn beside_a_silent_site_a_claim_needs_the_name_of_its_site(net: &Testnet) {
 
 #[test]
 fn a_deletion_reaches_only_the_claim_that_its_user_has_named() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     a_namesake_stays_and_so_does_a_claim_in_use(&net);
     the_data_that_a_move_has_left_is_no_claim(&net);
     beside_a_silent_site_a_claim_needs_the_name_of_its_site(&net);

@@ -53,7 +53,7 @@ fn moves(net: &Testnet, from: Option<&str>) -> (String, u64) {
 
 #[test]
 fn an_exclusive_app_never_runs_twice_when_its_site_is_cut_off_or_its_node_dies() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     wait_for("the app is accepted", LATER, || {
         net.sites()[0].apply(&app()).status.success().then_some(())
     });

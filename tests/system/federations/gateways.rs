@@ -191,7 +191,7 @@ fn db_leads_to(net: &Testnet, site: &str, pods: Option<&str>) -> Value {
 
 #[test]
 fn the_older_of_two_services_keeps_its_name_at_every_site() {
-    let net = &Testnet::up(&["--sites", "3", "--gateways"]);
+    let net = &Testnet::small(&["--sites", "3", "--gateways"]);
     let with_db = |name: &str, site: &str| {
         let mut app = serving(name, site);
         app["spec"]["source"]["manifests"][1]["metadata"]["name"] = "db".into();
@@ -231,7 +231,7 @@ fn the_older_of_two_services_keeps_its_name_at_every_site() {
 
 #[test]
 fn names_and_services_follow_their_applications() {
-    let net = &Testnet::up(&["--sites", "3", "--gateways", "--dial-out", "paris"]);
+    let net = &Testnet::small(&["--sites", "3", "--gateways", "--dial-out", "paris"]);
     names_belong_to_their_namespace(net);
     moves_and_restarts_cost_no_request(net);
     a_service_keeps_its_address_while_its_application_comes_and_goes(net);

@@ -8,7 +8,7 @@ use serde_json::json;
 
 #[test]
 fn the_time_in_which_a_call_to_a_cluster_hangs_counts_as_silence() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let mut app = app("shop", "100m", "carbon");
     app["spec"]["failover"] = json!({"detectAfter": "12s"});
     deploy(&net, &app, "stockholm");

@@ -56,7 +56,7 @@ impl Grid {
         );
         let hour = format!("testnet.hour={HOUR}s");
         let settings = [&source, &hour, "metrics={pue = 1.0}"].map(|one| ["--set", one]);
-        let net = Testnet::up(&[&["--sites", sites], settings.as_flattened()].concat());
+        let net = Testnet::small(&[&["--sites", sites], settings.as_flattened()].concat());
         until_expected(&net, |mean| mean == 400.0);
         Self {
             net,
@@ -84,9 +84,9 @@ fn only(name: &str, manifests: &[Value]) -> Value {
 
 /// Waits until the status of an application has a Job in this state.
 fn job_is(net: &Testnet, app: &str, name: &str, state: JobState) -> JobStatus {
-    wait_for(&format!("Job/{name} of {app} is {state:?}"), SOON, || {
-        let jobs = node(net).get(&["applications", app])?["status"]["jobs"].take();
-        let jobs: Vec<JobStatus> = serde_json::from_value(jobs).ok()?;
+    let what = format!("Job/{name} of {app} is {state:?}");
+    node(net).watch(&["applications", app], &what, SOON, |mut app| {
+        let jobs: Vec<JobStatus> = serde_json::from_value(app["status"]["jobs"].take()).ok()?;
         jobs.into_iter()
             .find(|job| job.name == name && job.state == state)
     })

@@ -15,7 +15,7 @@ const FAIL: &str = "testnet.krake.dev/fail";
 const LOST: &str = "StartedWithoutData";
 
 fn up() -> Testnet {
-    Testnet::up(&["--sites", "3", "--set", "defaults.detect_after=6s"])
+    Testnet::small(&["--sites", "3", "--set", "defaults.detect_after=6s"])
 }
 
 fn claim(name: &str) -> Value {

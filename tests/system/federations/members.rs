@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use krake_catalog_client::CatalogPool;
@@ -13,15 +13,14 @@ use krake_catalog_client::protocol::Freshness;
 use krake_consensus::{Command, Expect, Operation};
 use krake_tests::{Site, Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 
 const SOON: Duration = Duration::from_secs(60);
 /// Time limit for one operation of a client, including changes of the leader.
 const PATIENCE: Duration = Duration::from_secs(20);
 const WRITERS: usize = 4;
-/// Time limit for a refused connection. It is shorter than the time after which a node answers for
-/// others that do not respond.
-const SHUT_OUT: Duration = Duration::from_millis(500);
 const APPS: [&str; 3] = ["shop", "blog", "wiki"];
 
 fn node(site: &Site, arguments: &[&str]) -> Output {
@@ -132,22 +131,36 @@ fn wait_for_members(seen: &Site, expected: &[&Site]) {
 /// The node must answer every request that it has accepted, even when it is no longer a member and
 /// gets no answers from others.
 async fn write_until_it_stops(address: String, token: String) {
-    let client = reqwest::Client::builder().pool_max_idle_per_host(0);
-    let client = client.build().unwrap();
-    let url = format!("{address}/apis/krake.dev/v1/namespaces/default/applications/shop");
     for number in 0_u64.. {
         // The application's owner needs time for its own writes.
         tokio::time::sleep(Duration::from_millis(100)).await;
         let change = json!({"metadata": {"annotations": {"number": number.to_string()}}});
-        let asked = Instant::now();
-        let patch = client.patch(&url).bearer_auth(&token);
-        let patch = patch.header("content-type", "application/merge-patch+json");
-        match patch.body(change.to_string()).send().await {
-            Ok(_) => {}
-            Err(error) if error.is_connect() => return,
-            // A connection that arrives during the shutdown is refused immediately.
-            Err(error) => assert!(asked.elapsed() < SHUT_OUT, "{error:?}"),
+        let change = change.to_string();
+        // With `expect`, the node confirms that it has accepted the request before it works on it.
+        let head = format!(
+            "PATCH /apis/krake.dev/v1/namespaces/default/applications/shop HTTP/1.1\r\n\
+             host: {address}\r\nauthorization: Bearer {token}\r\nexpect: 100-continue\r\n\
+             content-type: application/merge-patch+json\r\ncontent-length: {}\r\n\r\n",
+            change.len()
+        );
+        let Ok(mut stream) = TcpStream::connect(&address).await else {
+            return;
+        };
+        let (reader, mut writer) = stream.split();
+        let mut lines = BufReader::new(reader).lines();
+        let mut next_line = async || lines.next_line().await.ok().flatten().unwrap_or_default();
+        let is_sent = writer.write_all(head.as_bytes()).await.is_ok();
+        if !is_sent || next_line().await != "HTTP/1.1 100 Continue" {
+            // The node may refuse a request that arrives during its shutdown.
+            assert!(number > 0, "the node has not accepted the first request");
+            continue;
         }
+        writer.write_all(change.as_bytes()).await.unwrap();
+        let [_, status] = [next_line().await, next_line().await];
+        assert!(
+            status.starts_with("HTTP/1.1 "),
+            "request {number} got no answer"
+        );
     }
 }
 
@@ -169,7 +182,7 @@ fn leave_and_join(net: &Testnet, goes_on: &dyn Fn(&str)) {
     }
     // The founder leaves next: no other site depends on it. Its operator needs no one's consent.
     let asking: Vec<_> = (0..WRITERS)
-        .map(|_| write_until_it_stops(founder.api.clone(), founder.token()))
+        .map(|_| write_until_it_stops(founder.api_address().to_owned(), founder.token()))
         .map(|asking| runtime.spawn(asking))
         .collect();
     succeeded(&node(founder, &["leave"]));

@@ -11,7 +11,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[test]
 fn latency_is_that_from_where_the_users_are() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let node = &net.sites()[0];
     let users = |place: &str| json!({"weights": {"latency": 1}, "near": [place]});
     refused(
@@ -39,11 +39,15 @@ fn latency_is_that_from_where_the_users_are() {
     let mut far = users("site/stockholm");
     far["require"] = json!(["latency > 1", "site = stockholm"]);
     succeeded(&node.apply(&app_with("far", &far)));
-    wait_for("the reason is known", SOON, || {
-        let app = node.get(&["applications", "far"])?;
-        let text = app["status"].to_string();
-        text.contains("`latency > 1`: latency is 0").then_some(())
-    });
+    node.watch(
+        &["applications", "far"],
+        "the reason is known",
+        SOON,
+        |app| {
+            let text = app["status"].to_string();
+            text.contains("`latency > 1`: latency is 0").then_some(())
+        },
+    );
 }
 
 #[test]
@@ -55,7 +59,7 @@ fn an_application_follows_the_day_of_the_testnet() {
     let file = file.display().to_string();
     let day = ["--day", &file, "--day-length", "4s"];
     let soon = ["--set", "defaults.hold_for=1s"];
-    let net = Testnet::up(&[&["--sites", "2", "--demo"], &day[..], &soon].concat());
+    let net = Testnet::small(&[&["--sites", "2", "--demo"], &day[..], &soon].concat());
     let node = &net.sites()[0];
     wait_for("the shop has moved", SOON * 2, || {
         (site_of(node, "shop")? == "stockholm").then_some(())

@@ -19,7 +19,7 @@ fn deployment(net: &Testnet, site: &str) -> Value {
 
 #[test]
 fn a_drain_starts_the_last_ready_revision_without_its_completed_job() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let mut good = app("web", "10m", "carbon");
     good["spec"]["migration"] = json!({"strategy": "recreate", "enabled": true});
     let pod =

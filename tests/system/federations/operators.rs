@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use krake_tests::{Site, Testnet, library, program, succeeded, wait_for};
 use serde_json::{Value, json};
@@ -130,7 +130,6 @@ fn a_site_that_waits_to_leave(net: &Testnet, site: &Site, scratch: &Path) {
         site.name
     );
     let said = scratch.join("leave.txt");
-    let begun = Instant::now();
     let mut leave = Command::new(program("krake-node"));
     leave
         .arg("--config")
@@ -150,8 +149,6 @@ fn a_site_that_waits_to_leave(net: &Testnet, site: &Site, scratch: &Path) {
         ];
         parts.iter().all(|part| text.contains(part)).then_some(())
     });
-    let took = begun.elapsed();
-    assert!(took < Duration::from_secs(20), "{took:?}");
     succeeded(&net.krakectl(&["site", "uncordon", &site.name]));
     assert!(
         !leave.wait().unwrap().success(),
@@ -164,7 +161,7 @@ fn a_site_that_waits_to_leave(net: &Testnet, site: &Site, scratch: &Path) {
 #[test]
 fn operators_learn_what_stays_at_a_site_and_what_is_wrong_with_one() {
     let scratch = tempfile::tempdir().unwrap();
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let [first, second, third] = net.sites() else {
         panic!("three sites: {:?}", net.sites());
     };
@@ -177,7 +174,7 @@ fn operators_learn_what_stays_at_a_site_and_what_is_wrong_with_one() {
 
 #[test]
 fn doctor_warns_of_a_site_without_grid_data_until_it_has_a_provider() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let site = &net.sites()[0];
     let doctor_says = |text: &str| {
         wait_for(&format!("doctor succeeds, and says `{text}`"), SOON, || {

@@ -16,7 +16,7 @@ fn in_cluster(net: &Testnet, site: &str, plural: &str, name: &str) -> Option<Val
 
 #[test]
 fn plain_objects_are_placed_together_move_and_go_with_their_volume() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let node = node(&net);
     let settings = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "web"}});
     succeeded(&node.apply(&settings));
@@ -24,10 +24,12 @@ fn plain_objects_are_placed_together_move_and_go_with_their_volume() {
 
     succeeded(&node.apply(&app("web", "10m", "carbon")["spec"]["source"]["manifests"][0]));
     runs_only_at(&net, "objects", "stockholm");
-    wait_for("the Deployment shows its pod", SOON, || {
-        let web = node.get(&["deployments", "web"])?;
-        (web["status"]["readyReplicas"] == 1).then_some(())
-    });
+    node.watch(
+        &["deployments", "web"],
+        "the Deployment shows its pod",
+        SOON,
+        |web| (web["status"]["readyReplicas"] == 1).then_some(()),
+    );
 
     succeeded(&ctl(&net, "move objects --to paris"));
     runs_only_at(&net, "objects", "paris");
@@ -54,7 +56,7 @@ fn plain_objects_are_placed_together_move_and_go_with_their_volume() {
 
 #[test]
 fn a_stateful_set_that_is_created_again_gets_its_kept_volume() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let node = &net.sites()[0];
     let mut set = app("db", "10m", "carbon")["spec"]["source"]["manifests"][0].take();
     set["kind"] = "StatefulSet".into();

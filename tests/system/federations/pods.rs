@@ -43,7 +43,7 @@ fn a_user_deletes_one_pod(net: &Testnet) {
 
 #[test]
 fn a_rollback_replaces_the_broken_pod_and_a_user_deletes_any() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     succeeded(&ctl_with(&net, "apply --wait", &cache(false)));
     ready_at(&net, "cache", &["paris", "stockholm"]);
     succeeded(&ctl_with(&net, "apply", &cache(true)));

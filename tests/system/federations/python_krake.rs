@@ -21,7 +21,7 @@ fn ignoring(fields: &str) -> Value {
 
 #[test]
 fn fields_outside_the_observer_schema_are_set_once() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let site = &net.sites()[0];
     let file = net.directory().join("apps.yaml");
     let apply = |text: &str| {

@@ -26,18 +26,22 @@ fn said(output: &Output) -> String {
 
 /// Waits until an application runs. Returns its site and its namespace there.
 fn place(net: &Testnet, namespace: &str, name: &str) -> String {
-    wait_for(&format!("{namespace}/{name} runs"), SOON, || {
-        let app = node(net).get(&["applications", name, "-n", namespace])?;
-        let copy = &app["status"]["copies"][0];
-        let place = format!("{}/{}", copy["site"].as_str()?, copy["namespace"].as_str()?);
-        (app["status"]["phase"] == "Running").then_some(place)
-    })
+    node(net).watch(
+        &["applications", name, "-n", namespace],
+        &format!("{namespace}/{name} runs"),
+        SOON,
+        |app| {
+            let copy = &app["status"]["copies"][0];
+            let place = format!("{}/{}", copy["site"].as_str()?, copy["namespace"].as_str()?);
+            (app["status"]["phase"] == "Running").then_some(place)
+        },
+    )
 }
 
 #[test]
 fn full_names_lead_to_a_site_with_the_real_name_or_to_a_warning() {
     let reserved = "backends.reserved_names=['team-*']";
-    let net = &Testnet::up(&["--sites", "3", "--set", reserved]);
+    let net = &Testnet::small(&["--sites", "3", "--set", reserved]);
     let taken = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "taken"}});
     succeeded(&net.site("stockholm").apply_in_cluster(&taken));
     let full = naming("taken", "full", "full.taken:80");

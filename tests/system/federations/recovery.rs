@@ -284,12 +284,16 @@ fn one_comes_back_as_it_was(net: &Testnet, scratch: &std::path::Path) {
         let site = first.get(&["sites", &third.name])?;
         (site["status"]["state"] == "Lost").then_some(())
     });
-    wait_for("its volumes are waited for", SOON, || {
-        let app = first.get(&["applications", "keeps"])?;
-        let copies = app["status"]["copies"].as_array()?;
-        let message = copies.first()?["message"].as_str()?;
-        (copies.len() == 1 && message.contains("spec.failover.mode: prompt")).then_some(())
-    });
+    first.watch(
+        &["applications", "keeps"],
+        "its volumes are waited for",
+        SOON,
+        |app| {
+            let copies = app["status"]["copies"].as_array()?;
+            let message = copies.first()?["message"].as_str()?;
+            (copies.len() == 1 && message.contains("spec.failover.mode: prompt")).then_some(())
+        },
+    );
     succeeded(&node(third, &["rejoin"]));
     restart(net, third);
     all_vote(net, 3);

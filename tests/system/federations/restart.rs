@@ -21,7 +21,7 @@ fn wait_for_state(net: &Testnet, state: &str) {
 
 #[test]
 fn an_app_waits_for_a_node_that_restarts_but_not_for_one_that_is_killed() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let mut web = app("web", "10m", "carbon");
     web["spec"]["failover"] = json!({"detectAfter": "3s"});
     deploy(&net, &web, "stockholm");

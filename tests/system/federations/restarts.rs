@@ -9,7 +9,7 @@ use serde_json::json;
 
 #[test]
 fn a_policy_that_changes_the_template_of_pods_is_announced() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let plain = app("shop", "10m", "carbon");
     succeeded(&ctl_with(&net, "apply --wait", &plain));
     let template = || {

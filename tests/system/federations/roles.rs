@@ -42,7 +42,7 @@ fn has_role(net: &Testnet, site: &str) -> bool {
 
 #[test]
 fn a_refused_role_is_named_where_it_runs_and_left_out_at_a_failover() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     allow(&net, "any");
     succeeded(&node(&net).apply(&with_role("old")));
     runs_at(&net, "old", "stockholm");
@@ -67,8 +67,7 @@ fn a_refused_role_is_named_where_it_runs_and_left_out_at_a_failover() {
         "old",
         "ready at paris: it runs without refused rights",
     );
-    wait_for("an event warns", SOON, || {
-        let events = node(&net).get(&["events"])?;
+    node(&net).watch(&["events"], "an event warns", SOON, |events| {
         let is_it = |one: &Value| one["type"] == "Warning" && one["reason"] == "Refused";
         events["items"].as_array()?.iter().any(is_it).then_some(())
     });

@@ -54,7 +54,7 @@ fn the_report_agrees_with_the_played_day_and_survives_the_loss_of_a_site() {
         "--set",
         "defaults.detect_after=10s",
     ];
-    let net = Testnet::up(&[&["--sites", "3"], &day[..], &settings].concat());
+    let net = Testnet::small(&[&["--sites", "3"], &day[..], &settings].concat());
     deploy(&net, &app("batch", "2", "carbon"), "stockholm");
 
     let kilowatts = 2.0 * 10.0 / 1000.0;
@@ -117,7 +117,7 @@ fn the_built_in_day_saves_carbon_and_cost_and_its_clock_stops() {
         "--set",
         "defaults.overlap=1s",
     ];
-    let net = Testnet::up(&[&["--demo", "--day", "--day-length", "96s"], &soon[..]].concat());
+    let net = Testnet::small(&[&["--demo", "--day", "--day-length", "96s"], &soon[..]].concat());
     let log = wait_for("the day ends with a report", SOON * 4, || {
         let log = std::fs::read_to_string(net.directory().join("day.log")).ok()?;
         log.contains("SAVED AGAINST").then_some(log)

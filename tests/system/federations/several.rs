@@ -130,7 +130,7 @@ fn wishes_that_would_never_come_to_rest_are_refused(net: &Testnet) {
 
 #[test]
 fn an_application_at_two_sites_serves_through_rollouts_and_the_loss_of_one() {
-    let net = &Testnet::up(&["--sites", "3", "--gateways"]);
+    let net = &Testnet::small(&["--sites", "3", "--gateways"]);
     each_site_gets_its_share_and_its_values(net);
     a_rollout_waits_while_it_is_paused(net);
     undo_takes_back_an_override(net);

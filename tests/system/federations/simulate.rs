@@ -19,7 +19,7 @@ fn moves(simulation: &Value) -> Vec<String> {
 
 #[test]
 fn a_simulated_failure_has_the_outcome_of_the_real_one() {
-    let net = &Testnet::up(&["--sites", "3"]);
+    let net = &Testnet::small(&["--sites", "3"]);
     let mut waits = app("waits", "1", "carbon");
     waits["spec"]["failover"] = json!({"mode": "never"});
     waits["spec"]["migration"] = json!({"enabled": false});

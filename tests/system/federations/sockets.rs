@@ -21,7 +21,7 @@ fn at_socket(site: &Site, line: &str) -> Output {
 
 #[test]
 fn a_limited_operator_drains_saves_and_removes_only_its_own_site() {
-    let net = &Testnet::up(&["--sites", "3"]);
+    let net = &Testnet::small(&["--sites", "3"]);
     let (founder, paris) = (&net.sites()[0], net.site("paris"));
     for (name, site) in [("here", "paris"), ("there", "stockholm")] {
         succeeded(&ctl_with(

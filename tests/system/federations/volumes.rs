@@ -162,7 +162,7 @@ fn an_application_goes_to_a_claim_that_it_only_names(net: &Testnet) {
 
 #[test]
 fn volumes_are_kept_when_applications_change_move_and_are_deleted() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     a_claim_that_a_version_lacks_is_kept_and_comes_back(&net);
     a_move_with_data_needs_the_word_of_its_user(&net);
     a_deletion_asks_and_can_keep_the_volumes_for_a_new_application(&net);
@@ -216,7 +216,7 @@ fn the_claim_of_an_operator_is_data(net: &Testnet) {
 
 #[test]
 fn the_data_of_operators_and_of_failovers_is_kept_until_its_announced_end() {
-    let net = Testnet::up(&[
+    let net = Testnet::small(&[
         "--sites",
         "3",
         "--set",

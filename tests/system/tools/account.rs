@@ -9,7 +9,7 @@ const PULL: &str = r#"patch serviceaccount default -p {"imagePullSecrets":[{"nam
 
 #[test]
 fn the_default_account_takes_a_pull_secret_and_goes_with_its_namespace() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let site = &net.sites()[0];
     let run = |line: &str| {
         let words = Vec::from_iter(["-n", "shop"].into_iter().chain(line.split(' ')));

@@ -9,7 +9,7 @@ const SAID_MAX: usize = 16 * 1024;
 
 #[test]
 fn bad_manifests_from_kubectl_are_refused_clearly_and_change_nothing() {
-    let net = Testnet::up(&["--sites", "2"]);
+    let net = Testnet::small(&["--sites", "2"]);
     let (node, file) = (&net.sites()[0], net.directory().join("bad.yaml"));
     for case in wrong_words() {
         // kubectl itself refuses invalid YAML, and objects without kind or name.

@@ -32,7 +32,7 @@ fn settings(name: &str) -> Value {
 
 #[test]
 fn kubectl_works_with_custom_kinds_and_prunes() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let node = &net.sites()[0];
     node.install_kind("Lever");
     succeeded(&node.kubectl_apply(&definition("Lever")));
@@ -69,7 +69,7 @@ fn kubectl_works_with_custom_kinds_and_prunes() {
 
 #[test]
 fn charts_with_a_known_definition_install_and_those_of_operators_leave_nothing() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let (node, scratch) = (&net.sites()[0], tempfile::tempdir().unwrap());
     for kind in ["Lever", "Gauge"] {
         succeeded(&node.kubectl_apply(&definition(kind)));

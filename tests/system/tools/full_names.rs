@@ -5,7 +5,7 @@ use serde_json::json;
 
 #[test]
 fn only_a_namespace_without_its_real_name_gets_a_warning() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     for (namespace, is_warned) in [("shop", false), ("default", true)] {
         // A name without `.svc` counts because the namespace has this Service.
         let service = json!({"apiVersion": "v1", "kind": "Service",

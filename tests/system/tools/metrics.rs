@@ -24,7 +24,7 @@ fn names(node: &Site) -> Option<Vec<String>> {
 
 #[test]
 fn operators_define_metrics_and_every_node_uses_them_at_once() {
-    let net = Testnet::up(&["--sites", "3"]);
+    let net = Testnet::small(&["--sites", "3"]);
     let [first, second, third] = net.sites() else {
         panic!("three sites");
     };

@@ -117,7 +117,7 @@ print(request.urlopen(sys.argv[2], context=trust).status)";
 
 #[test]
 fn kubectl_auth_k9s_and_python_work_with_a_node() {
-    let net = Testnet::up(&["--sites", "2"]);
+    let net = Testnet::small(&["--sites", "2"]);
     let node = &net.sites()[0];
     python_accepts_the_certificate(node);
     let settings = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop"}});

@@ -4,7 +4,7 @@ use krake_tests::{Testnet, kubectl, refused, succeeded};
 
 #[test]
 fn kubectl_creates_changes_and_deletes_plain_objects() {
-    let net = Testnet::up(&["--sites", "2"]);
+    let net = Testnet::small(&["--sites", "2"]);
     let run = |line: &str| {
         let words: Vec<&str> = ["-n", "shop"].into_iter().chain(line.split(' ')).collect();
         net.sites()[1].kubectl_of(kubectl(), &words)

@@ -10,7 +10,7 @@ const SOON: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_printed_commands_publish_two_ingresses() {
-    let net = Testnet::up(&["--sites", "1"]);
+    let net = Testnet::small(&["--sites", "1"]);
     let site = &net.sites()[0];
     let run = |line: &str| succeeded(&site.kubectl(&Vec::from_iter(line.split(' '))));
     let ingress = |name: &str| {

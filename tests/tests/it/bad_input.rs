@@ -120,7 +120,7 @@ struct Trial {
 impl Trial {
     fn new() -> Self {
         Self {
-            net: Testnet::up(&["--sites", "2"]),
+            net: Testnet::small(&["--sites", "2"]),
             scratch: tempfile::tempdir().unwrap(),
             runtime: tokio::runtime::Runtime::new().unwrap(),
             http: reqwest::Client::new(),

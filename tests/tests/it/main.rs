@@ -1,44 +1,8 @@
-//! End-to-end tests that need no programs but ours: federations with the embedded Kubernetes.
+//! The quick end-to-end tests, and checks of the repository. The other federations with the
+//! embedded Kubernetes are in `system/federations`.
 
-mod adoption;
-mod assigned;
 mod bad_input;
-mod calls;
-mod catalog;
-mod charts;
-mod consensus;
-mod contract;
-mod custom;
-mod dependents;
-mod disks;
-mod exclusive;
 mod features;
-mod gateways;
-mod hanging_cluster;
-mod history;
-mod jobs;
 mod layers;
-mod levels;
-mod lost_data;
 mod manual;
-mod members;
-mod metrics;
-mod moves;
-mod open_files;
-mod operators;
-mod plain;
-mod pods;
-mod python_krake;
-mod real_names;
-mod recovery;
-mod restart;
-mod restarts;
-mod roles;
-mod savings;
-mod sealed;
-mod several;
-mod simulate;
-mod sockets;
 mod stored;
-mod volumes;
-mod watch;

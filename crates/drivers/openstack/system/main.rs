@@ -46,25 +46,19 @@ const CASES: [(&str, Case); 10] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openstack() -> Result<()> {
+    let cases = krake_conformance::selected(&CASES)?;
     let running = Running::start().await?;
     let directory = &running.directory;
-    let (wanted, begun) = (
-        std::env::var("KRAKE_CASE").unwrap_or_default(),
-        std::time::Instant::now(),
-    );
+    let begun = std::time::Instant::now();
     // The cases mostly wait for Heat, so they run at the same time, each as a site of its own.
-    let cases =
-        CASES
-            .iter()
-            .filter(|(name, _)| name.contains(&wanted))
-            .map(async |(name, case)| {
-                let outcome = async { case(&Cloud::new(directory.clone()).await?).await }.await;
-                let said = outcome
-                    .as_ref()
-                    .map_or_else(|error| format!("{error:#}"), |()| "ok".to_owned());
-                println!("{name} after {:.0?}: {said}", begun.elapsed());
-                outcome.err().map(|_| *name)
-            });
+    let cases = cases.iter().map(async |(name, case)| {
+        let outcome = async { case(&Cloud::new(directory.clone()).await?).await }.await;
+        let said = outcome
+            .as_ref()
+            .map_or_else(|error| format!("{error:#}"), |()| "ok".to_owned());
+        println!("{name} after {:.0?}: {said}", begun.elapsed());
+        outcome.err().map(|_| *name)
+    });
     let outcomes: Vec<_> = stream::iter(cases)
         .buffer_unordered(AT_ONCE)
         .collect()

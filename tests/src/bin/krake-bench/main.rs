@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "a benchmark that cannot go on stops")]
 
 mod assignment;
+mod blocked;
 #[path = "../../../../crates/placement/tests/federation/bound.rs"]
 mod bound;
 mod catalog;
@@ -628,6 +629,8 @@ enum Scenario {
     Plain,
     /// Writes, moves and exclusive applications on a starved machine, and on a full link.
     Overload,
+    /// Time until `leave` says what it waits for, and until a node without a quorum refuses reads.
+    Blocked,
     /// CPU time for reading metrics from a Prometheus.
     Sources,
     /// Cost of rights, time to revoke a token, and logs and ports through another site.
@@ -719,6 +722,7 @@ async fn main() {
             Scenario::Large => large::run(arguments.apps).await,
             Scenario::Plain => plain::run().await,
             Scenario::Overload => overload::run().await,
+            Scenario::Blocked => blocked::run().await,
             Scenario::Sources => sources::run().await,
             Scenario::Users => users::run().await,
             Scenario::Sealed => sealed::run().await,

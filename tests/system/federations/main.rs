@@ -1,0 +1,40 @@
+//! Federations with the embedded Kubernetes. They need no binaries but ours, and take too long for
+//! `cargo test --workspace`.
+
+mod adoption;
+mod assigned;
+mod calls;
+mod catalog;
+mod charts;
+mod consensus;
+mod contract;
+mod custom;
+mod dependents;
+mod disks;
+mod exclusive;
+mod gateways;
+mod hanging_cluster;
+mod history;
+mod jobs;
+mod levels;
+mod lost_data;
+mod members;
+mod metrics;
+mod moves;
+mod open_files;
+mod operators;
+mod plain;
+mod pods;
+mod python_krake;
+mod real_names;
+mod recovery;
+mod restart;
+mod restarts;
+mod roles;
+mod savings;
+mod sealed;
+mod several;
+mod simulate;
+mod sockets;
+mod volumes;
+mod watch;

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use krake_model::plain::APP;
-use krake_workload::{list, title};
+use krake_workload::{counterparts, list, title};
 use serde_json::{Value, json};
 
 use crate::reflect::{HASH, revision_of};
@@ -44,14 +44,8 @@ fn likeness(template: &Value, pod: &Value) -> [usize; 2] {
             each.fold([0, 0], sum)
         }
         Value::Array(items) => {
-            let each = items.iter().enumerate().map(|(index, item)| {
-                let mut others = pod.as_array().into_iter().flatten();
-                let other = match item.get("name") {
-                    Some(name) => others.find(|other| other["name"] == *name),
-                    None => others.nth(index),
-                };
-                likeness(item, other.unwrap_or(&Value::Null))
-            });
+            let pairs = items.iter().zip(counterparts(items, pod));
+            let each = pairs.map(|(item, other)| likeness(item, other.unwrap_or(&Value::Null)));
             each.fold([0, 0], sum)
         }
         value if value == pod => [0, 1],

@@ -1,17 +1,24 @@
 //! Fields that a site sets when it creates an object, and then leaves to its cluster.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde_json::{Value, json};
 
 use crate::needs::needs_of;
-use crate::{hosts, machines};
+use crate::{counterparts, hosts, machines};
 
 /// The annotation of a manifest that lists such fields, with commas or line breaks between them.
 pub const IGNORE_FIELDS: &str = "krake.dev/ignore-fields";
+/// The most steps of a path. No object has more levels, and each step is a recursive call.
+pub const STEPS_MAX: usize = 100;
+/// The most paths of one object. A site reads them whenever the object changes.
+pub const PATHS_MAX: usize = 10_000;
+/// The most bytes of the name of an API group, as in Kubernetes.
+const GROUP_BYTES_MAX: usize = 253;
 
 /// A field of an object: the keys and list positions that lead to it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Field(pub Vec<String>);
 
 /// Writes a JSON pointer.
@@ -37,6 +44,7 @@ impl Field {
     pub fn obstacle(&self, manifest: &Value) -> Option<&'static str> {
         let kind = manifest["kind"].as_str().unwrap_or_default();
         let version = manifest["apiVersion"].as_str().unwrap_or_default();
+        let version = &version[..version.floor_char_boundary(GROUP_BYTES_MAX)];
         let is_of_rights =
             version.contains("authorization.") && self.0.first().is_none_or(|at| at != "metadata");
         let steps = Vec::from_iter(self.0.iter().map(String::as_str));
@@ -78,26 +86,51 @@ impl Field {
     }
 }
 
-/// The fields in the annotation of an object, also those that cannot be ignored.
-pub fn named(object: &Value) -> Vec<Field> {
+/// The text of an object's annotation, which is empty if it has none.
+pub fn annotation(object: &Value) -> &str {
     let text = object["metadata"]["annotations"][IGNORE_FIELDS].as_str();
-    let entries = text.unwrap_or_default().split([',', '\n']).map(str::trim);
-    let entries = entries.filter(|entry| !entry.is_empty());
-    entries.map(Field::parse).collect()
+    text.unwrap_or_default()
 }
 
-/// The fields of an object that are left to its cluster. Later items of a list come first, so that
-/// the removal of one does not move the others.
-fn fields(object: &Value) -> Vec<Field> {
+fn paths(object: &Value) -> impl Iterator<Item = &str> {
+    let entries = annotation(object).split([',', '\n']).map(str::trim);
+    entries.filter(|entry| !entry.is_empty())
+}
+
+fn count_steps(path: &str) -> usize {
+    match path.strip_prefix('/') {
+        Some(pointer) => pointer.split('/').count(),
+        None => path.split(['.', '[']).count(),
+    }
+}
+
+/// Which limit the annotation of an object exceeds, and what to do.
+pub fn excess(object: &Value) -> Option<String> {
+    let count = paths(object).count();
+    if count > PATHS_MAX {
+        return Some(format!(
+            "has {count} paths, the limit is {PATHS_MAX}: name the map or list that contains these fields"
+        ));
+    }
+    let path = paths(object).find(|path| count_steps(path) > STEPS_MAX)?;
+    Some(format!(
+        "has a path of {} steps ({path:.40}…), the limit is {STEPS_MAX}: shorten it, and put commas between paths",
+        count_steps(path)
+    ))
+}
+
+/// The fields in the annotation of an object, also those that cannot be ignored. Paths beyond the
+/// limits are left out, because an older node may have stored them.
+pub fn named(object: &Value) -> Vec<Field> {
+    let paths = paths(object).filter(|path| count_steps(path) <= STEPS_MAX);
+    paths.take(PATHS_MAX).map(Field::parse).collect()
+}
+
+/// The fields of an object that are left to its cluster.
+fn fields(object: &Value) -> BTreeSet<Field> {
     let valid = named(object).into_iter();
     let valid = valid.filter(|field| field.obstacle(object).is_none());
-    let mut fields = Vec::from_iter(valid.map(Field::stored));
-    fields.sort_by_cached_key(|field| {
-        let steps = field.0.iter().map(|step| (step.len(), step.clone()));
-        std::cmp::Reverse(Vec::from_iter(steps))
-    });
-    fields.dedup();
-    fields
+    valid.map(Field::stored).collect()
 }
 
 /// Whether the cluster decides the number of an object's replicas.
@@ -109,11 +142,12 @@ pub fn leaves_replicas(object: &Value) -> bool {
 /// Gives the ignored fields of a manifest the values that the object has in its cluster. An apply
 /// without these fields would remove them.
 pub fn keep_live(manifest: &mut Value, live: &Value) {
-    let ignored_before = fields(live);
-    for field in fields(manifest) {
-        let is_set = ignored_before.contains(&field);
-        copy(manifest, live, &field.0, is_set);
-    }
+    let (ignored, ignored_before) = (fields(manifest), fields(live));
+    let paths = ignored.iter().map(|field| Path {
+        steps: &field.0,
+        is_set: ignored_before.contains(field),
+    });
+    copy(manifest, live, &Vec::from_iter(paths));
 }
 
 /// Whether the pods of an `old` manifest would keep larger requests than the `new` one shows.
@@ -128,42 +162,66 @@ pub fn hides_requests(old: &Value, new: &Value) -> bool {
     matches!((needs(&kept), needs(new)), (Ok(kept), Ok(shown)) if !kept.fits(&shown))
 }
 
-/// Copies one field. If `live` lacks it, the cluster has removed it only if it `is_set` already.
-fn copy(own: &mut Value, live: &Value, steps: &[String], is_set: bool) {
-    let Some((step, rest)) = steps.split_first() else {
-        return;
-    };
+/// The remaining steps to an ignored field.
+struct Path<'a> {
+    steps: &'a [String],
+    /// Whether the site has set the field already. If it is missing then, the cluster removed it.
+    is_set: bool,
+}
+
+/// Groups sorted paths by their first step, and removes that step.
+fn branches<'a>(paths: &[Path<'a>]) -> impl Iterator<Item = (&'a String, Vec<Path<'a>>)> {
+    let groups = paths.chunk_by(|one, next| one.steps.first() == next.steps.first());
+    groups.filter_map(|group| {
+        let step = group[0].steps.first()?;
+        let below = group.iter().map(|path| Path {
+            steps: &path.steps[1..],
+            is_set: path.is_set,
+        });
+        Some((step, below.collect()))
+    })
+}
+
+/// Copies the fields at sorted paths. It visits each map and list once, so that the time is linear.
+fn copy(own: &mut Value, live: &Value, paths: &[Path<'_>]) {
     match own {
         Value::Array(items) => {
-            let Some(at) = step.parse::<usize>().ok().filter(|at| *at < items.len()) else {
-                return;
-            };
-            // The cluster may have put other items first, such as containers.
-            let mut theirs = live.as_array().into_iter().flatten();
-            let theirs = match items[at].get("name") {
-                Some(name) => theirs.find(|item| item["name"] == *name),
-                None => theirs.nth(at),
-            };
-            match (theirs, rest) {
-                (Some(item), []) => items[at] = item.clone(),
-                (Some(item), _) => copy(&mut items[at], item, rest, is_set),
-                (None, []) if is_set => drop(items.remove(at)),
-                (None, _) => {}
-            }
-        }
-        Value::Object(fields) => match (&live[step], rest) {
-            (Value::Null, []) if is_set => drop(fields.remove(step)),
-            (Value::Null, []) => {}
-            (value, []) => drop(fields.insert(step.clone(), value.clone())),
-            (value, _) => {
-                let is_new = !fields.contains_key(step);
-                let inner = fields.entry(step).or_insert_with(|| json!({}));
-                copy(inner, value, rest, is_set);
-                if is_new && *inner == json!({}) {
-                    fields.remove(step);
+            let theirs = counterparts(items, live);
+            let mut kept = vec![true; items.len()];
+            for (step, below) in branches(paths) {
+                // As in a JSON pointer, a position has only one spelling.
+                let is_item = |at: &usize| *at < items.len() && at.to_string() == *step;
+                let Some(at) = step.parse().ok().filter(is_item) else {
+                    continue;
+                };
+                match (theirs[at], below[0].steps) {
+                    (Some(item), []) => items[at] = item.clone(),
+                    (Some(item), _) => copy(&mut items[at], item, &below),
+                    (None, []) if below[0].is_set => kept[at] = false,
+                    (None, _) => {}
                 }
             }
-        },
+            let mut kept = kept.into_iter();
+            items.retain(|_| kept.next() == Some(true));
+        }
+        Value::Object(fields) => {
+            for (step, below) in branches(paths) {
+                match (&live[step], below[0].steps) {
+                    (Value::Null, []) if below[0].is_set => drop(fields.remove(step)),
+                    (value, []) if !value.is_null() => {
+                        drop(fields.insert(step.clone(), value.clone()))
+                    }
+                    (value, _) => {
+                        let is_new = !fields.contains_key(step);
+                        let inner = fields.entry(step).or_insert_with(|| json!({}));
+                        copy(inner, value, &below);
+                        if is_new && *inner == json!({}) {
+                            fields.remove(step);
+                        }
+                    }
+                }
+            }
+        }
         _ => {}
     }
 }
@@ -271,5 +329,17 @@ mod tests {
             let found = without(&object(kind, text, json!({})));
             assert_eq!(found.is_some(), can, "{text} of {kind}");
         }
+    }
+
+    #[test]
+    fn items_with_the_same_name_keep_their_own_values() {
+        let mounts =
+            |paths: [&str; 2]| json!(paths.map(|path| json!({"name": "data", "mountPath": path})));
+        let kept = applied(
+            ["spec[0], spec[1]"; 2],
+            mounts(["/a", "/b"]),
+            mounts(["/c", "/d"]),
+        );
+        assert_eq!(kept, mounts(["/c", "/d"]));
     }
 }

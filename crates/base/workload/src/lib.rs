@@ -25,6 +25,8 @@ pub mod services;
 pub mod shipped;
 pub mod variant;
 
+use std::collections::HashMap;
+
 use serde_json::Value;
 
 /// A value that Kubernetes would refuse.
@@ -39,6 +41,23 @@ pub struct Unreadable {
 /// The list in a field, which is empty if there is none.
 pub fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value[key].as_array().map_or(&[], Vec::as_slice)
+}
+
+/// For each of `items`, the same item in the list `live` of a cluster. Items with names are paired
+/// by name, because a cluster adds others, such as containers. Equal names are paired in order.
+pub fn counterparts<'a>(items: &[Value], live: &'a Value) -> Vec<Option<&'a Value>> {
+    let mut named = HashMap::<&Value, Vec<&Value>>::new();
+    for item in live.as_array().into_iter().flatten().rev() {
+        named.entry(&item["name"]).or_default().push(item);
+    }
+    let paired = items
+        .iter()
+        .enumerate()
+        .map(|(at, item)| match item.get("name") {
+            Some(name) => named.get_mut(name)?.pop(),
+            None => live.get(at),
+        });
+    paired.collect()
 }
 
 /// A short hash that distinguishes manifests. Clusters and the catalog store these.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use krake_model::ids::is_dns_label;
 use serde_json::Value;
 
-use crate::services::{NAMED_MAX, settings};
+use crate::services::{NAMED_MAX, announcement, settings};
 
 /// What a site puts before the name of a namespace that does not have its real name there.
 pub const PREFIX: &str = "krake-";
@@ -87,7 +87,7 @@ fn find(key: &str, text: &str, namespace: &str, calls: &mut BTreeSet<Call>) {
                 // A variable is a part of the first label.
                 labels[0] = "";
             }
-            let is_host = is_host(&before.to_ascii_lowercase(), ahead, behind);
+            let is_host = is_host(&announcement(before), ahead, behind);
             let is_public = ahead.ends_with("https://") || ahead.ends_with("mailto:");
             calls.extend(read(&labels, namespace, is_host, is_public));
         }

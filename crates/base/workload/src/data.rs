@@ -90,7 +90,8 @@ pub fn templates_of(set: &Value) -> impl Iterator<Item = String> {
     let templates = list(&set["spec"], "volumeClaimTemplates").iter();
     templates.map(move |template| {
         let template = template["metadata"]["name"].as_str().unwrap_or_default();
-        format!("{template}-{name}-")
+        // No valid name is longer, and each template gets a copy.
+        format!("{template}-{name:.253}-")
     })
 }
 
@@ -141,10 +142,10 @@ impl Claims {
                 // KubeVirt has one object for each replica.
                 title == source || is_numbered(source, &format!("{title}-"))
             })
-            || self
-                .templates
-                .iter()
-                .any(|template| is_numbered(claim, template))
+            || claim.rfind('-').is_some_and(|at| {
+                let template = &claim[..=at];
+                self.templates.contains(template) && is_numbered(claim, template)
+            })
     }
 
     /// The claims that a later version does not create any more. Those of a StatefulSet end in `*`.

@@ -10,6 +10,8 @@ pub mod hooks;
 pub mod hosts;
 pub mod ignored;
 pub mod jobs;
+#[cfg(test)]
+mod long_inputs;
 pub mod machines;
 pub mod needs;
 pub mod offers;

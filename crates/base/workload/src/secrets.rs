@@ -1,5 +1,7 @@
 //! Hides the Secrets among the manifests of an application, and what machines are set up with.
 
+use std::collections::BTreeSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
@@ -31,6 +33,8 @@ const SHOWN: [&str; 6] = [
 const COPY_BYTES_MIN: usize = 128;
 /// The fewest bytes of a value that is looked for in messages. Shorter ones are in ordinary words.
 const QUOTED_BYTES_MIN: usize = 4;
+/// The most bytes that are kept of a message about a Secret. It is searched once for each value.
+const MESSAGE_BYTES_MAX: usize = 8 * 1024;
 
 fn is_secret(manifest: &Value) -> bool {
     let is_set = |field: &&str| !manifest["spec"][field].is_null();
@@ -178,9 +182,28 @@ pub fn scrub(message: &str, manifests: &[Value]) -> String {
         }
     }
     values.retain(|value| value.len() >= QUOTED_BYTES_MIN);
-    values.sort_by_key(|value| std::cmp::Reverse(value.len()));
-    let hide = |message: String, value: &String| message.replace(value, HIDDEN);
-    values.iter().fold(message.to_owned(), hide)
+    if values.is_empty() {
+        return message.to_owned();
+    }
+    // Only the original is searched. A value can be a part of `HIDDEN`, so replacing one value
+    // after the other would let the message grow exponentially.
+    let start = |bytes: usize| &message[..message.floor_char_boundary(bytes)];
+    let mut is_hidden = vec![false; message.len()];
+    for value in BTreeSet::from_iter(values) {
+        for (at, _) in start(MESSAGE_BYTES_MAX + value.len()).match_indices(&value) {
+            is_hidden[at..at + value.len()].fill(true);
+        }
+    }
+    let mut shown = String::new();
+    for (at, character) in start(MESSAGE_BYTES_MAX).char_indices() {
+        if !is_hidden[at] {
+            shown.push(character);
+        } else if at == 0 || !is_hidden[at - 1] {
+            shown.push_str(HIDDEN);
+        }
+    }
+    shown.extend((message.len() > MESSAGE_BYTES_MAX).then_some('…'));
+    shown
 }
 
 #[cfg(test)]

@@ -309,6 +309,13 @@ pub(crate) fn settings(manifests: &[Value], mut found: impl FnMut(&str, &str)) {
     }
 }
 
+/// The end of a word that may announce a host, in lower case.
+pub(crate) fn announcement(word: &str) -> String {
+    /// The longest key of a ConfigMap. The word is read again for each option that follows it.
+    const BYTES_MAX: usize = 253;
+    word[word.floor_char_boundary(word.len().saturating_sub(BYTES_MAX))..].to_ascii_lowercase()
+}
+
 /// Adds the hosts in `text`, which is the value of `key`. A word alone says too little: it needs a
 /// port, a URL around it, the namespace after it, or a word such as `host` before it.
 fn find_hosts(key: &str, text: &str, namespace: &str, named: &mut BTreeSet<String>) {
@@ -327,7 +334,7 @@ fn find_hosts(key: &str, text: &str, namespace: &str, named: &mut BTreeSet<Strin
         }
         let (name, domain) = word.split_once('.').unwrap_or((word, ""));
         let is_announced = || {
-            let before = before.to_ascii_lowercase();
+            let before = announcement(before);
             ANNOUNCING.iter().any(|sign| before.contains(sign)) || CLIENTS.contains(&&*before)
         };
         let port = behind.strip_prefix(':');

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::Caller;
 use super::admission::AccessAdmission;
-use crate::admission::STATUS_IS_OURS;
+use crate::admission::{STATUS_IS_OURS, ignored};
 use crate::catalog::{Catalog, PATIENCE};
 use crate::custom;
 use crate::kinds::access::QUOTAS;
@@ -239,6 +239,8 @@ impl Admission for CustomAdmission {
             let creating = Wanted::new("create", &kind.group, &kind.plural);
             caller.require(&creating.of(text(object, "/metadata/namespace"), name(object)))?;
         }
+        let invalid = |cause| ApiError::invalid(&kind.group, &kind.kind, name(object), vec![cause]);
+        ignored::check_custom_limits(old, object).map_err(invalid)?;
         if dry_run {
             all.store.check_share(kind, old, object)?;
         }

@@ -29,7 +29,7 @@ use super::json::{Answer, Path, ProblemJson, body_of, unread};
 use super::{ApiParts, ApiState};
 use crate::access::Caller;
 use crate::admission::warnings::of_effects;
-use crate::admission::{full_names, moves, several, transfers};
+use crate::admission::{full_names, ignored, moves, several, transfers};
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::federation::Moment;
@@ -87,6 +87,7 @@ pub(super) async fn plan(State(shared): State<ApiState>, request: Request) -> An
         let one = question(&shared.parts, &moment, index, object)?;
         let app = &one.problem.app;
         moves::check_change(federation, app, one.old.as_ref(), &one.object)
+            .and_then(|()| ignored::check_limits(one.old.as_ref(), &one.object))
             .map_err(|cause| invalid(app, index, &[(&cause.field, &cause.message)]))?;
         questions.push(one);
     }

@@ -208,6 +208,18 @@ impl Trial {
         }
     }
 
+    fn a_long_ignored_path(&self) {
+        let (item, path) = ("a long ignored path", "/a".repeat(20_000));
+        let metadata = format!("name: settings, annotations: {{krake.dev/ignore-fields: {path}}}");
+        let file = self.write("bad.yaml", &GOOD.replace("name: settings", &metadata));
+        unchanged(&self.net, item, || {
+            for command in ["apply", "plan"] {
+                let ended = self.krakectl(&[command, "-f", &file]);
+                ended.refused(item, INVALID, &["manifests[0]", "20000", "shorten"]);
+            }
+        });
+    }
+
     /// Each site has one object of a name, so two applications with the same one run at two sites.
     /// A third one has no place, and its decision names the others.
     fn applications_that_want_the_same_object(&self) {
@@ -616,6 +628,7 @@ impl Trial {
 fn every_bad_input_is_refused_clearly_and_changes_nothing() {
     let trial = Trial::new();
     trial.bad_manifests();
+    trial.a_long_ignored_path();
     trial.applications_that_want_the_same_object();
     trial.bad_admin_tokens();
     trial.bad_places();

@@ -1,14 +1,29 @@
 //! Label and field selectors.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::error::ApiError;
 use crate::metadata;
 
+/// The most terms of a selector. Each is checked for each object of a list or a watch.
+const TERMS_MAX: usize = 1000;
+
+fn limited<T>(terms: Vec<T>) -> Result<Vec<T>, ApiError> {
+    if terms.len() > TERMS_MAX {
+        return Err(ApiError::bad_request(format!(
+            "the selector has {} terms, the limit is {TERMS_MAX}: use a label with `in (…)` or `notin (…)`",
+            terms.len()
+        )));
+    }
+    Ok(terms)
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Requirement {
-    In(String, Vec<String>),
-    NotIn(String, Vec<String>),
+    In(String, BTreeSet<String>),
+    NotIn(String, BTreeSet<String>),
     Exists(String),
     Greater(String, i64),
     Less(String, i64),
@@ -33,7 +48,7 @@ impl LabelSelector {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
-        split_outside_parentheses(text)
+        limited(split_outside_parentheses(text))?
             .into_iter()
             .map(str::trim)
             .map(requirement)
@@ -52,11 +67,9 @@ impl LabelSelector {
                 .and_then(Value::as_str)
         };
         self.0.iter().all(|requirement| match requirement {
-            Requirement::In(key, values) => {
-                label(key).is_some_and(|value| values.iter().any(|v| v == value))
-            }
+            Requirement::In(key, values) => label(key).is_some_and(|value| values.contains(value)),
             Requirement::NotIn(key, values) => {
-                label(key).is_none_or(|value| values.iter().all(|v| v != value))
+                label(key).is_none_or(|value| !values.contains(value))
             }
             Requirement::Exists(key) => label(key).is_some(),
             Requirement::Greater(key, bound) => number(label(key)).is_some_and(|n| n > *bound),
@@ -116,10 +129,10 @@ fn requirement(part: &str) -> Result<Requirement, ApiError> {
         };
     }
     if let Some((name, text)) = part.split_once("!=") {
-        return Ok(Requirement::NotIn(key(name)?, vec![value(text)?]));
+        return Ok(Requirement::NotIn(key(name)?, [value(text)?].into()));
     }
     if let Some((name, text)) = part.split_once("==").or_else(|| part.split_once('=')) {
-        return Ok(Requirement::In(key(name)?, vec![value(text)?]));
+        return Ok(Requirement::In(key(name)?, [value(text)?].into()));
     }
     let number = |text: &str| text.trim().parse::<i64>().map_err(|_| wrong());
     if let Some((name, bound)) = part.split_once('>') {
@@ -134,7 +147,15 @@ fn requirement(part: &str) -> Result<Requirement, ApiError> {
 /// A field selector, such as `metadata.name=web,involvedObject.kind!=Pod`. It can use any field
 /// with a scalar value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FieldSelector(Vec<(Vec<String>, bool, String)>);
+pub struct FieldSelector(Vec<(Vec<String>, bool, Wanted)>);
+
+/// The value in a term of a field selector.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Wanted {
+    text: String,
+    /// The text as JSON, so that no term has to serialise a large map or list.
+    json: Option<Value>,
+}
 
 impl FieldSelector {
     /// Whether the selector matches every object.
@@ -161,9 +182,10 @@ impl FieldSelector {
                 )));
             };
             let path = path.split('.').map(ToOwned::to_owned).collect();
-            terms.push((path, equal, value.to_owned()));
+            let (text, json) = (value.to_owned(), serde_json::from_str(value).ok());
+            terms.push((path, equal, Wanted { text, json }));
         }
-        Ok(Self(terms))
+        limited(terms).map(Self)
     }
 
     /// The name that all matching objects must have, if the selector sets one.
@@ -177,7 +199,7 @@ impl FieldSelector {
             .0
             .iter()
             .filter(|(own, equal, _)| *equal && own.iter().map(String::as_str).eq(path.split('.')));
-        terms.next().map(|(_, _, value)| value.as_str())
+        terms.next().map(|(_, _, value)| value.text.as_str())
     }
 
     /// Whether an object matches. A missing field counts as an empty string. A path may lead through
@@ -188,15 +210,17 @@ impl FieldSelector {
     }
 }
 
-fn has(value: &Value, path: &[String], wanted: &str) -> bool {
+fn has(value: &Value, path: &[String], wanted: &Wanted) -> bool {
     match (value, path) {
         (Value::Array(items), [_, ..]) if !items.is_empty() => {
             items.iter().any(|item| has(item, path, wanted))
         }
+        // The recursion ends with the object, however long the path is.
+        (Value::Null, _) => wanted.text.is_empty(),
         (_, [field, rest @ ..]) => has(&value[field], rest, wanted),
-        (Value::Null, []) => wanted.is_empty(),
-        (Value::String(text), []) => text == wanted,
-        (other, []) => other.to_string().as_str() == wanted,
+        (Value::String(text), []) => *text == wanted.text,
+        (Value::Array(_) | Value::Object(_), []) => wanted.json.as_ref() == Some(value),
+        (other, []) => other.to_string().as_str() == wanted.text,
     }
 }
 

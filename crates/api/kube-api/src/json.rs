@@ -22,6 +22,44 @@ pub(crate) fn depth(value: &Value) -> usize {
     1 + inner.unwrap_or(0)
 }
 
+/// The most bytes of the paths to all values of an object. Field ownership and errors keep a whole
+/// path for each value, so one long key above many values takes quadratic memory.
+const PATHS_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The bytes that a step of a path counts in addition to its key.
+const STEP_BYTES: usize = 16;
+
+/// The bytes of the paths to a value and to all values in it. Its own path has `own` bytes.
+fn paths_bytes(value: &Value, own: usize) -> usize {
+    let below = |key: usize, inner: &Value| paths_bytes(inner, own + STEP_BYTES + key);
+    // Any string in an item can be a part of the key by which its list merges.
+    let key_of = |item: &Value| -> usize {
+        let texts = fields_except(item, &[]).filter_map(|(_, field)| field.as_str());
+        texts.map(str::len).sum()
+    };
+    match value {
+        Value::Array(items) => {
+            let each = items.iter().map(|item| below(key_of(item), item));
+            each.fold(own, usize::saturating_add)
+        }
+        Value::Object(map) => {
+            let each = map.iter().map(|(key, inner)| below(key.len(), inner));
+            each.fold(own, usize::saturating_add)
+        }
+        _ => own,
+    }
+}
+
+/// Refuses a value that exceeds [`PATHS_BYTES_MAX`].
+pub(crate) fn check_paths(value: &Value) -> Result<(), ApiError> {
+    let bytes = paths_bytes(value, 0);
+    if bytes > PATHS_BYTES_MAX {
+        return Err(ApiError::too_large(format!(
+            "the paths to all values of the object have {bytes} bytes together, the limit is {PATHS_BYTES_MAX}: use shorter keys and names, or split the object"
+        )));
+    }
+    Ok(())
+}
+
 /// The fields of an object, except those in `left_out`.
 pub(crate) fn fields_except<'a>(
     object: &'a Value,

@@ -14,6 +14,8 @@ mod discovery;
 pub mod error;
 mod json;
 pub mod kinds;
+#[cfg(test)]
+mod long_inputs;
 pub mod managed;
 pub mod merge;
 mod metadata;

@@ -20,6 +20,20 @@ pub(crate) const NOT_NULL: &str = "must not be null";
 /// The message for a value that is neither an integer nor a string.
 pub(crate) const NOT_INT_OR_STRING: &str = "must be an integer or a string";
 
+/// The beginning of the message for a list that exceeds [`MERGED_ITEMS_MAX`].
+pub(crate) const TOO_MANY: &str = "Too many";
+
+/// How many errors are reported. An object full of nonsense must not get megabytes back. Further
+/// errors are only counted, so they get no advice.
+pub(crate) const CAUSES_MAX: usize = 20;
+
+/// The longest unknown key that gets a suggestion, in bytes. The search takes time and memory for
+/// each pair of characters.
+const MISSPELT_BYTES_MAX: usize = 128;
+
+/// The most bytes that defaults add to an object. Defaults within default lists multiply.
+const DEFAULTS_BYTES_MAX: usize = 3 * 1024 * 1024;
+
 /// The extension of a field that clients cannot write, and whose schema only describes it. Its
 /// value is neither checked nor pruned.
 pub const UNCHECKED: &str = "x-krake-unchecked";
@@ -45,7 +59,7 @@ pub fn prune_unknown(schema: &Value, object: &mut Value) -> Vec<Cause> {
         let known = matches!(key.as_str(), "apiVersion" | "kind" | "metadata");
         if !known && property(schema, &key).is_none() && !preserves(schema) {
             map.remove(&key);
-            unknown.push(unknown_field(schema, "", &key));
+            unknown.push(unknown_field(schema, "", &key, unknown.len()));
         }
     }
     unknown
@@ -148,9 +162,10 @@ fn preserves(schema: &Value) -> bool {
         || (schema.get("properties").is_none() && schema.get("additionalProperties").is_none())
 }
 
-fn unknown_field(schema: &Value, path: &str, key: &str) -> Cause {
+fn unknown_field(schema: &Value, path: &str, key: &str, earlier: usize) -> Cause {
     let known = schema.get("properties").and_then(Value::as_object);
     let close = known
+        .filter(|_| earlier < CAUSES_MAX && key.len() <= MISSPELT_BYTES_MAX)
         .into_iter()
         .flat_map(Map::keys)
         .map(|name| (strsim::damerau_levenshtein(name, key), name))
@@ -188,7 +203,7 @@ fn prune(schema: &Value, value: &mut Value, path: &str, unknown: &mut Vec<Cause>
                     None if preserves(schema) => {}
                     None => {
                         map.remove(&key);
-                        unknown.push(unknown_field(schema, path, &key));
+                        unknown.push(unknown_field(schema, path, &key, unknown.len()));
                     }
                 }
             }
@@ -251,7 +266,8 @@ fn check_enum(schema: &Value, value: &Value, path: &str, causes: &mut Vec<Cause>
     if let Some(allowed) = schema.get("enum").and_then(Value::as_array)
         && !allowed.contains(value)
     {
-        let list: Vec<String> = allowed.iter().map(ToString::to_string).collect();
+        let shown = allowed.iter().take_while(|_| causes.len() < CAUSES_MAX);
+        let list: Vec<String> = shown.map(ToString::to_string).collect();
         let message = format!(
             "unsupported value {value}: supported values: {}",
             list.join(", ")
@@ -339,7 +355,7 @@ fn identity(schema: &Value, item: &Value) -> Option<String> {
 pub(crate) const MERGED_ITEMS_MAX: usize = 1000;
 
 fn too_many(path: &str, count: usize) -> Cause {
-    let message = format!("Too many: {count}: must have at most {MERGED_ITEMS_MAX} items");
+    let message = format!("{TOO_MANY}: {count}: must have at most {MERGED_ITEMS_MAX} items");
     Cause::new(path, message).because("FieldValueTooMany")
 }
 
@@ -466,7 +482,14 @@ pub(crate) fn drop_nulls(schema: &Value, value: &mut Value) {
 }
 
 /// Fills in the schema's defaults where an object has no value.
-pub fn fill_defaults(schema: &Value, value: &mut Value) {
+///
+/// # Errors
+/// 413 when the defaults are larger than any request.
+pub fn fill_defaults(schema: &Value, value: &mut Value) -> Result<(), ApiError> {
+    fill(schema, value, &mut 0)
+}
+
+fn fill(schema: &Value, value: &mut Value, added: &mut usize) -> Result<(), ApiError> {
     match value {
         Value::Object(map) => {
             let properties = schema.get("properties").and_then(Value::as_object);
@@ -476,24 +499,31 @@ pub fn fill_defaults(schema: &Value, value: &mut Value) {
                     Some(value) => value.is_null() && !is_nullable(inner),
                 };
                 if let (true, Some(default)) = (is_missing, inner.get("default")) {
+                    *added += key.len() + default.to_string().len();
+                    if *added > DEFAULTS_BYTES_MAX {
+                        return Err(ApiError::too_large(format!(
+                            "the defaults of its schema add more than {DEFAULTS_BYTES_MAX} bytes to the object: split it, or remove defaults from its definition"
+                        )));
+                    }
                     map.insert(key.clone(), default.clone());
                 }
             }
             for (key, value) in map {
                 if let Some(inner) = property(schema, key) {
-                    fill_defaults(inner, value);
+                    fill(inner, value, added)?;
                 }
             }
         }
         Value::Array(items) => {
             if let Some(inner) = item_schema(schema) {
                 for item in items {
-                    fill_defaults(inner, item);
+                    fill(inner, item, added)?;
                 }
             }
         }
         _ => {}
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -543,7 +573,7 @@ mod tests {
     #[test]
     fn defaults_fill_gaps() {
         let mut object = json!({"spec": {"size": 1}});
-        fill_defaults(&schema(), &mut object);
+        fill_defaults(&schema(), &mut object).unwrap();
         assert_eq!(object["spec"]["mode"], "a");
     }
 }

@@ -6,7 +6,7 @@
 //! `x-kubernetes-patch-strategy: merge`: by `x-kubernetes-patch-merge-key`, or by value if there is
 //! none.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde_json::{Map, Value};
 
@@ -20,6 +20,9 @@ const ORDER: &str = "$setElementOrder/";
 const DELETE_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 const RETAIN: &str = "$retainKeys";
 const DIRECTIVE: &str = "$patch";
+/// How often a list in a patch may have one merge key. A port may appear once for each protocol.
+/// Each repetition reads the whole item again.
+const REPEATS_MAX: usize = 16;
 
 /// Whether objects with this schema accept strategic merge patches.
 pub(crate) fn is_supported(schema: Option<&Value>) -> bool {
@@ -84,8 +87,8 @@ fn merge_map(
         _ => {}
     }
     if let Some(keys) = patch.get(RETAIN).and_then(Value::as_array) {
-        let keys = limited(keys)?;
-        map.retain(|key, _| keys.iter().any(|kept| kept == key));
+        let keys = BTreeSet::from_iter(limited(keys)?.iter().filter_map(Value::as_str));
+        map.retain(|key, _| keys.contains(key.as_str()));
     }
     let schema_of = |key: &str| match key {
         "metadata" if depth == 0 => Some(metadata::schema()),
@@ -95,7 +98,7 @@ fn merge_map(
         if let Some(field) = key.strip_prefix(DELETE_PRIMITIVES)
             && let (Some(Value::Array(items)), Some(gone)) = (map.get_mut(field), list.as_array())
         {
-            let gone = limited(gone)?;
+            let gone: HashSet<&Value> = limited(gone)?.iter().collect();
             items.retain(|item| !gone.contains(item));
         }
     }
@@ -108,6 +111,8 @@ fn merge_map(
         let inner = schema_of(field);
         let before = map.get(field).filter(|_| inner.is_some_and(is_merged_list));
         let before = before.and_then(Value::as_array).cloned();
+        // An earlier item of the same patch can have put a list of any length here.
+        limited(before.as_deref().unwrap_or_default())?;
         if let Some(value) = patch.get(field) {
             if schema.is_some_and(|schema| schema["properties"][field][STRATEGY] == "replace") {
                 map.remove(field);
@@ -208,6 +213,7 @@ fn merge_list(
         *list = patch.iter().filter(|i| !replaces(i)).cloned().collect();
         return Ok(());
     }
+    let mut repeats = HashMap::<&Value, usize>::new();
     for item in patch {
         let map = item
             .as_object()
@@ -217,6 +223,14 @@ fn merge_list(
                 "an item of a merged list does not contain its merge key {key}"
             ))
         })?;
+        let count = repeats.entry(name).or_default();
+        *count += 1;
+        if *count > REPEATS_MAX {
+            return Err(ApiError::bad_request(format!(
+                "a list in the patch has more than {REPEATS_MAX} items with the {key} {:.80}: combine them",
+                name.to_string()
+            )));
+        }
         let found = list.iter().position(|own| own.get(key) == Some(name));
         match (directive(map)?, found) {
             (Some("delete"), Some(index)) => {

@@ -5,6 +5,12 @@ use serde_json::{Value, json};
 
 use crate::kinds::{Column, Kind};
 
+/// The most bytes of a column's path, which is parsed for each cell.
+const PATH_BYTES_MAX: usize = 1024;
+/// How often a column's path may have each of these signs. The parser recurses and backtracks at
+/// the first two, and the others multiply the values that are visited.
+const SIGNS_MAX: [(&str, usize); 5] = [("(", 4), ("?", 4), (",", 4), ("..", 1), ("$", 1)];
+
 /// What a row contains of its object, besides the cells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Include {
@@ -105,9 +111,13 @@ fn plain(value: &Value) -> String {
 }
 
 /// All values at a path in the notation of `additionalPrinterColumns`: `.a.b[0].c`, `.a\.b`,
-/// `.a[*].b`, `.a[?(@.type=="Ready")].status`.
+/// `.a[*].b`, `.a[?(@.type=="Ready")].status`. A path that is invalid or too complex finds nothing.
 pub fn lookup(object: &Value, path: &str) -> Vec<Value> {
     use jsonpath_rust::JsonPath;
+    let is_exceeded = |&(sign, most): &(&str, usize)| path.matches(sign).count() > most;
+    if path.len() > PATH_BYTES_MAX || SIGNS_MAX.iter().any(is_exceeded) {
+        return Vec::new();
+    }
     let query = format!("${}", escape(path));
     object
         .query(&query)

@@ -10,6 +10,7 @@ use tokio_stream::StreamExt as _;
 
 use super::query::{Query, not_supported, refuse_options};
 use crate::error::ApiError;
+use crate::json::check_paths;
 use crate::protobuf;
 
 /// The largest size of a body (3 MiB, as in Kubernetes).
@@ -106,10 +107,12 @@ pub async fn delete_options_of(request: http::Request<Body>) -> Result<Value, Ap
 /// # Errors
 /// When it is too large, or is not JSON, YAML or Kubernetes' protobuf.
 pub async fn parse_body(headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
-    if media_type(headers) == protobuf::MEDIA {
-        return without_overlong_lists(protobuf::read(&read_bytes(body).await?)?);
-    }
-    parse(&read_body(headers, body).await?)
+    let value = match media_type(headers) == protobuf::MEDIA {
+        true => without_overlong_lists(protobuf::read(&read_bytes(body).await?)?)?,
+        false => parse(&read_body(headers, body).await?)?,
+    };
+    check_paths(&value)?;
+    Ok(value)
 }
 
 /// Reads a patch of JSON or YAML, which must not be empty.
@@ -118,7 +121,9 @@ pub(super) async fn parse_patch(headers: &HeaderMap, body: Body) -> Result<Value
     if bytes.is_empty() {
         return Err(ApiError::bad_request("a patch needs a body"));
     }
-    parse(&bytes)
+    let patch = parse(&bytes)?;
+    check_paths(&patch)?;
+    Ok(patch)
 }
 
 async fn read_body(headers: &HeaderMap, body: Body) -> Result<axum::body::Bytes, ApiError> {

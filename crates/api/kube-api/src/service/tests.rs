@@ -611,3 +611,33 @@ async fn a_watch_ends_as_a_whole_answer_when_the_server_is_to_stop() {
     assert!(told.ends_with(b"\r\n0\r\n\r\n"), "it broke off: {told:?}");
     tokio::time::timeout(LIMIT, serving).await.unwrap().unwrap();
 }
+
+#[tokio::test]
+async fn expensive_patches_are_refused_before_ownership_is_computed() {
+    let set = json!({"type": "array", "x-kubernetes-list-type": "set"});
+    let (service, _) = service_with(Some(json!({"properties": {"set": set, "spec": {}}})));
+    create(&service, "a", &[]).await;
+    let widget = |field: &str, value: Value| json!({"apiVersion": "example.org/v1", "kind": "Widget", "metadata": {"name": "a"}, field: value});
+    let (long, wide) = (
+        "a".repeat(50_000),
+        Value::from_iter((0..5000).map(|at| (at.to_string(), 1))),
+    );
+    let moved = json!([{"op": "add", "path": "/spec", "value": {"a": wide}},
+        {"op": "move", "from": "/spec/a", "path": format!("/spec/{long}")}]);
+    let deep = json!([{"op": "add", "path": "/a".repeat(100_000), "value": 1}]);
+    for (media, body, status) in [
+        (
+            "apply-patch+yaml",
+            widget("set", (0..100_000).collect()),
+            422,
+        ),
+        ("apply-patch+yaml", widget("spec", json!({long: wide})), 413),
+        ("json-patch+json", moved, 413),
+        ("json-patch+json", deep, 422),
+    ] {
+        let request = Request::patch(format!("{WIDGETS}/a?fieldManager=test"))
+            .header(header::CONTENT_TYPE, format!("application/{media}"))
+            .body(Body::from(body.to_string()));
+        assert_eq!(service.handle(request.unwrap()).await.status(), status);
+    }
+}

@@ -6,13 +6,10 @@ use super::{metadata, text};
 use crate::error::{ApiError, Cause};
 use crate::kinds::Kind;
 use crate::metadata::{self as object_metadata, Empty};
-use crate::schema;
+use crate::schema::{self, CAUSES_MAX};
 use crate::service::query::Query;
 use crate::service::{FieldValidation, Service, Target};
 use crate::types;
-
-/// How many errors are reported. An object full of nonsense must not get megabytes back.
-const CAUSES_MAX: usize = 20;
 
 pub(super) fn check_type(kind: &Kind, object: &Value) -> Result<(), ApiError> {
     if !object.is_object() {
@@ -97,7 +94,7 @@ pub(super) fn fill_defaults(
 ) -> Result<(), ApiError> {
     match schema {
         Some(schema) if is_builtin(schema) => types::normalize(schema, object, subresource)?,
-        Some(schema) => schema::fill_defaults(schema, object),
+        Some(schema) => schema::fill_defaults(schema, object)?,
         None => {}
     }
     Ok(())
@@ -184,7 +181,8 @@ pub(super) fn validate(
     Err(ApiError::invalid(&kind.group, &kind.kind, name, causes))
 }
 
-/// Checks the types in an applied object. A value of a wrong type would get lost in the merge.
+/// Checks the types in an applied object. A value of a wrong type would get lost in the merge, and
+/// a list with too many items would take quadratic time there.
 pub(super) fn check_types(target: &Target, object: &Value) -> Result<(), ApiError> {
     let (kind, schema) = (&target.kind, target.kind.schema.as_ref());
     if let Some(schema) = schema.filter(|schema| is_builtin(schema)) {
@@ -195,8 +193,10 @@ pub(super) fn check_types(target: &Target, object: &Value) -> Result<(), ApiErro
         // These values merge with anything.
         causes.retain(|cause| {
             let merges = [schema::NOT_NULL, schema::NOT_INT_OR_STRING];
-            cause.reason == schema::WRONG_TYPE && !merges.contains(&cause.message.as_str())
+            (cause.reason == schema::WRONG_TYPE && !merges.contains(&cause.message.as_str()))
+                || cause.message.starts_with(schema::TOO_MANY)
         });
+        causes.truncate(CAUSES_MAX);
         causes
     });
     if causes.is_empty() {

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::Change;
 use crate::error::ApiError;
-use crate::json::{DEPTH_MAX, depth, too_deep};
+use crate::json::{DEPTH_MAX, check_paths, depth, too_deep};
 use crate::managed::{self, Writer};
 use crate::schema::APPENDABLE;
 use crate::service::query::Query;
@@ -16,6 +16,9 @@ const JSON_PATCH_MAX: usize = 10_000;
 /// How many bytes the operations of a patch may copy and move together (3 MiB, like the largest
 /// request). Each copy of the whole object doubles its size (CVE-2019-1002100).
 const JSON_PATCH_MOVED_MAX: usize = 3 * 1024 * 1024;
+/// How many list items the operations of a patch may shift together. An insertion or a removal
+/// shifts all items after it.
+const JSON_PATCH_SHIFTED_MAX: usize = 100_000_000;
 
 pub(super) fn patched(
     schema: Option<&Value>,
@@ -24,7 +27,7 @@ pub(super) fn patched(
     writer: &Writer,
     query: &Query,
 ) -> Result<Value, ApiError> {
-    match change {
+    let object = match change {
         Change::Replace(object) => Ok(object.clone()),
         Change::Merge(patch) => {
             if !patch.is_object() {
@@ -56,6 +59,11 @@ pub(super) fn patched(
         Change::Apply(object) => {
             managed::apply(schema, Some(old), object, writer, query.flag("force"))
         }
+    }?;
+    // An object that an older node has stored beyond the limit stays changeable.
+    match check_paths(&object) {
+        Err(error) if check_paths(old).is_ok() => Err(error),
+        _ => Ok(object),
     }
 }
 
@@ -87,6 +95,22 @@ fn make_replaceable(object: &mut Value, operation: &PatchOperation) {
     }
 }
 
+/// How many list items an operation shifts.
+fn shifted_by(object: &Value, operation: &PatchOperation) -> usize {
+    let after = |path: &str| {
+        let count = path.rsplit_once('/').and_then(|(list, at)| {
+            let items = object.pointer(list)?.as_array()?;
+            items.len().checked_sub(at.parse().ok()?)
+        });
+        count.unwrap_or(0)
+    };
+    match operation {
+        PatchOperation::Replace(_) | PatchOperation::Test(_) => 0,
+        PatchOperation::Move(one) => after(one.from.as_str()) + after(one.path.as_str()),
+        other => after(other.path().as_str()),
+    }
+}
+
 /// Applies the operations of a JSON patch (RFC 6902) in order.
 fn operate(mut object: Value, patch: &Patch) -> Result<Value, ApiError> {
     if patch.0.len() > JSON_PATCH_MAX {
@@ -94,7 +118,7 @@ fn operate(mut object: Value, patch: &Patch) -> Result<Value, ApiError> {
             "a JSON patch has at most {JSON_PATCH_MAX} operations"
         )));
     }
-    let mut moved = 0_usize;
+    let (mut moved, mut shifted) = (0_usize, 0);
     for operation in &patch.0 {
         let put = match operation {
             PatchOperation::Add(add) => Some((&add.path, Some(&add.value))),
@@ -115,6 +139,12 @@ fn operate(mut object: Value, patch: &Patch) -> Result<Value, ApiError> {
         if moved > JSON_PATCH_MOVED_MAX {
             return Err(ApiError::too_large(format!(
                 "a JSON patch copies and moves at most {JSON_PATCH_MOVED_MAX} bytes"
+            )));
+        }
+        shifted += shifted_by(&object, operation);
+        if shifted > JSON_PATCH_SHIFTED_MAX {
+            return Err(ApiError::too_large(format!(
+                "a JSON patch shifts at most {JSON_PATCH_SHIFTED_MAX} list items: replace the whole list"
             )));
         }
         make_replaceable(&mut object, operation);
@@ -190,5 +220,12 @@ mod tests {
         ]);
         let error = operated(json!({"spec": {"x": 2}}), patch).unwrap_err();
         assert_eq!(error.0, 422, "{error:?}");
+    }
+
+    #[test]
+    fn a_patch_does_not_shift_a_long_list_without_bound() {
+        let patch = vec![json!({"op": "remove", "path": "/0"}); JSON_PATCH_MAX];
+        let error = operated(vec![0; 20_000].into(), patch.into()).unwrap_err();
+        assert!(error.1.contains("replace the whole list"), "{error:?}");
     }
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::cluster_scope::NAMESPACE;
 use crate::constraint::{self, Constraint};
-use crate::definitions::Definitions;
+use crate::definitions::{Definitions, METRICS_MAX};
 use crate::home::Home;
 use crate::place::Place;
 
@@ -112,6 +112,14 @@ pub(crate) fn check_weights(
     metrics: &BTreeMap<String, MetricDefinition>,
 ) -> Vec<FieldError> {
     let error = |path: String, message: String| FieldError { path, message };
+    if weights.len() > METRICS_MAX.max(metrics.len()) {
+        let message = format!(
+            "has {} weights, but the federation defines {} metrics; remove the others",
+            weights.len(),
+            metrics.len()
+        );
+        return vec![error(path.to_owned(), message)];
+    }
     let wrong = weights.iter().filter_map(|(name, weight)| {
         let path = format!("{path}.{name}");
         if !metrics.contains_key(name) {

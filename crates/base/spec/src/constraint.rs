@@ -426,8 +426,11 @@ impl<'a> Parser<'a> {
 
 /// An error message for an unknown metric. It suggests the most similar name and lists all metrics.
 pub fn unknown_metric(name: &str, metrics: &BTreeMap<String, MetricDefinition>) -> String {
+    let length = name.chars().count();
     let close = metrics
         .keys()
+        // The distance takes time and memory for each pair of characters.
+        .filter(|known| known.len().abs_diff(length) <= 2)
         .map(|known| (strsim::damerau_levenshtein(known, name), known))
         .min()
         .filter(|(distance, _)| *distance <= 2)

@@ -18,6 +18,8 @@ pub mod definitions;
 pub mod expose;
 pub mod expression;
 pub mod home;
+#[cfg(test)]
+mod long_inputs;
 pub mod outlook;
 pub mod place;
 mod policy;

@@ -111,6 +111,12 @@ pub fn validate(
     definitions: &Definitions,
     defaults: &Defaults,
 ) -> Result<(ResolvedPolicy, Needs), Vec<FieldError>> {
+    // The other checks compare manifests with each other, which takes quadratic time.
+    if spec.source.manifests.len() > crate::PLAIN_OBJECTS_MAX {
+        let mut check = Check { errors: Vec::new() };
+        check.manifests(&spec.source, namespace);
+        return Err(shortened(check.errors));
+    }
     let (policy, needs, errors) = resolve(spec, namespace, definitions, defaults);
     if errors.is_empty() {
         Ok((policy, needs))

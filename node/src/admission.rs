@@ -19,8 +19,10 @@ use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
 use krake_model::ApplicationSpec;
 use krake_model::application::FailoverMode;
 use krake_model::kinds::descriptor;
+use krake_model::several::SITES_MAX;
 use krake_spec::definitions::Definitions;
 use krake_spec::{Defaults, FieldError, cluster_kinds, validate};
+use krake_workload::list;
 use serde_json::{Value, json};
 
 use crate::kinds::{
@@ -113,12 +115,17 @@ impl KrakeAdmission {
         }
         // A spec that an earlier version accepted must not prevent other changes.
         if old.is_none_or(|old| old.get("spec") != object.get("spec")) {
-            match overgrown(before, object).filter(|_| size.is_none()) {
+            // Each override is applied to each manifest, so their number is checked first.
+            let is_bounded =
+                size.is_none() && list(&object["spec"], "overrides").len() <= SITES_MAX as usize;
+            match is_bounded.then(|| overgrown(before, object)).flatten() {
                 Some(cause) => causes.push(cause),
                 None if size.is_some() => {}
                 None => {
                     causes.extend(self.check_change(old, object, &namespace));
-                    causes.extend(contents::new_faults(before, object));
+                    if is_bounded {
+                        causes.extend(contents::new_faults(before, object));
+                    }
                 }
             }
         }

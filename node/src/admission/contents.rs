@@ -18,7 +18,10 @@ fn faults(application: &Value) -> BTreeMap<String, Cause> {
         let (object, title) = (&*possible.object, title(&possible.object));
         let mut add = |key: String, why: String| {
             let cause = || Cause::new(possible.field.clone(), why);
-            faults.entry(format!("{title} {key}")).or_insert_with(cause);
+            // Each fault has a copy of the title, and an invalid title can have any length.
+            faults
+                .entry(format!("{title:.400} {key}"))
+                .or_insert_with(cause);
         };
         for (key, value) in reserved::used_in(object) {
             add(

@@ -22,6 +22,9 @@ use crate::kinds::plain::{OF_DEFINITION, OF_OPERATOR, OF_ROLES};
 
 /// The most bytes of a release that are unpacked.
 const BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The most documents that are read of those that may have YAML aliases. Each can expand from a
+/// few lines to the parser's whole budget.
+const ALIASED_MAX: usize = 32;
 /// The most objects that a refusal names.
 const NAMED_MAX: usize = 5;
 
@@ -86,6 +89,11 @@ pub(crate) fn check(
         }
     };
     let documents = manifests.iter().flat_map(|text| text.split("\n---"));
+    let (aliased, plain): (Vec<&str>, Vec<&str>) =
+        documents.partition(|text| text.contains('&') && text.contains('*'));
+    let documents = plain
+        .into_iter()
+        .chain(aliased.into_iter().take(ALIASED_MAX));
     let objects = documents.filter_map(|text| parse(text.as_bytes()).ok());
     let refused = objects.filter_map(|object| Some((advice(&object)?, title(&object))));
     let mut refused: Vec<(&str, String)> = refused.collect();

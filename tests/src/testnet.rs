@@ -85,6 +85,24 @@ fn set_ports(directory: &Path, ports: &[u16]) {
     changed.expect("the testnet's state can be changed");
 }
 
+/// Compiles a library that sets the clock to ten minutes after the last change of a file.
+fn clock_after(scratch: &Path, file: &Path) -> PathBuf {
+    let changed = file.metadata().and_then(|file| file.modified());
+    let then = changed.expect("the file's time") + Duration::from_secs(600);
+    let ahead = match then.elapsed() {
+        Ok(passed) => format!("-{}", passed.as_secs()),
+        Err(future) => future.duration().as_secs().to_string(),
+    };
+    // Tests share their environment, so the library has to bring its own offset.
+    let offset = format!(r#"void set_offset(void) {{ setenv("CLOCK_AHEAD", "{ahead}", 1); }}"#);
+    let clock = include_str!("clock_ahead.c");
+    let text = format!("{clock}__attribute__((constructor)) static {offset}\n");
+    let source = scratch.join("clock.c");
+    std::fs::write(&source, text).expect("the file can be written");
+    // An absolute path takes the place of a name in `src`.
+    library(scratch, &source.to_string_lossy())
+}
+
 /// A federation on this machine. Dropping it stops everything.
 #[derive(Debug)]
 pub struct Testnet {
@@ -203,6 +221,16 @@ impl Testnet {
 
     /// Starts the federation in a file that [`Self::store`] wrote.
     pub fn up_stored(file: &Path) -> Self {
+        Self::open(file, false)
+    }
+
+    /// Like [`Self::up_stored`], but the clock of the testnet's processes continues from the time
+    /// at which it was stored. The test and its clients keep the real time.
+    pub fn up_stored_at_its_time(file: &Path) -> Self {
+        Self::open(file, true)
+    }
+
+    fn open(file: &Path, sets_clock: bool) -> Self {
         let scratch = tempfile::tempdir().expect("a directory for the testnet");
         let (packed, mut archive) = (std::fs::read(file).expect("the file"), Vec::new());
         lzma_rs::xz_decompress(&mut &packed[..], &mut archive).expect("the file is compressed");
@@ -210,14 +238,27 @@ impl Testnet {
         unpacked.expect("the file is an archive");
         let directory = scratch.path().join("net");
         let program = program("krake-testnet");
-        let stored = Directory::new(&directory).and_then(|directory| directory.require());
-        let sites = stored.expect("the stored testnet").sites.len();
+        let library =
+            sets_clock.then(|| clock_after(scratch.path(), &directory.join("state.json")));
+        let stored = Directory::new(&directory).expect("the directory");
+        let stored = stored.update(|state| {
+            // The start gives the gateways new ports.
+            state.sites.iter_mut().for_each(|site| site.gateway = None);
+            Ok((state.sites.len(), state.gateways == Some(true)))
+        });
+        let (sites, has_gateways) = stored.expect("the stored testnet");
         let ports = krake_testnet::ports::allocate(&directory, 3 * sites).expect("free ports");
         set_ports(&directory, &ports);
+        let gateways = has_gateways.then_some("--gateways");
         Self {
-            up: Up::in_directory(&directory, &program, None, &[]),
+            up: Up::in_directory(
+                &directory,
+                &program,
+                library.as_deref(),
+                gateways.as_slice(),
+            ),
             program,
-            library: None,
+            library,
             _scratch: scratch,
         }
     }

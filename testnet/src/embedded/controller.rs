@@ -13,7 +13,9 @@ use tracing::debug;
 use super::admission;
 use super::crds;
 use super::kinds::PRIORITY_CLASSES;
-use super::object::{Key, Resource, is_dying, key, list, namespace, resource, text, uid};
+use super::object::{
+    Key, Resource, controller, is_dying, key, list, namespace, resource, text, uid,
+};
 use super::simulate::pods::Kubelets;
 use super::simulate::{Clock, Write, step};
 use super::view::View;
@@ -142,7 +144,13 @@ impl Controller {
         }
         self.concern(&resource, &object, gone);
         if let Some(previous) = previous {
-            self.concern_owners(&previous.value());
+            let previous = previous.value();
+            self.concern_owners(&previous);
+            if resource.1 == "pods"
+                && previous["metadata"]["labels"] != object["metadata"]["labels"]
+            {
+                self.due.extend(self.view.services_of(&previous));
+            }
         }
     }
 
@@ -192,6 +200,12 @@ impl Controller {
                 self.due.extend(self.view.services_of(object));
                 if gone || super::simulate::pods::is_finished(object) {
                     self.due.extend(self.view.unscheduled());
+                    // A Deployment waits for the end of old pods. Their ReplicaSet does not change
+                    // then, because it does not count terminating pods.
+                    let set = controller(object).and_then(|set| self.view.by_uid(set));
+                    if let Some(set) = set.cloned() {
+                        self.concern_owners(&set);
+                    }
                 }
             }
             ("", "nodes") => {
@@ -388,5 +402,104 @@ mod tests {
         let new = controller.view.get(&web).unwrap();
         assert_ne!(uid(new), uid(&old));
         assert_eq!(controller.view.controlled(new, "replicasets").len(), 1);
+    }
+
+    /// A controller of a cluster with one Kubernetes node and these objects.
+    async fn cluster(objects: &[(&Resource, &Value)]) -> Controller {
+        let mut controller = Controller::new(
+            Arc::new(MemoryStore::new(None, 0, Vec::new())),
+            Arc::default(),
+        );
+        let default = json!({"metadata": {"name": "default"}});
+        create(&mut controller, &resource("", "namespaces"), &default).await;
+        let nodes = super::super::simulate::nodes::nodes("t", "4", "4Gi", 10, "t").unwrap();
+        create(&mut controller, &resource("", "nodes"), &nodes[0]).await;
+        for (resource, object) in objects {
+            create(&mut controller, resource, object).await;
+        }
+        controller
+    }
+
+    async fn create(controller: &mut Controller, resource: &Resource, object: &Value) {
+        let (resource, object) = (resource.clone(), object.clone());
+        let (write, clock) = (
+            Write::Create { resource, object },
+            Clock::at(Timestamp::now()),
+        );
+        controller.make(write, &clock).await.unwrap();
+        rest(controller).await;
+    }
+
+    async fn edit(controller: &mut Controller, key: &Key, pointer: &str, value: Value) {
+        let mut object = (**controller.view.get(key).unwrap()).clone();
+        *object.pointer_mut(pointer).unwrap() = value;
+        controller.update(key, object).await.unwrap();
+        rest(controller).await;
+    }
+
+    /// Runs until no pod starts or stops, and asserts that no object has missed a change.
+    async fn rest(controller: &mut Controller) {
+        settle(controller).await;
+        while controller.wakes.keys().any(|key| key.0.1 == "pods") {
+            controller.wake(Timestamp::now());
+            settle(controller).await;
+        }
+        let (view, clock) = (&controller.view, Clock::at(Timestamp::now()));
+        for key in view.keys() {
+            let outcome = step(
+                view,
+                &mut controller.kubelets,
+                key,
+                view.get(key).unwrap(),
+                &clock,
+            );
+            assert!(outcome.writes.is_empty(), "{key:?} was not woken");
+        }
+    }
+
+    #[tokio::test]
+    async fn every_kind_of_update_gets_its_new_pods() {
+        for (kind, strategy) in [
+            ("Deployment", "Recreate"),
+            ("Deployment", "RollingUpdate"),
+            ("StatefulSet", ""),
+            ("DaemonSet", ""),
+        ] {
+            let plural = resource("apps", &format!("{}s", kind.to_lowercase()));
+            let mut web = workload(kind, 1, &template("web", json!({}), "1"));
+            web["spec"]["strategy"]["type"] = strategy.into();
+            let mut controller = cluster(&[(&plural, &web)]).await;
+            for image in ["x:2", "x:1"] {
+                let pointer = "/spec/template/spec/containers/0/image";
+                edit(&mut controller, &key(&plural, &web), pointer, image.into()).await;
+                let pods = controller.view.all(&resource("", "pods"));
+                let images = pods.map(|(_, pod)| text(pod, "/spec/containers/0/image"));
+                assert_eq!(Vec::from_iter(images), [image], "{kind} {strategy}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_loses_its_label_leaves_the_endpoints() {
+        let metadata = json!({"name": "web", "namespace": "default", "labels": {"app": "web"}});
+        let service = json!({"metadata": metadata, "spec": {"selector": {"app": "web"}}});
+        let (pods, pod) = (resource("", "pods"), json!({"metadata": metadata}));
+        let mut controller = cluster(&[(&resource("", "services"), &service), (&pods, &pod)]).await;
+        let endpoints = key(&resource("", "endpoints"), &service);
+        assert_ne!(
+            controller.view.get(&endpoints).unwrap()["subsets"],
+            json!([])
+        );
+        edit(
+            &mut controller,
+            &key(&pods, &pod),
+            "/metadata/labels",
+            json!({}),
+        )
+        .await;
+        assert_eq!(
+            controller.view.get(&endpoints).unwrap()["subsets"],
+            json!([])
+        );
     }
 }

@@ -38,6 +38,12 @@ fn status_count(set: &Value, field: &str) -> i64 {
     number(set, &format!("/status/{field}")).unwrap_or(0)
 }
 
+/// Whether a set has pods that have not finished. Unlike its status, this counts terminating ones.
+fn has_pods(view: &View, set: &Value) -> bool {
+    let pods = view.controlled(set, "pods");
+    pods.iter().any(|pod| !super::pods::is_finished(pod))
+}
+
 fn revision(object: &Value) -> i64 {
     annotation(object, REVISION)
         .and_then(|text| text.parse().ok())
@@ -196,8 +202,7 @@ impl<'a> Rollout<'a> {
             .filter(|set| replicas(set) > 0)
             .map(|set| Self::scale(set, 0))
             .collect();
-        let has_pods = |set: &Arc<Value>| !view.controlled(set, "pods").is_empty();
-        if !running.is_empty() || self.old.iter().any(|set| has_pods(set)) {
+        if !running.is_empty() || self.old.iter().any(|set| has_pods(view, set)) {
             return running;
         }
         match self.new {
@@ -227,13 +232,13 @@ impl<'a> Rollout<'a> {
     }
 
     /// Removes empty sets beyond the revision history limit.
-    fn outdated(&self) -> Vec<Write> {
+    fn outdated(&self, view: &View) -> Vec<Write> {
         let keep = number(self.deployment, "/spec/revisionHistoryLimit").unwrap_or(10);
         let empty: Vec<&Arc<Value>> = self
             .old
             .iter()
             .copied()
-            .filter(|set| replicas(set) == 0 && status_count(set, "replicas") == 0)
+            .filter(|set| replicas(set) == 0 && !has_pods(view, set))
             .collect();
         let excess = empty
             .len()
@@ -301,7 +306,7 @@ fn changes(view: &View, rollout: &Rollout<'_>) -> Vec<Write> {
         rollout.roll()
     };
     if writes.is_empty() {
-        rollout.outdated()
+        rollout.outdated(view)
     } else {
         writes
     }

@@ -16,7 +16,7 @@ use super::crds;
 use super::garbage;
 use super::object::{Resource, is_dying, list, name, namespace, number, text};
 use super::simulate::claims;
-use super::simulate::pods::is_finished;
+use super::simulate::pods::{check_times, is_finished};
 
 /// Default grace period of a pod, in seconds.
 const GRACE_SECONDS: u64 = 30;
@@ -188,6 +188,20 @@ impl Checks {
         }
         krake_kube_kinds::admit(kind, old, object)?;
         krake_kube_kinds::fill_cluster_defaults(&kind.kind, object);
+        // A journal may have an object with an invalid time, and that object must stay writable.
+        let (known, mut causes) = (
+            old.map(check_times).unwrap_or_default(),
+            check_times(object),
+        );
+        causes.retain(|cause| !known.contains(cause));
+        if !causes.is_empty() {
+            return Err(ApiError::invalid(
+                &kind.group,
+                &kind.kind,
+                name(object),
+                causes,
+            ));
+        }
         match kind.kind.as_str() {
             "Namespace" => complete_namespace(old, object),
             "Service" => self.complete_service(kind, old, object).await?,

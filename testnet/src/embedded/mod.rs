@@ -11,11 +11,12 @@
 //! report the error of the real API server. There is one token, which has all rights. The Secrets
 //! of service accounts get it, too.
 //!
-//! Two annotations of a pod template let pods fail or start slowly:
+//! Annotations of a pod template control its pods:
 //!
 //! | annotation | effect |
 //! |---|---|
 //! | `testnet.krake.dev/ready-after: 5s` | ready only after that time |
+//! | `testnet.krake.dev/run-for: 20s` | a job's pods end after that time |
 //! | `testnet.krake.dev/fail: CrashLoopBackOff` | never ready, for this reason; a job's pods fail |
 
 mod admission;
@@ -46,7 +47,7 @@ use tokio_util::sync::CancellationToken;
 use self::admission::Checks;
 use self::controller::Controller;
 use self::journal::FileJournal;
-pub(crate) use self::simulate::pods::READY_AFTER_ANNOTATION;
+pub(crate) use self::simulate::pods::RUN_FOR_ANNOTATION;
 use crate::pod_proxy;
 
 /// The Kubernetes version that the API reports.

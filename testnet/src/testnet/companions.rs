@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use crate::client::NodeClient;
-use crate::embedded::READY_AFTER_ANNOTATION;
+use crate::embedded::RUN_FOR_ANNOTATION;
 
 /// The minute of the day at which the nightly Job is submitted.
 pub(crate) const NIGHTLY_AT: u32 = 17 * 60;
@@ -57,7 +57,7 @@ pub(super) async fn deploy(client: &NodeClient) -> anyhow::Result<()> {
 pub(crate) async fn submit_nightly(client: &NodeClient, hour: Duration) -> anyhow::Result<()> {
     let hours = |count: u32| format!("{}ms", (hour * count).as_millis());
     let mut pod = pod("nightly", ("8", "16Gi"));
-    pod["metadata"]["annotations"][READY_AFTER_ANNOTATION] = hours(2).into();
+    pod["metadata"]["annotations"][RUN_FOR_ANNOTATION] = hours(2).into();
     pod["spec"]["restartPolicy"] = "Never".into();
     let timing = json!({"krake.dev/finish-within": hours(24 - NIGHTLY_AT / 60), "krake.dev/duration": hours(2)});
     let job = json!({

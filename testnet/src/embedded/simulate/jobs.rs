@@ -6,9 +6,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::super::object::{
-    Key, is_dying, is_true, name, namespace, next_condition, number, text, uid,
+    Key, annotation, is_dying, is_true, name, namespace, next_condition, number, text, uid,
 };
 use super::super::view::View;
+use super::pods::RUN_FOR_ANNOTATION;
 use super::sets::{counts, create, pod_key};
 use super::{Clock, Outcome, Write, pod_of, pods, with_status};
 
@@ -29,18 +30,26 @@ pub(crate) fn step(view: &View, key: &Key, job: &Arc<Value>, clock: &Clock) -> O
         .filter(|pod| !is_dying(pod) && !pods::is_finished(pod))
         .collect();
     let parallel = number(job, "/spec/parallelism").unwrap_or(1).max(0);
-    // Without `completions`, one success is enough.
-    let wanted = number(job, "/spec/completions").unwrap_or(1).max(0);
+    let left = match number(job, "/spec/completions") {
+        Some(wanted) => wanted - succeeded,
+        // Without `completions`, no pod starts after the first success, and the others finish.
+        None if succeeded > 0 => active.len() as i64,
+        None => i64::MAX,
+    };
     let limit = number(job, "/spec/backoffLimit").unwrap_or(6);
     let suspended = job.pointer("/spec/suspend").and_then(Value::as_bool) == Some(true);
-    let done = succeeded >= wanted;
+    let done = left <= 0;
     let broken = failed > limit;
+    let deadline = deadline(job, clock).filter(|_| !suspended);
+    let late = deadline.is_some_and(|deadline| clock.now >= deadline);
     let mut writes = Vec::new();
-    let running = if done || broken || suspended {
+    let running = if done || broken || late || suspended {
         writes.extend(active.iter().map(|pod| Write::delete(&pod_key(pod), pod)));
         0
     } else {
-        let target = parallel.min(wanted - succeeded);
+        let target = parallel.min(left);
+        let surplus = active.iter().skip(usize::try_from(target).unwrap_or(0));
+        writes.extend(surplus.map(|pod| Write::delete(&pod_key(pod), pod)));
         let missing = (target - active.len() as i64).max(0);
         if view.is_open(namespace(job)) {
             let pod = new_pod(job);
@@ -87,12 +96,23 @@ pub(crate) fn step(view: &View, key: &Key, job: &Arc<Value>, clock: &Clock) -> O
             "BackoffLimitExceeded",
             "Job has reached the specified backoff limit",
         );
+    } else if late {
+        let message = "Job was active longer than specified deadline";
+        status["conditions"] = condition("Failed", "DeadlineExceeded", message);
     } else if suspended {
         status["conditions"] = condition("Suspended", "JobSuspended", "Job suspended");
     }
     let mut outcome = with_status(key, job, status);
     outcome.writes.extend(writes);
+    outcome.wake = deadline;
     outcome
+}
+
+/// The time at which a Job that has started fails, if it has `activeDeadlineSeconds`.
+fn deadline(job: &Value, clock: &Clock) -> Option<jiff::Timestamp> {
+    let seconds = u64::try_from(number(job, "/spec/activeDeadlineSeconds")?).ok()?;
+    let started = text(job, "/status/startTime").parse().ok()?;
+    Some(clock.after(started, Duration::from_secs(seconds)))
 }
 
 fn new_pod(job: &Value) -> Value {
@@ -104,6 +124,11 @@ fn new_pod(job: &Value) -> Value {
     ];
     let mut pod = pod_of(job, &template, &labels);
     pod["metadata"]["generateName"] = format!("{}-", name(job)).into();
+    if let Some(time) =
+        annotation(&template, RUN_FOR_ANNOTATION).or(annotation(job, RUN_FOR_ANNOTATION))
+    {
+        pod["metadata"]["annotations"][RUN_FOR_ANNOTATION] = time.into();
+    }
     pod
 }
 
@@ -192,5 +217,42 @@ mod tests {
         assert!(is_true(world.object(&key), "Complete"));
         world.run_quietly();
         assert!(world.view.get(&key).is_none());
+    }
+
+    /// Runs a Job with pods of 20 s in a cluster for three pods. Returns the seconds until its
+    /// end, the most pods that ran at once, and the reason of its end.
+    fn timed(annotations: Value, more: Value) -> String {
+        let mut world = World::new("300m", 20);
+        let mut job = job(annotations, more);
+        job["metadata"]["annotations"][RUN_FOR_ANNOTATION] = "20s".into();
+        let (key, start, mut most) = (world.create("batch", "jobs", job), world.now, 0);
+        world.run(Duration::from_secs(600), &mut |world| {
+            most = most.max(world.ready_pods());
+        });
+        assert_eq!(world.view.used("t-1").cpu_millis, 0);
+        let reason = text(world.object(&key), "/status/conditions/0/reason");
+        let seconds = world.now.duration_since(start).as_secs();
+        format!("{seconds}s {most} {reason}")
+    }
+
+    #[test]
+    fn pods_run_for_their_time_and_then_free_their_capacity() {
+        let with = |more| timed(json!({}), more);
+        assert_eq!(with(json!({})), "20s 1 CompletionsReached");
+        assert_eq!(
+            with(json!({"completions": 5, "parallelism": 2})),
+            "60s 2 CompletionsReached"
+        );
+        assert_eq!(with(json!({"parallelism": 4})), "40s 3 CompletionsReached");
+        assert_eq!(
+            with(json!({"activeDeadlineSeconds": 7})),
+            "7s 1 DeadlineExceeded"
+        );
+    }
+
+    #[test]
+    fn a_template_overrides_the_run_time_and_can_fail_after_it() {
+        let annotations = json!({RUN_FOR_ANNOTATION: "5s", FAIL_ANNOTATION: "Error"});
+        assert_eq!(timed(annotations, json!({})), "15s 1 BackoffLimitExceeded");
     }
 }

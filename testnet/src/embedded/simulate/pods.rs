@@ -1,14 +1,12 @@
 //! Scheduler and kubelets: a pod is placed on a node with enough room, starts, becomes ready, and
 //! ends.
-//!
-//! Two annotations of a pod (or its template) let it start slowly or fail:
-//! `testnet.krake.dev/ready-after: 5s` and `testnet.krake.dev/fail: CrashLoopBackOff`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use krake_kube_api::Cause;
 use krake_model::Resources;
 use krake_model::resources::{parse_quantity, parse_quantity_millis};
 use serde_json::{Value, json};
@@ -21,12 +19,14 @@ use super::{Clock, Outcome, Write};
 
 /// Time from the start of containers until they are ready.
 const READY_AFTER: Duration = Duration::from_millis(30);
-/// Run time of a job's pod.
+/// Default run time of a pod that ends by itself.
 const RUN_TIME: Duration = Duration::from_millis(50);
 /// Time that containers need to stop.
 const END_TIME: Duration = Duration::from_millis(20);
 /// Annotation with the time until a pod is ready, such as `5s`.
-pub(crate) const READY_AFTER_ANNOTATION: &str = "testnet.krake.dev/ready-after";
+const READY_AFTER_ANNOTATION: &str = "testnet.krake.dev/ready-after";
+/// Annotation with the time for which a pod runs before it ends.
+pub(crate) const RUN_FOR_ANNOTATION: &str = "testnet.krake.dev/run-for";
 /// Annotation with the reason why a pod's containers never become ready.
 pub(crate) const FAIL_ANNOTATION: &str = "testnet.krake.dev/fail";
 
@@ -306,10 +306,44 @@ enum State<'a> {
     Failed(&'a str),
 }
 
-fn ready_after(pod: &Value) -> Duration {
-    annotation(pod, READY_AFTER_ANNOTATION)
-        .and_then(|text| humantime::parse_duration(text).ok())
-        .unwrap_or(READY_AFTER)
+fn time(pod: &Value, key: &str) -> Option<Duration> {
+    humantime::parse_duration(annotation(pod, key)?).ok()
+}
+
+/// The errors in the times of an object and of its pod template.
+pub(crate) fn check_times(object: &Value) -> Vec<Cause> {
+    let template = &object["spec"]["template"];
+    let ends = object["kind"] == "Job" || can_end(object);
+    let mut causes = Vec::new();
+    for (path, part) in [("", object), ("spec.template.", template)] {
+        for key in [READY_AFTER_ANNOTATION, RUN_FOR_ANNOTATION] {
+            let Some(value) = annotation(part, key) else {
+                continue;
+            };
+            let why = if time(part, key).is_none() {
+                "must be a time with a unit, such as 20s"
+            } else if key == RUN_FOR_ANNOTATION && !ends {
+                "needs a Job, or a Pod with restartPolicy Never or OnFailure"
+            } else {
+                continue;
+            };
+            let field = format!("{path}metadata.annotations[{key}]");
+            causes.push(Cause::new(
+                field,
+                format!("Invalid value: {value:?}: {why}"),
+            ));
+        }
+    }
+    causes
+}
+
+fn can_end(pod: &Value) -> bool {
+    is_of_job(pod) || matches!(text(pod, "/spec/restartPolicy"), "Never" | "OnFailure")
+}
+
+/// Whether Helm waits for the end of a pod, as in `helm test`.
+fn is_hook(pod: &Value) -> bool {
+    can_end(pod) && annotation(pod, "helm.sh/hook").is_some()
 }
 
 fn is_of_job(pod: &Value) -> bool {
@@ -324,15 +358,20 @@ fn run(kubelets: &mut Kubelets, key: &Key, pod: &Value, clock: &Clock) -> Outcom
     let is_known = kubelets.started.contains_key(id);
     let since = *kubelets.started.entry(id.to_owned()).or_insert(clock.now);
     let mut wake = None;
-    let state = if let Some(reason) = annotation(pod, FAIL_ANNOTATION) {
+    let failure = annotation(pod, FAIL_ANNOTATION);
+    let run_for = time(pod, RUN_FOR_ANNOTATION).filter(|_| can_end(pod));
+    let state = if let (Some(reason), None) = (failure, run_for) {
         if is_of_job(pod) || text(pod, "/spec/restartPolicy") == "Never" {
             State::Failed(reason)
         } else {
             State::Waiting(reason)
         }
     } else {
-        let ready = clock.after(since, ready_after(pod));
-        let done = clock.after(ready, RUN_TIME);
+        let ready = clock.after(
+            since,
+            time(pod, READY_AFTER_ANNOTATION).unwrap_or(READY_AFTER),
+        );
+        let done = clock.after(ready, run_for.unwrap_or(RUN_TIME));
         if clock.now < ready {
             wake = Some(ready);
             if was_running && !is_known {
@@ -342,13 +381,13 @@ fn run(kubelets: &mut Kubelets, key: &Key, pod: &Value, clock: &Clock) -> Outcom
             } else {
                 State::Starting
             }
-        } else if !is_of_job(pod) {
+        } else if run_for.is_none() && !is_of_job(pod) && !is_hook(pod) {
             State::Ready
         } else if clock.now < done {
             wake = Some(done);
             State::Ready
         } else {
-            State::Succeeded
+            failure.map_or(State::Succeeded, State::Failed)
         }
     };
     let mut outcome = super::with_status(key, pod, status(pod, pod, &state, clock));
@@ -407,7 +446,7 @@ fn status(pod: &Value, old: &Value, state: &State<'_>, clock: &Clock) -> Value {
         "qosClass": text(old, "/status/qosClass"),
         "containerStatuses": list(pod, "/spec/containers")
             .iter()
-            .map(|container| container_status(container, old, state, started, now))
+            .map(|container| container_status(container, old, state, now))
             .collect::<Vec<_>>(),
     });
     if status["qosClass"] == "" {
@@ -441,13 +480,7 @@ fn quality(pod: &Value) -> &'static str {
     }
 }
 
-fn container_status(
-    container: &Value,
-    old: &Value,
-    state: &State<'_>,
-    started: &str,
-    now: &str,
-) -> Value {
+fn container_status(container: &Value, old: &Value, state: &State<'_>, now: &str) -> Value {
     let name = text(container, "/name");
     let before = list(old, "/status/containerStatuses")
         .iter()
@@ -459,7 +492,7 @@ fn container_status(
         .map(|before| text(before, "/state/running/startedAt"))
         .filter(|since| !since.is_empty())
         .unwrap_or(now);
-    let ended = |reason: &str, code: i64| json!({"terminated": {"reason": reason, "exitCode": code, "startedAt": started, "finishedAt": now}});
+    let ended = |reason: &str, code: i64| json!({"terminated": {"reason": reason, "exitCode": code, "startedAt": running_since, "finishedAt": now}});
     let (ready, restarts, what) = match state {
         State::Starting => (
             false,
@@ -631,5 +664,36 @@ mod tests {
         assert_eq!(place(&world.view, &tolerant), Ok("t-1".to_owned()));
         let choosy = json!({"spec": {"containers": [], "nodeSelector": {"x": "y"}, "tolerations": [{"operator": "Exists"}]}});
         assert!(refused(&choosy).contains("didn't match Pod's node affinity/selector"));
+    }
+
+    #[test]
+    fn a_pod_without_a_job_ends_if_it_has_a_run_time_or_is_a_hook() {
+        for (annotations, policy, phase) in [
+            (json!({RUN_FOR_ANNOTATION: "5s"}), "OnFailure", "Succeeded"),
+            (json!({"helm.sh/hook": "test"}), "Never", "Succeeded"),
+            (json!({"helm.sh/hook": "test"}), "Always", "Running"),
+            (json!({}), "Never", "Running"),
+        ] {
+            let mut world = World::new("4", 10);
+            let key = pod(&mut world, "a", annotations, "1");
+            world.edit(&key, |pod| pod["spec"]["restartPolicy"] = policy.into());
+            world.run_quietly();
+            assert_eq!(world.object(&key)["status"]["phase"], phase);
+        }
+    }
+
+    #[test]
+    fn a_time_that_would_have_no_effect_is_an_error() {
+        for (kind, key, value, errors) in [
+            ("Job", RUN_FOR_ANNOTATION, "1m 30s", 0),
+            ("Job", RUN_FOR_ANNOTATION, "20", 2),
+            ("Job", READY_AFTER_ANNOTATION, "-1s", 2),
+            ("Deployment", RUN_FOR_ANNOTATION, "20s", 2),
+        ] {
+            let metadata = json!({"annotations": {key: value}});
+            let spec = json!({"template": {"metadata": metadata}});
+            let object = json!({"kind": kind, "metadata": metadata, "spec": spec});
+            assert_eq!(check_times(&object).len(), errors, "{object}");
+        }
     }
 }

@@ -6,7 +6,7 @@
 //! (`simulate`). A journal keeps the objects across restarts; all pods then start again, as after a
 //! power failure.
 //!
-//! Unsupported requests (logs, exec, binding, eviction, `CronJob`) get an error (405, 415 or 501)
+//! Unsupported requests (exec, binding, eviction, `CronJob`) get an error (405, 415 or 501)
 //! with an explanation, and never a success. For pods with an unknown priority class, controllers
 //! report the error of the real API server. There is one token, which has all rights. The Secrets
 //! of service accounts get it, too.
@@ -25,6 +25,7 @@ mod crds;
 mod garbage;
 mod journal;
 mod kinds;
+mod logs;
 mod object;
 mod server;
 mod simulate;
@@ -144,6 +145,11 @@ pub async fn serve(options: Options, stop: CancellationToken) -> anyhow::Result<
         namespaces: find("namespaces")?,
         services: find("services")?,
     };
+    let logs = Arc::new(logs::Logs {
+        store: Arc::clone(&store),
+        pods: find("pods")?,
+        site: server::site_of(&dir),
+    });
     let service = Arc::new(Service {
         registry: Arc::clone(&registry),
         store: Arc::clone(&store) as Arc<dyn krake_kube_api::Store>,
@@ -165,7 +171,7 @@ pub async fn serve(options: Options, stop: CancellationToken) -> anyhow::Result<
         pod_proxy::run(options).await
     };
     let served = tokio::select! {
-        served = server::serve(&dir, listener, address, service, token, stop) => served,
+        served = server::serve(&dir, listener, address, service, logs, token, stop) => served,
         failed = pods => failed,
     };
     controller.abort();

@@ -1,5 +1,5 @@
-//! The HTTP server: authentication, kubeconfig and health checks. All other requests go to the
-//! service.
+//! The HTTP server: authentication, kubeconfig, health checks and logs. All other requests go to
+//! the service.
 
 use std::io::Write as _;
 use std::net::SocketAddr;
@@ -18,6 +18,8 @@ use krake_kube_api::serve::{Certificate, ConnectionLimit};
 use krake_kube_api::{ApiError, Service};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
+
+use super::logs::{Logs, pod_in};
 
 /// Connection limit. A few nodes and some clients need far fewer, and it is half of the usual limit
 /// on open files.
@@ -120,7 +122,12 @@ fn unauthorized() -> Response {
     krake_kube_api::service::respond(401, &error.to_status()).into_response()
 }
 
-async fn answer(service: Arc<Service>, token: Arc<str>, request: Request) -> Response {
+async fn answer(
+    service: Arc<Service>,
+    logs: Arc<Logs>,
+    token: Arc<str>,
+    request: Request,
+) -> Response {
     if matches!(request.uri().path(), "/livez" | "/readyz" | "/healthz") {
         return (StatusCode::OK, "ok").into_response();
     }
@@ -136,6 +143,13 @@ async fn answer(service: Arc<Service>, token: Arc<str>, request: Request) -> Res
     if !good {
         return unauthorized();
     }
+    let uri = request.uri().clone();
+    if request.method() == http::Method::GET
+        && let Some(pod) = pod_in(uri.path())
+    {
+        let answer = logs.answer(pod, &uri).await;
+        return answer.unwrap_or_else(|error| krake_kube_api::service::failure(&error));
+    }
     let response: Response<Body> = service.handle(request).await;
     response
 }
@@ -146,6 +160,7 @@ pub(crate) async fn serve(
     listener: tokio::net::TcpListener,
     address: SocketAddr,
     service: Arc<Service>,
+    logs: Arc<Logs>,
     token: Arc<str>,
     stop: CancellationToken,
 ) -> anyhow::Result<()> {
@@ -156,7 +171,12 @@ pub(crate) async fn serve(
     write_secret(&dir.join("kubeconfig"), &config)?;
     tracing::info!(%address, site, "an embedded cluster serves");
     let router = Router::new().fallback(move |request: Request| {
-        answer(Arc::clone(&service), Arc::clone(&token), request)
+        answer(
+            Arc::clone(&service),
+            Arc::clone(&logs),
+            Arc::clone(&token),
+            request,
+        )
     });
     let limit = ConnectionLimit::new(CONNECTIONS);
     let serving = krake_kube_api::serve::serve(listener, &certificate, router, limit, stop.clone());

@@ -326,7 +326,12 @@ fn what_is_not_offered_is_said_and_never_a_success() {
     let file = cluster.file("web", &[deployment("x:1", &json!({}))]);
     cluster.ok(&format!("apply -f {file}"));
     cluster.ok("rollout status deploy/web --timeout=30s");
-    cluster.refused("logs deploy/web", "no subresource log");
+    assert!(
+        cluster
+            .ok("logs deploy/web")
+            .contains("This pod is simulated")
+    );
+    cluster.refused("exec deploy/web -- true", "no subresource exec");
     let template = deployment("x:1", &json!({}))["spec"]["template"].take();
     let cron = json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": {"name": "c"},
         "spec": {"schedule": "@daily", "jobTemplate": {"spec": {"template": template}}}});

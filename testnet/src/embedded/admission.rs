@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 
 use super::crds;
 use super::garbage;
-use super::object::{Resource, is_dying, list, name, namespace, number, text};
+use super::object::{Resource, annotation, is_dying, list, name, namespace, number, text};
 use super::simulate::claims;
-use super::simulate::pods::{check_times, is_finished};
+use super::simulate::pods::{FAIL_ANNOTATION, check_times, is_finished};
 
 /// Default grace period of a pod, in seconds.
 const GRACE_SECONDS: u64 = 30;
@@ -202,6 +202,7 @@ impl Checks {
                 causes,
             ));
         }
+        let fails = |object: &Value| annotation(object, FAIL_ANNOTATION).is_some();
         match kind.kind.as_str() {
             "Namespace" => complete_namespace(old, object),
             "Service" => self.complete_service(kind, old, object).await?,
@@ -213,6 +214,11 @@ impl Checks {
                     "spec.resources.requests.storage",
                     why,
                 ));
+            }
+            // The only token has all permissions, so this annotation stands for a missing one.
+            "PersistentVolume" if old.is_some_and(fails) && fails(object) => {
+                let why = format!("the volume has the annotation {FAIL_ANNOTATION}");
+                return Err(ApiError::forbidden(why));
             }
             "Secret"
                 if object["type"] == "kubernetes.io/service-account-token"

@@ -16,6 +16,7 @@ use super::kinds::PRIORITY_CLASSES;
 use super::object::{
     Key, Resource, controller, is_dying, key, list, namespace, resource, text, uid,
 };
+use super::simulate::claims::volume_key;
 use super::simulate::pods::Kubelets;
 use super::simulate::{Clock, Write, step};
 use super::view::View;
@@ -207,6 +208,15 @@ impl Controller {
                         self.concern_owners(&set);
                     }
                 }
+            }
+            ("", "persistentvolumeclaims") if gone => {
+                self.due.insert(volume_key(object));
+            }
+            ("", "persistentvolumes") => {
+                let volume = key(changed, object);
+                let claims = self.view.all(&resource("", "persistentvolumeclaims"));
+                let claims = claims.filter(|(_, claim)| volume_key(claim) == volume);
+                self.due.extend(claims.map(|(key, _)| key.clone()));
             }
             ("", "nodes") => {
                 self.due.extend(self.view.unscheduled());
@@ -501,5 +511,29 @@ mod tests {
             controller.view.get(&endpoints).unwrap()["subsets"],
             json!([])
         );
+    }
+
+    #[tokio::test]
+    async fn a_volume_can_be_rebound_and_goes_with_its_last_claim() {
+        let claims = resource("", "persistentvolumeclaims");
+        let claim = |name: &str, phase: &str| {
+            json!({"metadata": {"name": name, "namespace": "default"},
+            "spec": {"volumeName": "pvc-1"}, "status": {"phase": phase}})
+        };
+        // Older journals have bound claims without volumes.
+        let (old, new) = (claim("old", "Bound"), claim("new", "Pending"));
+        let mut controller = cluster(&[(&claims, &old), (&claims, &new)]).await;
+        let (volume, old, new) = (volume_key(&old), key(&claims, &old), key(&claims, &new));
+        let waiting = controller.view.get(&new).unwrap();
+        assert_eq!(waiting["status"]["phase"], "Pending");
+        let reference = json!({"name": "new", "uid": uid(waiting)});
+        edit(&mut controller, &volume, "/spec/claimRef", reference).await;
+        for (key, phase, stays) in [(old, "Lost", true), (new, "Bound", false)] {
+            let claim = controller.view.get(&key).unwrap();
+            assert_eq!(claim["status"]["phase"], phase);
+            controller.remove(&key, revision_of(claim)).await.unwrap();
+            rest(&mut controller).await;
+            assert_eq!(controller.view.get(&volume).is_some(), stays);
+        }
     }
 }

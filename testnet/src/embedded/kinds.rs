@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use krake_kube_api::Kind;
+use krake_kube_api::{Column, Kind};
 use serde_json::json;
 
 /// The group and the plural of priority classes.
@@ -34,10 +34,36 @@ fn priority_class() -> Kind {
     }
 }
 
+/// The driver rebinds these volumes to set a kept claim aside.
+fn persistent_volume() -> Kind {
+    let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let mut columns = vec![
+        Column::new("Capacity", ".spec.capacity.storage", "Its size"),
+        Column::new("Status", ".status.phase", "Whether a claim has it"),
+        Column::new("Claim", ".spec.claimRef.name", "The name of its claim"),
+    ];
+    columns.extend(krake_kube_kinds::columns::age_only());
+    Kind {
+        group: String::new(),
+        kind: "PersistentVolume".to_owned(),
+        plural: "persistentvolumes".to_owned(),
+        singular: "persistentvolume".to_owned(),
+        short_names: vec!["pv".to_owned()],
+        status: true,
+        schema: Some(json!({
+            "type": "object", "x-kubernetes-patch-strategy": "merge",
+            "properties": {"spec": any, "status": any},
+        })),
+        columns,
+        ..priority_class()
+    }
+}
+
 /// All built-in kinds.
 pub(crate) fn builtin() -> Vec<Kind> {
     let mut kinds = krake_kube_kinds::all();
     kinds.extend([krake_kube_kinds::definitions::kind(), priority_class()]);
+    kinds.push(persistent_volume());
     kinds.extend(krake_kube_api::review::kinds());
     kinds
 }

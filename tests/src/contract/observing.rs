@@ -155,9 +155,11 @@ pub(super) async fn what_never_got_a_volume_has_no_data(site: Site) -> Result<()
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
     let workload = site.app("shop", vec![set]);
     apply(&backend, &workload).await?;
-    // The embedded cluster has a volume for every claim. On a real one, the test must create it.
+    // The embedded cluster has no storage classes, and a volume for every claim. On a real one,
+    // the test must create the volume.
     let volumes = "/api/v1/persistentvolumes";
-    if api.get(volumes).await?.is_some() {
+    let classes = "/apis/storage.k8s.io/v1/storageclasses";
+    if api.get(classes).await?.is_some() {
         let claims = format!("/api/v1/namespaces/{place}/persistentvolumeclaims/data-db-0");
         eventually("it has a claim", || api.get(&claims)).await?;
         observed(&backend, workload.uid, "it has no data", |seen| {

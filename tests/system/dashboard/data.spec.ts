@@ -65,7 +65,7 @@ test("a start without data is not green until it is confirmed", async ({ page })
   await page.goto("/ui/apps");
   await expect(row).toContainText("Running");
   krakectl("delete app cache --wait");
-  // The embedded cluster cannot set them aside, which would be a finding in later tests.
+  // Later tests share this testnet, and start without kept volumes.
   for (const volume of krakectl("get volumes -o name").split("\n").filter(Boolean))
     krakectl(`delete ${volume} --yes`);
 });

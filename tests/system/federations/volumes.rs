@@ -33,6 +33,18 @@ fn uid_at(net: &Testnet, site: &str, claim: &str) -> Option<Value> {
     claim.map(|claim| claim["metadata"]["uid"].clone())
 }
 
+/// Keeps a site from setting a claim aside, as if its node lacked the permission.
+fn forbid_changes_to_volume(net: &Testnet, site: &str, claim: &str) {
+    let name = format!(
+        "pvc-{}",
+        uid_at(net, site, claim).unwrap().as_str().unwrap()
+    );
+    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {"name": name, "annotations": {"testnet.krake.dev/fail": "Forbidden"}}});
+    let path = format!("/api/v1/persistentvolumes/{name}");
+    net.site(site).cluster_put(&path, &volume);
+}
+
 fn is_gone(net: &Testnet, volume: &str) {
     wait_for(&format!("{volume} is gone"), SOON, || {
         node(net).get(&["volumes", volume]).is_none().then_some(())
@@ -81,18 +93,18 @@ fn a_move_with_data_needs_the_word_of_its_user(net: &Testnet) {
     );
     succeeded(&ctl(net, "move wiki --to paris --abandon-data --wait"));
     assert_eq!(kept(net, "wiki.stockholm.pages")["reason"], "Moved");
-    // These clusters have no persistent volumes, so nothing can be set aside.
-    refused(
-        &ctl(net, "move wiki --to stockholm --abandon-data --wait"),
-        &flags[1..],
-    );
-    refused(&ctl(net, "doctor"), &["patch persistentvolumes"]);
+    forbid_changes_to_volume(net, "paris", "pages");
     succeeded(&ctl(
         net,
         "move wiki --to stockholm --use-kept-volumes --wait",
     ));
     assert_eq!(uid_at(net, "stockholm", "pages"), pages);
     kept(net, "wiki.paris.pages");
+    refused(
+        &ctl(net, "move wiki --to paris --abandon-data --wait"),
+        &flags[1..],
+    );
+    refused(&ctl(net, "doctor"), &["patch persistentvolumes"]);
     succeeded(&ctl(net, "move wiki --auto"));
     let said = succeeded(&ctl(net, "site drain stockholm --timeout 1h"));
     assert!(

@@ -120,6 +120,7 @@ pub(crate) fn step(
         ("", "pods") => pods::step(view, kubelets, key, object, clock),
         ("", "persistentvolumeclaims") => claims::step(view, key, object),
         _ if dying => Outcome::default(),
+        ("", "persistentvolumes") => claims::volume(view, key, object),
         ("apps", "deployments") => deployments::step(view, key, object, clock),
         ("apps", "replicasets") => sets::replica_set(view, key, object, clock),
         ("apps", "statefulsets") => sets::stateful_set(view, key, object),

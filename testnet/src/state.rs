@@ -5,7 +5,8 @@
 //! DIR/lock              held while state.json is changed
 //! DIR/krakectl.toml     contexts for krakectl: `testnet`, and one for each site
 //! DIR/day.json, day.log the day that is played, and where applications ran in each hour
-//! DIR/ZONE-ca.crt       the CA of the demo application; ZONE.pem has its certificate and key
+//! DIR/ZONE-ca.crt       the CA for HTTPS, with its key in ZONE-ca.key
+//! DIR/ZONE.pem          the certificate and key of the gateways; errors are in certificates.log
 //! DIR/sites/NAME/       node.toml, node.log, api.kubeconfig, data/ (of the node), cluster/,
 //!                       gateway.toml, gateway.log
 //! ```
@@ -221,6 +222,9 @@ pub struct State {
     /// Whether namespaces get their real names at the sites. Older testnets keep `krake-NAME`.
     #[serde(default)]
     pub real_names: bool,
+    /// The process that adds names to the certificate of the gateways, when it was last started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<ProcessId>,
 }
 
 impl State {
@@ -242,6 +246,7 @@ impl State {
             network: None,
             gateways: None,
             real_names: false,
+            issuer: None,
         }
     }
 
@@ -293,7 +298,10 @@ impl State {
         let player = self.day.as_ref().and_then(|day| day.player);
         let sites = self.sites.iter().flat_map(SiteState::alive);
         let network = self.network.iter().flat_map(Network::processes);
-        let others = network.chain(player).filter(|process| process.is_alive());
+        let others = network
+            .chain(player)
+            .chain(self.issuer)
+            .filter(|process| process.is_alive());
         sites.chain(others).collect()
     }
 }

@@ -423,7 +423,7 @@ fn an_interrupt_stops_everything_at_any_time() {
         if name == "down" {
             let down = run(&dir, &["down"]);
             let told = text(&down.stdout);
-            assert!(told.starts_with("stopped 4 processes of "), "{told}");
+            assert!(told.starts_with("stopped 5 processes of "), "{told}");
         } else {
             let holder = ProcessId::of(up.id()).unwrap();
             assert!(holder.signal(nix::sys::signal::Signal::SIGINT));

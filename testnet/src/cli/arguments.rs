@@ -105,6 +105,9 @@ pub enum Command {
     /// Play the day of a running testnet
     #[command(hide = true)]
     PlayDay,
+    /// Add new namespaces to the certificate of a running testnet
+    #[command(hide = true)]
+    IssueCertificates,
     /// Pass on the connections or datagrams of the socket at the standard input
     #[command(hide = true)]
     Relay {

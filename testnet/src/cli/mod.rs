@@ -39,8 +39,10 @@ pub fn main() -> ExitCode {
 }
 
 async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
-    if let Command::EmbeddedCluster(_) | Command::PodProxy(_) | Command::LoadBalancer(_) =
-        arguments.command
+    if let Command::EmbeddedCluster(_)
+    | Command::PodProxy(_)
+    | Command::LoadBalancer(_)
+    | Command::IssueCertificates = arguments.command
     {
         tracing_subscriber::fmt()
             .with_writer(std::io::stderr)
@@ -56,6 +58,7 @@ async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::LoadBalancer(options) => crate::load_balancer::run(options).await,
         Command::Up(options) => return up::up(directory, options).await,
         Command::PlayDay => crate::day::play(&directory, print).await?,
+        Command::IssueCertificates => crate::DemoCertificate::follow(&directory).await?,
         Command::Status { output } => status::status(&directory, output).await?,
         Command::Down { purge } => return down(&directory, purge).await,
         Command::Logs(options) => logs::logs(&directory, &options).await?,

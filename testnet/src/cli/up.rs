@@ -278,15 +278,20 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
         {
             let host = demo_host(state);
             url = Some(format!("http://{host}:{}", gateway.http.port()));
-            if let Some(files) = testnet.demo_certificate(state) {
-                let (ca, port) = (short(&files.ca), gateway.tls.port());
-                lines.extend([
-                    "It answers HTTPS, with a CA that only this testnet has:".to_owned(),
-                    format!("  curl --cacert {ca} https://{host}:{port}"),
-                    String::new(),
-                ]);
-            }
         }
+    }
+    if let Some(files) = testnet.demo_certificate(state)
+        && let Some(gateway) = demo_gateway(state, runs_at.as_deref())
+    {
+        let (ca, port, mut host) = (short(&files.ca), gateway.tls.port(), demo_host(state));
+        if url.is_none() {
+            host = host.replacen("shop.default", "NAME.NAMESPACE", 1);
+        }
+        lines.extend([
+            "HTTPS works in every namespace, with a CA that only this testnet has:".to_owned(),
+            format!("  curl --cacert {ca} https://{host}:{port}"),
+            String::new(),
+        ]);
     }
     if let Some(link) = dashboard(testnet, runs_at.as_deref()).await {
         let krakectl = &words.krakectl;

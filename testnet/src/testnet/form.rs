@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
 use super::{CONTEXT, DEMO, Testnet, UpOptions, is_ready};
-use crate::certificates::{self, DemoCertificate};
+use crate::certificates::DemoCertificate;
 use crate::client::NodeClient;
 use crate::day::Day;
 use crate::process::{LOOK, look_among, spawn_detached};
@@ -62,11 +62,7 @@ impl Testnet {
     ) -> anyhow::Result<Self> {
         self.starter.get_kubernetes(&self.progress).await?;
         let state = &self.create_network()?;
-        // A restart without the option still has the demo application, and keeps its certificate.
-        let has_demo = options.demo || DemoCertificate::of(&self.directory, state).is_some();
-        if has_demo && self.programs().knows(certificates::KEY) {
-            DemoCertificate::ensure(&self.directory, state)?;
-        }
+        DemoCertificate::ensure(&self.directory, state)?;
         for site in &state.sites {
             self.starter.write_files(site, state)?;
         }
@@ -84,6 +80,9 @@ impl Testnet {
                 self.directory.path().display()
             )
         })??;
+        if self.demo_certificate(state).is_some() {
+            self.start_issuer()?;
+        }
         let has_gateways = self.has_gateways(state).await?;
         if has_gateways {
             self.until_linked(state).await?;
@@ -98,6 +97,20 @@ impl Testnet {
             self.start_day()?;
         }
         Ok(self)
+    }
+
+    fn start_issuer(&self) -> anyhow::Result<()> {
+        let path = self.directory.path();
+        let arguments = [
+            "issue-certificates".to_owned(),
+            format!("--dir={}", path.display()),
+        ];
+        let log = path.join("certificates.log");
+        let issuer = spawn_detached(&self.programs().testnet, &arguments, &[], &log)?;
+        self.directory.update(|state| {
+            state.issuer = Some(issuer);
+            Ok(())
+        })
     }
 
     fn start_day(&self) -> anyhow::Result<()> {

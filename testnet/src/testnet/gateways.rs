@@ -30,7 +30,7 @@ impl Testnet {
         addresses.with_context(|| format!("{site} has no gateway with public addresses"))
     }
 
-    /// The certificate with which the gateways serve the demo application, if the testnet made one.
+    /// The certificate with which the gateways serve HTTPS, if the testnet made one.
     pub fn demo_certificate(&self, state: &State) -> Option<DemoCertificate> {
         self.starter.demo_certificate(state)
     }
@@ -168,7 +168,7 @@ mod tests {
     use crate::state::Directory;
 
     #[test]
-    fn the_demo_keeps_its_certificate_until_the_user_configures_tls() {
+    fn a_testnet_keeps_its_certificate_until_the_user_configures_tls() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         let directory = Directory::new(dir.path()).unwrap();
@@ -186,6 +186,9 @@ mod tests {
         assert_eq!(pair.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         let first = std::fs::read(&pair).unwrap();
         assert_eq!(std::fs::read(ensure(&state).unwrap().pair).unwrap(), first);
+        // Older testnets have discarded the key of their CA, and need a new CA.
+        std::fs::remove_file(directory.path().join("localhost-ca.key")).unwrap();
+        assert_ne!(std::fs::read(ensure(&state).unwrap().pair).unwrap(), first);
         let mut set = |key: &str, value: &str| {
             state.settings.insert(key.to_owned(), value.to_owned());
             ensure(&state)

@@ -62,7 +62,9 @@ impl World {
         let pebble = Pebble::start(scratch.path(), [acme, management], loopback(resolver), http);
         let (grpc, pod_proxy) = grpc_pods(grpc);
         let zone = format!("gateway.zone={ZONE}");
-        let net = Testnet::up(&["--sites", "3", "--gateways", "--set", &zone]);
+        // Gateways do not order the names that the testnet's own certificate covers.
+        let no_files = "--set=gateway.certificates=[]";
+        let net = Testnet::up(&["--sites", "3", "--gateways", "--set", &zone, no_files]);
         let servers = SITES.map(|site| SocketAddr::from((address(net.site(site)), dns)));
         let world = Self {
             resolver: Resolver::start(loopback(resolver), servers.to_vec()),

@@ -11,6 +11,7 @@ mod contract;
 mod custom;
 mod dependents;
 mod disks;
+mod embedded;
 mod exclusive;
 mod gateways;
 mod hanging_cluster;

@@ -9,6 +9,8 @@ use crate::index::{CHUNK, SEPARATOR};
 
 /// The deepest directory. Each level takes a file descriptor and some stack.
 pub(crate) const MAX_DEPTH: usize = 256;
+/// The stack of the thread that walks directories. Unoptimised code takes over 8 KiB for a level.
+pub(crate) const STACK_BYTES: usize = MAX_DEPTH * 64 * 1024;
 /// The largest file in bytes, which is that of ext4.
 pub(crate) const MAX_SIZE: u64 = 1 << 44;
 /// The longest name in bytes that Linux allows.

@@ -105,7 +105,11 @@ impl Mover {
             shared,
             control,
             data,
-            worker: Some(thread::spawn(work)),
+            worker: Some(
+                thread::Builder::new()
+                    .stack_size(change::STACK_BYTES)
+                    .spawn(work)?,
+            ),
         })
     }
 

@@ -1,7 +1,7 @@
 //! The plan of a Job that waits, from one look at the forecasts to the next. Owners and sites
 //! share it.
 
-use krake_model::jobs::{JobState, JobStatus};
+use krake_model::jobs::{JobState, JobStatus, MORE};
 use krake_model::{AppUid, Timestamp};
 use krake_spec::definitions::Definitions;
 use krake_workload::digest;
@@ -103,9 +103,10 @@ fn savings(start: &Start, definitions: &Definitions) -> Vec<String> {
             "{chosen:.places$} instead of {at_once:.places$} {}",
             definition.unit
         );
+        let more = if chosen > at_once { MORE } else { "" };
         (is_better && percent >= 1.0).then(|| match percent.is_finite() {
-            true => format!("{percent}% {metric} ({})", values.trim_end()),
-            false => format!("{metric} ({})", values.trim_end()),
+            true => format!("{percent}% {more}{metric} ({})", values.trim_end()),
+            false => format!("{more}{metric} ({})", values.trim_end()),
         })
     };
     start.gains.iter().filter_map(saving).collect()

@@ -86,9 +86,9 @@ fn next_job(application: &Value) -> Value {
     };
     let text = format!("{} at {}", job.start.to_seconds_string(), job.site);
     let saves = job.saves.iter().filter_map(|one| one.split(" (").next());
-    match Vec::from_iter(saves).join(", ") {
+    match krake_model::jobs::benefits(saves) {
         saves if saves.is_empty() => text.into(),
-        saves => format!("{text}, saves {saves}").into(),
+        saves => format!("{text}, {saves}").into(),
     }
 }
 

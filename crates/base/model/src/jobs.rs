@@ -81,9 +81,26 @@ impl JobStatus {
         };
         match self.saves.is_empty() {
             true => text,
-            false => format!("{text}; by {basis}, that saves {}", self.saves.join(", ")),
+            false => format!(
+                "{text}; by {basis}, that {}",
+                benefits(self.saves.iter().map(String::as_str))
+            ),
         }
     }
+}
+
+/// The word before the metric in an entry of [`JobStatus::saves`], if higher values are better.
+pub const MORE: &str = "more ";
+
+/// Entries of [`JobStatus::saves`] with their verbs: `saves 57% carbon and gets 20% more erf`.
+pub fn benefits<'a>(entries: impl Iterator<Item = &'a str>) -> String {
+    let is_gain = |entry: &&str| entry.split_inclusive(' ').any(|word| word == MORE);
+    let (gains, savings): (Vec<&str>, Vec<&str>) = entries.partition(is_gain);
+    let clauses = [("saves", savings), ("gets", gains)]
+        .into_iter()
+        .filter(|(_, entries)| !entries.is_empty())
+        .map(|(verb, entries)| format!("{verb} {}", entries.join(", ")));
+    Vec::from_iter(clauses).join(" and ")
 }
 
 /// The window of a Job, as its assignment passes it on from site to site.
@@ -121,6 +138,12 @@ mod tests {
             job.sentence(),
             "Job/train starts at oslo at 1970-01-01T03:00:00Z, to finish by 1970-01-02T00:00:00Z; by a guess, that saves 50% carbon"
         );
+    }
+
+    #[test]
+    fn a_higher_value_is_no_saving() {
+        let text = benefits(["300% more erf", "50% carbon", "9% price"].into_iter());
+        assert_eq!(text, "saves 50% carbon, 9% price and gets 300% more erf");
     }
 
     #[test]

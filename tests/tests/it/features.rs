@@ -50,11 +50,14 @@ fn every_program_has_the_features_of_the_workspace() {
 
 #[test]
 fn the_tests_of_every_crate_have_the_features_of_the_workspace() {
-    let workspace = crates("--workspace", "normal,build,dev");
-    let names = workspace.iter().filter_map(|line| line.split(' ').next());
-    let members = Vec::from_iter(names.filter(|name| name.starts_with("krake-")));
-    assert!(members.contains(&"krake-placement"), "{members:?}");
-    for package in members {
-        assert_same_features(&workspace, package, "normal,build,dev");
+    // A crate can have other features for macros and build scripts, which would hide a difference.
+    for edges in ["normal,build,dev", "normal,dev,no-proc-macro"] {
+        let workspace = crates("--workspace", edges);
+        let names = workspace.iter().filter_map(|line| line.split(' ').next());
+        let members = Vec::from_iter(names.filter(|name| name.starts_with("krake-")));
+        assert!(members.contains(&"krake-placement"), "{members:?}");
+        for package in members {
+            assert_same_features(&workspace, package, edges);
+        }
     }
 }

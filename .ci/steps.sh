@@ -1,0 +1,140 @@
+# shellcheck shell=bash
+# The steps of .ci/run and .ci/full. Both source this file in the root of the repository.
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/krake/ci
+export CI=true CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=$cache/target
+summary=() failures=0
+
+fetch() {
+  micromamba create --yes --quiet --override-channels --channel conda-forge \
+    --prefix "$cache/$1" "$2"
+}
+
+need() {
+  PATH=$PATH:$cache/$1/bin
+  command -v "$1" >/dev/null || fetch "$1" "${2:-$1}"
+}
+
+# enter SCRIPT ARGUMENT…: all clones share one build, one run at a time. Cargo goes by the times of
+# files, so a run works in a copy in which only changed files get a new time.
+enter() {
+  mkdir -p "$cache"
+  if [ -z "${KRAKE_CI_LOCKED:-}" ]; then
+    flock --nonblock "$cache/lock" true || echo "waiting for another run, which holds $cache/lock"
+    KRAKE_CI_LOCKED=1 exec flock --close "$cache/lock" bash "$@"
+  fi
+  need rsync
+  rsync --recursive --links --perms --checksum --delete --force --filter=':- .gitignore' \
+    ./ "$cache/source"
+  cd "$cache/source" || exit
+}
+
+# The names of all suites. Each [[test]] named system-NAME is one.
+suites() {
+  printf '%s\n' lints docs workspace seeds bench
+  git grep --untracked -h '^name = "system-' -- '*Cargo.toml' | cut -d '"' -f 2 | cut -d - -f 2- |
+    sort
+}
+
+# step NAME COMMAND…: runs a command, and records its result and time. A failure does not end the
+# run. Never call it in a condition: Bash would then ignore failures inside the command.
+step() {
+  local begun=$SECONDS result=passed
+  echo "== $1"
+  set +e
+  (
+    set -e
+    "${@:2}"
+  )
+  local status=$?
+  set -e
+  [ "$status" = 0 ] || result=FAILED failures=$((failures + 1))
+  summary+=("$(printf '%-6s %5d s  %s' "$result" $((SECONDS - begun)) "$1")")
+  echo "== ${summary[-1]}"
+}
+
+finish() {
+  echo "== summary"
+  printf '%s\n' "${summary[@]}"
+  printf 'total  %5d s\n' "$SECONDS"
+  exit $((failures > 0))
+}
+
+lint_scripts() {
+  need shellcheck
+  need ruff
+  need mypy
+  need go go-nocgo
+  git ls-files -z '*.sh' .ci | xargs -0 shellcheck
+  ruff check --no-cache --isolated --select E,F --line-length 100 testnet/src/openstack
+  mypy --cache-dir "$cache/mypy-cache" --disallow-untyped-defs --ignore-missing-imports \
+    --disable-error-code import-untyped testnet/src/openstack
+  for module in testnet/vsphere tests/system/https/programs crates/api/kube-api/generate; do
+    CGO_ENABLED=0 go -C "$module" vet -trimpath .
+  done
+}
+
+lint_dashboard() {
+  node -e 'process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)' 2>/dev/null || {
+    [ -x "$cache/node/bin/node" ] || fetch node 'nodejs>=22'
+    PATH=$cache/node/bin:$PATH
+  }
+  cd ui || exit
+  npm ci --ignore-scripts --no-audit --no-fund --prefer-offline
+  npm run check
+  npm test
+  npm run build -- --outDir node_modules/.built --emptyOutDir
+  diff --recursive --brief dist node_modules/.built ||
+    { echo "ui/dist does not match its sources: run 'npm run build' in ui/" && exit 1; }
+}
+
+lint_rust() {
+  cargo clippy --workspace --all-features --all-targets --locked -- -D warnings
+  cargo clippy --workspace --all-features --test 'system-*' --locked -- -D warnings
+}
+
+lints() {
+  step format cargo fmt --all --check
+  step "shell, Python and Go" lint_scripts
+  step "the dashboard's sources" lint_dashboard
+  step "clippy, with all suites and benchmarks" lint_rust
+}
+
+# Runs tests that must need no binaries but ours.
+self_contained() {
+  scratch=$(mktemp -d)
+  trap 'rm -rf "$scratch"' EXIT
+  XDG_CACHE_HOME=$scratch "$@"
+  if [ -e "$scratch/krake/programs" ]; then
+    echo "a test needs another binary, and belongs in another suite: $(ls "$scratch/krake/programs")"
+    exit 1
+  fi
+}
+
+# system NAME [FILTER]: runs a suite with other binaries, or those of its tests that match.
+system() {
+  local test=(cargo test --locked --test "system-$1" -- "${@:2}") listed
+  listed=$("${test[@]}" --list)
+  [[ $listed = *': test'* ]] || { echo "no test matches: $*" && exit 1; }
+  # Two tests with real clusters keep two cores busy. More, or two suites at once, would hardly end
+  # sooner, and their servers would not answer in time.
+  RUST_TEST_THREADS=2 "${test[@]}"
+}
+
+# The README's tests run each simulation with few seeds.
+all_seeds() {
+  KRAKE_SEEDS=0..200 cargo test --locked -p krake-owner --test simulation
+  KRAKE_SEEDS=20 cargo test --locked -p krake-placement --test federation
+  cargo run --locked -p krake-sim
+}
+
+suite() {
+  case $1 in
+    lints) lints ;;
+    docs) step docs env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --all-features --no-deps --locked ;;
+    workspace) step workspace self_contained cargo test --workspace --locked --no-fail-fast ;;
+    seeds) step seeds all_seeds ;;
+    bench) step bench cargo test --locked -p krake-tests --features bench --bin krake-bench ;;
+    federations) step federations self_contained cargo test --locked --test system-federations ;;
+    *) step "$*" system "$@" ;;
+  esac
+}

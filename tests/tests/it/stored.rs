@@ -104,9 +104,12 @@ async fn is_as_stored(net: &Testnet, stored: &Value) {
     }
     // Versions before 0.5.0 have none of this.
     if let Some(period) = stored["period"].as_str() {
-        becomes("further", &stored["further"], || {
-            shown::further(net, period)
-        });
+        // The embedded clusters of earlier versions had no PersistentVolumes to rebind.
+        let mut further = stored["further"].clone();
+        for volume in further["volumes"].as_array_mut().unwrap() {
+            volume[1]["canSetAside"] = volume[1]["bound"].clone();
+        }
+        becomes("further", &further, || shown::further(net, period));
     }
     // The copy of the deleted application is removed at the site that was away.
     becomes("objects", &stored["objects"], || shown::objects(net));

@@ -39,7 +39,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// The files of the certificate for `*.NAMESPACE.ZONE`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DemoCertificate {
+pub struct ZoneCertificate {
     /// The certificate of the CA, for clients.
     pub ca: PathBuf,
     /// The certificate and its key, for the gateways.
@@ -48,7 +48,7 @@ pub struct DemoCertificate {
     zone: String,
 }
 
-impl DemoCertificate {
+impl ZoneCertificate {
     /// Where the files belong. `None` if no gateway is public, or the user has configured TLS.
     fn planned(directory: &Directory, state: &State) -> Option<Self> {
         let mut gateways = state.sites.iter().filter_map(|site| site.gateway);
@@ -195,7 +195,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [ca, pair, ca_key] = ["ca", "pair", "key"].map(|name| dir.path().join(name));
         std::fs::write(&ca_key, KeyPair::generate().unwrap().serialize_pem()).unwrap();
-        let files = DemoCertificate {
+        let files = ZoneCertificate {
             ca,
             pair,
             ca_key,

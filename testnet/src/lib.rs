@@ -24,7 +24,7 @@ pub mod state;
 mod testnet;
 pub mod vsphere;
 
-pub use certificates::DemoCertificate;
+pub use certificates::ZoneCertificate;
 pub use site::GatewayAddresses;
 pub use testnet::{
     CONTEXT, DEMO, Death, SITES, Site, Stopped, Testnet, UpOptions, demo_host, down, is_ready,

@@ -13,7 +13,7 @@ use serde_json::json;
 use toml::{Table, Value};
 
 pub use self::gateway::{GatewayAddresses, zone};
-use crate::certificates::{self, DemoCertificate};
+use crate::certificates::{self, ZoneCertificate};
 use crate::client::NodeClient;
 use crate::containers::relay::{self, Protocol};
 use crate::containers::{Cluster, Host, Tools};
@@ -244,8 +244,8 @@ impl Starter {
     }
 
     /// The certificate that the testnet gives to its public gateways, if there is one.
-    pub fn demo_certificate(&self, state: &State) -> Option<DemoCertificate> {
-        let files = DemoCertificate::of(&self.directory, state)?;
+    pub fn zone_certificate(&self, state: &State) -> Option<ZoneCertificate> {
+        let files = ZoneCertificate::of(&self.directory, state)?;
         self.programs.knows(certificates::KEY).then_some(files)
     }
 
@@ -261,7 +261,7 @@ impl Starter {
         let mut state = state.clone();
         state.real_names = state.real_names && self.programs.knows("real_names");
         if site.gateway.is_some_and(|gateway| !gateway.dials_out)
-            && let Some(files) = self.demo_certificate(&state)
+            && let Some(files) = self.zone_certificate(&state)
         {
             let files = Value::from(vec![files.pair.display().to_string()]);
             (state.settings).insert(certificates::KEY.to_owned(), files.to_string());

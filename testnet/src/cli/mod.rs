@@ -58,7 +58,7 @@ async fn execute(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Command::LoadBalancer(options) => crate::load_balancer::run(options).await,
         Command::Up(options) => return up::up(directory, options).await,
         Command::PlayDay => crate::day::play(&directory, print).await?,
-        Command::IssueCertificates => crate::DemoCertificate::follow(&directory).await?,
+        Command::IssueCertificates => crate::ZoneCertificate::follow(&directory).await?,
         Command::Status { output } => status::status(&directory, output).await?,
         Command::Down { purge } => return down(&directory, purge).await,
         Command::Logs(options) => logs::logs(&directory, &options).await?,

@@ -280,7 +280,7 @@ async fn show(testnet: &Testnet, state: &State, demo: bool, detach: bool) {
             url = Some(format!("http://{host}:{}", gateway.http.port()));
         }
     }
-    if let Some(files) = testnet.demo_certificate(state)
+    if let Some(files) = testnet.zone_certificate(state)
         && let Some(gateway) = demo_gateway(state, runs_at.as_deref())
     {
         let (ca, port, mut host) = (short(&files.ca), gateway.tls.port(), demo_host(state));

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 
 use super::{CONTEXT, DEMO, Testnet, UpOptions, is_ready};
-use crate::certificates::DemoCertificate;
+use crate::certificates::ZoneCertificate;
 use crate::client::NodeClient;
 use crate::day::Day;
 use crate::process::{LOOK, look_among, spawn_detached};
@@ -62,7 +62,7 @@ impl Testnet {
     ) -> anyhow::Result<Self> {
         self.starter.get_kubernetes(&self.progress).await?;
         let state = &self.create_network()?;
-        DemoCertificate::ensure(&self.directory, state)?;
+        ZoneCertificate::ensure(&self.directory, state)?;
         for site in &state.sites {
             self.starter.write_files(site, state)?;
         }
@@ -80,7 +80,7 @@ impl Testnet {
                 self.directory.path().display()
             )
         })??;
-        if self.demo_certificate(state).is_some() {
+        if self.zone_certificate(state).is_some() {
             self.start_issuer()?;
         }
         let has_gateways = self.has_gateways(state).await?;

@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use serde_json::Value;
 
 use super::{NODE_PATIENCE, Testnet};
-use crate::certificates::DemoCertificate;
+use crate::certificates::ZoneCertificate;
 use crate::process::{self, look_among};
 use crate::site::{GatewayAddresses, READY_PER_SITE, zone};
 use crate::state::{SiteState, State, Wish};
@@ -31,8 +31,8 @@ impl Testnet {
     }
 
     /// The certificate with which the gateways serve HTTPS, if the testnet made one.
-    pub fn demo_certificate(&self, state: &State) -> Option<DemoCertificate> {
-        self.starter.demo_certificate(state)
+    pub fn zone_certificate(&self, state: &State) -> Option<ZoneCertificate> {
+        self.starter.zone_certificate(state)
     }
 
     /// Stops a site's gateway with SIGTERM, and starts it again. If it has public addresses, this
@@ -80,7 +80,7 @@ impl Testnet {
 
     /// Waits until the demo application answers at every gateway with public addresses.
     pub(super) async fn until_demo_answers(&self, state: &State) -> anyhow::Result<()> {
-        let (host, certificate) = (demo_host(state), self.demo_certificate(state));
+        let (host, certificate) = (demo_host(state), self.zone_certificate(state));
         let answers = async |site: &SiteState| {
             let Some(addresses) = GatewayAddresses::of(site, state) else {
                 return Ok(());
@@ -176,12 +176,12 @@ mod tests {
         options.gateways = Some(true);
         let mut state = prepare(&directory, None, &options).unwrap();
         let ensure = |state: &State| {
-            DemoCertificate::ensure(&directory, state).unwrap();
-            DemoCertificate::of(&directory, state)
+            ZoneCertificate::ensure(&directory, state).unwrap();
+            ZoneCertificate::of(&directory, state)
         };
         assert_eq!(ensure(&state), None);
         assign_gateways(&directory, &mut state, &options, || true).unwrap();
-        assert_eq!(DemoCertificate::of(&directory, &state), None);
+        assert_eq!(ZoneCertificate::of(&directory, &state), None);
         let pair = ensure(&state).unwrap().pair;
         assert_eq!(pair.metadata().unwrap().permissions().mode() & 0o777, 0o600);
         let first = std::fs::read(&pair).unwrap();

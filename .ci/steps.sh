@@ -2,6 +2,7 @@
 # The steps of .ci/run and .ci/full. Both source this file in the root of the repository.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/krake/ci
 export CI=true CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_TARGET_DIR=$cache/target
+export RUSTDOCFLAGS="-D warnings"
 summary=() failures=0
 
 fetch() {
@@ -99,13 +100,19 @@ lints() {
   step "clippy, with all suites and benchmarks" lint_rust
 }
 
+# build SUITE…: builds the README's tests and these system tests.
+build() {
+  cargo test --workspace --locked --no-run --quiet
+  cargo test "${@/#/--test=system-}" --locked --no-run --quiet
+}
+
 # Runs tests that must need no binaries but ours.
 self_contained() {
   scratch=$(mktemp -d)
   trap 'rm -rf "$scratch"' EXIT
   XDG_CACHE_HOME=$scratch "$@"
   if [ -e "$scratch/krake/programs" ]; then
-    echo "a test needs another binary, and belongs in another suite: $(ls "$scratch/krake/programs")"
+    echo "a test needs another binary; move it to another suite: $(ls "$scratch/krake/programs")"
     exit 1
   fi
 }
@@ -130,7 +137,7 @@ all_seeds() {
 suite() {
   case $1 in
     lints) lints ;;
-    docs) step docs env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --all-features --no-deps --locked ;;
+    docs) step docs cargo doc --workspace --all-features --no-deps --locked ;;
     workspace) step workspace self_contained cargo test --workspace --locked --no-fail-fast ;;
     seeds) step seeds all_seeds ;;
     bench) step bench cargo test --locked -p krake-tests --features bench --bin krake-bench ;;

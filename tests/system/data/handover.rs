@@ -58,6 +58,9 @@ fn a_site_that_leaves_hands_over_all_volumes_of_a_chart() {
     ));
     app.runs_only_at(FIRST);
     app.until("has a standby", |status| has_reason(status, "Refreshed"));
+    app.until("shows the size of its standby", |status| {
+        status["standby"]["bytes"].as_u64() > Some(0)
+    });
     let logs_at = |site| {
         WRITERS.map(|pod| {
             cluster(

@@ -141,7 +141,10 @@ suite() {
     workspace) step workspace self_contained cargo test --workspace --locked --no-fail-fast ;;
     seeds) step seeds all_seeds ;;
     bench) step bench cargo test --locked -p krake-tests --features bench --bin krake-bench ;;
-    federations) step federations self_contained cargo test --locked --test system-federations ;;
+    federations)
+      # With more at once, federations would miss the times that their tests expect.
+      RUST_TEST_THREADS=3 step federations self_contained cargo test --locked --test "system-$1"
+      ;;
     *) step "$*" system "$@" ;;
   esac
 }

@@ -219,3 +219,23 @@ fn doctor_warns_of_a_site_without_grid_data_until_it_has_a_provider() {
     let why = succeeded(&net.krakectl(&["why", "shop", "--details"]));
     assert!(why.contains("carbon 302 (energy-charts-carbon,"), "{why}");
 }
+
+#[test]
+fn a_missing_role_of_the_user_is_no_finding_of_doctor() {
+    let net = Testnet::small(&["--sites", "1"]);
+    let created = net.krakectl(&["user", "create", "anna", "--role", "edit", "-n", "team"]);
+    succeeded(&created);
+    let token = net.directory().join("anna.token");
+    std::fs::write(&token, created.stdout).unwrap();
+    let mut doctor = Command::new(program("krakectl"));
+    doctor.args(["doctor", "-n", "team", "--server", &net.sites()[0].api]);
+    doctor.arg("--token-file").arg(token);
+    let output = wait_for("doctor succeeds", SOON, || {
+        doctor
+            .output()
+            .ok()
+            .filter(|output| output.status.success())
+    });
+    let said = succeeded(&output);
+    assert!(said.contains("not checked: "), "{said}");
+}

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use krake_access::roles::SITE_OPERATOR;
 use krake_answers::doctor::{
     APPLICATIONS_MAX, Finding, Resident, diagnose, of_backends, of_containers, of_data, of_drained,
     of_overload, of_peers, of_refusal, of_transfers,
@@ -74,6 +75,12 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
 async fn checks(session: &Session) -> Outcome<Checks> {
     match session.client.send(&Request::get("/v1/checks")).await {
         Ok(answer) => Ok(answer.json()?),
+        Err(error) if error.is_forbidden() => Ok(Checks {
+            notes: vec![format!(
+                "not checked: the node's connections, clock and certificate, which need the role {SITE_OPERATOR}"
+            )],
+            ..Checks::default()
+        }),
         Err(ClientError::Refused(_)) => Ok(Checks::default()),
         Err(error) => Err(error.into()),
     }
@@ -140,6 +147,8 @@ pub async fn examine(session: &Session, status: &FederationStatus) -> Outcome<Ve
     let peers = Request::get("/v1/consensus/peers");
     match session.client.send(&peers).await {
         Ok(answer) => findings.extend(of_peers(&answer.json()?)),
+        // The user lacks a role, which is no fault. `status` has silent sites and a lost quorum.
+        Err(error) if error.is_forbidden() => {}
         // The node's catalog is unavailable; the refusal gives the reason.
         Err(ClientError::Refused(refusal)) => {
             findings.push(of_refusal(&status.served_by, refusal.message));

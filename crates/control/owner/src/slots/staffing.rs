@@ -159,8 +159,11 @@ impl Round<'_> {
                 continue;
             };
             let site = problem.sites.iter().find(|site| site.target == *target);
+            // A move ends first. A retiring slot would keep both sites until another slot is up,
+            // and that slot may need the old site.
+            let is_moving = slot.view.active().is_some() && outgoing().is_some();
             if (self.world.has_left(&target.node) && !is_held(slot))
-                || site.is_some_and(|site| has_to_leave(slot, site))
+                || site.is_some_and(|site| !is_moving && has_to_leave(slot, site))
             {
                 refused.push(slot.number);
             } else {

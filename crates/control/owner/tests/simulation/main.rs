@@ -178,6 +178,12 @@ fn the_invariants_hold_with_several_sites() {
     run_seeds(30, Weather::of, App::several, &[]);
 }
 
+/// With this seed, `sites: all` allows only the site from which a slot is moving away.
+#[test]
+fn a_slot_that_moves_to_a_drained_site_frees_its_old_one() {
+    run(134, Weather::of(134), App::several(), None).unwrap();
+}
+
 #[test]
 fn the_invariants_hold_while_members_come_and_go() {
     let expected = [

@@ -209,6 +209,8 @@ impl Simulation {
         let variants = app
             .assignments()
             .into_iter()
+            // A slot whose site has left keeps its last share, but runs no pods.
+            .filter(|(assign, _)| !assign.copies.is_empty())
             .filter_map(|(assign, _)| assign.variant.as_ref());
         let pods: u32 = variants.flat_map(|variant| variant.shares.values()).sum();
         let is_divided = record.division.is_some() && record.retiring.is_empty();

@@ -131,7 +131,7 @@ system() {
 all_seeds() {
   KRAKE_SEEDS=0..200 cargo test --locked -p krake-owner --test simulation
   KRAKE_SEEDS=20 cargo test --locked -p krake-placement --test federation
-  cargo run --locked -p krake-sim
+  cargo run --locked --bin krake-sim
 }
 
 suite() {

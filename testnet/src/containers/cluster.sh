@@ -67,6 +67,55 @@ load-balancer() {
   done
 }
 
+# Prints a Go template for each object of a kind, and for each change. It lists all objects again
+# every minute, so that the reader retries after a failure.
+follow() {
+  while true; do
+    kubectl get "$1" --all-namespaces --watch --request-timeout 1m --output "go-template=$2" ||
+      sleep 1
+  done
+}
+# Gives each claim of the default class a directory. The volume has the type `local`, because the
+# kubelet ignores fsGroup for `hostPath`. As on a new disk, only root can write to it at first.
+volumes=/tmp/hostpath_pv
+provisioner() {
+  follow persistentvolumeclaims '{{if and .metadata.annotations (not .spec.volumeName)
+    (eq .spec.volumeMode "Filesystem") (eq "krake.dev/testnet"
+      (print (index .metadata.annotations "volume.kubernetes.io/storage-provisioner")))}}
+    {{- .metadata.namespace}} {{.metadata.name}} {{.metadata.uid}} {{.spec.storageClassName}} {{
+      .spec.resources.requests.storage}} {{range .spec.accessModes}}{{.}},{{end}}{{"\n"}}{{end}}' |
+    while read -r namespace name uid class size modes; do
+      (umask 022 && mkdir -p "$volumes/pvc-$uid") || continue
+      kubectl create --validate=false --filename - <<END || true
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: pvc-$uid, annotations: {pv.kubernetes.io/provisioned-by: krake.dev/testnet}}
+spec:
+  claimRef:
+    {apiVersion: v1, kind: PersistentVolumeClaim, namespace: "$namespace", name: "$name", uid: $uid}
+  storageClassName: "$class"
+  capacity: {storage: "$size"}
+  accessModes: [$modes]
+  persistentVolumeReclaimPolicy: Delete
+  local: {path: $volumes/pvc-$uid}
+  nodeAffinity:
+    required:
+      nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: Exists}]}]
+END
+    done
+}
+# Deletes the provisioner's volumes after their claims, unless they are to be retained.
+reclaimer() {
+  follow persistentvolumes '{{if and .metadata.annotations (eq .status.phase "Released")
+    (eq .spec.persistentVolumeReclaimPolicy "Delete") (eq "krake.dev/testnet"
+      (print (index .metadata.annotations "pv.kubernetes.io/provisioned-by")))}}
+    {{- .metadata.name}}{{"\n"}}{{end}}' |
+    while read -r name; do
+      rm -rf "${volumes:?}/${name:?}" || continue
+      kubectl delete persistentvolume "$name" --ignore-not-found --wait=false || true
+    done
+}
+
 # Prints the archive of an image with the files in image/root, and removes them. The arguments are
 # its name and its configuration.
 pack() {
@@ -123,7 +172,10 @@ await ctr --namespace k8s.io images import image.tar
 ! "$HAS_GUARD" || import_node
 await kubectl get --raw /readyz
 
-# Volumes are directories in tmp/hostpath_pv.
+# The class of an older testnet has another provisioner, and that field is immutable.
+if kubectl get storageclass standard 2>/dev/null | grep kubernetes.io/host-path; then
+  await kubectl delete storageclass standard --ignore-not-found
+fi
 start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
   --root-ca-file ca.crt --service-account-private-key-file admin.key \
   --enable-hostpath-provisioner --flex-volume-plugin-dir /run/flex
@@ -136,6 +188,8 @@ start kube-proxy --kubeconfig kubeconfig --cluster-cidr "$PODS" --conntrack-max-
   --conntrack-tcp-timeout-established 0 --conntrack-tcp-timeout-close-wait 0
 start coredns -conf Corefile
 start load-balancer
+start provisioner
+start reclaimer
 await kubectl apply --server-side --force-conflicts --filename objects.json
 await busybox nslookup -type=a kubernetes.default.svc.cluster.local "$ADDRESS"
 # After a restart the API still has the old state of the pod, so ask the guard's container itself.

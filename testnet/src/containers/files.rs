@@ -133,7 +133,10 @@ fn dns(cluster: &Cluster) -> String {
 }
 
 fn objects(cluster: &Cluster) -> anyhow::Result<Value> {
-    let mut items = vec![crate::kube::storage_class()];
+    let mut class = crate::kube::storage_class();
+    // This provisioner is a part of `cluster.sh`.
+    class["provisioner"] = "krake.dev/testnet".into();
+    let mut items = vec![class];
     if cluster.has_guard {
         items.extend(serde_saphyr::from_multiple::<Value>(GUARD)?);
     }

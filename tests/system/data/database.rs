@@ -101,7 +101,7 @@ fn volume_at(net: &Testnet, site: &str) -> PathBuf {
     let path = cluster(
         net,
         site,
-        &format!("get pv {name} -o jsonpath={{.spec.hostPath.path}}"),
+        &format!("get pv {name} -o jsonpath={{.spec.local.path}}"),
     );
     net.site(site)
         .kubeconfig

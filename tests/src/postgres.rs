@@ -1,8 +1,9 @@
-//! A real PostgreSQL in a testnet with containers, and its clients.
+//! Real PostgreSQL and Redis in a testnet with containers, and their clients.
 //!
 //! The clients run between the sites, and try the `NodePort` of each. So they outlast every fault.
 
 mod load;
+mod redis;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,8 @@ use krake_testnet::progress::Progress;
 use krake_testnet::state::Directory;
 use serde_json::Value;
 
-pub use self::load::{Commit, Load};
+pub use self::load::{Commit, Load, Recorder};
+pub use self::redis::Redis;
 use crate::{Testnet, succeeded, wait_for};
 
 const BUILD: &str = include_str!("postgres/images.sh");
@@ -25,11 +27,30 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(180);
 /// A killed site closes no connection, so the clients have to notice its silence.
 const CONNECTION: &str = "port=30432 user=postgres dbname=postgres sslmode=disable \
     gssencmode=disable connect_timeout=2 tcp_user_timeout=3000 keepalives_idle=1 \
-    keepalives_interval=1";
+    keepalives_interval=1 password=trial";
 
 fn packages() -> Prefix {
     let names = ["busybox-static", "postgresql", "redis-server"];
     debian("databases", &names, &Progress::default()).expect("the packages of the databases")
+}
+
+/// The host between the sites.
+fn hub(net: &Testnet) -> Host {
+    let state = Directory::new(net.directory()).and_then(|directory| directory.require());
+    let network = state.expect("the testnet's state").network;
+    network.expect("the testnet has containers").hub
+}
+
+/// Asserts that the number of each commit is one of these lines.
+fn assert_among(rows: &str, commits: &[Commit]) {
+    let rows: BTreeSet<u64> = rows.lines().flat_map(str::parse).collect();
+    let numbers = commits.iter().map(|commit| commit.number);
+    let lost: Vec<u64> = numbers.filter(|number| !rows.contains(number)).collect();
+    assert!(
+        !commits.is_empty() && lost.is_empty(),
+        "of {} commits, these are lost: {lost:?}",
+        commits.len()
+    );
 }
 
 /// The directory with the images `postgres.tar`, `redis.tar` and `clients.tar`.
@@ -62,8 +83,13 @@ impl Postgres {
     pub fn start(net: &Testnet, app: &Value, scale: u32) -> Self {
         net.run(&["import", &images().join("postgres.tar").to_string_lossy()]);
         succeeded(&net.sites()[0].apply(app));
-        let state = Directory::new(net.directory()).and_then(|directory| directory.require());
-        let network = state.expect("the testnet's state").network;
+        let db = Self::connect(net);
+        db.run("pgbench", &["-iq", "-IdtGvp", &format!("--scale={scale}")]);
+        db
+    }
+
+    /// Waits for a new database at the `NodePort` 30432, and creates the table `commits`.
+    pub fn connect(net: &Testnet) -> Self {
         let hosts = net.sites().iter().filter_map(|site| site.address).join(",");
         let packages = packages();
         // apt does not get what the machine has installed.
@@ -72,13 +98,12 @@ impl Postgres {
             .filter_map(|root| root.join("usr/lib/postgresql").read_dir().ok())
             .find_map(|mut versions| Some(versions.next()?.ok()?.path().join("bin")));
         let db = Self {
-            hub: network.expect("the testnet has containers").hub,
+            hub: hub(net),
             connection: format!("host={hosts} {CONNECTION}"),
             programs: programs.expect("the programs of PostgreSQL"),
             packages,
         };
         db.query("create table commits (number bigint primary key)");
-        db.run("pgbench", &["-iq", "-IdtGvp", &format!("--scale={scale}")]);
         db
     }
 
@@ -112,20 +137,17 @@ impl Postgres {
 
     /// Asserts that the database has all these commits.
     pub fn assert_has(&self, commits: &[Commit]) {
-        let rows = self.query("select number from commits");
-        let rows: BTreeSet<u64> = rows.lines().flat_map(str::parse).collect();
-        let numbers = commits.iter().map(|commit| commit.number);
-        let lost: Vec<u64> = numbers.filter(|number| !rows.contains(number)).collect();
-        assert!(
-            !commits.is_empty() && lost.is_empty(),
-            "of {} commits, these are lost: {lost:?}",
-            commits.len()
-        );
+        assert_among(&self.query("select number from commits"), commits);
+    }
+
+    /// Asserts that `pg_amcheck` finds no damage.
+    pub fn assert_intact(&self) {
+        self.run("pg_amcheck", &["--install-missing", "--heapallindexed"]);
     }
 
     /// Asserts that tables and indexes are sound, and that no transaction of pgbench is torn.
     pub fn assert_sound(&self) {
-        self.run("pg_amcheck", &["--install-missing", "--heapallindexed"]);
+        self.assert_intact();
         let balanced = "select (select sum(abalance) from pgbench_accounts) = all (values \
             ((select sum(bbalance) from pgbench_branches)), \
             ((select coalesce(sum(delta), 0) from pgbench_history)))";

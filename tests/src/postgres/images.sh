@@ -52,7 +52,7 @@ END
 postgres=$(locate '/usr/lib/postgresql/*/bin/initdb')
 postgres=${postgres%/bin/initdb}
 # After SIGTERM, PostgreSQL would wait for its clients. Its official image also uses SIGINT.
-stop=SIGINT image postgres "$postgres"/bin/{postgres,initdb,pg_isready,psql} \
+stop=SIGINT image postgres "$postgres"/bin/{postgres,initdb,pg_ctl,pg_isready,psql} \
   "$postgres"/lib/{amcheck,plpgsql,dict_snowball}.so \
   "/usr/share/postgresql/${postgres##*/}"
 image redis /usr/bin/redis-{server,cli}

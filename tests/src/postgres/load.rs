@@ -1,7 +1,7 @@
 //! Clients that keep a database busy, and connect again whenever it is back.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, SystemTime};
@@ -22,7 +22,7 @@ const PSQL: [&str; 2] = ["-XAtq", "--set=ON_ERROR_STOP=1"];
 /// A commit that the database has acknowledged.
 #[derive(Debug, Clone, Copy)]
 pub struct Commit {
-    /// Its row in the table `commits`.
+    /// Its entry in the table or set `commits`.
     pub number: u64,
     /// When the client got the answer.
     pub at: SystemTime,
@@ -38,7 +38,7 @@ struct Client {
 
 impl Client {
     fn start(
-        mut command: std::process::Command,
+        mut command: Command,
         mut talk: impl FnMut(&mut std::process::Child) + Send + 'static,
     ) -> Self {
         command
@@ -73,30 +73,26 @@ impl Drop for Client {
     }
 }
 
-/// A client that records its commits, and others beside it. Dropping it stops them.
+/// A client that commits numbers and records them. Dropping it stops it.
 #[derive(Debug)]
-pub struct Load {
-    db: Postgres,
+pub struct Recorder {
     commits: Arc<Mutex<Vec<Commit>>>,
-    clients: Vec<Client>,
+    _client: Client,
 }
 
-impl Load {
-    /// Starts the client that commits numbered rows, and waits for its first commit.
-    pub fn start(db: &Postgres) -> Self {
-        let last = db.query("select coalesce(max(number), 0) from commits");
-        let mut number: u64 = last.parse().expect("a number");
+impl Recorder {
+    /// Commits the numbers after `number`, and waits for the first. The command gets the `request`
+    /// for each, and acknowledges it with the line `1`.
+    pub(super) fn start(command: Command, mut number: u64, request: fn(u64) -> String) -> Self {
         let commits = Arc::<Mutex<Vec<Commit>>>::default();
         let record = Arc::clone(&commits);
-        let client = Client::start(db.client("psql", &PSQL), move |psql| {
-            let mut input = psql.stdin.take().expect("a pipe");
-            let mut answers = BufReader::new(psql.stdout.take().expect("a pipe")).lines();
+        let client = Client::start(command, move |child| {
+            let mut input = child.stdin.take().expect("a pipe");
+            let mut answers = BufReader::new(child.stdout.take().expect("a pipe")).lines();
             loop {
                 number += 1;
-                // psql reaches the second line only if the first one has succeeded.
-                let lines = format!("insert into commits values ({number});\n\\echo done\n");
-                let is_sent = input.write_all(lines.as_bytes()).is_ok();
-                if !is_sent || !matches!(answers.next(), Some(Ok(line)) if line == "done") {
+                let is_sent = input.write_all(request(number).as_bytes()).is_ok();
+                if !is_sent || !matches!(answers.next(), Some(Ok(line)) if line == "1") {
                     return;
                 }
                 let at = SystemTime::now();
@@ -104,35 +100,12 @@ impl Load {
                 sleep(COMMIT_EVERY);
             }
         });
-        let load = Self {
-            db: db.clone(),
+        let recorder = Self {
             commits,
-            clients: vec![client],
+            _client: client,
         };
-        load.commits_again();
-        load
-    }
-
-    /// Also forces up to ten checkpoints a second. Without them, PostgreSQL would repair a copy
-    /// that mixes several instants from its log.
-    #[must_use]
-    pub fn with_checkpoints(mut self) -> Self {
-        self.clients
-            .push(Client::start(self.db.client("psql", &PSQL), |psql| {
-                let mut input = psql.stdin.take().expect("a pipe");
-                // The write fails if psql could not connect, and has ended.
-                let _ = input.write_all(b"checkpoint \\watch 0.1\n");
-            }));
-        self
-    }
-
-    /// Also runs pgbench, with arguments such as `--rate=20`.
-    #[must_use]
-    pub fn with_pgbench(mut self, arguments: &[&str]) -> Self {
-        let arguments = [&["--no-vacuum", "--time=86400"], arguments].concat();
-        self.clients
-            .push(Client::start(self.db.client("pgbench", &arguments), |_| {}));
-        self
+        recorder.commits_again();
+        recorder
     }
 
     /// The commits so far, oldest first.
@@ -155,5 +128,58 @@ impl Load {
         let gaps = times.tuple_windows().filter(|(_, next)| *next > since);
         let gaps = gaps.filter_map(|(last, next)| next.duration_since(last).ok());
         gaps.max().unwrap_or_default()
+    }
+}
+
+/// A [`Recorder`] for PostgreSQL, and other clients beside it. Dropping it stops them.
+#[derive(Debug)]
+pub struct Load {
+    db: Postgres,
+    recorder: Recorder,
+    clients: Vec<Client>,
+}
+
+impl std::ops::Deref for Load {
+    type Target = Recorder;
+
+    fn deref(&self) -> &Recorder {
+        &self.recorder
+    }
+}
+
+impl Load {
+    /// Starts the client that commits numbered rows, and waits for its first commit.
+    pub fn start(db: &Postgres) -> Self {
+        let last = db.query("select coalesce(max(number), 0) from commits");
+        let last = last.parse().expect("a number");
+        // psql reaches the second line only if the first one has succeeded.
+        let insert = |number| format!("insert into commits values ({number});\n\\echo 1\n");
+        Self {
+            db: db.clone(),
+            recorder: Recorder::start(db.client("psql", &PSQL), last, insert),
+            clients: Vec::new(),
+        }
+    }
+
+    /// Also forces up to ten checkpoints a second. Without them, PostgreSQL would repair a copy
+    /// that mixes several instants from its log.
+    #[must_use]
+    pub fn with_checkpoints(mut self) -> Self {
+        self.clients
+            .push(Client::start(self.db.client("psql", &PSQL), |psql| {
+                let mut input = psql.stdin.take().expect("a pipe");
+                // The write fails if psql could not connect, and has ended.
+                let _ = input.write_all(b"checkpoint \\watch 0.1\n");
+            }));
+        self
+    }
+
+    /// Also runs pgbench, with arguments such as `--rate=20`.
+    #[must_use]
+    pub fn with_pgbench(mut self, arguments: &[&str]) -> Self {
+        let arguments = [&["--no-vacuum", "--time=86400"], arguments].concat();
+        self.clients
+            .push(Client::start(self.db.client("pgbench", &arguments), |_| {}));
+        self
     }
 }

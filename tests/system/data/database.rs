@@ -2,20 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
-use krake_model::Timestamp;
 use krake_model::transfer::TOO_SLOW;
 use krake_testnet::process::kill_blocking;
 use krake_tests::apps::{ctl, node};
 use krake_tests::postgres::{Load, Postgres, application};
 use krake_tests::{Testnet, run_within, succeeded, wait_for};
 use nix::sys::signal::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::victims::Victim::{Gateway, Node, Receiver, Sender, Sidecar};
 use crate::victims::{Victim, in_container};
-use crate::{App, FIRST, MACHINE, SOON, cluster, has_reason};
+use crate::{App, FIRST, MACHINE, SOON, cluster, directory_of, has_reason, time_of};
 
 const SECOND: &str = "paris";
 const THIRD: &str = "dresden";
@@ -93,19 +92,7 @@ fn is_busy(db: &Postgres) {
 
 /// The directory of the volume that the database has at a site.
 fn volume_at(net: &Testnet, site: &str) -> PathBuf {
-    let name = cluster(
-        net,
-        site,
-        "get pvc data-db-0 -n krake-default -o jsonpath={.spec.volumeName}",
-    );
-    let path = cluster(
-        net,
-        site,
-        &format!("get pv {name} -o jsonpath={{.spec.local.path}}"),
-    );
-    net.site(site)
-        .kubeconfig
-        .with_file_name(path.trim_start_matches('/'))
+    directory_of(net, site, "krake-default", "data-db-0")
 }
 
 /// A checksum of the database in a volume, whose files belong to another user.
@@ -124,11 +111,6 @@ fn kept_at(net: &Testnet, sites: &[&str]) {
         found.sort_unstable();
         (found == sites).then_some(())
     });
-}
-
-fn time_of(value: &Value) -> Option<SystemTime> {
-    let time: Timestamp = serde_json::from_value(value.clone()).ok()?;
-    Some(UNIX_EPOCH + Duration::from_millis(time.millis_since(Timestamp::from_millis(0))))
 }
 
 /// Waits until the standby at a site has a commit that is yet to come. Returns the commit's time.

@@ -1,13 +1,16 @@
 //! System tests of moves with data and of standbys, with real containers.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
+mod charts;
 mod database;
 mod handover;
 mod sealed;
 mod victims;
 
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use krake_model::Timestamp;
 use krake_tests::apps::node;
 use krake_tests::{Testnet, succeeded, wait_for};
 use parking_lot::Mutex;
@@ -83,4 +86,22 @@ fn cluster(net: &Testnet, site: &str, line: &str) -> String {
     let output = net.site(site).cluster(&Vec::from_iter(line.split(' ')));
     succeeded(&output);
     String::from_utf8(output.stdout).unwrap()
+}
+
+/// The directory of a bound claim at a site.
+fn directory_of(net: &Testnet, site: &str, namespace: &str, claim: &str) -> PathBuf {
+    let get = |object: String, field| {
+        cluster(net, site, &format!("get {object} -o jsonpath={{{field}}}"))
+    };
+    let name = get(format!("pvc {claim} -n {namespace}"), ".spec.volumeName");
+    let path = get(format!("pv {name}"), ".spec.local.path");
+    assert!(path.ends_with(&name), "{name} is not a local volume");
+    net.site(site)
+        .kubeconfig
+        .with_file_name(path.trim_start_matches('/'))
+}
+
+fn time_of(value: &Value) -> Option<SystemTime> {
+    let time: Timestamp = serde_json::from_value(value.clone()).ok()?;
+    Some(UNIX_EPOCH + Duration::from_millis(time.millis_since(Timestamp::from_millis(0))))
 }

@@ -331,6 +331,9 @@ impl Admission for KrakeAdmission {
         let name = object.pointer("/metadata/name").and_then(Value::as_str);
         let name = name.unwrap_or_default();
         match kind.plural.as_str() {
+            volumes::PLURAL => {
+                volumes::protection(object).map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
+            }
             "sites" => (self.may_leave)(name).map_err(ApiError::forbidden),
             "namespaces" => namespaces::admit_delete(name, (self.app_in)(name).as_deref()),
             _ => Ok(()),

@@ -85,6 +85,10 @@ features! {
     ShortDecisions = 3,
     /// Moves with data, and standbys.
     Transfers = 3,
+    /// A start from the volumes that a move has left, as from a standby.
+    KeptStandby = 4,
+    /// Volume objects for claims that belong to no application.
+    UnownedClaims = 4,
     /// Jobs that wait for a better hour, and `ttlAfterFinished`.
     WaitingJobs = 3,
 }

@@ -630,6 +630,7 @@ mod tests {
             daemons: BTreeMap::new(),
             objects: BTreeMap::new(),
             completed: BTreeSet::new(),
+            unready: Vec::new(),
             replicas: BTreeMap::new(),
         };
         is(

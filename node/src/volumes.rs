@@ -5,8 +5,8 @@
 
 use krake_agent::volumes::Published;
 use krake_consensus::{Command, Entry, Expect, Operation, ProposeError};
-use krake_model::volume::VolumeSpec;
-use krake_model::{AppKey, GroupId};
+use krake_model::volume::{KeptReason, VolumeSpec};
+use krake_model::{AppKey, GroupId, plain};
 use krake_owner::status::EventDraft;
 use serde_json::{Value, json};
 
@@ -59,9 +59,37 @@ pub fn of_app(catalog: &Catalog, app: &AppKey) -> Vec<Published> {
 pub fn usable(catalog: &Catalog, app: &AppKey) -> Vec<VolumeSpec> {
     let objects = of_app(catalog, app).into_iter();
     objects
-        .filter(|one| !one.is_deleted)
+        .filter(|one| !one.is_deleted && !is_unowned(&one.spec))
         .map(|one| one.spec)
         .collect()
+}
+
+/// Whether an object stands for a claim that belongs to no application.
+pub fn is_unowned(spec: &VolumeSpec) -> bool {
+    spec.volume.keeping.reason == KeptReason::Unowned
+}
+
+/// The claims in a namespace that belong to no application.
+pub fn unowned(catalog: &Catalog, namespace: &str) -> Vec<VolumeSpec> {
+    let objects = of_app(catalog, &AppKey::new(namespace, plain::APP)).into_iter();
+    objects.map(|one| one.spec).filter(is_unowned).collect()
+}
+
+/// The volumes that sites keep for the applications of a namespace.
+pub fn kept_in(catalog: &Catalog, namespace: &str) -> impl Iterator<Item = VolumeSpec> + Clone {
+    let prefix = records::object_key(PLURAL, namespace, "");
+    let groups = catalog.shard_groups().into_iter();
+    let all = groups.flat_map(move |group| under(catalog, group, &prefix));
+    all.map(|one| one.spec).filter(|spec| !is_unowned(spec))
+}
+
+/// Why the object of a volume cannot be deleted.
+pub fn protection(object: &Value) -> Option<String> {
+    let VolumeSpec { target, volume } = Some(read(object)?.spec).filter(is_unowned)?;
+    Some(format!(
+        "Krake has not created the claim {} at {target}, and does not delete it: delete it in that cluster",
+        volume.location
+    ))
 }
 
 /// The key of the object of a volume, and what is stored there.

@@ -41,6 +41,7 @@ mod rewriting;
 mod roles;
 mod traffic;
 mod transfers;
+mod unready;
 mod volumes;
 mod waiting;
 mod waves;
@@ -235,6 +236,8 @@ struct Inner {
     answered: Mutex<krake_driver::Answered>,
     /// See [`krake_driver::Traffic::wiring_changed`].
     rewired: Arc<Notify>,
+    /// Notified when a claim has changed beside an application.
+    claims_changed: Arc<Notify>,
 }
 
 /// A Kubernetes cluster that runs applications. Cheap to clone.

@@ -140,7 +140,7 @@ impl State {
                 .known
                 .get(&namespace, &name)
                 .and_then(Placed::trouble);
-            if trouble::of_pod(&pod.data["status"]).as_ref() != before
+            if trouble::of_placed(&pod.data).as_ref() != before
                 && let Some(pod) = Placed::read(pod)
             {
                 // If the queue is full, the node's periodic check finds the change.

@@ -30,6 +30,8 @@ pub(crate) const MOVER_LABEL: &str = "krake.dev/mover";
 pub(crate) const RECEIVED: &str = "krake.dev/received";
 /// The annotation of an incomplete claim, with a [`claims::Captured`].
 pub(crate) const CAPTURED: &str = "krake.dev/captured";
+/// The annotation of a received claim, with the time at which its transfer ended.
+pub(crate) const ARRIVED: &str = "krake.dev/arrived";
 /// The page of the manual for operators.
 pub(crate) const MANUAL: &str = "docs/operate/transfers.md";
 

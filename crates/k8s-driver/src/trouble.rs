@@ -6,7 +6,7 @@ use krake_workload::list;
 use serde_json::Value;
 
 /// Reasons of containers that wait as every new one does.
-const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+pub(crate) const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
 /// Reasons of containers whose image cannot be pulled.
 const NO_IMAGE: [&str; 3] = ["ErrImagePull", "ErrImageNeverPull", "ImagePullBackOff"];
 /// The most bytes of a message of the kubelet that are passed on.
@@ -59,6 +59,27 @@ pub(crate) fn of_pod(status: &Value) -> Option<Trouble> {
             let message = format!("{CONTAINER_TROUBLE}{name}`: {why}");
             Some(Trouble { cause, message })
         })
+}
+
+/// The same for a whole pod, whose Kubernetes node may have failed. Kubernetes then marks the pod as
+/// not ready, and leaves the last state of its containers.
+pub(crate) fn of_placed(pod: &Value) -> Option<Trouble> {
+    let (status, conditions) = (&pod["status"], list(&pod["status"], "conditions"));
+    let has = |kind: &str, value: &str| {
+        conditions
+            .iter()
+            .any(|one| one["type"] == kind && one["status"] == value)
+    };
+    let is_cut_off = has("Ready", "False")
+        && has("ContainersReady", "True")
+        && list(&pod["spec"], "readinessGates").is_empty();
+    match pod["spec"]["nodeName"].as_str().filter(|_| is_cut_off) {
+        Some(node) => Some(Trouble {
+            cause: Cause::Other,
+            message: format!("the Kubernetes node `{node}` of a pod is not ready"),
+        }),
+        None => of_pod(status),
+    }
 }
 
 #[cfg(test)]

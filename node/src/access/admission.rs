@@ -28,7 +28,6 @@ use crate::federation::Federation;
 use crate::kinds::access::{CLUSTER_ROLES, ISSUERS, QUOTAS, ROLE_BINDINGS, ROLES, USERS};
 use crate::kinds::plain::OF_ROLES;
 use crate::kinds::{CHANGED_BY, CREATED_BY, manifests_of, spec_of};
-use crate::namespaces::one_in;
 use crate::plain::{admission as plain, ingresses, stored};
 use crate::store::{CatalogStore, read_error};
 use crate::{formats, frozen, level, shares, volumes};
@@ -540,8 +539,13 @@ impl Admission for AccessAdmission {
                 manifests_of(object),
                 lacking,
             );
-            let sites = (self.find_claims)(app, Claims::of(manifests_of(object))).await;
-            let about_data = moves::warnings(old, object, &sites);
+            let sites = (self.find_claims)(app.clone(), Claims::of(manifests_of(object))).await;
+            let about_data = moves::warnings(
+                old,
+                object,
+                &sites,
+                &volumes::kept_in(&self.federation.catalog, &app.namespace),
+            );
             warnings.extend(
                 about_data
                     .into_iter()
@@ -576,8 +580,10 @@ impl Admission for AccessAdmission {
             }
             _ => {}
         }
-        if let Some(volume) =
-            one_in(catalog, volumes::PLURAL, &name).filter(|_| kind.plural == "namespaces")
+        if kind.plural == "namespaces"
+            && let Some(volume) = volumes::kept_in(catalog, &name)
+                .next()
+                .map(|one| one.name())
         {
             return Err(ApiError::forbidden(format!(
                 "the namespace {name} has kept volumes, such as {volume}: `krakectl get volumes -n {name}` lists them, and deleting them deletes their data"

@@ -5,6 +5,7 @@ use krake_model::application::{
     ApplicationStatus, CopyRole, CopyState, FailoverMode, Pin, PinVolumes,
 };
 use krake_model::decision::Target;
+use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, ApplicationSpec, GroupId};
 use krake_workload::data::{Claims, copying, guards_data};
 use krake_workload::machines;
@@ -199,7 +200,7 @@ fn check_pin(
     let Some(pin) = pin_of(object).filter(|pin| old.and_then(pin_of).as_ref() != Some(pin)) else {
         return Ok(());
     };
-    let (catalog, site, name) = (&federation.catalog, &pin.site, &app.name);
+    let (catalog, site, name) = (&federation.catalog, &pin.site, &app.argument());
     if catalog
         .host
         .get(GroupId::META, &records::object_key("sites", "", site))
@@ -250,7 +251,9 @@ fn check_pin(
             }
         }
         (Some(PinVolumes::Kept), _)
-            if status.standby.as_ref().is_some_and(|one| one.site == *site) =>
+            if status.standby.as_ref().is_some_and(|one| {
+                one.site == *site && one.captured_at.is_some() && !one.is_kept
+            }) =>
         {
             format!(
                 "the standby of {name} has the names of its claims at {site}. To start on the kept volumes there, first remove `spec.standby`"
@@ -271,8 +274,14 @@ fn check_pin(
     Err(Cause::new("spec.placement.pin.volumes", message))
 }
 
-/// Warnings about the data of an application. `sites` have the claims that it only names.
-pub(crate) fn warnings(old: Option<&Value>, object: &Value, sites: &[Target]) -> Vec<String> {
+/// Warnings about the data of an application. `sites` have the claims that it only names. `kept`
+/// are the kept volumes of its namespace.
+pub(crate) fn warnings(
+    old: Option<&Value>,
+    object: &Value,
+    sites: &[Target],
+    kept: &(impl Iterator<Item = VolumeSpec> + Clone),
+) -> Vec<String> {
     let claims = &Claims::of(manifests_of(object));
     let mut warnings = Vec::new();
     let before = old
@@ -296,7 +305,13 @@ pub(crate) fn warnings(old: Option<&Value>, object: &Value, sites: &[Target]) ->
             .iter()
             .filter(|claim| !before.creates(claim, ""))
         {
-            warnings.push(format!("no manifest creates the claim {claim}, and no site that answers has it. The pods that mount it wait until one does"));
+            let namesakes = kept
+                .clone()
+                .filter(|one| one.volume.location.rsplit('/').next() == Some(claim));
+            warnings.push(match Vec::from_iter(namesakes.map(|one| one.target.site)).join(", ").as_str() {
+                "" => format!("no manifest creates the claim {claim}, and no site that answers has it. The pods that mount it wait until one does"),
+                sites => format!("the claim {claim} is a kept volume with older data at {sites}. The pods that mount it run only if the application is pinned there"),
+            });
         }
     }
     if claims.has_data() || !found.is_empty() {

@@ -254,6 +254,7 @@ impl Adoptions {
             pause_token: None,
             is_copied: false,
             holds_jobs: false,
+            holds_runs: false,
         };
         obstacles.extend(adoption_of(backend)?.obstacles(&workload).await?);
         if obstacles.is_empty() {

@@ -142,7 +142,9 @@ fn of_volumes(federation: &Federation) -> impl Iterator<Item = Finding> + use<> 
     let kept = crate::volumes::all(&federation.catalog)
         .into_iter()
         .map(|one| one.spec);
-    let stuck = kept.filter(|kept| kept.volume.bound && !kept.volume.can_set_aside);
+    let stuck = kept.filter(|kept| {
+        kept.volume.bound && !crate::volumes::is_unowned(kept) && !kept.volume.can_set_aside
+    });
     let targets: std::collections::BTreeSet<Target> = stuck.map(|kept| kept.target).collect();
     targets.into_iter().map(|target| Finding::new(
         format!("{target} cannot set its kept volumes aside, so their applications cannot return there with empty ones"),

@@ -286,7 +286,12 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
         .agent
         .find_claims(app, &question.app.outline.claims)
         .await;
-    let mut warnings = moves::warnings(question.old.as_ref(), &question.object, &found);
+    let mut warnings = moves::warnings(
+        question.old.as_ref(),
+        &question.object,
+        &found,
+        &crate::volumes::kept_in(&federation.catalog, &app.namespace),
+    );
     warnings.extend(several::warnings(
         federation,
         app,
@@ -423,6 +428,7 @@ fn planned(
     let mut planned = StoredApp::new(app.clone(), uid, spec, resolved);
     planned.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
     planned.kept = crate::volumes::usable(catalog, app);
+    planned.unowned = crate::volumes::unowned(catalog, &app.namespace);
     planned.may_wait = Feature::WaitingJobs.is_allowed(catalog);
     planned.reach = parts.federation.traffic.reach(app);
     let named = &planned.outline.named_namespaces;

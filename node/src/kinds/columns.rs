@@ -299,10 +299,32 @@ pub(super) fn volume() -> Vec<Column> {
         Column::new(
             "Reason",
             ".spec.reason",
-            "Why no copy uses it: Moved, Removed or Deleted.",
+            "Why no copy uses it: Moved, Removed, Deleted or Unowned.",
         ),
         Column::computed("End", "When the site deletes it.", end),
         age(),
+        Column::computed(
+            "Instant",
+            "The time of its data. Volumes of one application, site and instant belong together.",
+            |volume| match serde_json::from_value::<krake_model::Timestamp>(
+                volume["spec"]["since"].clone(),
+            ) {
+                Ok(since) if volume["spec"]["reason"] != "Unowned" => {
+                    since.to_seconds_string().into()
+                }
+                _ => "-".into(),
+            },
+        ),
+        Column::computed(
+            "Writes",
+            "Whether its writes exist elsewhere: OnlyHere, Copied, Standby or Unknown.",
+            |volume| {
+                volume["spec"]["writes"]
+                    .as_str()
+                    .unwrap_or("Unknown")
+                    .into()
+            },
+        ),
         Column::new(
             "Claim",
             ".spec.location",

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use krake_consensus::Entry;
-use krake_model::{AppKey, ApplicationSpec, GroupId, Revision};
+use krake_model::{AppKey, ApplicationSpec, GroupId, Revision, Timestamp};
 use krake_owner::slots::Slots;
 use krake_owner::{RevisionSummary, StoredApp};
 use krake_spec::constraint::Constraint;
 use krake_spec::definitions::Definitions;
 use krake_spec::{Defaults, resolve};
+use krake_workload::history::History;
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::warn;
@@ -73,6 +74,8 @@ impl Loaded {
         let named = &self.app.outline.named_namespaces;
         self.app.callees = federation.traffic.offering(&app.namespace, named);
         self.app.kept = volumes::usable(catalog, app);
+        self.app.unowned = volumes::unowned(catalog, &app.namespace);
+        self.app.may_use_kept = Feature::KeptStandby.is_allowed(catalog);
         self.app.may_wait = Feature::WaitingJobs.is_allowed(catalog);
         let assign_key = records::assign_key(app);
         let placement = catalog.host.get(
@@ -167,6 +170,9 @@ fn read(
     stored.keeps_volumes = keeps_volumes(object);
     stored.confirmed = krake_model::loss::confirmed(object);
     stored.status = Deserialize::deserialize(&object["status"]).unwrap_or_default();
+    if spec.standby.is_some() {
+        stored.written = revision_times(&federation.catalog, app, spec);
+    }
     if spec.source.namespace.is_some() {
         // One object that never becomes ready would make a failover undo the changes of all others.
         return Some(stored);
@@ -182,6 +188,38 @@ fn read(
         ))
     });
     Some(stored)
+}
+
+/// The revisions of an application, or of the Helm releases among its plain objects.
+fn revision_times(
+    catalog: &Catalog,
+    app: &AppKey,
+    spec: &ApplicationSpec,
+) -> Vec<(String, Timestamp)> {
+    let (group, time) = (catalog.group_of(app), |at: &Value| {
+        Timestamp::deserialize(at).ok()
+    });
+    if spec.source.namespace.is_none() {
+        let history = catalog.read::<History>(group, &records::history_key(app));
+        let all = history
+            .into_iter()
+            .flat_map(|(history, _)| history.revisions);
+        let named = |one: krake_workload::history::Revision| {
+            Some((
+                format!("revision {}", one.number),
+                time(&one.origin.created_at.into())?,
+            ))
+        };
+        return all.filter_map(named).collect();
+    }
+    let prefix = records::object_key("secrets", &app.namespace, "sh.helm.release.v1.");
+    let secrets = catalog.read_all::<Value>(group, &prefix).into_iter();
+    let releases = secrets.filter_map(|(key, secret, _)| {
+        let (release, number) = key.strip_prefix(&prefix)?.rsplit_once(".v")?;
+        let name = format!("revision {number} of the release {release}");
+        Some((name, time(&secret["metadata"]["creationTimestamp"])?))
+    });
+    releases.collect()
 }
 
 type Resolved = (krake_spec::ResolvedPolicy, krake_workload::needs::Needs);

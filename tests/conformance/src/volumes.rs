@@ -86,6 +86,8 @@ pub async fn keep_claim(
         reason,
         since: Timestamp::default(),
         until: None,
+        writes: None,
+        was_removed: false,
     };
     Ok(VolumeChange::Keep(claim.location.clone(), keeping))
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use krake_tests::apps::{app, ctl, ctl_with, kept, node, runs_only_at, says};
+use krake_tests::apps::{app, ctl, ctl_with, kept, node, runs_only_at, says, until};
 use krake_tests::terminal::Terminal;
 use krake_tests::{Testnet, program, refused, succeeded, wait_for};
 use serde_json::{Value, json};
@@ -249,4 +249,48 @@ fn the_data_of_operators_and_of_failovers_is_kept_until_its_announced_end() {
     is_gone(&net, "cache.stockholm.cache");
     assert!(succeeded(&ctl(&net, "describe app cache")).contains("VolumeExpiring"));
     assert_eq!(uid_at(&net, "stockholm", "cache"), None);
+}
+
+#[test]
+fn claims_that_no_manifest_has_hold_a_namespace_and_a_drain_names_them() {
+    let net = &Testnet::small(&["--sites=2"]);
+    let mut set = app("db", "10m", "carbon")["spec"]["source"]["manifests"][0].take();
+    (set["kind"], set["spec"]["volumeClaimTemplates"]) =
+        (json!("StatefulSet"), json!([claim("data")]));
+    let (installed, removed) = (with("shop", &[set]), with("shop", &[]));
+    for version in [&installed, &removed] {
+        succeeded(&ctl_with(net, "apply --wait", version));
+    }
+    let stays_for = |app: &str, claim: &str| {
+        kept(net, claim);
+        let name = claim.rsplit('.').next().unwrap();
+        wait_for(&format!("{app} stays for {name}"), SOON, || {
+            succeeded(&ctl(net, &format!("why {app}")))
+                .contains(&format!("claim {name}"))
+                .then_some(())
+        });
+    };
+    stays_for("shop", "shop.stockholm.data-db-0");
+    succeeded(&ctl_with(net, "apply --wait", &with("hub", &[])));
+    net.site("stockholm")
+        .cluster_put(&format!("{CLAIMS}/notebook"), &claim("notebook"));
+    stays_for("hub", "objects.stockholm.notebook");
+    refused(
+        &ctl(net, "delete volume objects.stockholm.notebook"),
+        &["does not delete it"],
+    );
+
+    let drained = ctl(net, "site drain stockholm");
+    succeeded(&drained);
+    let said = String::from_utf8_lossy(&drained.stderr);
+    assert!(
+        said.contains("default/notebook") && said.contains("default/data-db-0"),
+        "{said}"
+    );
+    succeeded(&ctl_with(net, "apply --wait", &installed));
+    says(net, "shop", "data-db-0 began with empty volumes at dresden");
+    succeeded(&ctl(net, "confirm shop"));
+    until(net, "shop", "has no loss", |app| {
+        !app.to_string().contains("StartedWithoutData")
+    });
 }

@@ -745,6 +745,14 @@ export interface StandbyStatus {
   capturedAt?: Timestamp;
   /** The id of its transfer. */
   id: string;
+  /** Whether it consists of the kept volumes that the last move has left. */
+  isKept?: boolean;
+  /** Whether the image of the sending mover is too old to notice an emptied volume. */
+  isUnguarded?: boolean;
+  /** How long the last pause of the pods took. Absent if no refresh has needed one. */
+  lastPauseMillis?: number;
+  /** The Jobs and revisions that came after `capturedAt`, with their times. */
+  later?: Record<string, Timestamp>;
   /** How old it may be. */
   maxLossSeconds: number;
   /** The site that holds it. */

@@ -10,7 +10,7 @@ use krake_model::application::CONTAINER_TROUBLE;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use self::applications::{of_data, of_drained, of_transfers};
+pub use self::applications::{of_data, of_drained, of_mover, of_transfers};
 pub use self::causes::{Resident, diagnose, of_overload};
 pub use self::links::{Relayed, note_on_relays, of_only_relays};
 pub use self::metrics::{Reported, of_lacking_metrics};

@@ -2,7 +2,8 @@
 
 use krake_model::Timestamp;
 use krake_model::transfer::{
-    COPY_FAILED, DATA_MOVED, STANDBY_CURRENT, Stage, StandbyStatus, TOO_SLOW, TransferStatus,
+    COPY_FAILED, DATA_LOOKS_LOST, DATA_MOVED, STANDBY_CURRENT, Stage, StandbyStatus, TOO_SLOW,
+    TransferStatus,
 };
 use krake_workload::list;
 use serde::Deserialize as _;
@@ -69,6 +70,24 @@ pub fn standby_trouble(app: &Value) -> Option<&str> {
     unmet(app, STANDBY_CURRENT)?["message"].as_str()
 }
 
+/// Whether the standby of an Application may have the only data.
+pub fn looks_lost(app: &Value) -> bool {
+    unmet(app, STANDBY_CURRENT).is_some_and(|one| one["reason"] == DATA_LOOKS_LOST)
+}
+
+/// The objects that are not ready, if none of them was ready before the last move either.
+pub fn excused(app: &Value) -> Option<String> {
+    let all = list(&app["status"], "unready")
+        .iter()
+        .filter(|one| one["state"] != "Running");
+    let names: Option<Vec<&str>> = all
+        .map(|one| one["name"].as_str().filter(|_| one["isExcused"] == true))
+        .collect();
+    names
+        .filter(|names| !names.is_empty() && transfer_of(app).is_none())
+        .map(|names| names.join(", "))
+}
+
 /// What a transfer does now, and what holds it up.
 pub fn activity(transfer: &TransferStatus) -> String {
     let TransferStatus { from, to, .. } = transfer;
@@ -119,8 +138,12 @@ fn standby_line(standby: &StandbyStatus, now: Timestamp) -> String {
     let Some(at) = standby.captured_at else {
         return format!("at {}, its first copy is not complete", standby.site);
     };
+    let pause = standby
+        .last_pause_millis
+        .map(|millis| format!(", last pause {millis}ms"));
+    let pause = pause.unwrap_or_default();
     format!(
-        "at {}, {} from {}, {} old (maxLoss: {})",
+        "at {}, {} from {}, {} old (maxLoss: {}){pause}",
         standby.site,
         size(standby.bytes),
         at.to_seconds_string(),

@@ -186,6 +186,22 @@ impl Custody {
         Ok(())
     }
 
+    /// Lets the volumes that this holder has sent count as the standby of a transfer.
+    ///
+    /// # Errors
+    /// When it has not sent them to that transfer's sender, or has had newer data since.
+    pub fn admit_kept(&mut self, transfer: &Transfer) -> Result<(), String> {
+        if self.sent.as_ref().map(|(_, to)| *to) != Some(transfer.from.node) {
+            return Err(format!(
+                "the kept volumes here are not those that {} got",
+                transfer.from
+            ));
+        }
+        self.source = Some((transfer.id.clone(), transfer.from.node));
+        self.claims.clear();
+        Ok(())
+    }
+
     /// Whether a transfer names all claims of the keeper. A receiver drops the others.
     pub fn is_covered_by(&self, transfer: &Transfer) -> bool {
         (self.claims.iter()).all(|claim| transfer.volumes.contains_key(claim))
@@ -217,6 +233,9 @@ impl Custody {
 
     /// Notes what the receiving side of a transfer has reported.
     pub fn note_received(&mut self, transfer: &Transfer, report: &TransferReport) {
+        // A capture is newer than the volumes that this holder has sent.
+        self.sent
+            .take_if(|_| report.captured_at.is_some() && transfer.kept.is_none());
         let captured_at = match (transfer.stage, report.captured_at) {
             _ if !report.is_done => return,
             (Stage::Final, _) => None,

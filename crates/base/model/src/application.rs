@@ -44,6 +44,15 @@ pub struct AppKey {
 }
 
 impl AppKey {
+    /// The argument of a command that a message suggests. Every namespace may have an application
+    /// of the same name.
+    pub fn argument(&self) -> String {
+        match self.namespace.as_str() {
+            "default" => self.name.clone(),
+            _ => self.to_string(),
+        }
+    }
+
     /// Creates a key from its two parts.
     pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
         Self {
@@ -412,6 +421,9 @@ pub struct ApplicationStatus {
     /// Its starts without its data that its user has not confirmed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<Loss>,
+    /// The objects that were not ready or had not ended at its site's last report, if it has data.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unready: Vec<crate::continuity::Unready>,
     /// Digests of the Jobs that have completed. They take no share of a quota, and those that are
     /// marked `run-once` do not run at another site.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::application::{CopyRole, CopyState};
 use crate::cause::Cause;
+use crate::continuity::{Lineage, Unready};
 use crate::decision::Target;
 use crate::jobs::{JobStatus, Submission};
 use crate::loss::Loss;
@@ -111,6 +112,11 @@ impl Assigned {
         copies.chain(next).chain(&self.back)
     }
 
+    /// Whether no new Job or hook may start, because a move waits for those that run.
+    pub fn holds_runs(&self) -> bool {
+        self.transfers.iter().any(|one| one.holds_until.is_some())
+    }
+
     /// The copy at a node, which has one at most.
     pub fn copy_at(&self, node: NodeId) -> Option<&AssignedCopy> {
         self.copies.iter().find(|copy| copy.target.node == node)
@@ -136,7 +142,8 @@ pub struct CarryOver {
     /// The revision that runs instead of the newest one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fallback: Option<Fallback>,
-    /// Digests of the run-once Jobs that have completed. New copies leave them out.
+    /// Digests of the run-once Jobs that have completed, and of all that have ended on copied data.
+    /// New copies leave them out.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completed: BTreeSet<String>,
     /// The copies that never became ready, since the last one that did.
@@ -155,6 +162,15 @@ pub struct CarryOver {
     /// How its data came to its site, if it was copied there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copied: Option<Box<Copied>>,
+    /// Set if its user has started it on kept volumes. `captured_at` is the time of their data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewound: Option<Box<Copied>>,
+    /// The revisions that may have run on its data last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Box<Lineage>>,
+    /// The objects that were not ready when a transfer last stopped it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unready: Vec<Unready>,
     /// The moves with data that were given up, oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub setbacks: Vec<Setback>,
@@ -304,6 +320,9 @@ pub struct CopyReport {
     /// Its Jobs that may wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobStatus>,
+    /// The objects that are not ready or have not ended, if it has data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unready: Vec<Unready>,
     /// If set, the report is only about this transfer, and says nothing about a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transfer: Option<Box<TransferReport>>,
@@ -364,6 +383,7 @@ impl CopyReport {
             daemons: BTreeMap::new(),
             objects: BTreeMap::new(),
             jobs: Vec::new(),
+            unready: Vec::new(),
             transfer: None,
         }
     }

@@ -18,6 +18,7 @@ pub mod assignment;
 pub mod backoff;
 pub mod cause;
 pub mod codec;
+pub mod continuity;
 pub mod decision;
 pub mod epoch;
 pub mod forecast;

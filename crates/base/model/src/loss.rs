@@ -44,9 +44,14 @@ pub struct SeenData {
 /// The merge patch that confirms the losses which an Application shows, and no later one. `None` if
 /// it shows none.
 pub fn confirmation(app: &Value) -> Option<Value> {
+    /// How many earlier confirmations stay. A loss that follows from kept volumes needs its own.
+    const EARLIER_MAX: usize = 16;
     let losses = app["status"]["losses"].as_array()?.iter();
-    let ids: Vec<&str> = losses.filter_map(|loss| loss["id"].as_str()).collect();
-    (!ids.is_empty()).then(|| json!({"metadata": {"annotations": {CONFIRMED_LOSS: ids.join(",")}}}))
+    let mut ids: Vec<&str> = losses.filter_map(|loss| loss["id"].as_str()).collect();
+    ids.first()?;
+    let earlier = confirmed(app);
+    ids.extend(earlier.iter().take(EARLIER_MAX).map(String::as_str));
+    Some(json!({"metadata": {"annotations": {CONFIRMED_LOSS: ids.join(",")}}}))
 }
 
 /// The ids of the losses that the user of an Application has confirmed.

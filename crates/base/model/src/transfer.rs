@@ -3,14 +3,15 @@
 //! The owner stores each [`Transfer`] in the assignment. Both sites act on its [`Stage`], and
 //! answer with a [`TransferReport`]. All of it is JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Timestamp;
 use crate::decision::Target;
 use crate::several::Variant;
+use crate::volume::Keeping;
+use crate::{Epoch, Timestamp};
 
 /// The condition about the last move with data. It is true with the reason `Copied`, and false with
 /// [`COPYING`], [`TOO_SLOW`] or [`COPY_FAILED`].
@@ -26,6 +27,10 @@ pub const COPY_FAILED: &str = "CopyFailed";
 pub const STANDBY_CURRENT: &str = "StandbyCurrent";
 /// The condition of an application that has started from its standby.
 pub const STARTED_FROM_STANDBY: &str = "StartedFromStandby";
+/// The condition of an application that has started on kept volumes, which lack later writes.
+pub const STARTED_FROM_KEPT: &str = "StartedFromKeptVolumes";
+/// The reason of [`STANDBY_CURRENT`] and of `StartedWithoutData` during an [`Alarm`].
+pub const DATA_LOOKS_LOST: &str = "DataLooksLost";
 
 /// Whether Krake copies the volumes of an application without a command of its user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -86,11 +91,55 @@ pub struct Transfer {
     /// How the manifests at `to` would differ from those in the Application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub variant: Option<Variant>,
+    /// Set while the stop waits for Jobs and hooks. No new run starts, and the move fails at this
+    /// time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holds_until: Option<Timestamp>,
+    /// Set while the standby may have the only data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alarm: Option<Alarm>,
+    /// Set if it copies nothing, because the application returns to these volumes at `to`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<Left>,
+}
+
+/// Says that volumes have lost the data which their standby has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Alarm {
+    /// The claims of these volumes.
+    pub claims: BTreeSet<String>,
+    /// The capture that has the data. A newer one ends the alarm.
+    pub captured_at: Timestamp,
+    /// Whether the user has accepted the loss, so that a refresh may replace this capture.
+    #[serde(default)]
+    pub is_accepted: bool,
+}
+
+/// The kept volumes that a verified last pass has left at the old site.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Left {
+    /// When the application was stopped.
+    pub at: Timestamp,
+    /// The lowest epoch in their notes. Volumes of earlier copies have lower ones.
+    pub epoch: Epoch,
+    /// Their claims.
+    pub claims: BTreeSet<String>,
+    /// Whether they count as the standby.
+    pub is_standby: bool,
+}
+
+impl Left {
+    /// Whether a kept volume of the application at that site is one of them.
+    pub fn has(&self, keeping: &Keeping) -> bool {
+        keeping.epoch >= self.epoch && self.claims.contains(&keeping.claim)
+    }
 }
 
 impl Transfer {
     /// The names of its parts, each of which has a mover at both sites.
-    pub fn parts(&self) -> std::collections::BTreeSet<&str> {
+    pub fn parts(&self) -> BTreeSet<&str> {
         self.volumes.values().map(|shape| &*shape.part).collect()
     }
 
@@ -175,6 +224,12 @@ pub struct TransferReport {
     pub captured_at: Option<Timestamp>,
     /// What holds the transfer up.
     pub problem: Option<Problem>,
+    /// From the sending site: the volumes that look emptied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alarm: Option<Alarm>,
+    /// From the sending site: whether a mover is too old to notice that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unguarded: bool,
 }
 
 /// What holds a transfer up.
@@ -205,6 +260,9 @@ pub struct Progress {
     /// time, and for its own restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_pass_millis: Option<u64>,
+    /// How long the last pause for a standby took.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_pause_millis: Option<u64>,
 }
 
 impl Progress {
@@ -225,6 +283,12 @@ pub struct Copied {
     /// The instant of the standby, if the application has started from that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub captured_at: Option<Timestamp>,
+    /// The Jobs and revisions that came after that instant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub later: Vec<String>,
+    /// The old volumes, after a move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left: Option<Left>,
 }
 
 /// A move with data that was given up.
@@ -273,4 +337,16 @@ pub struct StandbyStatus {
     pub max_loss_seconds: u64,
     /// The size of all files.
     pub bytes: u64,
+    /// How long the last pause of the pods took. Absent if no refresh has needed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_pause_millis: Option<u64>,
+    /// The Jobs and revisions that came after `capturedAt`, with their times.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub later: BTreeMap<String, Timestamp>,
+    /// Whether it consists of the kept volumes that the last move has left.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_kept: bool,
+    /// Whether the image of the sending mover is too old to notice an emptied volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unguarded: bool,
 }

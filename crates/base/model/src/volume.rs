@@ -22,6 +22,19 @@ pub enum KeptReason {
     Removed,
     /// The application was deleted.
     Deleted,
+    /// No manifest creates or names the claim. Krake lists it, and neither copies nor deletes it.
+    Unowned,
+}
+
+/// Whether the writes in a kept volume exist elsewhere.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum Writes {
+    /// Some may exist nowhere else.
+    OnlyHere,
+    /// A move has copied all of them to another site.
+    Copied,
+    /// The volume was a standby, so it is itself a copy.
+    Standby,
 }
 
 /// What a site notes on a volume that it keeps. The backend stores it with the volume.
@@ -45,6 +58,12 @@ pub struct Keeping {
     /// When the site deletes it. `None`: never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
+    /// Whether its writes exist elsewhere. Nodes up to version 0.6 do not note that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writes: Option<Writes>,
+    /// Whether its reason was [`KeptReason::Removed`] before the application moved.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_removed: bool,
 }
 
 impl Keeping {
@@ -78,6 +97,11 @@ pub struct KeptVolume {
 }
 
 impl KeptVolume {
+    /// Whether it still has the name of its claim.
+    pub fn is_in_place(&self) -> bool {
+        self.location.rsplit('/').next() == Some(&self.keeping.claim)
+    }
+
     /// Whether both are the same volume, and no copy has used it in between.
     pub fn is(&self, other: &Self) -> bool {
         self.id == other.id && self.keeping.epoch == other.keeping.epoch
@@ -110,6 +134,10 @@ struct Explained {
     size: String,
     /// Why no copy uses the volume any more.
     reason: KeptReason,
+    /// The instant of its data. Volumes of one application, site and instant belong together.
+    since: String,
+    /// Whether its writes exist elsewhere. Absent if that is unknown.
+    writes: Option<Writes>,
     /// When the site deletes the volume. Absent if it never does.
     until: Option<String>,
     /// Whether the site can set the volume aside, so that the application starts there with empty

@@ -58,6 +58,10 @@ pub fn is_run_once(manifest: &Value) -> bool {
 /// Whether this object is left out at other sites once it has ended: a Job that is marked so, or a
 /// plain Job or Pod.
 pub fn is_not_repeated(manifest: &Value) -> bool {
-    let has_end = || matches!(kind_of(manifest).as_str(), JOB | "v1/Pod");
-    is_run_once(manifest) || is_shipped(manifest) && has_end()
+    is_run_once(manifest) || is_shipped(manifest) && has_end(manifest)
+}
+
+/// Whether this is a Job or a Pod.
+pub fn has_end(manifest: &Value) -> bool {
+    matches!(kind_of(manifest).as_str(), JOB | "v1/Pod")
 }

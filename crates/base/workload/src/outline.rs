@@ -6,9 +6,10 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::data::Claims;
-use crate::jobs::{JOB, JobOutline, Schedule, is_not_repeated};
+use crate::hooks::Chart;
+use crate::jobs::{JOB, JobOutline, Schedule, has_end, is_not_repeated};
 use crate::needs::kind_of;
-use crate::{digest, full_names, history, pods};
+use crate::{digest, full_names, history, pods, title};
 
 /// The facts about one revision of an application's manifests.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -23,12 +24,36 @@ pub struct Outline {
     pub claims: Claims,
     /// Digests of the Jobs that must not run again at another site.
     pub run_once: BTreeSet<String>,
+    /// Its Jobs and Pods, if it has data.
+    pub runs: Vec<RunOutline>,
     /// Its Jobs.
     pub jobs: Vec<JobOutline>,
     /// Its CronJobs, if all of them may wait and nothing else of it runs.
     pub schedules: Vec<Schedule>,
     /// The namespaces in its [`full_names`].
     pub named_namespaces: BTreeSet<String>,
+}
+
+/// A Job or a Pod among the manifests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunOutline {
+    /// Its kind and name, such as `Job/seed`.
+    pub title: String,
+    /// The digest of its manifest.
+    pub digest: String,
+    /// Whether the site runs it as a hook, and so again for each revision.
+    pub is_hook: bool,
+}
+
+fn runs_of(manifests: &[Value]) -> Vec<RunOutline> {
+    let chart = Chart::of(manifests);
+    let runs = chart.all().filter(|one| has_end(one));
+    runs.map(|one| RunOutline {
+        title: title(one),
+        digest: digest(one),
+        is_hook: chart.hooks.contains(&one),
+    })
+    .collect()
 }
 
 impl Outline {
@@ -41,14 +66,16 @@ impl Outline {
         let exposed = exposed.filter_map(|service| service["metadata"]["name"].as_str());
         let full_names = full_names::find(manifests, |_, _| false).into_iter();
         let jobs = manifests.iter().filter(|one| kind_of(one) == JOB);
+        let claims = Claims::of(manifests);
         Self {
+            runs: runs_of(if claims.has_data() { manifests } else { &[] }),
             jobs: jobs.map(JobOutline::of).collect(),
             schedules: Schedule::of_all(manifests).unwrap_or_default(),
             named_namespaces: full_names.map(|name| name.namespace).collect(),
             digest: history::digest_of(manifests),
             grace: pods::grace(manifests),
             exposed: exposed.map(str::to_owned).collect(),
-            claims: Claims::of(manifests),
+            claims,
             run_once: manifests
                 .iter()
                 .filter(|one| is_not_repeated(one))

@@ -4,9 +4,10 @@ use serde_json::Value;
 
 const PREFIX: &str = "krake.dev/";
 /// The keys, without their prefix.
-const RESERVED: [&str; 30] = [
+const RESERVED: [&str; 31] = [
     "app",
     "app-uid",
+    "arrived",
     "build",
     "captured",
     "content",

@@ -1,6 +1,7 @@
 //! `confirm`: accepts that an application has started without its data.
 
 use clap::Args;
+use krake_answers::transfers::looks_lost;
 use krake_model::loss::confirmation;
 
 use super::report::Outcome;
@@ -12,7 +13,7 @@ use super::wait::Target;
 pub struct ConfirmArgs {
     /// The application, as NAME or NAMESPACE/NAME
     #[arg(value_name = "[NS/]APP")]
-    app: String,
+    pub app: String,
 }
 
 /// Runs the command.
@@ -22,11 +23,21 @@ pub struct ConfirmArgs {
 pub async fn run(session: &Session, arguments: &ConfirmArgs) -> Outcome {
     let target = Target::application(session, &arguments.app);
     let (path, title) = (target.path(), target.title());
-    let Some(patch) = confirmation(&session.client.get(&path).await?) else {
+    let app = session.client.get(&path).await?;
+    let Some(patch) = confirmation(&app) else {
         return session
             .ui
             .out(&format!("{title} has no loss of data to confirm"));
     };
+    if looks_lost(&app) {
+        let effect = format!(
+            "the next refresh overwrites the standby of {title}, which may have the only copy of its data"
+        );
+        match session.asks() {
+            true => session.confirm(&effect).await?,
+            false => session.ui.out(&effect)?,
+        }
+    }
     session.client.merge(&path, &patch).await?;
     session.ui.out(&format!(
         "{title} confirmed: it continues without its earlier data"

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use krake_access::roles::SITE_OPERATOR;
 use krake_answers::doctor::{
     APPLICATIONS_MAX, Finding, Resident, diagnose, of_backends, of_containers, of_data, of_drained,
-    of_overload, of_peers, of_refusal, of_transfers,
+    of_mover, of_overload, of_peers, of_refusal, of_transfers,
 };
 use krake_answers::transfers::facts;
 use serde::Deserialize;
@@ -44,6 +44,7 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     findings.extend(sites.iter().filter_map(|site| of_drained(site, &apps)));
     findings.extend(apps.iter().filter_map(of_data).take(APPLICATIONS_MAX));
     findings.extend(apps.iter().flat_map(of_transfers).take(APPLICATIONS_MAX));
+    warnings.extend(apps.iter().filter_map(of_mover).take(APPLICATIONS_MAX));
     findings.extend(containers(session).await?);
     notes.extend(apps.iter().flat_map(on_transfers).take(APPLICATIONS_MAX));
     let residents = Vec::from_iter(apps.iter().map(|app| (key_of(app), Resident::of(app))));

@@ -292,7 +292,13 @@ async fn tables(session: &Session, arguments: &GetArgs, selections: &[Selection]
         }
         let namespace = arguments.all_namespaces && resource.namespaced;
         let columns = Columns::new(&listing.columns, wide, namespace);
-        let rows: Vec<Vec<String>> = listing.items.iter().map(|row| columns.row(row)).collect();
+        let mut rows: Vec<Vec<String>> = listing.items.iter().map(|row| columns.row(row)).collect();
+        if resource.name == "volumes" {
+            // The volumes of one instant belong together.
+            let keys = ["NAMESPACE", "APPLICATION", "INSTANT", "SITE"]
+                .map(|key| columns.headings.iter().position(|one| one == key));
+            rows.sort_by_cached_key(|row| keys.map(|at| row.get(at?).cloned()));
+        }
         let text = Grid::new(columns.headings).render(&rows, !arguments.no_headers);
         let gap = if printed { "\n" } else { "" };
         session.ui.out(&format!("{gap}{text}"))?;

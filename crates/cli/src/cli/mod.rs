@@ -127,7 +127,19 @@ async fn run(cli: &Cli, ui: Ui) -> Outcome<u8> {
     if let Some(done) = run_alone(cli, ui).await {
         return done.map(|()| 0);
     }
-    let session = Session::new(&cli.global, ui).await?;
+    let mut global = cli.global.clone();
+    // Messages suggest these commands with NAMESPACE/NAME, and a sealed namespace has its own context.
+    if let Command::Move(moves::MoveArgs { app, .. })
+    | Command::Confirm(confirm::ConfirmArgs { app })
+    | Command::Start(start::StartArgs { app, .. })
+    | Command::Why(args::WhyArgs { app, .. }) = &cli.command
+    {
+        global.namespace = wait::split_name(app)
+            .0
+            .map(str::to_owned)
+            .or(global.namespace);
+    }
+    let session = Session::new(&global, ui).await?;
     let work = async {
         match &cli.command {
             Command::Exec(arguments) => pods::exec::run(&session, arguments).await,

@@ -5,6 +5,7 @@ mod data;
 use std::time::Duration;
 
 use clap::Args;
+use krake_answers::transfers::excused;
 use krake_model::application::{Pin, PinVolumes};
 use krake_model::{AppKey, DecisionRecord};
 use krake_workload::data::Claims;
@@ -24,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 pub struct MoveArgs {
     /// The application, as NAME or NAMESPACE/NAME
     #[arg(value_name = "[NS/]APP")]
-    app: String,
+    pub app: String,
     /// The site where it runs from now on
     #[arg(long, value_name = "SITE", required_unless_present_any = ["auto", "cancel", "use_standby"])]
     to: Option<String>,
@@ -128,7 +129,8 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
             &json!({"spec": {"placement": {"pin": pin}}}),
         )
         .await?;
-    let (title, name) = (target.title(), &target.name);
+    let key = AppKey::new(&target.namespace, &target.name);
+    let (title, name, path) = (target.title(), key.argument(), target.path());
     let Some(site) = &to else {
         return session.ui.out(&format!("{title} is placed automatically"));
     };
@@ -138,10 +140,7 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
     if let Some(warning) = volumes.and_then(|_| twice(&app, site)) {
         session.ui.note(&warning);
     }
-    let why = session
-        .client
-        .why(&AppKey::new(&target.namespace, name))
-        .await?;
+    let why = session.client.why(&key).await?;
     // A move that has begun has used up the user's word, so a new decision would refuse it.
     let has_begun = why.decision.as_ref().is_some_and(|decision| {
         let is_there = decision.chosen.as_ref().is_some_and(|at| at.site == *site);
@@ -176,8 +175,20 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
             &Deadline::new(arguments.timeout, TIMEOUT),
         )
         .await?;
+        if let Some(names) = session
+            .client
+            .get(&path)
+            .await
+            .ok()
+            .as_ref()
+            .and_then(excused)
+        {
+            session.ui.note(&format!(
+                "warning: {name} is at {site}. Not ready, as before the move: {names}"
+            ));
+        }
     } else if arguments.copy_data {
-        session.ui.note(&format!("`krakectl describe app {name}` shows the progress, and `krakectl move {name} --cancel` calls the move off"));
+        session.ui.note(&format!("`krakectl describe app {name}` shows the progress, and `krakectl move {name} --cancel` cancels the move"));
     }
     Ok(())
 }

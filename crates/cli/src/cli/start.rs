@@ -15,7 +15,7 @@ use super::wait::Target;
 pub struct StartArgs {
     /// The application, as NAME or NAMESPACE/NAME; `objects` for plain Jobs and CronJobs
     #[arg(value_name = "[NS/]APP")]
-    app: String,
+    pub app: String,
     /// Start only the Job of this name [default: all that wait]
     #[arg(long, value_name = "NAME")]
     job: Option<String>,

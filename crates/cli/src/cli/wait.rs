@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 pub use self::deadline::Deadline;
-pub use self::goal::{Goal, Target};
+pub use self::goal::{Goal, Target, split_name};
 pub use self::status::condition;
 use self::status::{is_current, text};
 pub use self::summary::summary;

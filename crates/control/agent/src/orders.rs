@@ -11,7 +11,10 @@ use krake_model::{AppUid, Epoch, NodeId};
 use krake_spec::failover_mode;
 use krake_workload::data::{Claims, allows_empty_volumes};
 use krake_workload::history::{History, digest_of};
+use krake_workload::hooks::HOOK;
+use krake_workload::jobs::has_end;
 use krake_workload::needs::needs_of;
+use krake_workload::shipped::{is_shipped, origin};
 use krake_workload::variant::{render, source_digest};
 use serde_json::Value;
 
@@ -106,6 +109,8 @@ pub struct Run {
     pub has_standby: bool,
     /// Whether it starts again after a transfer has stopped it.
     pub is_copied: bool,
+    /// Whether no new run of a Job starts, because a move waits for those that run.
+    pub holds_runs: bool,
     /// What the catalog says about its Jobs that may wait.
     pub jobs: JobOrders,
     /// The weights of its spec. `None`: those of the federation.
@@ -262,7 +267,8 @@ impl Records {
             (_, Some(_)) => return Order::Wait,
             (obeyed, None) => {
                 assignment.manifests =
-                    manifests(application, assign, &copy.target.site, obeyed.as_ref())
+                    manifests(application, assign, &copy.target.site, obeyed.as_ref());
+                (assignment.manifests).retain(|one| !is_deferred(one, assign, obeyed.as_ref()));
             }
         }
         let mut needs = needs_of(&assignment.manifests).unwrap_or_default();
@@ -279,6 +285,7 @@ impl Records {
             reuse: reuse(application, assign, copy),
             has_standby: application.spec.standby.is_some(),
             is_copied: ends_transfer(assign, copy),
+            holds_runs: assign.holds_runs(),
             jobs: JobOrders {
                 submissions: assign.carry_over.jobs.clone(),
                 shown: application.jobs.clone(),
@@ -321,6 +328,20 @@ pub(crate) fn manifests(
         });
     }
     manifests
+}
+
+/// Whether a plain Job or Pod that the site does not have yet waits for the end of a move with data.
+/// After the commit only hooks wait, because the other objects may need a Job to become ready.
+fn is_deferred(manifest: &Value, assign: &Assigned, obeyed: Option<&Assignment>) -> bool {
+    let is_arriving = assign.back.is_some() && assign.carry_over.copied.is_some();
+    let waits =
+        assign.holds_runs() || is_arriving && manifest["metadata"]["annotations"][HOOK].is_string();
+    let uid = |manifest| origin(manifest).map(|(uid, _)| uid);
+    let mut present = obeyed.iter().flat_map(|obeyed| &obeyed.manifests);
+    waits
+        && is_shipped(manifest)
+        && has_end(manifest)
+        && present.all(|one| uid(one) != uid(manifest))
 }
 
 /// Whether a copy starts on the volumes that a transfer has brought, or was about to take away.

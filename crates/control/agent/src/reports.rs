@@ -7,9 +7,11 @@ use krake_model::NodeId;
 use krake_model::application::Assignment;
 use krake_model::assignment::{CopyReport, ReportedState};
 use krake_model::cause::Cause;
-use krake_workload::digest;
+use krake_model::continuity::{Unready, UnreadyState};
+use krake_workload::data::Claims;
 use krake_workload::pods::pods_of;
 use krake_workload::variant::source_digest;
+use krake_workload::{digest, title};
 use serde_json::json;
 
 use crate::replicas;
@@ -70,9 +72,37 @@ impl Reports<'_> {
                 .map(|job| self.source_of(job))
                 .collect(),
             objects: observed.objects.clone(),
+            unready: self.unready(observed),
             cause: observed.message.is_some().then_some(observed.cause),
             ..self.state(state, observed.message.clone())
         }
+    }
+
+    /// The objects that are not ready, with what the manifests say about their pods.
+    fn unready(self, observed: &Observed) -> Vec<Unready> {
+        let manifests = &self.assignment.manifests;
+        let mut all = Vec::from_iter(
+            observed
+                .unready
+                .iter()
+                .filter(|_| observed.has_data)
+                .cloned(),
+        );
+        for one in all
+            .iter_mut()
+            .filter(|one| one.state != UnreadyState::Running)
+        {
+            let Some(manifest) = manifests.iter().find(|it| title(it) == one.name) else {
+                continue;
+            };
+            one.mounts = Claims::of(std::slice::from_ref(manifest)).has_data();
+            let labels = &manifest["spec"]["template"]["metadata"]["labels"];
+            let services = manifests.iter().filter(|it| it["kind"] == "Service");
+            one.serves = services
+                .filter_map(|service| service["spec"]["selector"].as_object())
+                .any(|selector| selector.iter().all(|(key, value)| labels[key] == *value));
+        }
+        all
     }
 
     /// The ids of the volumes. A claim of the same name in another cluster has another volume.
@@ -103,7 +133,14 @@ impl Reports<'_> {
         retry_elsewhere: bool,
     ) -> CopyReport {
         let (state, message) = (ReportedState::Failed, Some(why));
-        let known = before.map_or_else(|| self.state(state, None), |before| self.observed(before));
+        let mut known =
+            before.map_or_else(|| self.state(state, None), |before| self.observed(before));
+        known.unready.extend(known.has_data.then(|| Unready {
+            name: "the newest revision".to_owned(),
+            state: UnreadyState::Refused,
+            is_outdated: true,
+            ..Unready::default()
+        }));
         CopyReport {
             state,
             message,
@@ -121,6 +158,9 @@ impl Reports<'_> {
             // Even a temporary error may last, for example a namespace that cannot be deleted.
             return CopyReport {
                 state: ReportedState::Progressing,
+                unready: before
+                    .map(|before| self.unready(before))
+                    .unwrap_or_default(),
                 ..self.failed(before, why, true)
             };
         }

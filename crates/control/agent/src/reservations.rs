@@ -372,6 +372,7 @@ mod tests {
             pause_token: None,
             is_copied: false,
             holds_jobs: false,
+            holds_runs: false,
         })
     }
 

@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use krake_driver::{BackendError, Claim, Code, VolumeChange};
-use krake_model::Timestamp;
 use krake_model::application::Assignment;
+use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
-use krake_model::volume::{Keeping, KeptReason, KeptVolume, VolumeSpec};
+use krake_model::volume::{Keeping, KeptReason, KeptVolume, VolumeSpec, Writes};
+use krake_model::{NodeId, Timestamp};
 use krake_workload::data::Claims;
 
 /// How long before its end the deletion of a volume is announced, at most.
@@ -64,11 +65,6 @@ pub struct Volumes<'a> {
     pub keep_for: Option<Duration>,
 }
 
-/// Whether a kept volume still has the name of its claim.
-fn is_in_place(volume: &KeptVolume) -> bool {
-    volume.location.rsplit('/').next() == Some(&volume.keeping.claim)
-}
-
 impl Volumes<'_> {
     fn keep(&self, claim: &Claim, reason: KeptReason) -> VolumeChange {
         let keep_for = self.keep_for.filter(|_| !claim.outlasts);
@@ -81,6 +77,8 @@ impl Volumes<'_> {
             reason,
             since: self.now,
             until: keep_for.map(|time| self.now.plus_millis(time.as_millis() as i64)),
+            writes: Some(Writes::OnlyHere),
+            was_removed: false,
         };
         VolumeChange::Keep(claim.location.clone(), keeping)
     }
@@ -110,6 +108,7 @@ impl Volumes<'_> {
             .map(|volume| {
                 let keeping = Keeping {
                     reason: KeptReason::Moved,
+                    was_removed: true,
                     ..volume.keeping.clone()
                 };
                 VolumeChange::Keep(volume.location.clone(), keeping)
@@ -142,7 +141,7 @@ impl Volumes<'_> {
     ) -> Result<Vec<VolumeChange>, BackendError> {
         let Assignment { app, uid, .. } = self.assignment;
         if is_new && reuse == Reuse::Undecided {
-            let name = &app.name;
+            let name = app.argument();
             return Err(BackendError::new(
                 Code::Invalid,
                 format!(
@@ -165,7 +164,7 @@ impl Volumes<'_> {
                     || is_left && wanted.named.contains(&keeping.claim))
         });
         let mut has_reused = false;
-        for volume in namesakes.clone().filter(|volume| is_in_place(volume)) {
+        for volume in namesakes.clone().filter(|volume| volume.is_in_place()) {
             let is_allowed = match reuse {
                 Reuse::Nothing | Reuse::Undecided => false,
                 Reuse::Inherited => volume.keeping.is_left_to(*uid),
@@ -186,13 +185,13 @@ impl Volumes<'_> {
         if reuse == Reuse::Required && is_new && !has_reused {
             let message = format!(
                 "{site} has joined again without the application's data, or has lost it. Give that site its former cluster, or start with empty volumes: `krakectl move {} --to SITE --abandon-data`, or `spec.failover.mode: prompt` at several sites",
-                app.name
+                app.argument()
             );
             return Err(BackendError::new(Code::Invalid, message));
         }
         if reuse == Reuse::Any && is_new && !has_reused {
             let aside =
-                namesakes.filter(|volume| volume.keeping.app == *app && !is_in_place(volume));
+                namesakes.filter(|volume| volume.keeping.app == *app && !volume.is_in_place());
             let newest = aside.clone().map(|volume| volume.keeping.epoch).max();
             let aside = aside.filter(|volume| Some(volume.keeping.epoch) == newest);
             changes.extend(aside.map(|volume| VolumeChange::Reuse(volume.clone(), *uid)));
@@ -204,6 +203,7 @@ impl Volumes<'_> {
 fn in_the_way(volume: &KeptVolume, name: &str, site: &str) -> BackendError {
     let Keeping { claim, app, .. } = &volume.keeping;
     let advice = if app.name == name {
+        let name = app.argument();
         format!(
             "`krakectl move {name} --to {site} --use-kept-volumes` starts with that data; `--abandon-data` starts with empty volumes at another site, or here after the kept volume is deleted"
         )
@@ -235,12 +235,21 @@ pub enum Chore {
     Publish(VolumeSpec),
     /// Write an event that names the end of the volume, and note that in the object.
     Announce(VolumeSpec),
-    /// Store this later end with the volume, because an application uses it.
+    /// Store this note with the volume. It has a later end, or says that the volume was copied.
     Renew(KeptVolume),
     /// Delete the volume.
     Delete(KeptVolume),
     /// Delete the object, because its volume is gone or is used again.
     Withdraw(VolumeSpec),
+}
+
+/// The chore for a volume at `node` whose writes the last move has taken along.
+pub fn mark_copied(node: NodeId, volume: &KeptVolume, assign: &Assigned) -> Option<Chore> {
+    let (copied, mut volume) = (assign.carry_over.copied.as_ref()?, volume.clone());
+    let is_copied = (copied.from.node, assign.uid) == (node, volume.keeping.uid)
+        && copied.left.as_ref()?.has(&volume.keeping);
+    let before = volume.keeping.writes.replace(Writes::Copied);
+    (is_copied && before == Some(Writes::OnlyHere)).then_some(Chore::Renew(volume))
 }
 
 /// The chores for one backend. `is_needed` says whether an application at the site names a volume.
@@ -270,6 +279,9 @@ pub fn chores(
         let object = match published.iter().find(|object| is_of(object, volume)) {
             _ if !volume.bound && reason == KeptReason::Moved => {
                 return Some(Chore::Delete(spec.volume));
+            }
+            Some(object) if object.is_deleted && reason == KeptReason::Unowned => {
+                return Some(Chore::Withdraw(spec));
             }
             Some(object) if object.is_deleted => return Some(Chore::Delete(spec.volume)),
             Some(object) if object.spec == spec => object,

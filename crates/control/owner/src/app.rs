@@ -70,6 +70,12 @@ pub struct StoredApp {
     pub earlier: Option<Arc<RevisionSummary>>,
     /// The kept volumes of applications that have, or had, its name.
     pub kept: Vec<VolumeSpec>,
+    /// The bound claims in its namespace that belong to no application.
+    pub unowned: Vec<VolumeSpec>,
+    /// Whether the level of the federation lets the volumes that a move leaves be its standby.
+    pub may_use_kept: bool,
+    /// Its revisions, as messages name them, and when they were written. Only for a standby.
+    pub written: Vec<(String, Timestamp)>,
     /// How it is reached. `None` if the node has not worked that out yet.
     pub reach: Option<Reach>,
     /// The other namespaces in its full names that offer a Service to its own.
@@ -129,6 +135,9 @@ impl StoredApp {
             status: ApplicationStatus::default(),
             earlier: None,
             kept: Vec::new(),
+            unowned: Vec::new(),
+            may_use_kept: true,
+            written: Vec::new(),
             reach: None,
             callees: BTreeSet::new(),
             neighbours: Neighbours::new(),

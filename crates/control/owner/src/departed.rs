@@ -4,14 +4,15 @@
 //! assignment only says where the data is. It waits until the site joins again under its name, or
 //! until its user abandons the data.
 
+use krake_model::Timestamp;
 use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_placement::decide::{Problem, SiteState};
 
+use crate::left_behind::ways_back;
 use crate::roles::assign_role;
-use crate::transfers::shown;
 use crate::volumes::{has_word, newest_data};
 use crate::world::{Liveness, World};
 use crate::{Memory, StoredApp};
@@ -41,23 +42,24 @@ pub(crate) fn awaited<'a>(app: &'a StoredApp, world: &dyn World) -> Option<&'a T
     data.filter(|data| waits && world.has_left(&data.node))
 }
 
-/// How the user lets the application start without its data. `site` is where it would start.
-pub(crate) fn way_out(app: &StoredApp, site: &str) -> String {
+/// How the user lets the application start without its newest data. `site` is where it would start
+/// without any. With `now`, the text has the age of each other copy.
+pub(crate) fn way_out(app: &StoredApp, site: &str, now: Option<Timestamp>) -> String {
     if app.order.is_some() {
         return "`spec.failover.mode: prompt` gives up that data".to_owned();
     }
-    if let Some(standby) = shown::way_out(app) {
-        return standby;
-    }
-    let name = &app.app.name;
-    format!("`krakectl move {name} --to {site} --abandon-data` starts it with empty volumes")
+    let (name, mut ways) = (app.app.argument(), ways_back(app, now));
+    ways.push(format!(
+        "`krakectl move {name} --to {site} --abandon-data` starts it with empty volumes"
+    ));
+    ways.join("; ")
 }
 
 /// Says what the application waits for, and what ends that.
-pub(crate) fn waiting(app: &StoredApp, data: &Target) -> String {
+pub(crate) fn waiting(app: &StoredApp, data: &Target, now: Option<Timestamp>) -> String {
     format!(
         "its data is at {data}, which has left the federation. It continues if that site joins again under its name; {}",
-        way_out(app, "SITE")
+        way_out(app, "SITE", now)
     )
 }
 

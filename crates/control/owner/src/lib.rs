@@ -18,6 +18,7 @@
 
 mod app;
 mod classify;
+mod continuity;
 mod coordinator;
 mod deletion;
 mod departed;
@@ -25,6 +26,7 @@ pub mod exchange;
 pub mod full_names;
 mod jobs;
 pub mod leases;
+mod left_behind;
 mod losses;
 mod memory;
 mod migration;

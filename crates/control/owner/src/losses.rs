@@ -8,12 +8,14 @@ use krake_model::application::{CopyRole, PinVolumes};
 use krake_model::assignment::{Assigned, CopyReport};
 use krake_model::decision::Target;
 use krake_model::loss::{Loss, SeenData};
+use krake_model::transfer::DATA_LOOKS_LOST;
 use krake_workload::digest;
 use serde_json::json;
 
 use crate::classify::is_up;
+use crate::transfers::alarm;
 use crate::world::World;
-use crate::{Memory, StoredApp};
+use crate::{Memory, StoredApp, left_behind};
 
 /// The most losses of each of the two kinds that one assignment or slot remembers.
 const LOSSES_MAX: usize = 8;
@@ -118,17 +120,29 @@ pub(crate) fn shown(
         .into_iter()
         .flat_map(|carry_over| &carry_over.losses);
     let mut all: Vec<Loss> = moved.cloned().chain(replaced).collect();
+    all.extend(left_behind::losses(app).into_iter().map(|(loss, _)| loss));
+    all.extend(alarm::open(app).map(|(loss, _)| loss));
     all.retain(|loss| !app.confirmed.contains(&loss.id));
     (all, seen)
 }
 
 /// The status, reason and message of the condition about these losses. `None` if there are none.
 pub(crate) fn said(app: &StoredApp, losses: &[Loss]) -> Option<(bool, &'static str, String)> {
-    let (name, first) = (&app.app.name, losses.first()?);
+    let (name, first) = (app.app.argument(), losses.first()?);
+    if let Some((_, text)) = alarm::open(app) {
+        return Some((true, DATA_LOOKS_LOST, text));
+    }
+    let parts = left_behind::losses(app);
+    let subject = |loss: &Loss| match parts.iter().find(|(one, _)| one == loss) {
+        Some((_, claims)) => Vec::from_iter(claims.iter().copied()).join(", "),
+        None => "it".to_owned(),
+    };
     let describe = |loss: &Loss| match loss.volumes.is_empty() {
         true => format!(
-            "it began with empty volumes at {}, and its data was at {}",
-            loss.empty_at, loss.data_at
+            "{} began with empty volumes at {}, and its data was at {}",
+            subject(loss),
+            loss.empty_at,
+            loss.data_at
         ),
         false => format!(
             "new volumes have replaced those of {} at {}",
@@ -145,7 +159,7 @@ pub(crate) fn said(app: &StoredApp, losses: &[Loss]) -> Option<(bool, &'static s
         parts.join("; ")
     );
     let is_single = (app.policy.several.as_ref()).is_none_or(|several| !several.is_many());
-    if first.volumes.is_empty() && is_single {
+    if first.volumes.is_empty() && is_single && first.data_at != first.empty_at {
         message += &format!(
             "; `krakectl move {name} --to {} --use-kept-volumes` goes back to the data while that site keeps it",
             first.data_at.site

@@ -7,12 +7,15 @@ use krake_model::application::{CopyRole, FailoverMode, MigrationStrategy, PinVol
 use krake_model::assignment::{Assigned, AssignedCopy, CopyReport};
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
+use krake_model::transfer::Motive;
 
 use crate::classify::{State, classify, has_died, takes_back};
 use crate::roles::{assign_role, set_role};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, departed, leases, losses, revisions, transfers, volumes};
+use crate::{
+    Memory, StoredApp, continuity, departed, leases, losses, revisions, transfers, volumes,
+};
 
 /// The shortest pause before a move is checked again.
 const CHECK_MS_MIN: i64 = 100;
@@ -214,7 +217,11 @@ impl Move<'_> {
     }
 
     fn state(&self, target: &Target) -> State {
-        classify(self.app, self.memory, self.world, target)
+        let is_active = self.app.active().is_some_and(|copy| copy.target == *target);
+        match classify(self.app, self.memory, self.world, target) {
+            State::NotReady if is_active && continuity::is_back(self.app, self.memory) => State::Up,
+            state => state,
+        }
     }
 
     fn is_alive(&self, target: &Target) -> bool {
@@ -261,7 +268,14 @@ impl Move<'_> {
             }
         }
         let now = self.world.steady();
-        if revisions::is_untried(self.app) && self.app.is_newest() {
+        // A revision that has run on the data could not be left behind at the failed site.
+        let is_returning =
+            transfers::moving(&self.next).is_some_and(|one| one.motive == Some(Motive::Return));
+        if revisions::is_untried(self.app)
+            && self.app.is_newest()
+            && !self.next.holds_runs()
+            && !is_returning
+        {
             let started = self
                 .memory
                 .copies

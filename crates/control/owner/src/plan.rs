@@ -17,7 +17,9 @@ use crate::restart::liveness_of;
 use crate::restored::recall;
 use crate::running::{needs_decision, plan_running};
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, exchange, jobs, leases, losses, revisions, transfers, variant};
+use crate::{
+    Memory, StoredApp, continuity, exchange, jobs, leases, losses, revisions, transfers, variant,
+};
 
 /// How often an application with a copy at a suspect site is checked.
 const SUSPECT_CHECK_MS: i64 = 500;
@@ -67,6 +69,8 @@ pub(crate) fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> S
         Step::Assign(mut next, decision) => {
             leases::set_terms(app, &mut next);
             revisions::pass_on(app, memory, &mut next);
+            continuity::pass_on(app, memory, world.now(), &mut next);
+            transfers::pass_on(app, memory, &mut next);
             jobs::pass_on(app, memory, world, &mut next);
             losses::note_start(app, memory, world, &mut next);
             variant::set(app, world, &mut next);

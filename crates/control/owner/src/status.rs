@@ -12,6 +12,7 @@ use krake_model::application::{
     AppPhase, ApplicationStatus, Condition, CopyRole, CopyState, CopyStatus, FailoverMode,
 };
 use krake_model::assignment::AssignedCopy;
+use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
 use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
 use krake_model::phase::Phase;
@@ -28,7 +29,10 @@ use crate::migration::{Handover, handover};
 use crate::restart::{is_awaited, liveness_of};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, departed, jobs, losses, revisions, transfers, wishes};
+use crate::{
+    Memory, StoredApp, continuity, departed, jobs, left_behind, losses, revisions, transfers,
+    wishes,
+};
 
 /// The message of a copy whose site would count as lost without the announcement of its node.
 const RESTARTING: &str = "its node is restarting, and has up to 2 minutes to come back";
@@ -83,6 +87,9 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
     conditions.extend(lost.map(|said| condition(app, world.now(), STARTED_WITHOUT_DATA, said)));
     let failing = runs::said(copies.iter().map(|(_, status)| status));
     conditions.extend(failing.map(|said| condition(app, world.now(), JOBS_FAILING, said)));
+    let mut completed = revisions::completed(app, memory);
+    let left_out = app.carry_over().filter(|past| past.lineage.is_some());
+    completed.extend(left_out.into_iter().flat_map(|past| past.completed.clone()));
     let mut status = ApplicationStatus {
         observed_generation: Some(app.generation),
         phase: Some(phase),
@@ -96,7 +103,8 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         claims: claims(inputs),
         data,
         losses,
-        completed_jobs: &revisions::completed(app, memory)
+        unready: continuity::shown(app, memory, world.now()),
+        completed_jobs: &completed
             | seen.map_or(&app.status.completed_jobs, |report| &report.completed),
         daemon_pods: seen
             .map_or(&app.status.daemon_pods, |report| &report.daemons)
@@ -154,13 +162,13 @@ fn seen(inputs: Inputs<'_>) -> Option<&krake_model::assignment::CopyReport> {
 /// Says that an earlier revision runs.
 fn rolled_back(app: &StoredApp) -> Option<String> {
     revisions::fallback(app).filter(|fallback| !fallback.is_untried)?;
-    let number = app.earlier.as_ref().map_or_else(
+    let number = revisions::assigned_earlier(app, app.assigned()?).map_or_else(
         || "an earlier revision".to_owned(),
         |earlier| format!("revision {}", earlier.number),
     );
     Some(format!(
         "it runs {number}, because the newest one has never been ready: apply a corrected version, or run `krakectl rollout undo {}`",
-        app.app.name
+        app.app.argument()
     ))
 }
 
@@ -173,7 +181,10 @@ fn conditions(
     let now = world.now();
     let awaited = departed::awaited(app, world).filter(|_| !app.deleting);
     let (phase, mut message) = match awaited {
-        Some(data) => (AppPhase::Unplaceable, departed::waiting(app, data)),
+        Some(data) => (
+            AppPhase::Unplaceable,
+            departed::waiting(app, data, Some(now)),
+        ),
         None => phase(inputs, copies, world),
     };
     let placed = inputs.parts.current;
@@ -188,7 +199,12 @@ fn conditions(
     if let Some(rolled_back) = &rolled_back {
         message += &format!("; {rolled_back}");
     }
-    let is_newest = app.is_newest() && !revisions::is_untried(app);
+    // A copy keeps its state after a change of the policy, but that does not make the change applied.
+    let is_assumed = current.is_some_and(|copy| copy.state == CopyState::Ready)
+        && app.needs.has_data
+        && placed.is_some_and(|copy| memory.copies.current(app, &copy.target).is_none())
+        && !was_applied(inputs);
+    let is_newest = app.is_newest() && !revisions::is_untried(app) && !is_assumed;
     let runs = matches!(phase, AppPhase::Running | AppPhase::Moving);
     let has_ended = runs && current.is_some_and(|copy| has_ended(app, memory, copy));
     let reason = if has_ended {
@@ -354,7 +370,7 @@ fn policy(
         } else if inputs.app.policy.data.guards() {
             format!(
                 "; it stays with its volumes, and `krakectl why {}` has the reason",
-                inputs.app.app.name
+                inputs.app.app.argument()
             )
         } else {
             format!("; it stays: {}", way_out(inputs.app, MIGRATES))
@@ -437,7 +453,7 @@ fn unsupported(app: &StoredApp) -> Option<&str> {
 /// The effect of a setting on an application that stays, or waits for its site.
 fn way_out(app: &StoredApp, setting: &str) -> String {
     if app.keeps_machines() {
-        let name = &app.app.name;
+        let name = app.app.argument();
         return format!(
             "`krakectl move {name} --to SITE --abandon-data` starts its machines elsewhere with new disks"
         );
@@ -452,7 +468,7 @@ fn way_out(app: &StoredApp, setting: &str) -> String {
 
 /// Says that an application waits for its lost site, and which setting would end that. Empty if it
 /// does not wait.
-fn waiting(app: &StoredApp) -> String {
+fn waiting(app: &StoredApp, now: Timestamp) -> String {
     if let Some(why) = unsupported(app) {
         return format!("; the application waits for it: {why}");
     }
@@ -461,7 +477,7 @@ fn waiting(app: &StoredApp) -> String {
         _ if app.policy.data.guards() => {
             return format!(
                 "; the application waits for it: {}",
-                departed::way_out(app, "SITE")
+                departed::way_out(app, "SITE", Some(now))
             );
         }
         FailoverMode::Prompt => return String::new(),
@@ -470,10 +486,9 @@ fn waiting(app: &StoredApp) -> String {
         }
         FailoverMode::Never => {}
     }
-    format!(
-        "; the application waits for it: {}",
-        way_out(app, FAILS_OVER)
-    )
+    let mut ways = left_behind::ways_back(app, Some(now));
+    ways.push(way_out(app, FAILS_OVER));
+    format!("; the application waits for it: {}", ways.join("; "))
 }
 
 /// Whether the last status was about copies with the spec that is assigned now.
@@ -530,7 +545,11 @@ fn copy_status(
     // A copy keeps its state until its site reports another one, if it still runs the same spec.
     // Each step of a move has a new epoch, and a new owner has no reports yet.
     let said = old.filter(|old| {
-        let is_same_spec = old.epoch.incarnation == epoch.incarnation && was_applied(inputs);
+        let has_same_pods = inputs.app.needs.has_data
+            && old.state == CopyState::Ready
+            && revisions::has_been_ready(inputs.app, inputs.memory);
+        let is_same_spec =
+            old.epoch.incarnation == epoch.incarnation && (was_applied(inputs) || has_same_pods);
         let same = old.epoch == epoch || (is_same_spec && !was_removed && !is_removed);
         same && old.state != CopyState::Unknown && reported.is_none()
     });
@@ -542,7 +561,7 @@ fn copy_status(
     };
     let message = if unknown {
         let waits = if is_current {
-            waiting(inputs.app)
+            waiting(inputs.app, world.now())
         } else {
             String::new()
         };
@@ -609,6 +628,16 @@ fn phase(inputs: Inputs<'_>, copies: &[Shown<'_>], world: &dyn World) -> (AppPha
             None => return (AppPhase::Progressing, doing),
             Some(_) => {}
         }
+    }
+    if let Some((copy, job)) = current
+        .filter(|copy| copy.state == CopyState::Ready)
+        .zip(continuity::failed_jobs(app).next())
+    {
+        let message = format!(
+            "is not healthy at {}: {} failed before the move, and runs again when its manifest changes",
+            copy.site, job.name
+        );
+        return (AppPhase::Degraded, message);
     }
     match (current, previous, &memory.search.unplaceable, parts.next) {
         (Some(new), Some(old), ..) if old.state == CopyState::Ready => (
@@ -684,7 +713,23 @@ fn phase_of_current(
         CopyState::Pending | CopyState::Progressing => {
             (AppPhase::Progressing, detail("is starting"))
         }
-        CopyState::Degraded => (AppPhase::Degraded, detail("is not healthy")),
+        CopyState::Degraded => {
+            let (app, mut text) = (inputs.app, detail("is not healthy"));
+            let is_down = continuity::unready(app, inputs.memory)
+                .iter()
+                .any(|one| one.mounts && one.ready == 0 && one.state == UnreadyState::Stuck);
+            if is_down
+                && app
+                    .status
+                    .standby
+                    .as_ref()
+                    .is_some_and(|one| one.captured_at.is_some())
+            {
+                let ways = left_behind::ways_back(app, Some(world.now())).join("; ");
+                text += &format!(". If its Kubernetes node or its disk is lost, {ways}");
+            }
+            (AppPhase::Degraded, text)
+        }
         CopyState::Failed => (AppPhase::Failed, detail("cannot run")),
         CopyState::Deleting => (AppPhase::Progressing, detail("is being replaced")),
         CopyState::Unknown => {
@@ -700,7 +745,7 @@ fn phase_of_current(
             };
             let outlook = transfers::shown::outlook(app, world)
                 .filter(|_| parts.current.is_some_and(|copy| is_lost(app, world, copy)));
-            let waits = waiting(app) + &outlook.unwrap_or_default();
+            let waits = waiting(app, world.now()) + &outlook.unwrap_or_default();
             (AppPhase::Lost, format!("{text}{waits}{next}"))
         }
     }

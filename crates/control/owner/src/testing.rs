@@ -134,6 +134,7 @@ fn site(number: u8, carbon: f64) -> SiteState {
         },
         kinds: BTreeSet::from(
             [
+                "batch/v1/Job",
                 "v1/ConfigMap",
                 "v1/PersistentVolumeClaim",
                 "krake.dev/v1/VirtualMachine",

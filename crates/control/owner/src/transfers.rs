@@ -2,6 +2,8 @@
 //!
 //! - `choice.rs` says whether a move takes the volumes along, and which sites can receive them.
 //! - `moves.rs` leads a move, or a start from the standby, through its stages.
+//! - `gate.rs` makes the stop wait for Jobs and rollouts.
+//! - `alarm.rs` protects the standby of volumes that look emptied.
 //! - `standby.rs` keeps a standby, and decides when the application starts from it.
 //! - `shown.rs` writes the status.
 //!
@@ -9,7 +11,9 @@
 //! it, the application can only start again at its old site. After it, it never starts on the old
 //! volumes without its user's word (I13).
 
+pub(crate) mod alarm;
 mod choice;
+mod gate;
 mod moves;
 pub(crate) mod shown;
 mod standby;
@@ -26,10 +30,11 @@ use krake_model::{Epoch, NodeId, Steady};
 use krake_workload::digest;
 use serde_json::json;
 
+pub use self::alarm::loss_id;
 pub use self::choice::handover;
 pub(crate) use self::choice::{is_guarded, motive, refusal};
 pub(crate) use self::moves::{plan_move, turn_back};
-pub(crate) use self::standby::next_check;
+pub(crate) use self::standby::{next_check, pass_on};
 use crate::classify::{State, classify};
 use crate::variant::variant_at;
 use crate::world::{Liveness, World};
@@ -119,6 +124,9 @@ fn draft(app: &StoredApp, world: &dyn World, from: &Target, to: &Target) -> Tran
         volumes: BTreeMap::new(),
         refresh: None,
         variant: variant_at(app, world, to),
+        holds_until: None,
+        alarm: None,
+        kept: None,
     }
 }
 
@@ -166,6 +174,7 @@ pub(crate) fn advance(
     };
     // Reports are about the stored stages, so each assignment takes one step only.
     for take in [
+        Step::follow_alarms,
         Step::follow_volumes,
         Step::fail_over,
         Step::drop_request,
@@ -213,7 +222,8 @@ impl Step<'_> {
             let report = self.memory.transfers.current(app, transfer, &transfer.from);
             let runs = app.active().is_some_and(|at| at.target == transfer.from);
             if let Some(report) = report.filter(|report| runs && !report.volumes.is_empty()) {
-                let has_data = standby::captured_at(app, self.memory, transfer).is_some();
+                let has_data = standby::captured_at(app, self.memory, transfer).is_some()
+                    && transfer.alarm.as_ref().is_none_or(|one| !one.is_accepted);
                 let is_up = classify(app, self.memory, self.world, &transfer.from) == State::Up;
                 let mut lost = std::mem::replace(&mut transfer.volumes, report.volumes.clone());
                 // The sender does not refresh a standby that has a volume which its own site may

@@ -6,7 +6,7 @@
 use krake_model::application::{CopyRole, Pin, PinVolumes};
 use krake_model::assignment::Assigned;
 use krake_model::decision::Target;
-use krake_model::transfer::Motive;
+use krake_model::transfer::{Copied, Motive};
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{DecisionRecord, Steady};
 use krake_placement::appraisal::best_site;
@@ -15,7 +15,7 @@ use krake_workload::history::is_same;
 
 use crate::classify::classify;
 use crate::world::World;
-use crate::{Memory, StoredApp, departed, full_names, revisions, transfers};
+use crate::{Memory, StoredApp, departed, full_names, left_behind, revisions, transfers};
 
 /// How long the answers of sites about claims are used.
 const CLAIMS_AGE_MS: u64 = 10_000;
@@ -26,7 +26,7 @@ const UNPROVEN: &str = "the application's newest revision has not been ready yet
 const HELD: &str = "the application's data is at";
 
 /// The kept volumes that have the names of the application's claims, and data.
-fn namesakes(app: &StoredApp) -> impl Iterator<Item = &VolumeSpec> + Clone {
+pub(crate) fn namesakes(app: &StoredApp) -> impl Iterator<Item = &VolumeSpec> + Clone {
     app.kept.iter().filter(|kept| {
         let (keeping, claims) = (&kept.volume.keeping, &app.outline.claims);
         let is_named = keeping.reason == KeptReason::Moved && claims.named.contains(&keeping.claim);
@@ -63,6 +63,23 @@ fn word(app: &StoredApp, pin: &Pin) -> Option<PinVolumes> {
 /// Whether the user has said with which volumes the next copy starts.
 pub(crate) fn has_word(app: &StoredApp) -> bool {
     pin(app).is_some_and(|pin| word(app, pin).is_some())
+}
+
+/// Whether the user lets a copy that lacks its volumes start with empty ones where it is.
+pub(crate) fn abandons_in_place(app: &StoredApp) -> bool {
+    let is_here = |pin: &Pin| data_at(app).is_some_and(|at| at.site == pin.site);
+    pin(app).is_some_and(|pin| is_here(pin) && word(app, pin) == Some(PinVolumes::Empty))
+}
+
+/// Says that the pin names a site which the application has left in a failover.
+pub(crate) fn stale_pin(app: &StoredApp) -> Option<String> {
+    let (copied, name) = (app.carry_over()?.copied.as_ref()?, app.app.argument());
+    let site = app
+        .pinned()
+        .filter(|site| *site == copied.from.site && copied.captured_at.is_some())?;
+    (pin(app).is_none() && transfers::asked(app, PinVolumes::Copy).is_none()).then(|| format!(
+        "is still pinned to {site}, but stays with its newer data: `krakectl move {name} --auto` removes the pin, and `krakectl move {name} --to {site} --copy-data` goes back"
+    ))
 }
 
 /// The pin, unless obeying it would leave data behind without the user's word.
@@ -158,10 +175,22 @@ pub(crate) fn note_move(
         .pin
         .as_deref()
         .filter(|pin| pin.site == chosen.site);
+    carry_over.rewound.take_if(|one| one.to != *chosen);
     if let Some((pin, word)) = pin.and_then(|pin| Some((pin, word(app, pin)?))) {
         carry_over.pinned = Some(pin.requested_at.clone());
         match word {
-            PinVolumes::Kept => carry_over.data_at = Some(chosen.clone()),
+            PinVolumes::Kept => {
+                let newer = carry_over.data_at.replace(chosen.clone());
+                carry_over.rewound = newer.filter(|at| !at.is_same_place(chosen)).map(|from| {
+                    Box::new(Copied {
+                        from,
+                        to: chosen.clone(),
+                        captured_at: left_behind::copies(app).get(&*chosen.site).copied(),
+                        later: Vec::new(),
+                        left: None,
+                    })
+                });
+            }
             PinVolumes::Empty => drop(carry_over.data_at.take_if(|at| at == chosen)),
             PinVolumes::Copy | PinVolumes::Standby => {}
         }
@@ -190,7 +219,7 @@ pub(crate) fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<
 pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     let current = problem.current.clone();
     let is_other = |site: &SiteState| current.as_ref() != Some(&site.target);
-    let name = &app.app.name;
+    let name = app.app.argument();
     let has_older = |site: &SiteState| is_other(site) && !uses_kept(app, &site.target);
     let copying = transfers::motive(app, memory, &problem.sites);
     let copying = copying.map(|(motive, from)| (motive, from.clone()));
@@ -221,7 +250,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
             None if leaving.is_none() => format!(
                 "its volumes are at {data}; `krakectl move {name} --to {site} --copy-data` takes them along"
             ),
-            None => format!("{HELD} {data}; {}", departed::way_out(app, site)),
+            None => format!("{HELD} {data}; {}", departed::way_out(app, site, None)),
         };
         refuse(problem, |site| {
             (is_other(site) && site.target != *data && !is_asked(site))
@@ -260,6 +289,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
             is_cut_off.then(|| format!("no gateway would connect it there with {}", tie.neighbour))
         });
     }
+    left_behind::restrict(app, problem);
     if copying.is_none() && namesakes(app).next().is_some() {
         prefer(problem, |site| {
             let is_there = namesakes(app).any(|kept| kept.target == site.target);
@@ -277,7 +307,7 @@ pub(crate) fn in_the_way(app: &StoredApp, target: &Target) -> Option<String> {
         return Some("its old copy here, with older data, is still being removed".to_owned());
     }
     let stuck = namesakes(app).find(|kept| kept.target == *target && !kept.volume.can_set_aside)?;
-    let (name, volume) = (&app.app.name, stuck.name());
+    let (name, volume) = (app.app.argument(), stuck.name());
     if app.order.is_some() {
         return Some(format!(
             "it keeps volume {volume} with older data, and cannot set it aside. A new copy can start there after `krakectl delete volume {volume}`"
@@ -292,7 +322,7 @@ pub(crate) fn in_the_way(app: &StoredApp, target: &Target) -> Option<String> {
 /// Applies the first rule that says where the application has to run. Returns whether there is one.
 /// `copies`: the pin asks for a copy of the volumes, and that can begin.
 fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem, copies: bool) -> bool {
-    let name = &app.app.name;
+    let name = app.app.argument();
     let current = problem.current.clone();
     let is_current = |site: &SiteState| current.as_ref() == Some(&site.target);
     let is_usable = |pin: &&Pin| {
@@ -353,25 +383,36 @@ pub fn explain(app: &StoredApp, record: &mut DecisionRecord) {
     let is_held = !has_word(app) && (rejections.clone()).any(|one| one.message.starts_with(HELD));
     let Some(chosen) = &record.chosen else {
         if let Some(data) = data_at(app).filter(|_| is_held && app.active().is_none()) {
-            record.reason = departed::waiting(app, data);
+            record.reason = departed::waiting(app, data, None);
         }
         return;
     };
-    let name = &app.app.name;
+    let name = app.app.argument();
     let has_data = data_at(app).is_none_or(|data| data == chosen);
     if is_held && has_data && record.previous.as_ref() == Some(chosen) {
         record.reason = format!(
             "{chosen} stays: it has volumes there, and waits for them when that site has left; {}",
-            departed::way_out(app, "SITE")
+            departed::way_out(app, "SITE", None)
         );
     } else if pin(app)
         .or(transfers::asked(app, PinVolumes::Copy))
         .is_some_and(|pin| pin.site == chosen.site)
     {
         record.reason = format!("{PINNED} {chosen}, until `krakectl move {name} --auto`");
+    } else if let Some(text) = stale_pin(app).filter(|_| record.previous.as_ref() == Some(chosen)) {
+        record.reason = format!("{chosen} stays: it {text}");
     } else if inherited(app) == Some(chosen) {
         record.reason = format!(
             "{chosen} keeps the volumes of a deleted application {name}, and it starts with them"
+        );
+    } else if let Some(anchor) = rejections
+        .clone()
+        .find(|one| one.message.starts_with(left_behind::ANCHORED))
+        && record.previous.as_ref() == Some(chosen)
+    {
+        record.reason = format!(
+            "{chosen} stays: {} (`krakectl get volumes`)",
+            anchor.message
         );
     } else if rejections.any(|rejection| rejection.message == UNPROVEN) {
         // An update is no reason for a site. A reason for staying may have ended with it.

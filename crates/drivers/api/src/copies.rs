@@ -40,6 +40,8 @@ pub struct Workload {
     pub is_copied: bool,
     /// Whether new Jobs that may wait are held back until [`Copies::start_job`].
     pub holds_jobs: bool,
+    /// Whether its CronJobs are suspended, because a move waits for the Jobs that run.
+    pub holds_runs: bool,
 }
 
 /// The state of an application at a backend.
@@ -89,6 +91,8 @@ pub struct Observed {
     pub claims: BTreeSet<String>,
     /// Digests of the components that run once and have completed.
     pub completed: BTreeSet<String>,
+    /// The objects that are not ready or have not ended.
+    pub unready: Vec<krake_model::continuity::Unready>,
     /// Some of its pods fit on no machine of the backend, or the backend refuses to create them.
     pub homeless: bool,
     /// Another client changed or removed some of its objects. The node applies it again.
@@ -121,6 +125,7 @@ impl Observed {
             has_data: false,
             claims: BTreeSet::new(),
             completed: BTreeSet::new(),
+            unready: Vec::new(),
             homeless: false,
             drifted: false,
             continues: false,

@@ -74,7 +74,7 @@ pub fn is_shown_as_claim(volume: &KeptVolume) -> bool {
     let keeping = &volume.keeping;
     keeping.source.starts_with("StatefulSet/")
         && keeping.reason != KeptReason::Moved
-        && volume.location.rsplit('/').next() == Some(&keeping.claim)
+        && volume.is_in_place()
 }
 
 #[cfg(test)]

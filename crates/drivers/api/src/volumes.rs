@@ -43,6 +43,20 @@ pub trait Volumes: Send + Sync {
     /// When the backend does not answer.
     async fn claims(&self, uid: AppUid) -> Result<Vec<Claim>, BackendError>;
 
+    /// Reads the bound claims in Krake's namespaces that no object owns, as volumes of the plain
+    /// objects there. The node leaves out those that a manifest creates or names.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn unowned_claims(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        Ok(Vec::new())
+    }
+
+    /// Waits until a claim has changed beside an application.
+    async fn claims_changed(&self) {
+        std::future::pending().await
+    }
+
     /// Reads the claims that a new copy would take over, because an earlier one has left them
     /// without a note. Nodes before version 0.5 did that.
     ///

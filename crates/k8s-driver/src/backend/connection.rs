@@ -114,6 +114,7 @@ impl Inner {
             moving: parking_lot::Mutex::default(),
             answered: parking_lot::Mutex::default(),
             rewired: Arc::default(),
+            claims_changed: Arc::default(),
         });
         tokio::spawn(notice_trouble(Arc::downgrade(&inner), pods));
         tokio::spawn(notice(Arc::downgrade(&inner), receiver));

@@ -255,8 +255,9 @@ impl Copies for KubernetesBackend {
             // While the cluster does not answer, its controllers cannot finish a deletion either.
             entry.deleting_since = Some(Instant::now());
         }
-        let left = removed?;
+        let mut left = removed?;
         if !left.is_empty() {
+            left.extend(inner.stuck_pod(&ledger, begun).await);
             return Ok(Deletion::InProgress(left));
         }
         if ledger.exclusive {

@@ -99,6 +99,9 @@ impl Known {
 pub(super) async fn notice_trouble(inner: Weak<Inner>, mut changes: mpsc::Receiver<Changed>) {
     while let Some((changed, inner)) = changes.recv().await.zip(inner.upgrade()) {
         for Known { ledger, .. } in inner.known.lock().values() {
+            if matches!(&changed, Changed::Claim(namespace) if *namespace == ledger.namespace) {
+                inner.claims_changed.notify_one();
+            }
             let is_concerned = |object: &ObjectRef| match &changed {
                 Changed::Pod(pod) => pod.is_of(&ledger.namespace, &object.kind, &object.name),
                 Changed::Claim(namespace) => {
@@ -391,6 +394,7 @@ impl Inner {
         let mut plain = (0_u32, 0_u32);
         let (mut works, mut has_data) = (true, !ledger.with_data.is_empty());
         let (mut replicas, mut claims) = (BTreeMap::new(), BTreeSet::new());
+        let mut unready = Vec::from_iter(super::unready::hook(ledger));
         for object in &ledger.objects {
             let mut namespace = ledger.namespace.as_str();
             let mut found = self.cache.get(ledger.uid, object, namespace);
@@ -407,7 +411,8 @@ impl Inner {
                 continue;
             }
             let waits = found.as_deref().is_some_and(crate::leases::is_waiting);
-            let health = self.health_of(known, object, found);
+            let health = self.health_of(known, object, found.clone());
+            unready.extend(self.unready(known, object, found.as_deref(), &health));
             // Count kinds with pods even before the object exists: the objects next to it do
             // nothing without it.
             if WITH_PODS.contains(&object.kind.as_str()) {
@@ -475,12 +480,9 @@ impl Inner {
             works: works && !all,
             has_data: has_data || !claims.is_empty(),
             claims,
-            completed: ledger
-                .finished
-                .iter()
-                .map(|(_, digest)| digest.clone())
-                .collect(),
+            completed: ledger.finished.iter().map(|one| one.1.clone()).collect(),
             homeless,
+            unready,
             drifted: known.drifted,
             continues: continues || known.rewirings > 0 || self.has_new_answer(ledger),
             objects: BTreeMap::new(),

@@ -278,6 +278,9 @@ impl Inner {
                 && applied.is_some_and(|applied| applied.uid == uid(found))
                 && !known.has_changed(object, found)
                 && (known.rewirings == 0 || !is_service(object))
+                && (object.kind != "CronJob"
+                    || (found["spec"]["suspend"] == true)
+                        == (workload.holds_runs || manifest["spec"]["suspend"] == true))
                 && !sidecar::is_outdated(manifest, workload.pause_token.as_deref(), found)
         });
         let last = setback_of(before, object);

@@ -32,7 +32,7 @@ const OWNERS: [&str; 7] = [
 const FOREGROUND: &str = "foregroundDeletion";
 /// How long an object may wait for its dependents. After that, the driver deletes it without
 /// waiting.
-const STUCK_AFTER: Duration = Duration::from_secs(300);
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(300);
 
 impl Inner {
     /// Removes the objects of an application. Returns those that still exist.

@@ -7,6 +7,7 @@ mod receiver;
 mod round;
 mod sender;
 mod sidecars;
+mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -244,6 +245,13 @@ impl Transfers for KubernetesBackend {
             return Round::read(inner, order, &place).await?.send().await;
         }
         admit_namespace(&self.admitted, &app.namespace)?;
+        if let Some(left) = &order.transfer.kept {
+            return Ok(TransferReport {
+                captured_at: inner.put_back(&order.workload, left).await?,
+                is_done: true,
+                ..TransferReport::default()
+            });
+        }
         inner.ensure_namespace(&place, app).await?;
         Round::read(inner, order, &place).await?.receive().await
     }

@@ -4,24 +4,28 @@
 //! driver removes it with that application. Its namespace is its owner. Kubernetes then does not
 //! collect it with any other owner, even one that an operator adds again.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use krake_driver::{BackendError, Claim, Code, VolumeChange, Volumes, Workload};
-use krake_model::volume::{Keeping, KeptVolume};
-use krake_model::{AppKey, AppUid};
+use krake_model::transfer::Left;
+use krake_model::volume::{Keeping, KeptReason, KeptVolume, Writes};
+use krake_model::{AppKey, AppUid, Epoch, Timestamp, plain};
 use krake_workload::data::{CLAIM, mounted_by};
+use krake_workload::digest;
 use kube::ResourceExt as _;
 use kube::api::{
     Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions,
 };
 use serde_json::{Value, json};
 
+use super::projects::created_for;
 use super::{Inner, KubernetesBackend};
 use crate::cluster::{call, call_unless};
 use crate::kubevirt::DATA_ANNOTATION;
 use crate::ledger::{FEDERATION_LABEL, ObjectRef, SITE_LABEL, UID_LABEL};
-use crate::movers::{CAPTURED, TRANSFER, busy};
+use crate::movers::{CAPTURED, TRANSFER, busy, refused};
 
 /// The label of kept claims. Its value is the reason.
 pub(super) const KEPT_LABEL: &str = "krake.dev/kept";
@@ -43,6 +47,28 @@ fn volume_of(claim: &DynamicObject) -> Option<&str> {
 }
 
 fn kept(claim: &DynamicObject) -> Option<KeptVolume> {
+    let keeping = serde_json::from_str(claim.annotations().get(KEEPING_ANNOTATION)?);
+    with_note(claim, keeping.ok()?)
+}
+
+/// A bound claim without an owner, in the namespace `of` of the federation.
+fn unowned(claim: &DynamicObject, of: &str) -> Option<KeptVolume> {
+    let keeping = Keeping {
+        app: AppKey::new(of, plain::APP),
+        uid: claim.uid()?.parse().ok()?,
+        epoch: Epoch::default(),
+        claim: claim.name_any(),
+        source: String::new(),
+        reason: KeptReason::Unowned,
+        since: Timestamp::from_millis(claim.creation_timestamp()?.0.as_millisecond()),
+        until: None,
+        writes: Some(Writes::OnlyHere),
+        was_removed: false,
+    };
+    with_note(claim, keeping)
+}
+
+fn with_note(claim: &DynamicObject, keeping: Keeping) -> Option<KeptVolume> {
     let size = [
         "/status/capacity/storage",
         "/spec/resources/requests/storage",
@@ -51,7 +77,7 @@ fn kept(claim: &DynamicObject) -> Option<KeptVolume> {
         .iter()
         .find_map(|pointer| claim.data.pointer(pointer)?.as_str());
     Some(KeptVolume {
-        keeping: serde_json::from_str(claim.annotations().get(KEEPING_ANNOTATION)?).ok()?,
+        keeping,
         id: claim.uid()?,
         location: format!("{}/{}", claim.namespace()?, claim.name_any()),
         size: size.unwrap_or_default().to_owned(),
@@ -230,11 +256,90 @@ impl Inner {
         let (api, Some(claim)) = self.claim_of(volume).await? else {
             return Ok(());
         };
-        let name = format!("{:.NAME_MAX$}-kept-{:.8}", volume.keeping.claim, volume.id);
+        // The volumes of one instant get the same suffix.
+        let keeping = &volume.keeping;
+        let instant = digest(&json!([keeping.uid, keeping.epoch, keeping.since]));
+        let name = format!("{:.NAME_MAX$}-kept-{instant:.8}", keeping.claim);
         if claim.metadata.deletion_timestamp.is_none() {
             self.rename(&api, &claim, &name).await?;
         }
         Self::has_gone(&api, &claim).await
+    }
+
+    /// Gives the volumes that a move has left the names of their claims again. They stay kept.
+    /// Returns the instant of their data.
+    pub(super) async fn put_back(
+        &self,
+        workload: &Workload,
+        left: &Left,
+    ) -> Result<Option<Timestamp>, BackendError> {
+        let (all, mut times) = (
+            self.kept_claims(Some(&workload.app.namespace)).await?,
+            Vec::new(),
+        );
+        for name in &left.claims {
+            let own = all
+                .iter()
+                .filter(|(claim, KeptVolume { keeping, bound, .. })| {
+                    let exists = *bound && claim.metadata.deletion_timestamp.is_none();
+                    exists
+                        && (keeping.uid, &keeping.claim) == (workload.uid, name)
+                        && left.has(keeping)
+                });
+            let newest = own.max_by_key(|(_, one)| (one.keeping.epoch, !one.is_in_place()));
+            let (claim, volume) = newest
+                .ok_or_else(|| refused(format!("the kept volume of claim `{name}` is gone")))?;
+            let api = self
+                .core(CLAIM, claim.metadata.namespace.as_deref())
+                .await?;
+            if !volume.is_in_place() && !self.rename(&api, claim, name).await? {
+                return Err(refused(format!(
+                    "another claim has the name `{name}`; remove it"
+                )));
+            }
+            times.push(volume.keeping.since);
+        }
+        Ok(times.into_iter().min())
+    }
+
+    async fn unowned_claims(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        self.load().await?;
+        let params =
+            ListParams::default().labels(&format!("!{KEPT_LABEL},!{TRANSFER},!{UID_LABEL}"));
+        let mut claims = call(
+            "reading the claims",
+            self.core(CLAIM, None).await?.list(&params),
+        )
+        .await?
+        .items;
+        claims.retain(|one| {
+            one.owner_references().is_empty() && one.data["status"]["phase"] == "Bound"
+        });
+        let mut volumes = Vec::new();
+        if claims.is_empty() {
+            return Ok(volumes);
+        }
+        let apps = Vec::from_iter(
+            self.known
+                .lock()
+                .iter()
+                .map(|(uid, one)| (*uid, one.ledger.namespace.clone())),
+        );
+        for (uid, place) in apps {
+            let own = self.data_of_operators(uid).await?;
+            claims.retain(|one| {
+                own.is_empty()
+                    || one.namespace().as_ref() != Some(&place)
+                    || !own.contains(&one.name_any())
+            });
+        }
+        for place in self.own_namespaces().await? {
+            let here = claims
+                .iter()
+                .filter(|one| one.metadata.namespace == place.metadata.name);
+            volumes.extend(here.filter_map(|claim| unowned(claim, created_for(&place)?)));
+        }
+        Ok(volumes)
     }
 
     async fn has_gone(api: &Api<DynamicObject>, claim: &DynamicObject) -> Result<(), BackendError> {
@@ -278,6 +383,9 @@ impl Inner {
             Some(new) => new,
             None => call(&what, api.get(name)).await?,
         };
+        if new.labels().contains_key(TRANSFER) {
+            return Err(busy(format!("claim `{name}` still belongs to a transfer")));
+        }
         if new.data["spec"]["volumeName"] != volume.as_str() {
             return Ok(false);
         }
@@ -346,6 +454,20 @@ impl Volumes for KubernetesBackend {
 
     async fn kept_volumes(&self) -> Result<Vec<KeptVolume>, BackendError> {
         self.inner().kept_volumes().await
+    }
+
+    async fn unowned_claims(&self) -> Result<Vec<KeptVolume>, BackendError> {
+        match self.inner().unowned_claims().await {
+            Err(error) if matches!(error.code, Code::Unsupported | Code::Forbidden) => {
+                Ok(Vec::new())
+            }
+            found => found,
+        }
+    }
+
+    async fn claims_changed(&self) {
+        let changed = Arc::clone(&self.inner().claims_changed);
+        changed.notified().await;
     }
 
     async fn change_volume(&self, change: &VolumeChange) -> Result<(), BackendError> {

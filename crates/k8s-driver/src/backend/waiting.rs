@@ -131,13 +131,17 @@ fn suspend(job: &mut Value) {
 }
 
 /// Suspends a Job that may wait, or the Jobs of such a CronJob. `written` is the manifest as the
-/// user has written it. A Job that has started is never suspended again.
+/// user has written it. A Job that has started is never suspended again. Before a move stops the
+/// application, its CronJobs are suspended, too.
 pub(super) async fn hold(
     (workload, written): (&Workload, &Value),
     api: &Api<DynamicObject>,
     object: &ObjectRef,
     manifest: &mut Value,
 ) -> Result<(), BackendError> {
+    if workload.holds_runs && object.kind == "CronJob" && manifest["spec"].is_object() {
+        manifest["spec"]["suspend"] = true.into();
+    }
     if !workload.holds_jobs || Timing::of(written).is_none() || is_suspended_by_user(written) {
         return Ok(());
     }

@@ -298,7 +298,7 @@ impl Placed {
             text(condition, "type") == "PodScheduled"
                 && text(condition, "reason") == "Unschedulable"
         });
-        let trouble = trouble::of_pod(status).filter(|_| !footprint.leaving);
+        let trouble = trouble::of_placed(&pod.data).filter(|_| !footprint.leaving);
         Some(Self {
             trouble: trouble.map(Into::into),
             footprint: Arc::new(footprint),

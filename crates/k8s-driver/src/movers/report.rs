@@ -52,7 +52,16 @@ pub(crate) fn sum(id: &str, answers: &[Answer], obstacle: Option<BackendError>) 
             sent_bytes: total(|one| one.sent_bytes),
             bytes_per_second: total(|one| one.bytes_per_second),
             last_pass_millis: last_passes.and_then(|all| all.into_iter().max()),
+            last_pause_millis: parts().filter_map(|one| one.last_pause_millis).max(),
         },
+        alarm: all
+            .iter()
+            .filter_map(|one| one.alarm.clone())
+            .reduce(|mut all, one| {
+                all.claims.extend(one.claims);
+                all
+            }),
+        is_unguarded: answers.iter().flatten().flatten().any(|one| !one.guards),
         is_done: obstacle.is_none() && !all.is_empty() && all.iter().all(|one| one.is_done),
         problem: problems.min_by_key(|problem| !problem.is_permanent),
         ..TransferReport::default()

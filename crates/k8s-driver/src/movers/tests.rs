@@ -70,6 +70,7 @@ pub(crate) fn order(components: Vec<Value>) -> TransferOrder {
             pause_token: None,
             is_copied: false,
             holds_jobs: false,
+            holds_runs: false,
         },
         secret: [0; 32],
         doors: [].into(),

@@ -3,18 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_driver::{BackendError, TransferOrder};
+use krake_model::Timestamp;
 use krake_model::transfer::Shape;
 use krake_model::volume::Keeping;
 use krake_workload::data::{CLAIM, Claims, is_numbered, mounted_by, templates_of};
 use krake_workload::pods::spec_in;
 use krake_workload::requests::amounts;
 use krake_workload::{list, title};
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::pods::{has_ended, is_mover};
 use super::{is_deleted, name_of, noted, refused, transfer_of};
 use crate::backend::KEEPING_ANNOTATION;
 use crate::ledger::UID_LABEL;
+use crate::trouble;
 
 /// The manifest that a claim comes from, and the claim or its template in that manifest.
 pub(crate) fn source_of<'a>(manifests: &'a [Value], claim: &str) -> Option<(&'a Value, &'a Value)> {
@@ -157,6 +160,42 @@ pub(crate) fn users(pods: &[Value], is_meant: impl Fn(&str) -> bool) -> Vec<&Val
     others
         .filter(|pod| mounted_by(&pod["spec"]).any(&is_meant))
         .collect()
+}
+
+/// The last starts of the containers of these pods.
+pub(crate) fn starts(pods: &[&Value]) -> BTreeSet<Timestamp> {
+    let states = pods.iter().flat_map(|pod| containers(pod)).flat_map(|one| {
+        [
+            &one["state"]["running"],
+            &one["state"]["terminated"],
+            &one["lastState"]["terminated"],
+        ]
+    });
+    states
+        .filter_map(|state| Timestamp::deserialize(&state["startedAt"]).ok())
+        .collect()
+}
+
+fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
+    let fields = ["initContainerStatuses", "containerStatuses"].into_iter();
+    fields.flat_map(|field| list(&pod["status"], field))
+}
+
+/// Whether the kubelet has mounted the volumes of a pod. It pulls no image before that.
+fn has_mounted(pod: &Value) -> bool {
+    let has_begun = |container: &Value| {
+        let reason = container["state"]["waiting"]["reason"].as_str();
+        reason.is_none_or(|reason| !trouble::STARTING.contains(&reason))
+    };
+    pod["status"]["phase"] != "Pending" || containers(pod).any(has_begun)
+}
+
+/// The pod that has to mount a claim before a sender may. The kubelet applies no `fsGroup` to a
+/// local volume that is mounted already, so that pod could never write it.
+pub(crate) fn first_user<'a>(pods: &'a [Value], claim: &str) -> Option<&'a Value> {
+    let all = users(pods, |one| one == claim);
+    let is_mounted = all.iter().any(|pod| has_mounted(pod));
+    all.into_iter().find(|pod| !is_mounted && !is_deleted(pod))
 }
 
 /// The containers of a pod's spec that mount a claim writable. `templates` are the claim templates

@@ -4,11 +4,11 @@
 //! one line of JSON, and reads a [`Status`] as one line, any number of times. A mover follows its
 //! last order, and does nothing before the first one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use krake_model::Timestamp;
-use krake_model::transfer::{Problem, Progress, Refresh};
+use krake_model::transfer::{Alarm, Problem, Progress, Refresh};
 use serde::{Deserialize, Serialize};
 
 /// Where a mover takes orders.
@@ -51,6 +51,15 @@ pub struct Order {
     /// For a receiver: the newest capture that the driver has seen complete. A volume that has lost
     /// its records to [`Task::Final`] or [`Task::Promote`] is at least that new.
     pub captured_at: Option<Timestamp>,
+    /// For the sender of a standby: when the containers that may write the volumes have started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub starts: Option<BTreeSet<Timestamp>>,
+    /// For a sender: when a transfer brought the volumes here, and so created all of their files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub arrived_at: Option<Timestamp>,
+    /// For a sender: the alarm that the owner has stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alarm: Option<Alarm>,
 }
 
 /// The task of a mover.
@@ -89,6 +98,12 @@ pub struct Status {
     pub captures: BTreeMap<String, Captures>,
     /// What holds the task up.
     pub problem: Option<Problem>,
+    /// From a sender: the volumes that look emptied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alarm: Option<Alarm>,
+    /// Whether it would notice that. Movers up to version 0.6 do not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub guards: bool,
 }
 
 /// The instants to which a receiver can bring a volume.

@@ -118,12 +118,12 @@ impl Index {
 
     /// Only one reader may be in use at a time.
     pub fn entries(&self) -> Result<Entries<'_>> {
-        (&self.entries).rewind()?;
-        let mut rest = BufReader::new(&self.entries);
-        Ok(Entries {
-            next: wire::read(&mut rest)?,
-            rest,
-        })
+        Entries::of(&self.entries)
+    }
+
+    /// The file for [`Entries::of`], which outlasts this index.
+    pub fn listing(&self) -> Result<File> {
+        Ok(self.entries.try_clone()?)
     }
 
     /// The hashes of the chunk at an offset, as far as the file goes.
@@ -178,7 +178,16 @@ pub(crate) struct Entries<'a> {
     rest: BufReader<&'a File>,
 }
 
-impl Entries<'_> {
+impl<'a> Entries<'a> {
+    pub fn of(mut listing: &'a File) -> Result<Self> {
+        listing.rewind()?;
+        let mut rest = BufReader::new(listing);
+        Ok(Self {
+            next: wire::read(&mut rest)?,
+            rest,
+        })
+    }
+
     pub fn next_if(&mut self, has_path: impl Fn(&[u8]) -> bool) -> Result<Option<Entry>> {
         let taken = self.next.take_if(|entry| has_path(&entry.path));
         if taken.is_some() {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use krake_model::Timestamp;
 use krake_model::transfer::{Problem, Refresh};
 
@@ -123,7 +123,7 @@ struct Leader {
     sender: Sender,
     followers: Vec<(SocketAddr, Link)>,
     next_pass: Instant,
-    /// When the last attempt began and ended, and whether its pause has failed.
+    /// When the last attempt began and ended, and whether it has failed for want of a longer pause.
     last_capture: Option<(Instant, Instant, bool)>,
     /// The attempts that have failed in a row.
     misses: u32,
@@ -229,7 +229,7 @@ impl Leader {
     }
 
     fn time_to_capture(&self, refresh: Refresh, lacks_capture: bool) -> Duration {
-        let Some((began, ended, has_paused)) = self.last_capture else {
+        let Some((began, ended, is_costly)) = self.last_capture else {
             return Duration::ZERO;
         };
         let every = Duration::from_millis(refresh.every_millis);
@@ -238,14 +238,16 @@ impl Leader {
         let wait = match self.misses {
             0 if lacks_capture => Duration::ZERO,
             0 => every.saturating_sub(ended - began).max(every / 4),
-            // In the end, futile pauses take at most a tenth of the application's time.
-            _ if has_paused => pause
+            // In the end, futile attempts take at most a tenth of the time.
+            _ if is_costly => pause
                 .max(RETRY_TIME)
                 .saturating_mul(factor)
                 .min(every.max(pause * 10)),
             _ => (RETRY_TIME * factor).min(every),
         };
-        let wait = match self.shared.lock().sidecar_lost {
+        let state = self.shared.lock();
+        let wait = match state.sidecar_lost {
+            _ if state.is_due => Duration::ZERO,
             Some(lost) if lost > began => Duration::ZERO,
             Some(lost) if began < lost + ENDING_TIME => wait.min(ENDING_INTERVAL),
             _ => wait,
@@ -260,9 +262,12 @@ impl Leader {
         refresh: Refresh,
         committed: Option<Timestamp>,
     ) -> Result<()> {
-        let (began, mut has_paused) = (Instant::now(), false);
-        let result = self.capture(order, refresh, committed, &mut has_paused);
+        let (began, mut is_costly) = (Instant::now(), false);
+        self.shared.lock().is_due = false;
+        let result = self.capture(order, refresh, committed, &mut is_costly);
         let mut state = self.shared.lock();
+        // An attempt that was interrupted is repeated.
+        let is_due = std::mem::replace(&mut state.is_due, true);
         match result {
             Ok(false) => return Ok(()),
             Ok(true) => (self.misses, state.missed) = (0, None),
@@ -270,17 +275,18 @@ impl Leader {
             Err(error) => {
                 let problem = problem::of(&error);
                 if !error.is::<Missed>() {
-                    if !problem.is_permanent && !has_paused {
+                    if !problem.is_permanent && !is_costly {
                         return Err(error);
                     }
                     state.fail(problem.clone());
-                    has_paused = false;
+                    is_costly = false;
                 }
                 self.misses += 1;
                 state.missed = Some(problem);
             }
         }
-        self.last_capture = Some((began, Instant::now(), has_paused));
+        state.is_due = is_due;
+        self.last_capture = Some((began, Instant::now(), is_costly));
         Ok(())
     }
 
@@ -290,10 +296,10 @@ impl Leader {
         order: &Order,
         refresh: Refresh,
         committed: Option<Timestamp>,
-        has_paused: &mut bool,
+        is_costly: &mut bool,
     ) -> Result<bool> {
         self.all(Step::Begin(committed))?;
-        let (mut quiet, mut before) = (None, Duration::MAX);
+        let (mut quiet, mut futile, mut before) = (None, None, Duration::MAX);
         for _ in 0..MAX_LIVE_PASSES {
             let (at, began) = (now(), Instant::now());
             let parts = self.all(Step::Pass(order.task))?;
@@ -302,6 +308,7 @@ impl Leader {
             }
             // Each file was the same at one time before `at` and at one time after it.
             quiet = Some(at).filter(|_| !parts.iter().any(|part| part.is_changed));
+            futile = parts.into_iter().find_map(|part| part.obstacle);
             if quiet.is_some() || began.elapsed() > before / 2 {
                 break;
             }
@@ -312,16 +319,26 @@ impl Leader {
         let Some(order) = self.shared.order().filter(holds) else {
             return Ok(false);
         };
-        let at = match quiet {
-            Some(at) => at,
-            None => {
+        let at = match (quiet, futile) {
+            (Some(at), _) => at,
+            (None, Some(why)) => {
+                *is_costly = true;
+                bail!(Missed(why));
+            }
+            (None, None) => {
                 let pause = Pause::connect(&order.sidecars)?;
-                *has_paused = true;
-                self.capture_paused(
-                    pause,
-                    &order,
+                *is_costly = true;
+                let (limit, began) = (
                     Duration::from_millis(refresh.max_pause_millis),
-                )?
+                    Instant::now(),
+                );
+                let spooled = self.capture_paused(pause, &order, limit);
+                // The sidecars end the pause at its limit.
+                self.shared.lock().progress.last_pause_millis =
+                    Some(began.elapsed().min(limit).as_millis() as u64);
+                let at = spooled?;
+                self.all(Step::Unspool)?;
+                at
             }
         };
         ensure!(
@@ -348,10 +365,9 @@ impl Leader {
         let checked = self.all(Step::Check)?;
         ensure!(began.elapsed() < limit, pause::too_long(limit));
         pause.end()?;
-        if let Some(path) = checked.into_iter().find_map(|part| part.written) {
+        if let Some(path) = checked.into_iter().find_map(|part| part.obstacle) {
             return Err(Missed(format!("{path} was written while the application's pods were paused; stop what else writes the volume")).into());
         }
-        self.all(Step::Unspool)?;
         Ok(at)
     }
 }

@@ -3,11 +3,13 @@
 //! At the `sender`, a `scan` compares the volumes with an `index` of what the receiver has, and
 //! streams the changes over a `link`. The `receiver` checks them, and `apply` writes them. The
 //! changes to a standby first go to the journal of their `volume`. The `leader` decides when the
-//! senders make a pass, and when the sidecars [`pause`] the application.
+//! senders make a pass, and when the sidecars [`pause`] the application. No capture of an `emptied`
+//! volume replaces a standby.
 
 mod apply;
 mod change;
 pub mod control;
+mod emptied;
 mod files;
 mod index;
 mod leader;

@@ -12,9 +12,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::Change;
 use crate::control::Task;
+use crate::emptied::Guard;
 use crate::files::{self, Tree};
 use crate::index::{self, Builder, Hash, Index, Item};
 use crate::link::{Link, Purpose};
+use crate::pause;
 use crate::problem::Judged;
 use crate::receiver::MAX_REMAINS;
 use crate::scan::{self, Findings, Sink};
@@ -56,8 +58,8 @@ pub(crate) struct Outcome {
     /// Whether it has ended early, for another task or for lack of time.
     pub is_cut: bool,
     pub is_changed: bool,
-    /// A path that `Check` has found written.
-    pub written: Option<String>,
+    /// After `Check`, a path that was written. After `Pass`, why a pause could not finish.
+    pub obstacle: Option<String>,
     /// Whether more passes would gain little.
     pub is_ready: bool,
 }
@@ -69,6 +71,11 @@ pub(crate) struct Sender {
     index: Index,
     session: Option<Session>,
     is_measured: bool,
+    guard: Guard,
+    /// How long the last pass has read. A pause reads the same files, if they keep changing.
+    reading: Duration,
+    /// The same before the last pause, and the length of that, if it was too short.
+    too_long: Option<(Duration, Duration)>,
 }
 
 struct Session {
@@ -160,6 +167,9 @@ impl Sender {
             index,
             session: None,
             is_measured: false,
+            guard: Guard::default(),
+            reading: Duration::ZERO,
+            too_long: None,
         }
     }
 
@@ -195,14 +205,24 @@ impl Sender {
                     self.list(&mut session)?;
                 }
             }
-            Step::Pass(task) => outcome = self.pass(&mut session, task)?,
+            Step::Pass(task) => {
+                outcome = self.pass(&mut session, task)?;
+                // This saves the pause. Only a capture raises an alarm, since it shows one instant.
+                if !outcome.is_cut && self.shared.lock().alarm.is_some() {
+                    self.judge(&session)?;
+                }
+            }
             Step::Spool(time) => {
                 session.spooled = self.spool(time)?;
                 outcome.is_cut = session.spooled.is_none();
+                self.too_long = self
+                    .max_pause()
+                    .filter(|_| outcome.is_cut)
+                    .map(|limit| (self.reading, limit));
             }
             Step::Check => {
                 let (_, index, _) = session.spooled.as_ref().context("nothing is spooled")?;
-                outcome.written = scan::written_since(&self.tree, index)?;
+                outcome.obstacle = scan::written_since(&self.tree, index)?;
             }
             Step::Unspool => {
                 let (mut file, index, findings) =
@@ -215,12 +235,15 @@ impl Sender {
                 self.index = index;
                 session.end_pass(&findings)?;
             }
-            Step::Prepare(at) => session.ask(&Request::Prepare {
-                at,
-                growth: session.growth.clone(),
-            })?,
+            Step::Prepare(at) => {
+                self.judge(&session)?;
+                let growth = session.growth.clone();
+                session.ask(&Request::Prepare { at, growth })?;
+            }
             Step::Commit(at) => {
                 session.ask(&Request::Settle(Some(at)))?;
+                (self.guard.standby, self.guard.has_captured) = (Some(self.index.listing()?), true);
+                self.shared.lock().alarm = None;
                 session.ask(&Request::Verify(self.index.digest))?;
                 let mut state = self.shared.lock();
                 state.is_ready |= state.task() == Task::Refresh;
@@ -234,6 +257,36 @@ impl Sender {
         (outcome.holdings, outcome.is_ready) = (session.holdings, state.is_ready);
         self.session = Some(session);
         Ok(outcome)
+    }
+
+    fn judge(&mut self, session: &Session) -> Result<()> {
+        let committed = session.holdings.committed;
+        committed.map_or(Ok(()), |at| {
+            self.guard
+                .judge(&self.shared, (&self.tree, &self.index), at)
+        })
+    }
+
+    fn max_pause(&self) -> Option<Duration> {
+        Some(Duration::from_millis(
+            self.shared.order()?.refresh?.max_pause_millis,
+        ))
+    }
+
+    /// Why a pause would be in vain, by the last pass.
+    fn futility(&self) -> Option<String> {
+        let limit = self.max_pause()?;
+        // A pause that has failed after a much shorter pass was bad luck.
+        let has_failed = self.too_long.is_some_and(|(reading, tried)| {
+            tried >= limit && reading > limit / 4 * 3 && self.reading >= reading / 10 * 9
+        });
+        (self.reading > limit || has_failed).then(|| {
+            format!(
+                "the pods are not paused, because reading the changed files takes {:.1?}: {}",
+                self.reading,
+                pause::too_long(limit)
+            )
+        })
     }
 
     fn connect(&mut self) -> Result<Session> {
@@ -286,6 +339,7 @@ impl Sender {
             }
         }
         self.index = new.finish()?;
+        self.guard.standby = Some(self.index.listing()?);
         (session.is_listed, session.last_pass) = (true, None);
         session.journal.clear();
         session.growth.fill(0);
@@ -313,9 +367,11 @@ impl Sender {
             task,
             done: 0,
             mark: (began, 0),
+            sending: Duration::ZERO,
         };
         let (index, findings) = scan::scan(&self.tree, &self.index, horizon, &mut sink)?;
         let total = sink.done;
+        self.reading = began.elapsed().saturating_sub(sink.sending);
         self.index = index;
         session.end_pass(&findings)?;
         let mut state = self.shared.lock();
@@ -347,6 +403,7 @@ impl Sender {
         }
         Ok(Outcome {
             is_changed: findings.is_changed,
+            obstacle: self.futility(),
             ..Outcome::default()
         })
     }
@@ -397,11 +454,16 @@ struct Live<'a> {
     done: u64,
     /// When the rate was last computed, and `done` at that time.
     mark: (Instant, u64),
+    /// The time that the network has taken.
+    sending: Duration,
 }
 
 impl Sink for Live<'_> {
     fn take(&mut self, change: Change) -> Result<()> {
-        self.session.send(change)
+        let began = Instant::now();
+        self.session.send(change)?;
+        self.sending += began.elapsed();
+        Ok(())
     }
 
     fn advance(&mut self, bytes: u64) -> Result<()> {

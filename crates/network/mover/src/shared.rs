@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use krake_model::transfer::{Problem, Progress};
+use krake_model::transfer::{Alarm, Problem, Progress};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::Role;
@@ -32,6 +32,10 @@ pub(crate) struct State {
     pub problem: Option<Problem>,
     /// Why the last capture failed.
     pub missed: Option<Problem>,
+    /// Set while volumes look emptied.
+    pub alarm: Option<Alarm>,
+    /// Whether a new order calls for a capture before its time.
+    pub is_due: bool,
     /// When a sidecar stopped answering, if it still does not.
     pub sidecar_lost: Option<Instant>,
     /// A link that the worker has yet to take.
@@ -184,6 +188,12 @@ impl Shared {
             if !has_same_peer(&old, &order) {
                 state.close_all();
             }
+            let is_accepted =
+                |order: &Order| order.alarm.as_ref().is_some_and(|one| one.is_accepted);
+            let last_start = |order: &Order| order.starts.as_ref()?.last().copied();
+            state.is_due |= is_accepted(&order) && !is_accepted(&old)
+                || last_start(&order) > last_start(&old)
+                || order.refresh != old.refresh;
             if old.secret != order.secret {
                 state.done.take_if(|task| matches!(task, Task::Final(_)));
             }
@@ -219,6 +229,8 @@ impl Shared {
             progress: state.progress,
             captures: state.captures(),
             problem,
+            alarm: state.alarm.clone(),
+            guards: true,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Movers in this process, on temporary directories and the loopback address.
 
+mod emptied;
 mod formats;
 mod moves;
 mod pauses;

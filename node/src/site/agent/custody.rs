@@ -150,7 +150,7 @@ impl Agent {
             (Ok(Start::Own), _) => Reuse::Last,
             (Ok(Start::Empty), _) => Reuse::Nothing,
             (Err(why), _) => {
-                let name = &app.name;
+                let name = app.argument();
                 let why = format!(
                     "{why}. `krakectl move {name} --to {site}` starts it here with --abandon-data or --use-kept-volumes"
                 );
@@ -241,6 +241,13 @@ impl Agent {
             }
             return Ok(true);
         }
+        if transfer.kept.is_some() {
+            let admitted = holding.save(&app.name, |own| own.admit_kept(transfer));
+            return admitted
+                .await
+                .map_err(busy)?
+                .map_or_else(refuse, |()| Ok(false));
+        }
         let is_holder = held.seal.has(&transfer.from.node);
         let is_known = own.source == Some((transfer.id.clone(), transfer.from.node));
         let is_waiting = matches!(transfer.stage, Stage::Standby | Stage::Precopy);
@@ -320,8 +327,8 @@ impl Agent {
             view.whole.deletes(&of_application(held.uid))
                 || view.application().is_some_and(has_none)
         });
-        let has_sent = own.sent.as_ref().is_some_and(|(id, _)| *id == held.id);
-        if !is_unwanted && !has_sent && own.backend.is_none() {
+        // A holder that has sent the data has no capture since.
+        if !is_unwanted && own.sent.is_none() && own.backend.is_none() {
             let others = self.standings(holding, app, held.uid).await;
             if own.promote(&others).is_ok() {
                 return Err("no other holder has the data of this standby".to_owned());

@@ -296,5 +296,6 @@ fn newcomer(size: &Resources) -> Workload {
         pause_token: None,
         is_copied: false,
         holds_jobs: false,
+        holds_runs: false,
     }
 }

@@ -251,6 +251,7 @@ impl Agent {
             pause_token: None,
             is_copied: false,
             holds_jobs: false,
+            holds_runs: false,
         });
         self.admit(backend, &workload, terms, request.generation)
             .await?;

@@ -52,7 +52,12 @@ impl Agent {
         let is_running = |job: &&TimedJob| job.state == JobState::Started;
         let running = observed.jobs.iter().filter(is_running).cloned().collect();
         self.inner.work.lock().jobs.insert(key, running);
-        let (due, mut all) = self.plan_jobs(backend, run, &observed.jobs);
+        let (mut due, mut all) = self.plan_jobs(backend, run, &observed.jobs);
+        if run.holds_runs {
+            let held = all.iter_mut().filter(|job| due.contains(job));
+            held.for_each(|job| job.state = JobState::Waiting);
+            due.clear();
+        }
         let mut pause = None;
         for job in due {
             pause = Some(match backend.driver.start_job(uid, &job).await {

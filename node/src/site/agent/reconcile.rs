@@ -441,6 +441,7 @@ impl Agent {
                     exclusive,
                     pause_token: run.has_standby.then(|| self.pause_token(uid)),
                     is_copied: run.is_copied,
+                    holds_runs: run.holds_runs,
                     holds_jobs: Feature::WaitingJobs.is_allowed(&self.inner.federation.catalog),
                     ..workload_of(assignment)
                 })
@@ -532,5 +533,6 @@ pub(super) fn workload_of(assignment: &Assignment) -> Workload {
         pause_token: None,
         is_copied: false,
         holds_jobs: false,
+        holds_runs: false,
     }
 }

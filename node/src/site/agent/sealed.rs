@@ -10,10 +10,12 @@ use krake_driver::{BackendError, Code};
 use krake_model::assignment::Assigned;
 use krake_model::several::{JobsAt, Variant};
 use krake_model::volume::KeptReason;
-use krake_model::{AppKey, AppUid, ApplicationSpec};
+use krake_model::{AppKey, AppUid, ApplicationSpec, loss};
+use krake_owner::transfers::loss_id;
 use krake_seal::values::has_secrets;
 use krake_seal::whole::of_application;
 use krake_spec::home::Home;
+use krake_workload::jobs::has_end;
 use krake_workload::machines::is_machine;
 use krake_workload::scalers::scalers_of;
 use krake_workload::shipped::{self, is_shipped};
@@ -104,7 +106,7 @@ impl Agent {
     fn believe_assignment(&self, application: &Application, assign: &mut Assigned) {
         let (own, site) = (self.inner.federation.own, &self.inner.federation.site);
         let all = candidates(application);
-        let jobs = all.iter().filter(|one| one["kind"] == "Job");
+        let jobs = all.iter().filter(|one| has_end(one));
         let jobs = Vec::from_iter(jobs.map(source_digest));
         assign.carry_over.completed.retain(|one| jobs.contains(one));
         assign.replicas.retain(|name, _| {
@@ -177,6 +179,12 @@ impl Agent {
         });
         if let Some((assign, _)) = &mut records.assign {
             self.believe_assignment(&application, assign);
+            for transfer in &mut assign.transfers {
+                if let Some(alarm) = &mut transfer.alarm {
+                    let confirmed = loss::confirmed(&view.application().unwrap_or_default());
+                    alarm.is_accepted &= confirmed.contains(&loss_id(&transfer.id, alarm));
+                }
+            }
         }
         records.application = Some(application);
         records

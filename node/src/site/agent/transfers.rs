@@ -284,6 +284,7 @@ impl Agent {
             .map_err(|error| error.message)?;
         backend.transfers.held.lock().remove(&held.id);
         backend.transfers.kept.lock().remove(&held.id);
+        self.inner.volumes.notify_one();
         let (mut work, key) = (self.inner.work.lock(), (held.uid, held.id.clone()));
         work.reports.remove(&key);
         work.unsent.remove(&key);
@@ -338,6 +339,8 @@ fn keeping(time: Option<Duration>, workload: &Workload) -> Keeping {
         reason: KeptReason::Moved,
         since,
         until: time.map(|time| since.plus_millis(time.as_millis() as i64)),
+        writes: None,
+        was_removed: false,
     }
 }
 

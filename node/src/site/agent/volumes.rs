@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use krake_agent::orders::{LAST, Run};
-use krake_agent::volumes::{Chore, Disposal, Published, Reuse, Volumes, chores};
+use krake_agent::volumes::{Chore, Disposal, Published, Reuse, Volumes, chores, mark_copied};
 use krake_driver::{BackendError, Claim, Code, VolumeChange};
 use krake_model::application::Assignment;
 use krake_model::decision::Target;
@@ -19,6 +20,8 @@ use tracing::{debug, info};
 use super::reconcile::workload_of;
 use super::{Agent, SiteBackend};
 use crate::clock::now;
+use crate::level::Feature;
+use crate::namespaces::one_in;
 use crate::rpc::client::ask_within;
 use crate::rpc::{Reply, Request};
 use crate::{formats, records, volumes};
@@ -29,6 +32,9 @@ const INTERVAL: Duration = Duration::from_secs(30);
 const SOON: Duration = Duration::from_secs(1);
 /// How long a site may take to say which claims it has.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
+
+/// The most claims without an owner that a site lists for one namespace. Pods can create any number.
+const UNOWNED_MAX: usize = 100;
 
 /// Whether the backend has the claims of a copy whose other objects are gone.
 async fn has_claims(
@@ -215,7 +221,9 @@ impl Agent {
         // The catalog may take long to answer.
         drop(known);
         let catalog = &self.inner.federation.catalog;
-        let chores = self.chores(&backend.name, &own, &volumes::of_app(catalog, app));
+        let mut published = volumes::of_app(catalog, app);
+        published.retain(|one| !volumes::is_unowned(&one.spec));
+        let chores = self.chores(&backend.name, &own, &published);
         for chore in chores
             .iter()
             .filter(|chore| !matches!(chore, Chore::Delete(_) | Chore::Renew(_)))
@@ -277,10 +285,8 @@ impl Agent {
             (Chore::Renew(volume), Some(backend)) => {
                 // Under the lock, no copy takes the volume in the meantime.
                 let mut known = backend.kept.lock().await;
-                if known
-                    .take()
-                    .is_some_and(|kept| kept.iter().any(|one| one.id == volume.id))
-                {
+                *known = None;
+                if (backend.driver.kept_volumes().await?.iter()).any(|one| one.is(volume)) {
                     let keep = VolumeChange::Keep(volume.location.clone(), volume.keeping.clone());
                     backend.driver.change_volume(&keep).await?;
                 }
@@ -297,19 +303,58 @@ impl Agent {
         })
     }
 
+    fn mark_copied(&self, volume: &KeptVolume) -> Option<Chore> {
+        let (federation, app) = (&self.inner.federation, &volume.keeping.app);
+        let group = federation.catalog.group_of(app);
+        let (assign, _) = federation.catalog.read(group, &records::assign_key(app))?;
+        mark_copied(federation.own, volume, &assign)
+    }
+
+    /// The bound claims that belong to no application, in the namespaces that have one.
+    async fn unowned(&self, backend: &SiteBackend) -> Result<Vec<KeptVolume>, BackendError> {
+        let catalog = &self.inner.federation.catalog;
+        if !Feature::UnownedClaims.is_allowed(catalog) {
+            return Ok(Vec::new());
+        }
+        let mut all = backend.driver.unowned_claims().await?;
+        all.retain(|one| one_in(catalog, "applications", &one.keeping.app.namespace).is_some());
+        if all.is_empty() {
+            return Ok(all);
+        }
+        for assigned in self.inner.ledger.at(&backend.name) {
+            let wanted = Claims::of(&assigned.manifests);
+            all.retain(|KeptVolume { keeping, .. }| {
+                keeping.app.namespace != assigned.app.namespace
+                    || !(wanted.creates(&keeping.claim, "")
+                        || wanted.named.contains(&keeping.claim))
+            });
+        }
+        all.sort_by(|one, other| one.location.cmp(&other.location));
+        let places = all.chunk_by(|one, next| one.keeping.app == next.keeping.app);
+        Ok(places
+            .flat_map(|own| own.iter().take(UNOWNED_MAX))
+            .cloned()
+            .collect())
+    }
+
     /// Does the chores of a backend. Returns whether there may be more soon.
     async fn tend(&self, backend: &SiteBackend, all: &[Published]) -> Result<bool, BackendError> {
         if backend.inventory.lock().is_err() {
             return Ok(true);
         }
         let mut known = backend.kept.lock().await;
-        let kept = &known.insert(backend.driver.kept_volumes().await?).clone();
+        let mut kept = known.insert(backend.driver.kept_volumes().await?).clone();
         drop(known);
+        let copied = Vec::from_iter(kept.iter().filter_map(|volume| self.mark_copied(volume)));
+        kept.extend(self.unowned(backend).await?);
         let mut ends = kept.iter().filter_map(|volume| volume.keeping.until);
         let mut is_soon = ends.any(|end| {
             end.as_millis().abs_diff(now().as_millis()) < 2 * INTERVAL.as_millis() as u64
         });
-        for chore in self.chores(&backend.name, kept, all) {
+        for chore in copied
+            .into_iter()
+            .chain(self.chores(&backend.name, &kept, all))
+        {
             if let Err(error) = self.do_chore(Some(backend), &chore).await {
                 debug!(backend = backend.name, %error, "a kept volume is looked at again later");
                 is_soon = true;
@@ -360,7 +405,12 @@ impl Agent {
                 }
             };
             tokio::time::sleep(SOON / 10).await;
+            let backends = self.inner.backends.iter();
+            let mut claims =
+                FuturesUnordered::from_iter(backends.map(|one| one.driver.claims_changed()));
             tokio::select! {
+                // A new claim changes several times in a row.
+                Some(()) = claims.next() => tokio::time::sleep(SOON / 2).await,
                 () = changed => {}
                 () = self.inner.volumes.notified() => {}
                 () = tokio::time::sleep(pause) => {}

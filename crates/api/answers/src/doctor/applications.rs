@@ -1,11 +1,13 @@
 //! Applications that lack their data, or that a drained site still runs.
 
 use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
-use krake_model::transfer::{DATA_MOVED, STANDBY_CURRENT};
+use krake_model::transfer::{DATA_MOVED, STANDBY_CURRENT, Stage};
 use serde_json::Value;
 
 use super::{APPLICATIONS_MAX, Finding, Severity};
-use crate::transfers::{failure, standby_trouble, too_slow};
+use crate::transfers::{
+    activity, failure, looks_lost, standby_of, standby_trouble, too_slow, transfer_of,
+};
 
 /// The field of a condition with the time at which it got its status.
 const CHANGED: &str = "lastTransitionTime";
@@ -29,12 +31,19 @@ pub fn of_data(app: &Value) -> Option<Finding> {
     let name = name_of(app)?;
     if let Some(started) = condition(app, STARTED_WITHOUT_DATA) {
         let message = started["message"].as_str()?;
-        return Some(Finding::new(
-            format!("{name} has started without its data: {message}"),
-            format!(
-                "`krakectl get volumes -A` shows the volumes that are kept; `krakectl confirm {name}` accepts the loss"
-            ),
-        ).rated(Severity::Critical).of(&name).since(&started[CHANGED]));
+        let remedy = match looks_lost(app) {
+            true => format!("`krakectl move {name} --use-standby` restores the data"),
+            false => "`krakectl get volumes -A` shows the volumes that are kept".to_owned(),
+        };
+        return Some(
+            Finding::new(
+                format!("{name} has started without its data: {message}"),
+                format!("{remedy}; `krakectl confirm {name}` accepts the loss"),
+            )
+            .rated(Severity::Critical)
+            .of(&name)
+            .since(&started[CHANGED]),
+        );
     }
     let placed = condition(app, "Placed").filter(|placed| placed["reason"] == WAITS_FOR_DATA)?;
     Some(Finding::new(
@@ -53,17 +62,19 @@ pub fn of_transfers(app: &Value) -> Vec<Finding> {
     let name = name_of(app).unwrap_or_default();
     let cancel = format!("`krakectl move {name} --cancel`");
     let changed = |kind: &str| &condition(app, kind).unwrap_or(&Value::Null)[CHANGED];
-    let old = standby_trouble(app).map(|why| {
-        let finding = Finding::new(
-            format!("the standby of {name} is not current: {why}"),
-            "a loss of its site may cost more than standby.maxLoss: see docs/databases.md",
-        );
-        let ends = items(app, "copies").chain([&app["status"]["standby"]]);
-        let sites = ends
-            .filter(|end| end["role"] != "deleting")
-            .filter_map(|end| end["site"].as_str());
-        sites.fold(finding.since(changed(STANDBY_CURRENT)), Finding::at)
-    });
+    let old = standby_trouble(app)
+        .filter(|_| !looks_lost(app))
+        .map(|why| {
+            let finding = Finding::new(
+                format!("the standby of {name} is not current: {why}"),
+                "a loss of its site may cost more than standby.maxLoss: see docs/databases.md",
+            );
+            let ends = items(app, "copies").chain([&app["status"]["standby"]]);
+            let sites = ends
+                .filter(|end| end["role"] != "deleting")
+                .filter_map(|end| end["site"].as_str());
+            sites.fold(finding.since(changed(STANDBY_CURRENT)), Finding::at)
+        });
     let failed = failure(app).map(|why| {
         Finding::new(
             format!("{name} has not moved with its data: {why}"),
@@ -76,9 +87,32 @@ pub fn of_transfers(app: &Value) -> Vec<Finding> {
             format!("raise migration.maxDowntime, lower its load, or run {cancel}"),
         )
     });
-    let unmoved = [failed, slow].map(|one| Some(one?.since(changed(DATA_MOVED))));
+    let fencing = transfer_of(app)
+        .filter(|one| one.stage == Stage::Fencing)
+        .map(|one| {
+            Finding::new(
+                format!(
+                    "{name} is down before the start from its standby: {}",
+                    activity(&one)
+                ),
+                "it starts when its old pods cannot write any more: see docs/databases.md",
+            )
+            .rated(Severity::Critical)
+        });
+    let unmoved = [failed, slow, fencing].map(|one| Some(one?.since(changed(DATA_MOVED))));
     let all = [old].into_iter().chain(unmoved).flatten();
     all.map(|finding| finding.of(&name)).collect()
+}
+
+/// The warning for an Application whose standby an emptied disk would overwrite.
+pub fn of_mover(app: &Value) -> Option<Finding> {
+    let name = name_of(app)?;
+    standby_of(app).filter(|one| one.is_unguarded).map(|_| {
+        Finding::new(
+            format!("the mover of {name} is too old to notice an emptied disk, which would overwrite the standby"),
+            "upgrade the guard or `mover_image` at the application's site: see docs/upgrade.md",
+        ).rated(Severity::Minor)
+    })
 }
 
 /// The finding for a drained Site that still runs some of these Applications. An application that

@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use krake_answers::transfers::{self, failure, too_slow, transfer_of};
-use krake_model::AppKey;
 use krake_model::decision::Outcome as Decided;
+use krake_model::transfer::STARTED_FROM_STANDBY;
+use krake_model::volume::{KeptReason, VolumeSpec};
+use krake_model::{AppKey, Timestamp};
 use krake_workload::needs::stays_at_drained_site;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use crate::cli::applications::{at_sites, key_of};
@@ -96,8 +99,14 @@ fn there_stays(rest: &Rest, site: &str) -> bool {
 
 /// Whether the user has deleted an application, or moved it away from `site`.
 fn is_leaving(app: &Value, site: &str) -> bool {
-    let pin = app["spec"]["placement"]["pin"]["site"].as_str();
-    pin.is_some_and(|pin| pin != site)
+    let pin = &app["spec"]["placement"]["pin"];
+    let time = |text: &Value| Timestamp::deserialize(text).ok();
+    // A pin from before a failover moves nothing.
+    let is_stale = condition(app, STARTED_FROM_STANDBY)
+        .is_some_and(|started| time(&pin["requestedAt"]) < time(&started["lastTransitionTime"]));
+    pin["site"]
+        .as_str()
+        .is_some_and(|at| at != site && !is_stale)
         || app["metadata"]["deletionTimestamp"].is_string()
         || app["status"]["transfer"]["from"] == site
 }
@@ -257,6 +266,57 @@ async fn tell_what_stays(session: &Session, sites: &[String], apps: Vec<AppKey>)
     std::future::pending().await
 }
 
+/// Says what keeps the applications that stay at a drained site.
+fn tell_why_they_stay(session: &Session, rest: &Rest, site: &str) {
+    let mut others = rest.clone();
+    others.retain(|_, app| is_at(app, site));
+    let pinned = others
+        .iter()
+        .filter_map(|(key, app)| Some((key, app["spec"]["placement"]["pin"]["site"].as_str()?)));
+    for (key, at) in pinned.take(EXPLAINED_MAX) {
+        let name = key.argument();
+        session.ui.note(&format!("{key} is pinned to {at}, and stops with the site; `krakectl move {name} --auto` removes the pin"));
+    }
+    others.retain(|_, app| {
+        let placement = app
+            .pointer_mut("/spec/placement")
+            .and_then(Value::as_object_mut);
+        placement.and_then(|fields| fields.remove("pin"));
+        stays_at_drained_site(app)
+    });
+    if !others.is_empty() {
+        let names = names(&others, site);
+        session.ui.note(&format!(
+            "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move APP --to SITE --copy-data` moves one with its volumes, and `migration.data: copy` lets a drain do that"
+        ));
+    }
+}
+
+/// Names the claims at the sites that no manifest has, because no move takes them along.
+async fn tell_of_claims(session: &Session, sites: &[String]) {
+    for site in sites {
+        let path = format!("/apis/krake.dev/v1/volumes?labelSelector=krake.dev/site%3D{site}");
+        // An older node has no such kind.
+        let Ok(volumes) = session.client.list(&path, false).await else {
+            continue;
+        };
+        let specs = volumes
+            .items
+            .iter()
+            .filter_map(|one| VolumeSpec::deserialize(&one["spec"]).ok());
+        let left = specs.map(|one| one.volume.keeping).filter(|one| {
+            one.was_removed || matches!(one.reason, KeptReason::Unowned | KeptReason::Removed)
+        });
+        let names = left.map(|one| format!("{}/{}", one.app.namespace, one.claim));
+        let names = Vec::from_iter(names.take(EXPLAINED_MAX)).join(", ");
+        if !names.is_empty() {
+            session.ui.note(&format!(
+                "warning: these claims stay at {site} with their data, because no manifest has them: {names}. `krakectl get volumes -A` lists all"
+            ));
+        }
+    }
+}
+
 /// Waits until the sites run only applications that stay with them, and the other sites have a
 /// majority without them. Then it says which sites are drained, and what stays at the others.
 ///
@@ -280,6 +340,7 @@ pub(super) async fn finish(
     for app in apps {
         take(&mut rest, sites, app, true);
     }
+    tell_of_claims(session, sites).await;
     let named = rest.keys().take(EXPLAINED_MAX).cloned().collect();
     let work = async {
         tokio::select! {
@@ -300,10 +361,8 @@ pub(super) async fn finish(
             if there.is_empty() {
                 session.ui.out(&format!("{title} drained"))?;
             } else {
+                tell_why_they_stay(session, &rest, site);
                 let names = names(&rest, site);
-                session.ui.note(&format!(
-                    "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move APP --to SITE --copy-data` moves one with its volumes, and `migration.data: copy` lets a drain do that"
-                ));
                 staying.push(format!("{title} is not empty; still there: {names}"));
             }
             continue;

@@ -1,6 +1,7 @@
 //! Finds the sites for `move --cancel` and `move --use-standby`.
 
-use krake_answers::transfers::{span, standby_of, standby_trouble, transfer_of};
+use krake_answers::transfers::{looks_lost, span, standby_of, standby_trouble, transfer_of};
+use krake_model::AppKey;
 use krake_model::transfer::Stage;
 use krake_workload::list;
 use serde_json::Value;
@@ -19,7 +20,8 @@ fn active_site(app: &Value) -> Option<&str> {
 /// The site that an application is to leave with its data. Removing the pin would not do: an
 /// automatic move would go on, and an earlier pin would be lost.
 pub(super) fn origin(target: &Target, app: &Value) -> Outcome<String> {
-    let (name, pin) = (&target.name, &app["spec"]["placement"]["pin"]);
+    let name = AppKey::new(&target.namespace, &target.name).argument();
+    let pin = &app["spec"]["placement"]["pin"];
     let is_asked = pin["volumes"] == "copy" || pin["volumes"] == "standby";
     let waiting = active_site(app).filter(|site| is_asked && pin["site"] != *site);
     let (text, back) = match (transfer_of(app), waiting) {
@@ -53,7 +55,8 @@ pub(super) async fn confirm_standby(
     to: Option<&str>,
 ) -> Outcome<String> {
     let (name, app) = (&target.name, session.client.get(&target.path()).await?);
-    let Some((at, site)) = standby_of(&app).and_then(|one| Some((one.captured_at?, one.site)))
+    let Some((at, site, later)) =
+        standby_of(&app).and_then(|one| Some((one.captured_at?, one.site, one.later)))
     else {
         let text = format!("{name} has no complete standby");
         let help = standby_trouble(&app).unwrap_or(
@@ -72,9 +75,17 @@ pub(super) async fn confirm_standby(
         true => "its lease ends",
         false => "that site is reached again",
     };
-    session.ui.note(&format!(
+    if !looks_lost(&app) {
+        session.ui.note(&format!(
         "warning: if {left} is only cut off, {name} may still write there until {until}. If {left} is well, `--to {site} --copy-data` loses nothing"
     ));
+    }
+    if !later.is_empty() {
+        session.ui.note(&format!(
+            "warning: these came after the standby's capture, and Jobs that have ended do not run again: {}",
+            Vec::from_iter(later.into_keys()).join(", ")
+        ));
+    }
     let effect = format!(
         "{name} starts at {site} with its data from {} ({} ago). Later writes stay in the volumes at {left}",
         at.to_seconds_string(),

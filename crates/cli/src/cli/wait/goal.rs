@@ -111,17 +111,22 @@ pub struct Target {
     pub uid: Option<String>,
 }
 
+/// The namespace and the name in NAME, app/NAME or NAMESPACE/NAME.
+pub fn split_name(text: &str) -> (Option<&str>, &str) {
+    match text.split_once('/') {
+        Some(("app" | "apps" | "application" | "applications" | "application.krake.dev", name)) => {
+            (None, name)
+        }
+        Some((namespace, name)) => (Some(namespace), name),
+        None => (None, text),
+    }
+}
+
 impl Target {
     /// The application that a command line names, as `NAME`, `NAMESPACE/NAME` or `app/NAME`.
     pub fn application(session: &Session, text: &str) -> Self {
-        let (namespace, name) = match text.split_once('/') {
-            Some((
-                "app" | "apps" | "application" | "applications" | "application.krake.dev",
-                name,
-            )) => (session.namespace.as_str(), name),
-            Some(names) => names,
-            None => (session.namespace.as_str(), text),
-        };
+        let (namespace, name) = split_name(text);
+        let namespace = namespace.unwrap_or(&session.namespace);
         Self {
             resource: Resource::applications(),
             namespace: namespace.to_owned(),

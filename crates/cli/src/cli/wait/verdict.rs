@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use krake_answers::transfers::{failure, too_slow};
+use krake_answers::transfers::{excused, failure, too_slow};
 use serde_json::Value;
 
 use super::goal::{Goal, Target};
@@ -48,7 +48,8 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
         }
         Goal::At(site) => {
             let mut copies = object["status"]["copies"].as_array().into_iter().flatten();
-            has_condition(object, "Ready", "True")
+            (has_condition(object, "Ready", "True")
+                || excused(object).is_some() && is_current(object, &Value::Null))
                 && copies.all(|copy| {
                     copy["site"] == *site
                         || (copy["role"] == "deleting" && copy["state"] == "Unknown")

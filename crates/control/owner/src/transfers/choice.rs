@@ -31,7 +31,7 @@ pub(crate) fn is_guarded(app: &StoredApp) -> bool {
 
 /// Why the spec forbids a move with data that its user has not asked for.
 fn prohibition(app: &StoredApp) -> Option<String> {
-    let (policy, name) = (&app.policy, &app.app.name);
+    let (policy, name) = (&app.policy, app.app.argument());
     if policy.data.migration == Some(DataMigration::Never) {
         Some("its spec has `migration.data: never`".to_owned())
     } else if policy.migration_enabled == Some(false) {
@@ -50,6 +50,8 @@ pub(super) fn obstacle(app: &StoredApp, memory: &Memory, from: &SiteState) -> Op
     let is_empty = report.is_some_and(|one| is_up(one) && one.claims.is_empty());
     if has_several_sites(app) {
         Some("it runs at several sites".to_owned())
+    } else if let Some((_, why)) = super::alarm::open(app) {
+        Some(why)
     } else if app.uncopyable.is_some() {
         app.uncopyable.clone()
     } else if let Some(why) = copying::of_custom_kind(&app.outline.claims, &app.status.claims) {

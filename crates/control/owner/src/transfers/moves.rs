@@ -10,13 +10,14 @@ use krake_model::{Steady, Timestamp};
 use krake_placement::appraisal::may_stay;
 
 use super::choice::{follows, objection};
-use super::{Step, asked, begin, is_alive, moving};
+use super::standby::{self, left_by};
+use super::{Step, alarm, asked, begin, is_alive, moving};
 use crate::classify::{State, classify};
 use crate::placement::unrestricted;
 use crate::roles::{assign_role, set_role};
 use crate::running::{assign_newest, needs_decision};
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, leases, plan, revisions, volumes};
+use crate::{Memory, StoredApp, continuity, leases, plan, volumes};
 
 /// How long a transfer may make no progress while that prolongs no downtime. A site that restarts
 /// in this time goes on where it was.
@@ -38,7 +39,7 @@ pub(super) const CALLED_OFF: &str = "the move was called off";
 #[derive(Clone, Debug)]
 pub(super) struct Pace {
     of: (String, Stage, u32, i64),
-    begun: Steady,
+    pub(super) begun: Steady,
     /// The passes, and the bytes that each end had done at the last look.
     done: (u32, u64, Option<u64>),
     changed: Steady,
@@ -162,6 +163,8 @@ impl Step<'_> {
             .filter(|one| one.is_permanent && transfer.stage != Stage::Fencing);
         if !self.is_wanted(transfer) {
             self.call_off(transfer);
+        } else if let Some((_, why)) = alarm::open(self.app).filter(|_| is_move) {
+            self.give_up(transfer, why);
         } else if let Some(why) = objection.or(permanent.map(|one| one.message)) {
             self.give_up(transfer, why);
         } else if let Err(why) = self.next_stage(transfer, is_late) {
@@ -186,15 +189,16 @@ impl Step<'_> {
         };
         let is_received = self.is_done(transfer, to) && is_alive(self.app, self.world, to);
         let captured_at = received.and_then(|report| report.captured_at);
+        let has_other_claims = sent.is_some_and(|report| !is_same(&report.volumes));
+        let may_stop = transfer.stage == Stage::Precopy
+            && self.pass_gate(transfer, is_received && self.may_stop(transfer))?;
         let old = self.next.copy_at(from.node);
         match transfer.stage {
-            Stage::Precopy if is_received && self.may_stop(transfer) => {
-                self.stop(transfer, Stage::Stopping);
-            }
+            Stage::Precopy if may_stop => self.stop(transfer, Stage::Stopping),
             Stage::Stopping if old.is_none() && !self.is_lost(from) => {
                 self.change(transfer, |one| one.stage = Stage::Final);
             }
-            Stage::Final if sent.is_some_and(|report| !is_same(&report.volumes)) => {
+            Stage::Final if has_other_claims => {
                 return Err("its claims have changed".to_owned());
             }
             Stage::Final if is_received && self.is_done(transfer, from) => {
@@ -318,6 +322,8 @@ impl Step<'_> {
                 !is_held_back
                     && asked(app, PinVolumes::Copy).is_none()
                     && self.state(from) != State::Up
+                    && !(self.state(from) == State::NotReady
+                        && continuity::is_back(app, self.memory))
             }
             // Its own volumes have more data than the standby.
             _ if is_failover => {
@@ -350,7 +356,7 @@ impl Step<'_> {
         is_unknown || (is_sent && follows)
     }
 
-    /// Whether everything that can be known speaks for stopping the application now.
+    /// Whether the copy and both sites are ready for the stop.
     fn may_stop(&self, transfer: &Transfer) -> bool {
         let (app, memory, Transfer { from, to, .. }) = (self.app, &*self.memory, transfer);
         let has_room = self.world.steady() < memory.search.next_hold
@@ -359,16 +365,6 @@ impl Step<'_> {
         let is_restarting = transfer.stops > 0
             && self.next.carry_over.data_at.is_some()
             && transfer.motive != Some(Motive::Return);
-        // A rollout ends first. Otherwise the earlier revision would start on data that the newer
-        // one may have converted.
-        let waited = memory
-            .transfers
-            .pace
-            .as_ref()
-            .map(|pace| self.world.steady() - pace.begun);
-        let is_rolling_out = !revisions::has_been_ready(app, memory)
-            && waited <= Some(app.policy.ready_timeout)
-            && transfer.motive != Some(Motive::Return);
         self.is_done(transfer, from)
             && is_alive(app, self.world, from)
             && !transfer.volumes.is_empty()
@@ -376,7 +372,6 @@ impl Step<'_> {
             && (has_room || transfer.motive == Some(Motive::Return))
             && app.is_newest()
             && !is_restarting
-            && !is_rolling_out
             && self.next.copy_at(to.node).is_none()
             && too_slow(app, memory, transfer).is_none()
     }
@@ -385,6 +380,10 @@ impl Step<'_> {
     pub(super) fn stop(&mut self, transfer: &Transfer, stage: Stage) {
         if let Some(report) = self.memory.copies.newest(self.app, &transfer.from) {
             self.next.replicas.clone_from(&report.replicas);
+        }
+        // After a start that has failed, the application has to be as it was before that.
+        if transfer.motive != Some(Motive::Return) {
+            continuity::note_stop(self.app, self.memory, stage == Stage::Fencing, self.next);
         }
         for copy in &mut self.next.copies {
             set_role(copy, CopyRole::Deleting, self.world.now());
@@ -396,17 +395,15 @@ impl Step<'_> {
             .data_at
             .get_or_insert_with(|| transfer.from.clone());
         self.change(transfer, |one| {
-            (one.stage, one.stops) = (stage, one.stops + 1)
+            (one.stage, one.stops, one.holds_until) = (stage, one.stops + 1, None)
         });
     }
 
-    /// Starts the last revision that was ready.
+    /// Starts the application. [`continuity`] chooses its revision.
     fn start(&mut self, at: &Target) {
         let (app, next) = (self.app, &mut *self.next);
         next.pending = None;
         next.generation = app.generation;
-        next.carry_over.fallback =
-            revisions::falling_back(app, revisions::last_good(app, self.memory));
         if !self.world.has_left(&at.node) {
             assign_role(next, at, CopyRole::Active, self.world.now());
         }
@@ -425,18 +422,21 @@ impl Step<'_> {
         self.start(&to);
         self.use_word(transfer);
         let is_return = transfer.motive == Some(Motive::Return);
-        // A revision that has never been ready would not be at the old site either.
-        let has_run = self.memory.copies.last_ready(self.app).is_some();
+        // If it is unknown what was ready, nothing shows that the old site is better.
+        let has_run = self.memory.copies.last_ready(self.app).is_some()
+            || !self.next.carry_over.unready.is_empty();
         self.next.back = (captured_at.is_none() && !is_return && has_run).then(|| from.clone());
         self.change(transfer, |one| {
             (one.stage, one.motive, one.refresh) = (Stage::Committed, None, None);
         });
-        for standby in self
-            .next
-            .transfers
-            .iter_mut()
-            .filter(|one| one.stage == Stage::Standby)
-        {
+        // A standby with newer data than the one that starts is not refreshed again, but kept.
+        let (app, memory) = (self.app, &*self.memory);
+        let is_newer = |one: &Transfer| {
+            captured_at.is_some() && standby::captured_at(app, memory, one) > captured_at
+        };
+        let others = self.next.transfers.iter_mut();
+        for standby in others.filter(|one| one.stage == Stage::Standby && !is_newer(one)) {
+            standby.alarm = None;
             standby.from = to.clone();
             standby.volumes.values_mut().for_each(|one| one.id.clear());
         }
@@ -445,7 +445,11 @@ impl Step<'_> {
             .setbacks
             .retain(|one| one.to != to && one.was_stopped);
         carry_over.data_at = Some(to.clone());
+        carry_over.rewound = None;
+        let later = captured_at.map(|at| standby::later(app, memory, self.world.now(), at));
         carry_over.copied = Some(Box::new(Copied {
+            later: later.into_iter().flat_map(|all| all.into_keys()).collect(),
+            left: left_by(app, transfer),
             from,
             to,
             captured_at,
@@ -464,7 +468,7 @@ impl Step<'_> {
         self.resume(transfer);
         match transfer.refresh {
             Some(_) => self.change(transfer, |one| {
-                (one.stage, one.motive) = (Stage::Standby, None)
+                (one.stage, one.motive, one.holds_until) = (Stage::Standby, None, None)
             }),
             None => self.end(transfer),
         }

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use krake_model::application::{ApplicationStatus, PinVolumes};
 use krake_model::transfer::{
-    COPY_FAILED, COPYING, Copied, DATA_MOVED, Motive, STANDBY_CURRENT, STARTED_FROM_STANDBY, Stage,
-    StandbyStatus, TOO_SLOW, Transfer, TransferStatus,
+    COPY_FAILED, COPYING, Copied, DATA_LOOKS_LOST, DATA_MOVED, Motive, STANDBY_CURRENT,
+    STARTED_FROM_KEPT, STARTED_FROM_STANDBY, Stage, StandbyStatus, TOO_SLOW, Transfer,
+    TransferStatus,
 };
 
 use super::moves::{CALLED_OFF, progress, too_slow};
 use super::standby::{self, captured_at, is_within_loss, warning_age};
-use super::{asked, is_alive, moving};
+use super::{alarm, asked, gate, is_alive, moving};
 use crate::status::{EventDraft, condition};
 use crate::world::World;
 use crate::{Memory, StoredApp};
@@ -37,27 +38,57 @@ pub(crate) fn add(
             to: transfer.to.site.clone(),
             stage: transfer.stage,
             progress: progress(app, memory, transfer),
-            message: delay(app, memory, world, transfer),
+            message: awaited(app, memory, world, transfer),
         })
     });
-    let standby = standby::newest(app, memory).zip(app.policy.data.standby.as_ref());
+    let standby = standby::newest(app, memory, world).zip(app.policy.data.standby.as_ref());
     status.standby = standby.map(|(transfer, policy)| {
-        let shown = app.status.standby.as_ref().map(|shown| shown.bytes);
-        let bytes = Some(progress(app, memory, transfer).total_bytes).filter(|bytes| *bytes > 0);
+        let (shown, captured_at) = (
+            app.status.standby.as_deref(),
+            captured_at(app, memory, &transfer),
+        );
+        let sent = memory.transfers.newest(&transfer, &transfer.from);
+        let progress = progress(app, memory, &transfer);
+        // The sender measures its own volumes, which a standby that is not refreshed does not equal.
+        let is_measured = (progress.passes > 0 || progress.total_bytes > 0)
+            && transfer.alarm.is_none()
+            && sent.is_none_or(|one| one.alarm.is_none());
+        let is_same = shown.is_some_and(|one| {
+            one.captured_at == captured_at
+                && captured_at.is_some()
+                && one.bytes > progress.total_bytes
+        });
+        let bytes = shown
+            .filter(|_| !is_measured || is_same)
+            .map_or(progress.total_bytes, |one| one.bytes);
         Box::new(StandbyStatus {
-            id: transfer.id.clone(),
-            site: transfer.to.site.clone(),
-            captured_at: captured_at(app, memory, transfer),
+            id: transfer.id,
+            site: transfer.to.site,
+            captured_at,
             max_loss_seconds: policy.max_loss.as_secs(),
-            bytes: bytes.or(shown).unwrap_or_default(),
+            bytes,
+            last_pause_millis: progress
+                .last_pause_millis
+                .or_else(|| shown?.last_pause_millis),
+            later: standby::later(app, memory, world.now(), captured_at.unwrap_or_default()),
+            is_kept: transfer.kept.is_some(),
+            is_unguarded: sent.is_some_and(|one| one.is_unguarded),
         })
     });
     let copied = assign.carry_over.copied.as_deref();
+    let rewound = assign.carry_over.rewound.as_deref();
     status.data_from = copied.and_then(|copied| copied.captured_at);
     for (kind, said) in [
         (DATA_MOVED, moved(app, memory, world)),
         (STANDBY_CURRENT, current(app, memory, world)),
-        (STARTED_FROM_STANDBY, copied.and_then(started)),
+        (
+            STARTED_FROM_STANDBY,
+            copied.and_then(|one| started(app, one, "its standby", "StandbyUsed")),
+        ),
+        (
+            STARTED_FROM_KEPT,
+            rewound.and_then(|one| started(app, one, "the kept volumes", "OlderData")),
+        ),
     ] {
         let said = said.map(|said| condition(app, world.now(), kind, said));
         status.conditions.extend(said);
@@ -82,6 +113,24 @@ fn delay(
         .map(|at| format!("{at} does not answer"))
         .or_else(|| Some(memory.transfers.problem(app, transfer)?.message))
         .or_else(|| Some(format!("{}: {}", transfer.to, refusal?.reason)))
+}
+
+/// What a transfer that changes the application's site waits for.
+fn awaited(
+    app: &StoredApp,
+    memory: &Memory,
+    world: &dyn World,
+    transfer: &Transfer,
+) -> Option<String> {
+    let delay = delay(app, memory, world, transfer);
+    match transfer.stage {
+        Stage::Precopy => delay.or_else(|| gate::said(app, memory, world, transfer)),
+        Stage::Stopping | Stage::Fencing if is_alive(app, world, &transfer.from) => {
+            let old = memory.copies.current(app, &transfer.from);
+            old.and_then(|old| old.message.clone()).or(delay)
+        }
+        _ => delay,
+    }
 }
 
 /// What a transfer that changes the application's site is doing.
@@ -124,10 +173,11 @@ fn moved(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
                 TOO_SLOW,
                 format!(
                     "it keeps running at {}: the last pass would take {time:.1?}, and `migration.maxDowntime` is {limit:?}. The copying goes on; raise the limit, or run `krakectl move {} --cancel`",
-                    transfer.from, app.app.name
+                    transfer.from,
+                    app.app.argument()
                 ),
             ),
-            _ => match delay(app, memory, world, transfer) {
+            _ => match awaited(app, memory, world, transfer) {
                 Some(why) => (false, COPYING, format!("{doing}: {why}")),
                 None => (false, COPYING, doing),
             },
@@ -172,36 +222,48 @@ fn moved(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
     }
 }
 
-fn started(
-    Copied {
-        from,
-        to,
-        captured_at,
-    }: &Copied,
-) -> Option<Said> {
-    let time = (*captured_at)?.to_seconds_string();
-    let message = format!(
-        "it has started from its standby at {to}, with the data of {time}. Later writes are only in the volumes at {from}, which that site keeps"
+fn started(app: &StoredApp, copied: &Copied, source: &str, reason: &'static str) -> Option<Said> {
+    let (
+        Copied {
+            from, to, later, ..
+        },
+        time,
+    ) = (copied, copied.captured_at?.to_seconds_string());
+    let mut message = format!(
+        "it has started from {source} at {to}, with the data of {time}. Later writes are only in the volumes at {from}, which that site keeps"
     );
-    Some((true, "StandbyUsed", message))
+    if !later.is_empty() {
+        message += &format!(
+            ". These came after that time, and Jobs that had ended do not run again: {}",
+            later.join(", ")
+        );
+    }
+    message.extend(crate::volumes::stale_pin(app).map(|text| format!(". It {text}")));
+    Some((true, reason, message))
 }
 
 fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
     let policy = app.policy.data.standby.as_ref()?;
-    let Some(standby) = standby::newest(app, memory) else {
-        let chosen = app
+    if let Some((_, text)) = alarm::open(app) {
+        return Some((false, DATA_LOOKS_LOST, text));
+    }
+    let delay = match standby::refreshed(app, memory) {
+        Some(standby) => delay(app, memory, world, standby),
+        None => app
             .active()
-            .map(|copy| standby::choose(app, memory, world, &copy.target));
-        return Some(match chosen {
-            Some(Err(why)) => (false, "NoStandby", format!("it has no standby: {why}")),
-            _ => (
+            .and_then(|copy| standby::choose(app, memory, world, &copy.target).err()),
+    };
+    let Some(standby) = &standby::newest(app, memory, world) else {
+        return Some(match delay {
+            Some(why) => (false, "NoStandby", format!("it has no standby: {why}")),
+            None => (
                 false,
                 FIRST_COPY,
                 "it gets a standby when it runs with its volumes".to_owned(),
             ),
         });
     };
-    let (to, delay) = (&standby.to, delay(app, memory, world, standby));
+    let to = &standby.to;
     let why = delay
         .as_ref()
         .map_or_else(String::new, |why| format!("; {why}"));
@@ -213,10 +275,13 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
         ));
     };
     let age = Duration::from_millis(world.now().millis_since(time));
-    let has = format!(
-        "its standby at {to} has the data of {}",
-        time.to_seconds_string()
-    );
+    let time = time.to_seconds_string();
+    let has = match standby.kept {
+        Some(_) => {
+            format!("its standby at {to}, the old volumes of its move, has the data of {time}")
+        }
+        None => format!("its standby at {to} has the data of {time}"),
+    };
     Some(if age > policy.max_loss {
         (
             false,
@@ -229,6 +294,13 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
             "Aging",
             format!("{has}, and will soon be older than `standby.maxLoss`{why}"),
         )
+    } else if standby.kept.is_some() {
+        // Clients wait for this condition to know that refreshes work.
+        (
+            false,
+            FIRST_COPY,
+            format!("{has}; the first copy for a new one has not ended{why}"),
+        )
     } else if delay.is_some() {
         (
             false,
@@ -240,19 +312,6 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
     })
 }
 
-/// How an application whose site is lost starts from its standby. `None` if it has none.
-pub(crate) fn way_out(app: &StoredApp) -> Option<String> {
-    let standby = app.status.standby.as_ref()?;
-    // Every namespace may have an application `objects`, and this command loses writes.
-    let name = app.app.to_string();
-    Some(format!(
-        "`krakectl move {} --use-standby` starts it at {} with the data of {}",
-        name.trim_start_matches("default/"),
-        standby.site,
-        standby.captured_at?.to_seconds_string()
-    ))
-}
-
 /// Whether `standby.failoverAfter` will start an application whose site is lost.
 pub(crate) fn outlook(app: &StoredApp, world: &dyn World) -> Option<String> {
     let after = app.policy.data.standby.as_ref()?.failover_after?;
@@ -260,15 +319,16 @@ pub(crate) fn outlook(app: &StoredApp, world: &dyn World) -> Option<String> {
         &app.active()?.target,
         app.status.standby.as_ref()?.captured_at?,
     );
+    let after = after.max(app.policy.detect_after);
+    let lease = app.assigned()?.lease?.terms().wait();
     Some(match is_within_loss(app, world, from, time) {
         true => format!(
-            ". That happens by itself after {} s of silence",
-            after.as_secs()
+            ". It starts from its standby by itself after about {} s of silence: {} s until its site counts as lost, and {} s until its old copy has certainly stopped",
+            (after + lease).as_secs(),
+            after.as_secs(),
+            lease.as_secs()
         ),
-        false => {
-            ". That does not happen by itself, because more than `standby.maxLoss` may be lost"
-                .to_owned()
-        }
+        false => ". It does not start from its standby by itself, because more than `standby.maxLoss` may be lost".to_owned(),
     })
 }
 
@@ -280,6 +340,7 @@ pub(crate) fn events(before: &ApplicationStatus, after: &ApplicationStatus) -> V
         (DATA_MOVED, COPY_FAILED, "Warning"),
         (STANDBY_CURRENT, "TooOld", "Warning"),
         (STARTED_FROM_STANDBY, "StandbyUsed", "Warning"),
+        (STARTED_FROM_KEPT, "OlderData", "Warning"),
     ];
     let events = told.into_iter().filter_map(|(of, reason, kind)| {
         let [old, new] = [before, after].map(|status| {

@@ -1,23 +1,29 @@
 //! Keeps the standby of an application, and decides when the application starts from it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use krake_model::application::{CopyRole, MigrationStrategy, PinVolumes};
+use krake_model::assignment::Assigned;
+use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::decision::{Target, Trigger};
 use krake_model::phase::Phase;
-use krake_model::transfer::{Motive, Refresh, Stage, Transfer};
+use krake_model::transfer::{Left, Motive, Refresh, Stage, Transfer};
+use krake_model::volume::KeptVolume;
 use krake_model::{Steady, Timestamp};
 use krake_placement::decide::SiteState;
 use krake_spec::data::Standby;
+use krake_workload::digest;
+use serde_json::json;
 
 use super::choice::{barrier, best_beside, costly_setback, objection, obstacle};
 use super::moves::note_setback;
-use super::{Step, asked, draft, has_stopped, is_alive, moving};
+use super::{Step, alarm, asked, draft, has_stopped, is_alive, moving};
 use crate::classify::{State, classify};
 use crate::placement::unrestricted;
 use crate::volumes::{prefer, refuse};
 use crate::world::{Liveness, World};
-use crate::{Memory, StoredApp, full_names};
+use crate::{Memory, StoredApp, continuity, full_names};
 
 /// How long a site is avoided that could not hold the standby.
 const AVOIDED: Duration = Duration::from_secs(120);
@@ -25,6 +31,10 @@ const AVOIDED: Duration = Duration::from_secs(120);
 const CHECK: Duration = Duration::from_secs(10);
 /// The same while the application's site is silent.
 const SILENT_CHECK: Duration = Duration::from_secs(1);
+/// The most Jobs, and the most revisions, that are named as later than a capture.
+const LATER_MAX: usize = 20;
+/// Stands for a revision that has no number.
+const CHANGE: &str = "a change of its manifests";
 
 /// When the standby has to be checked again without a report.
 pub(crate) fn next_check(app: &StoredApp, world: &dyn World) -> Steady {
@@ -54,6 +64,9 @@ pub(super) fn captured_at(
     memory: &Memory,
     transfer: &Transfer,
 ) -> Option<Timestamp> {
+    if let Some(left) = &transfer.kept {
+        return Some(left.at);
+    }
     let report = memory.transfers.newest(transfer, &transfer.to);
     let is_unknown = report.is_none_or(|report| report.problem.is_some());
     let shown = app.status.standby.as_ref();
@@ -63,11 +76,123 @@ pub(super) fn captured_at(
         .or_else(|| shown?.captured_at)
 }
 
-/// The standby with the newest data. There are two while one replaces the other.
-pub(super) fn newest<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Transfer> {
+/// The kept volumes of the application at a backend.
+fn kept_at<'a>(app: &'a StoredApp, at: &'a Target) -> impl Iterator<Item = &'a KeptVolume> + Clone {
+    let here = app.kept.iter().filter(move |kept| kept.target == *at);
+    here.map(|kept| &kept.volume)
+        .filter(|one| one.bound && one.keeping.uid == app.uid)
+}
+
+/// The volumes that a transfer leaves at its commit, if a last pass has verified them. Those that a
+/// failover leaves have writes that the application has lost, so they are never its standby.
+pub(super) fn left_by(app: &StoredApp, transfer: &Transfer) -> Option<Left> {
+    let own = kept_at(app, &transfer.from).filter(|one| one.is_in_place());
+    let notes = own
+        .map(|one| &one.keeping)
+        .filter(|one| transfer.volumes.contains_key(&one.claim));
+    let left = Left {
+        at: notes.clone().map(|one| one.since).min()?,
+        epoch: notes.clone().map(|one| one.epoch).min()?,
+        claims: notes.map(|one| one.claim.clone()).collect(),
+        is_standby: app.may_use_kept,
+    };
+    (transfer.stage == Stage::Final && left.claims.len() == transfer.volumes.len()).then_some(left)
+}
+
+/// The old volumes of the last move as a standby, while their site keeps all of them.
+fn old_volumes(app: &StoredApp, world: &dyn World) -> Option<Transfer> {
+    let copied = app.carry_over()?.copied.as_ref()?;
+    let left = copied.left.as_ref().filter(|left| left.is_standby)?;
+    let own = kept_at(app, &copied.from).filter(|one| left.has(&one.keeping));
+    let is_whole = left
+        .claims
+        .iter()
+        .all(|claim| own.clone().any(|one| one.keeping.claim == *claim));
+    (is_whole && !world.has_left(&copied.from.node)).then(|| Transfer {
+        id: digest(&json!([app.uid, left.epoch])),
+        kept: Some(left.clone()),
+        ..draft(app, world, &copied.to, &copied.from)
+    })
+}
+
+/// The standby with the newest capture. There are two while one replaces the other.
+pub(super) fn refreshed<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Transfer> {
     let all = app.assigned()?.transfers.iter();
     let standbys = all.filter(|one| one.refresh.is_some());
     standbys.max_by_key(|one| captured_at(app, memory, one))
+}
+
+/// The same, or the old volumes of the last move if their data is newer.
+pub(super) fn newest(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Transfer> {
+    let all = old_volumes(app, world)
+        .into_iter()
+        .chain(refreshed(app, memory).cloned());
+    all.max_by_key(|one| captured_at(app, memory, one))
+}
+
+/// Notes in the next assignment when the old volumes are no longer the standby.
+pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
+    if let Some(left) = next
+        .carry_over
+        .copied
+        .as_mut()
+        .and_then(|one| one.left.as_mut())
+    {
+        let mut standbys = next.transfers.iter().filter(|one| one.refresh.is_some());
+        left.is_standby &= app.policy.data.standby.is_some()
+            && standbys.all(|one| captured_at(app, memory, one) < Some(left.at));
+    }
+}
+
+/// The Jobs and revisions that came after a capture, each with the time at which it was last seen.
+pub(super) fn later(
+    app: &StoredApp,
+    memory: &Memory,
+    now: Timestamp,
+    captured_at: Timestamp,
+) -> BTreeMap<String, Timestamp> {
+    let status = &app.status;
+    let mut all = status
+        .standby
+        .as_ref()
+        .map(|one| one.later.clone())
+        .unwrap_or_default();
+    all.retain(|name, at| *at > captured_at && name != CHANGE);
+    let running = |all: &[Unready]| {
+        let running = all.iter().filter(|one| one.state == UnreadyState::Running);
+        BTreeSet::from_iter(running.map(|one| one.name.clone()))
+    };
+    let (before, after) = (
+        running(&status.unready),
+        running(&continuity::unready(app, memory)),
+    );
+    all.extend((&before - &after).into_iter().map(|name| (name, now)));
+    for name in after {
+        all.entry(name)
+            .or_insert(now.max(captured_at.plus_millis(1)));
+    }
+    if let Some(report) = continuity::seen(app, memory) {
+        let ended = app.outline.runs.iter().filter(|run| {
+            report.completed.contains(&run.digest) && !status.completed_jobs.contains(&run.digest)
+        });
+        all.extend(ended.map(|run| (run.title.clone(), now)));
+    }
+    // The time of a revision is rounded down to a second.
+    let written = app
+        .written
+        .iter()
+        .map(|(name, at)| (name.clone(), at.plus_millis(999)));
+    let mut revisions = Vec::from_iter(written.filter(|(_, at)| *at > captured_at));
+    let changed = app
+        .carry_over()
+        .and_then(|past| past.lineage.as_ref()?.since);
+    if let Some(at) = changed.filter(|at| *at > captured_at && revisions.is_empty()) {
+        revisions.push((CHANGE.to_owned(), at));
+    }
+    all.into_iter()
+        .take(LATER_MAX)
+        .chain(revisions.into_iter().take(LATER_MAX))
+        .collect()
 }
 
 /// The site for a new standby of the volumes at `from`, or why there is none.
@@ -123,9 +248,25 @@ impl Step<'_> {
     pub(super) fn fail_over(&mut self) {
         let (app, memory) = (self.app, &*self.memory);
         let active = self.next.copy(CopyRole::Active).map(|copy| &copy.target);
-        let Some(standby) = newest(app, memory).filter(|_| !has_stopped(self.next)) else {
+        // The user may have chosen the old volumes a moment before a newer capture ended elsewhere.
+        let is_chosen = |one: &Transfer| {
+            app.pinned() == Some(&one.to.site) && asked(app, PinVolumes::Standby).is_some()
+        };
+        let newest = newest(app, memory, self.world);
+        let chosen = newest
+            .clone()
+            .into_iter()
+            .chain(old_volumes(app, self.world))
+            .find(is_chosen);
+        let Some(standby) = &chosen.or(newest).filter(|_| !has_stopped(self.next)) else {
             return;
         };
+        // A first copy to the same site has the names of the claims, and may be complete by now.
+        let is_rival = |one: &Transfer| standby.kept.is_some() && one.to.node == standby.to.node;
+        let mut rivals = self.next.transfers.iter().filter(|one| is_rival(one));
+        if rivals.any(|one| memory.transfers.current(app, one, &one.to).is_none()) {
+            return;
+        }
         let Some(captured_at) = captured_at(app, memory, standby) else {
             return;
         };
@@ -141,6 +282,10 @@ impl Step<'_> {
         if let Some(other) = moving(self.next).cloned() {
             self.abort(&other);
         }
+        self.next.transfers.retain(|one| !is_rival(one));
+        self.next
+            .transfers
+            .extend(standby.kept.is_some().then(|| standby.clone()));
         self.stop(standby, Stage::Fencing);
         self.change(standby, |one| one.motive = Some(motive));
     }
@@ -153,6 +298,8 @@ impl Step<'_> {
             && pin.site != copy.target.site
             && classify(app, self.memory, self.world, &copy.target) == State::Up
             && is_alive(app, self.world, &copy.target)
+            && !old_volumes(app, self.world)
+                .is_some_and(|one| one.to.site == pin.site && is_alive(app, self.world, &one.to))
         {
             self.next.carry_over.pinned = Some(pin.requested_at.clone());
             if let Some(site) = self
@@ -221,7 +368,11 @@ impl Step<'_> {
         let has_data = report.is_some_and(|report| !report.claims.is_empty());
         let state = classify(app, self.memory, self.world, &copy.target);
         let is_seen = has_data && matches!(state, State::Up | State::NotReady | State::Failed);
-        if !is_seen || self.next.transfers != before || moving(self.next).is_some() {
+        if !is_seen
+            || self.next.transfers != before
+            || moving(self.next).is_some()
+            || alarm::open(app).is_some()
+        {
             return;
         }
         let (sound, flawed): (Vec<_>, Vec<_>) =

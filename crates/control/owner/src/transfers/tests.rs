@@ -1,5 +1,8 @@
 //! The rules of transfers that the simulation does not pin down, and their words.
 
+mod continuity;
+mod last_copy;
+
 use std::time::Duration;
 
 use krake_model::assignment::{CopyReport, ReportedState};
@@ -12,7 +15,9 @@ use crate::world::World as _;
 
 /// An application with data at the first of three sites, the first two of one operator.
 fn database(mut spec: Value) -> Play {
-    spec["source"] = volume();
+    if spec["source"].is_null() {
+        spec["source"] = volume();
+    }
     let mut play = Play::with(&[20.0, 300.0, 500.0], spec);
     for (site, operator) in play.world.sites.iter_mut().zip(["a", "a", "b"]) {
         site.no_transfers = None;
@@ -59,6 +64,10 @@ impl Play {
             ..TransferReport::default()
         };
         change(&mut report);
+        if transfer.stage == Stage::Precopy {
+            let copies = self.memory.copies.reports.iter_mut();
+            copies.for_each(|copy| copy.epoch = self.app.epoch().unwrap());
+        }
         for at in [transfer.from, transfer.to] {
             let (app, state) = (&self.app, ReportedState::Progressing);
             self.memory.report(CopyReport {
@@ -348,6 +357,7 @@ fn a_handover_outlasts_a_silent_gateway_and_waits_for_a_rollout() {
     play.show();
     play.world.sites[0].no_transfers = Some("silent".into());
     (play.app.generation, play.app.outline.digest) = (2, "newer".into());
+    play.reported(1).state = ReportedState::Progressing;
     for _ in 0..3 {
         play.movers(|_| ());
     }

@@ -30,7 +30,10 @@ pub(crate) const GRACE: Duration = Duration::from_secs(2);
 
 /// The manifests of a version. An image that begins with `bad` never becomes ready.
 pub(crate) fn manifests(image: &str, claim: Option<&str>) -> Vec<Value> {
-    let pod = json!({"containers": [{"name": "main", "image": image}], "terminationGracePeriodSeconds": GRACE.as_secs()});
+    let mut pod = json!({"containers": [{"name": "main", "image": image}], "terminationGracePeriodSeconds": GRACE.as_secs()});
+    if let Some(name) = claim {
+        pod["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
+    }
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "main"},
         "spec": {"template": {"spec": pod}}});
     let claim = claim.map(|name| json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}}));
@@ -187,10 +190,17 @@ impl App {
     /// Derives what the owner reads of the history and the volumes.
     fn derive(&mut self) {
         let stored = &mut self.stored;
-        if let Some((assign, _)) = &mut stored.assign
-            && self.mistake == Some(Mistake::NoCopyBack)
-        {
-            assign.carry_over.copied = None;
+        stored.may_use_kept = self.mistake != Some(Mistake::NoOldVolumes);
+        if let Some((assign, _)) = &mut stored.assign {
+            let past = &mut *assign.carry_over;
+            match (self.mistake, &mut past.lineage, &stored.status.last_ready) {
+                (Some(Mistake::NoCopyBack), ..) => past.copied = None,
+                (Some(Mistake::RepeatsJobs), ..) => past.completed.clear(),
+                (Some(Mistake::StartsLastReady), Some(lineage), Some(ready)) => {
+                    lineage.assigned.clone_from(&ready.revision)
+                }
+                _ => {}
+            }
         }
         let ready = stored
             .status
@@ -243,7 +253,9 @@ impl App {
             has_claims: !stored.status.claims.is_empty(),
             jobs: Vec::new(),
             start_now: String::new(),
-            history: stored.earlier.as_ref().map(|_| self.history.clone()),
+            history: assign
+                .and_then(|(one, _)| one.carry_over.fallback.as_ref())
+                .map(|_| self.history.clone()),
             bundle: bundle.map(|digest| (*self.bundles[digest]).clone()),
         });
         let tombstones = self.end.clone().unwrap_or_default();

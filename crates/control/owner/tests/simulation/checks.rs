@@ -6,6 +6,7 @@ use std::ops::Range;
 use krake_model::application::{AppPhase, CopyRole, FailoverMode, MigrationStrategy, PinVolumes};
 use krake_model::assignment::Assigned;
 use krake_model::decision::Trigger;
+use krake_model::transfer::Stage;
 use krake_model::{AppUid, DecisionRecord, Epoch, Steady};
 
 use crate::catalog::{App, DETECT_AFTER};
@@ -45,6 +46,14 @@ pub(crate) enum Seen {
     StandbyByPin,
     /// It does so by itself.
     StandbyByPolicy,
+    /// It starts from the volumes that its last move has left.
+    OldVolumesUsed,
+    /// It starts from its standby after its disk was emptied.
+    LossUndone,
+    /// Its user accepts an emptied disk.
+    LossAccepted,
+    /// Its stop waits for a Job.
+    WaitForJob,
 }
 
 /// What the checks remember.
@@ -59,6 +68,8 @@ pub(crate) struct Checks {
     newest: BTreeMap<String, VolumeId>,
     proven: BTreeSet<VolumeId>,
     pub(crate) writes: BTreeMap<usize, Writes>,
+    /// The applications whose standby an emptied disk has overwritten.
+    pub(crate) overwritten: BTreeSet<AppUid>,
     pub(crate) seen: BTreeSet<Seen>,
 }
 
@@ -84,7 +95,11 @@ impl Simulation {
                 continue;
             }
             if self.has_movers {
-                self.check_writes(app)?;
+                // An application that is gone has no clients.
+                if self.app(app).end.is_none() {
+                    self.check_writes(app)?;
+                    self.check_contents(app)?;
+                }
                 continue;
             }
             self.check_data(app)?;
@@ -304,6 +319,20 @@ impl Simulation {
             })?;
             // After a loss, it may wait for its user, or have only a bad version left.
             let may_be_down = matches!(self.weather, Weather::Storm | Weather::Turnover);
+            // A start from the standby continues a bad revision, which may have converted the data.
+            let mut versions = self
+                .catalog
+                .iter()
+                .flatten()
+                .filter(|one| one.stored.uid == stored.uid);
+            let may_be_down = may_be_down
+                || versions.any(|one| {
+                    one.stored
+                        .status
+                        .transfer
+                        .iter()
+                        .any(|it| it.stage == Stage::Fencing)
+                });
             let serves = copies.iter().any(|copy| copy.serves(self.now));
             require(serves || may_be_down, || {
                 format!("I14: {app} has lost its working version: {status:?}")

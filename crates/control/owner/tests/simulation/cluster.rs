@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use krake_driver::{Claim, Observed, Phase, VolumeChange};
 use krake_model::application::Assignment;
+use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::volume::{Keeping, KeptVolume};
 use krake_model::{AppUid, Steady};
 use krake_workload::data::Claims;
 use serde_json::Value;
 
 use crate::catalog::GRACE;
+use crate::contents::{Contents, JOB_TIME};
 use crate::transfers::Mover;
 
 /// How long after a pod is ready its Service answers.
@@ -37,6 +39,8 @@ pub(crate) struct Copy {
     pub(crate) assignment: Assignment,
     /// The newest pod is the last one. An earlier one stays until that is ready.
     pods: Vec<Pod>,
+    /// Its Jobs, and when they end.
+    pub(crate) jobs: Vec<(Value, Steady)>,
     /// When its pods were told to end, because it is deleted or has no lease.
     pub(crate) stopped: Option<Steady>,
     /// When the guard stops it.
@@ -60,6 +64,7 @@ pub(crate) struct Volume {
     pub(crate) name: String,
     /// The time of its last write.
     pub(crate) version: Steady,
+    pub(crate) contents: Contents,
     pub(crate) keeping: Option<Keeping>,
 }
 
@@ -100,6 +105,7 @@ impl Cluster {
         let new = || Copy {
             assignment: assignment.clone(),
             pods: Vec::new(),
+            jobs: Vec::new(),
             stopped: None,
             guarded_until: None,
         };
@@ -108,6 +114,12 @@ impl Cluster {
             copy.pods.clear();
         }
         copy.assignment = assignment.clone();
+        copy.jobs.retain(|(job, _)| manifests.contains(job));
+        for job in manifests.iter().filter(|one| one["kind"] == "Job") {
+            if copy.jobs.iter().all(|(known, _)| known != job) {
+                copy.jobs.push((job.clone(), now + JOB_TIME));
+            }
+        }
         match copy.pods.iter().position(|pod| pod.image == image) {
             Some(known) => copy.pods.truncate(known + 1),
             None => {
@@ -135,6 +147,7 @@ impl Cluster {
                     uid,
                     name,
                     version: Steady::default(),
+                    contents: Contents::default(),
                     keeping: None,
                 });
             }
@@ -169,14 +182,24 @@ impl Cluster {
         let copy = self.copies.get(&uid)?;
         let is_ready = |pod: &Pod| copy.stopped.is_none() && pod.ready.contains(&now);
         let claims = self.claims(uid).into_iter().map(|claim| claim.name);
+        let mut unready = copy.unready(now);
+        unready.extend((!copy.pods.last().is_some_and(is_ready)).then(|| Unready {
+            name: "Deployment/main".to_owned(),
+            is_outdated: copy.pods.iter().any(is_ready),
+            ..Unready::default()
+        }));
+        let ended = copy.jobs.iter().filter(|(_, end)| now >= *end);
         let observed = Observed {
-            phase: if copy.pods.last().is_some_and(is_ready) {
+            completed: ended.map(|(job, _)| krake_workload::digest(job)).collect(),
+            works: unready.iter().all(|one| one.state == UnreadyState::Running),
+            phase: if unready.is_empty() {
                 Phase::Ready
             } else {
                 Phase::Progressing
             },
             ready: copy.pods.iter().any(is_ready).into(),
             wanted: 1,
+            unready,
             services: [("main".to_owned(), vec!["address".to_owned()])].into(),
             claims: claims.collect(),
             ..Observed::new(uid, copy.assignment.app.clone(), copy.assignment.epoch)

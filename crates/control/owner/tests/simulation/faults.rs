@@ -49,6 +49,7 @@ impl Simulation {
     pub(crate) fn disturb(&mut self) {
         if self.has_movers {
             self.disturb_transfers();
+            self.disturb_disks();
         }
         if !self.random.random_bool(0.05) {
             return;
@@ -151,7 +152,9 @@ impl Simulation {
     }
 
     fn edit(&mut self, app: usize) {
-        let quality = if self.random.random_bool(0.5) {
+        let quality = if self.has_movers && self.random.random_bool(0.4) {
+            "half"
+        } else if self.random.random_bool(0.5) {
             "bad"
         } else {
             "good"
@@ -169,9 +172,9 @@ impl Simulation {
             None => format!("{name}-2"),
         });
         trace(self.now, || format!("{image} with {claim:?}"));
-        self.commit(app, |app| {
-            app.edit(|spec| spec.source.manifests = manifests(&image, claim.as_deref()))
-        });
+        let mut all = manifests(&image, claim.as_deref());
+        all.extend(self.has_movers.then(|| crate::contents::job(&image)));
+        self.commit(app, |app| app.edit(|spec| spec.source.manifests = all));
     }
 
     fn pin(&mut self, app: usize, site: usize) {

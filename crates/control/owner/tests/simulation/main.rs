@@ -14,6 +14,7 @@
 mod catalog;
 mod checks;
 mod cluster;
+mod contents;
 mod exchanges;
 mod faults;
 mod members;
@@ -77,6 +78,14 @@ enum Mistake {
     NoCopyBack,
     /// The owner starts from a standby of any age.
     NoMaxLoss,
+    /// A sender captures whatever its disk has.
+    NoAlarm,
+    /// The volumes that a move leaves do not count as the standby.
+    NoOldVolumes,
+    /// The owner forgets the Jobs that have ended on the data.
+    RepeatsJobs,
+    /// A move with data starts the last revision that was ready.
+    StartsLastReady,
 }
 
 /// The whole federation.
@@ -212,18 +221,26 @@ fn no_write_is_lost_while_volumes_are_copied() {
         Seen::BrokenLastPass,
         Seen::StandbyByPin,
         Seen::StandbyByPolicy,
+        Seen::OldVolumesUsed,
+        Seen::LossUndone,
+        Seen::LossAccepted,
+        Seen::WaitForJob,
     ];
     let weather = |seed| [Weather::Storm, Weather::Changes, Weather::Turnover][seed as usize % 3];
     run_seeds(30, weather, || App::databases(None), &expected);
 }
 
 #[test]
-fn planted_mistakes_that_lose_a_write_are_found() {
-    for mistake in [
-        Mistake::NoLastPass,
-        Mistake::EarlyGone,
-        Mistake::NoCopyBack,
-        Mistake::NoMaxLoss,
+fn planted_mistakes_that_lose_data_are_found() {
+    for (mistake, harm) in [
+        (Mistake::NoLastPass, "lost write"),
+        (Mistake::EarlyGone, "lost write"),
+        (Mistake::NoCopyBack, "lost write"),
+        (Mistake::NoMaxLoss, "lost write"),
+        (Mistake::NoAlarm, "lost standby"),
+        (Mistake::NoOldVolumes, "no standby"),
+        (Mistake::RepeatsJobs, "repeated Job"),
+        (Mistake::StartsLastReady, "old revision"),
     ] {
         let finds = |seed| {
             run(
@@ -232,9 +249,9 @@ fn planted_mistakes_that_lose_a_write_are_found() {
                 App::databases(Some(mistake)),
                 Some(mistake),
             )
-            .is_err_and(|why| why.starts_with("lost write"))
+            .is_err_and(|why| why.starts_with(harm))
         };
-        assert!((0..150).any(finds), "{mistake:?} loses no write");
+        assert!((0..150).any(finds), "{mistake:?} does not cause: {harm}");
     }
 }
 

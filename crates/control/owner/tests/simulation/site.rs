@@ -143,6 +143,7 @@ impl Site {
         if run.lease.is_some() && !tenant.is_some_and(|tenant| tenant.may_start(now.uptime())) {
             return None;
         }
+        let guarded = tenant.map(|tenant| Steady::default() + tenant.end() + GUARD_MARGIN);
         let answer = match self.cluster.silent.contains(&now) {
             true => Err(BackendError::new(Code::Unreachable, "no answer")),
             false => Ok((None, self.cluster.observe(uid, now))),
@@ -171,6 +172,10 @@ impl Site {
                     .err();
                 if refusal.is_none() {
                     self.cluster.apply(assignment, &manifests, now);
+                    // The driver writes the lease for the guard before any pod.
+                    if let Some(end) = guarded.filter(|_| mistake != Some(Mistake::NoGuard)) {
+                        self.cluster.copies.get_mut(&uid).unwrap().guarded_until = Some(end);
+                    }
                     machine.applied(Some(assignment.epoch), now);
                 }
                 refusal

@@ -9,7 +9,7 @@ use krake_agent::transfers::Duty;
 use krake_driver::{Side, VolumeChange};
 use krake_model::application::{Pin, PinVolumes};
 use krake_model::assignment::{CopyReport, ReportedState};
-use krake_model::transfer::{Motive, Problem, Progress, Shape, Stage, TransferReport};
+use krake_model::transfer::{Alarm, Left, Motive, Problem, Progress, Shape, Stage, TransferReport};
 use krake_model::volume::{Keeping, KeptReason};
 use krake_model::{Epoch, Steady};
 use rand::RngExt as _;
@@ -17,6 +17,7 @@ use rand::RngExt as _;
 use crate::catalog::GRACE;
 use crate::checks::{Seen, require};
 use crate::cluster::{Cluster, Volume};
+use crate::contents::Contents;
 use crate::{Mistake, SITES, Simulation, trace, wall};
 
 /// `standby.maxLoss` of the applications.
@@ -31,6 +32,9 @@ pub(crate) struct Mover {
     /// What a receiver has, and the instant of its capture.
     version: Steady,
     captured_at: Option<Steady>,
+    contents: Contents,
+    /// What a sender has found.
+    alarm: Option<Alarm>,
 }
 
 /// The writes of an application that its clients were promised.
@@ -58,7 +62,9 @@ impl Cluster {
                 ..report
             };
         }
-        if *side == Side::Receives {
+        if let (Side::Receives, Some(left)) = (side, &transfer.kept) {
+            return self.put_back(claim, left, report);
+        } else if *side == Side::Receives {
             let namesake = self.kept().into_iter().find(|one| one.location == *claim);
             if let Some(kept) = namesake.filter(|_| self.can_set_aside) {
                 self.change(VolumeChange::SetAside(kept));
@@ -83,6 +89,8 @@ impl Cluster {
                 finished: None,
                 version: Steady::default(),
                 captured_at: None,
+                contents: Contents::default(),
+                alarm: None,
             });
         if mover.duty.assignment.epoch < assignment.epoch {
             mover.duty = duty.clone();
@@ -94,12 +102,35 @@ impl Cluster {
                 (stage, _) => stage == Stage::Promoting && mover.captured_at.is_some(),
             },
             captured_at: mover.captured_at.map(wall),
+            alarm: mover.alarm.clone(),
             progress: Progress {
                 passes: mover.passes,
                 ..Progress::default()
             },
             ..report
         }
+    }
+
+    fn put_back(&mut self, claim: &str, left: &Left, mut report: TransferReport) -> TransferReport {
+        let is_busy = self.receives(claim);
+        let own = self
+            .volumes
+            .iter_mut()
+            .filter(|one| one.keeping.iter().any(|it| left.has(it)));
+        match own.max_by_key(|one| one.keeping.as_ref().map(|it| it.epoch)) {
+            Some(_) if is_busy => {}
+            Some(volume) => {
+                claim.clone_into(&mut volume.name);
+                (report.is_done, report.captured_at) = (true, Some(left.at));
+            }
+            None => {
+                report.problem = Some(Problem {
+                    message: "gone".to_owned(),
+                    is_permanent: true,
+                })
+            }
+        }
+        report
     }
 
     fn keep_received(
@@ -119,6 +150,7 @@ impl Cluster {
             id: format!("{name}-{}", transfer.id),
             uid: assignment.uid,
             version: mover.version,
+            contents: mover.contents,
             keeping: Some(Keeping {
                 app: assignment.app.clone(),
                 uid: assignment.uid,
@@ -128,6 +160,8 @@ impl Cluster {
                 reason: KeptReason::Moved,
                 since: wall(now),
                 until: None,
+                writes: None,
+                was_removed: false,
             }),
             name,
         });
@@ -221,7 +255,26 @@ impl Simulation {
                 if waits || order.volumes.is_empty() || !self.random.random_bool(0.15) {
                     continue;
                 }
-                receiver.version = volume.version;
+                let at_stake = receiver
+                    .captured_at
+                    .filter(|at| volume.contents.emptied > Some(*at))
+                    .map(wall);
+                let accepted = order
+                    .alarm
+                    .as_ref()
+                    .filter(|one| one.is_accepted)
+                    .map(|one| one.captured_at);
+                let is_guarded = at_stake > accepted && self.mistake != Some(Mistake::NoAlarm);
+                sender.alarm = at_stake.filter(|_| is_guarded).map(|captured_at| Alarm {
+                    claims: [name.clone()].into(),
+                    captured_at,
+                    is_accepted: false,
+                });
+                if is_guarded {
+                    continue;
+                }
+                self.checks.overwritten.extend(at_stake.map(|_| volume.uid));
+                (receiver.version, receiver.contents) = (volume.version, volume.contents.clone());
                 receiver.captured_at = order.refresh.map(|_| now);
                 let finished = (order.stage == Stage::Final).then_some(order.stops);
                 for mover in [sender, receiver] {
@@ -372,9 +425,13 @@ impl Simulation {
             ..
         } in movers.map(|mover| &mover.duty)
         {
-            // A move is tried again and again if its user has deleted the volumes.
+            // A move is tried again and again if its user has deleted the volumes, or has to correct
+            // the newest revision.
+            let is_bad = assignment.manifests[0].to_string().contains("bad-");
             require(
-                transfer.stage == Stage::Standby || transfer.volumes.is_empty(),
+                transfer.stage == Stage::Standby
+                    || transfer.volumes.is_empty()
+                    || is_bad && transfer.stage == Stage::Precopy,
                 || format!("I5: {} still has {transfer:?}", assignment.app),
             )?;
         }

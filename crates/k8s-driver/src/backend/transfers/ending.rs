@@ -2,15 +2,17 @@
 
 use futures::future::try_join_all;
 use krake_driver::{BackendError, Code, HeldTransfer, Side};
-use krake_model::volume::Keeping;
+use krake_model::volume::{Keeping, Writes};
 use kube::api::ListParams;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{CLAIMS, Kind, PODS};
 use crate::backend::Inner;
+use crate::backend::release::merge;
+use crate::movers::claims::Captured;
 use crate::movers::pods::{has_ended, side_of};
 use crate::movers::policies::POLICY;
-use crate::movers::{Note, TRANSFER, busy, name_of, noted, transfer_of};
+use crate::movers::{ARRIVED, Note, TRANSFER, busy, name_of, noted, transfer_of};
 
 fn place_of(object: &Value) -> &str {
     object["metadata"]["namespace"].as_str().unwrap_or_default()
@@ -108,7 +110,17 @@ impl Inner {
             let name = name_of(claim);
             let keeping =
                 keep.ok_or_else(|| busy(format!("claim `{name}` is still being deleted")))?;
+            let arrived = json!({"metadata": {"annotations": {ARRIVED: keeping.since}}});
+            merge(
+                &self.api_of(CLAIMS, Some(place_of(claim))).await?,
+                name,
+                &arrived,
+            )
+            .await?;
+            let captured = Captured::read(&[claim]).map(|one| one.at);
             let keeping = Keeping {
+                since: captured.unwrap_or(keeping.since),
+                writes: captured.map(|_| Writes::Standby),
                 claim: name.to_owned(),
                 source: note.of.clone(),
                 ..keeping.clone()

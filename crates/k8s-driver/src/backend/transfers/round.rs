@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use krake_driver::{BackendError, Code, Side, TransferOrder};
+use krake_model::transfer::Stage;
 use krake_mover::control::{Order, Task};
 use krake_workload::data::mounted_by;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
@@ -20,7 +21,7 @@ use crate::movers::pods::{
 use crate::movers::policies::{self, POLICY};
 use crate::movers::report::Answer;
 use crate::movers::security::Confinement;
-use crate::movers::volumes::neighbour;
+use crate::movers::volumes::{first_user, neighbour, users};
 use crate::movers::{
     MANUAL, Note, TRANSFER, busy, is_deleted, name_of, named, noted, refused, transfer_of,
 };
@@ -30,6 +31,10 @@ use crate::openshift;
 const POLICIES_AGE: Duration = Duration::from_secs(10);
 /// After this many seconds, a mover that still starts or ends is a problem.
 const PATIENCE_SECONDS: i64 = 15;
+/// For so many seconds, a move waits for a pod to mount its claim.
+const MOUNT_SECONDS: i64 = 120;
+/// For so many seconds, a claim without a pod is about to get one.
+const NEW_SECONDS: i64 = 5;
 
 /// An order, and its namespace as the API server has just shown it.
 pub(super) struct Round<'a> {
@@ -255,6 +260,7 @@ impl<'a> Round<'a> {
             };
             return match self.pods.iter().find(|pod| has_one(pod)) {
                 Some(earlier) => self.explain(earlier, &[]).await.map(|()| None),
+                None if order.side == Side::Sends && !self.may_mount(&claims)? => Ok(None),
                 None => self.start_mover(wanted?, part).await.map(|()| None),
             };
         };
@@ -269,6 +275,35 @@ impl<'a> Round<'a> {
             return Ok(Some(pod));
         }
         self.explain(pod, &claims).await.map(|()| None)
+    }
+
+    /// Whether a sender may mount these claims, because no pod is about to be the first to do so.
+    /// Fails when that pod takes long.
+    fn may_mount(&self, claims: &[&Value]) -> Result<bool, BackendError> {
+        let age = |object| seconds_since(object, "creationTimestamp").unwrap_or(i64::MAX);
+        let is_move = self.order.transfer.stage != Stage::Standby;
+        for claim in claims {
+            let name = name_of(claim);
+            match first_user(&self.pods, name) {
+                // The move may be the remedy for a pod that cannot start here.
+                Some(pod) if is_move && age(pod) > MOUNT_SECONDS => {}
+                Some(pod) if age(pod) > PATIENCE_SECONDS => {
+                    return Err(busy(format!(
+                        "the mover waits until pod `{}` has mounted claim `{name}`",
+                        name_of(pod)
+                    )));
+                }
+                Some(_) => return Ok(false),
+                // The pod of a new claim comes a moment after it.
+                None if (0..NEW_SECONDS).contains(&age(claim))
+                    && users(&self.pods, |one| one == name).is_empty() =>
+                {
+                    return Ok(false);
+                }
+                None => {}
+            }
+        }
+        Ok(true)
     }
 
     async fn start_mover(&self, mut pod: Value, part: &str) -> Result<(), BackendError> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use krake_driver::BackendError;
+use krake_model::Timestamp;
 use krake_model::transfer::{Shape, Stage, TransferReport};
 use krake_mover::control::{DATA_PORT, Order, PAUSE_PORT, Task};
 use kube::api::ObjectMeta;
@@ -11,8 +12,8 @@ use serde::Deserialize as _;
 use super::round::Round;
 use crate::backend::instances::labelled;
 use crate::movers::pods::address_of;
-use crate::movers::volumes::{of_custom_kind, shapes, source_of, users, writers};
-use crate::movers::{MANUAL, busy, is_deleted, name_of, refused, report, sidecar};
+use crate::movers::volumes::{of_custom_kind, shapes, source_of, starts, users, writers};
+use crate::movers::{ARRIVED, MANUAL, busy, is_deleted, name_of, refused, report, sidecar};
 
 /// The volumes of an application, and what keeps the stage from being done.
 type Survey = (BTreeMap<String, Shape>, Option<BackendError>);
@@ -69,6 +70,14 @@ impl Round<'_> {
         let order_of = |part: &str| {
             let mut own = Order {
                 receiver: order.doors.get(part).copied(),
+                alarm: transfer.alarm.clone(),
+                starts: transfer.refresh.map(|_| starts(&pods)),
+                arrived_at: usable
+                    .iter()
+                    .filter_map(|claim| {
+                        Timestamp::deserialize(&claim["metadata"]["annotations"][ARRIVED]).ok()
+                    })
+                    .max(),
                 ..self.order_for(task)
             };
             if let Some((_, others)) = parts.split_first().filter(|(first, _)| first.0 == part) {

@@ -105,6 +105,14 @@ fn busy_volumes_of_several_parts_are_captured_at_one_instant() {
         );
         assert!(found[3] >= before);
     }
+    assert!(
+        parts[0]
+            .sender
+            .status()
+            .progress
+            .last_pause_millis
+            .is_some()
+    );
 }
 
 #[test]
@@ -124,8 +132,11 @@ fn refreshes_that_exceed_the_pause_say_so_and_keep_the_journal_short() {
         .until(|status| says(status, "standby.maxPause"))
         .progress
         .passes;
-    part.sender
-        .until(|status| status.progress.passes > first + 40);
+    let paused = part.sender.status().progress.last_pause_millis;
+    let status = part.sender.until(|status| {
+        status.progress.passes > first + 40 && says(status, "the pods are not paused")
+    });
+    assert_eq!(status.progress.last_pause_millis, paused);
     let records = fs::read_dir(part.receiver.volume.join(crate::files::RECORDS)).unwrap();
     assert!(records.count() < 2 * crate::sender::MAX_JOURNAL_PASSES);
     until(|| writer.is_stopped(), |it| !it);

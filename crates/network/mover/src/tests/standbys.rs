@@ -11,10 +11,15 @@ use crate::files::{RECORDS, Tree};
 use crate::index::Index;
 use crate::volume::Volume;
 
-/// Restarts all movers. The senders have no order yet.
+/// Restarts all movers. The senders have no order yet. Random changes may remove any files.
 fn restart(parts: &mut [Part]) {
     for part in &mut *parts {
         part.sender.restart();
+        part.sender.order.alarm = Some(krake_model::transfer::Alarm {
+            claims: [].into(),
+            captured_at: now().plus_millis(3_600_000),
+            is_accepted: true,
+        });
         part.receiver.restart();
         part.connect();
     }

@@ -167,6 +167,7 @@ async fn a_promise_ends_when_a_later_owner_has_placed_the_application_elsewhere(
             pause_token: None,
             is_copied: false,
             holds_jobs: false,
+            holds_runs: false,
         };
         assert_eq!(site.is_overtaken(&workload, term - 1), is_elsewhere);
         // This owner may be about to move it here.

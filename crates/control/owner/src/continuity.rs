@@ -1,0 +1,261 @@
+//! Makes a start on copied or kept volumes continue the application that has written them.
+//!
+//! - The revision that ran on the data last starts again. An older one may not read that data.
+//! - Jobs that have ended do not run again.
+//! - Only the objects that were ready before the stop have to become ready.
+
+use std::collections::BTreeSet;
+
+use krake_model::Timestamp;
+use krake_model::application::CopyRole;
+use krake_model::assignment::{Assigned, CopyReport, Fallback};
+use krake_model::continuity::{Lineage, Unready, UnreadyState};
+use krake_workload::history::{digests_in, is_same, overrides_digest};
+
+use crate::classify::is_up;
+use crate::{Memory, StoredApp, revisions, transfers, volumes};
+
+/// The report of the active copy, if its site could look at it.
+pub(crate) fn seen<'a>(app: &StoredApp, memory: &'a Memory) -> Option<&'a CopyReport> {
+    let report = memory.copies.current(app, &app.active()?.target);
+    report.filter(|report| report.namespace.is_some())
+}
+
+fn before_stop(app: &StoredApp) -> &[Unready] {
+    app.carry_over().map_or(&[], |past| &past.unready)
+}
+
+/// The Jobs that had failed before a move, and that the new copy leaves out.
+pub(crate) fn failed_jobs(app: &StoredApp) -> impl Iterator<Item = &Unready> {
+    before_stop(app).iter().filter(|one| {
+        let mut runs = app.outline.runs.iter().filter(|run| run.title == one.name);
+        one.state == UnreadyState::Failed
+            && runs.any(|run| {
+                app.carry_over()
+                    .is_some_and(|past| past.completed.contains(&run.digest))
+            })
+    })
+}
+
+/// The objects that were not ready at the last report. The status has them when the site is lost.
+pub(crate) fn unready(app: &StoredApp, memory: &Memory) -> Vec<Unready> {
+    let Some(report) = seen(app, memory) else {
+        let is_current = app
+            .status
+            .copies
+            .iter()
+            .any(|copy| Some(copy.epoch) == app.epoch());
+        let known = app
+            .status
+            .unready
+            .iter()
+            .filter(|one| is_current || !one.withholds());
+        return known
+            .map(|one| Unready {
+                is_excused: false,
+                ..one.clone()
+            })
+            .collect();
+    };
+    let absent =
+        failed_jobs(app).filter(|job| report.unready.iter().all(|one| one.name != job.name));
+    report.unready.iter().chain(absent).cloned().collect()
+}
+
+/// The entry of an object from before the stop, if the object is no worse now.
+fn excuse<'a>(app: &'a StoredApp, now: &Unready) -> Option<&'a Unready> {
+    before_stop(app).iter().find(|before| {
+        before.name == now.name
+            && !now.withholds()
+            && (before.is_outdated || now.ready >= before.ready)
+    })
+}
+
+fn works(one: &Unready) -> bool {
+    one.state == UnreadyState::Running && one.ready > 0
+}
+
+/// Whether the active copy has everything ready that was ready before a transfer stopped it.
+pub(crate) fn is_back(app: &StoredApp, memory: &Memory) -> bool {
+    seen(app, memory).is_some_and(|report| {
+        let mut all = report.unready.iter();
+        all.clone().any(|one| excuse(app, one).is_some())
+            && all.all(|one| works(one) || excuse(app, one).is_some())
+    })
+}
+
+/// The list for the status. An object that the move may have cured gets the time to show that.
+pub(crate) fn shown(app: &StoredApp, memory: &Memory, now: Timestamp) -> Vec<Unready> {
+    let mut all = unready(app, memory);
+    let Some(copy) = app
+        .active()
+        .filter(|_| app.is_newest() && seen(app, memory).is_some())
+    else {
+        return all;
+    };
+    let is_late = u128::from(now.millis_since(copy.since)) > app.policy.ready_timeout.as_millis();
+    for one in &mut all {
+        one.is_excused = excuse(app, one).is_some_and(|before| {
+            is_late
+                || one.state != UnreadyState::Starting
+                || before.state == one.state && !one.mounts
+        });
+    }
+    all
+}
+
+/// Notes what is not ready when the application stops. Before a failover, the fault itself has
+/// brought down the pods that mount the volumes.
+pub(crate) fn note_stop(app: &StoredApp, memory: &Memory, is_failover: bool, next: &mut Assigned) {
+    let mut all = unready(app, memory);
+    all.retain(|one| match one.state {
+        UnreadyState::Running => false,
+        UnreadyState::Starting | UnreadyState::Stuck => !(is_failover && one.mounts),
+        UnreadyState::Failed | UnreadyState::Refused => true,
+    });
+    next.carry_over.unready = all;
+}
+
+/// The name of the newest revision that may have run on the data.
+fn last_run(app: &StoredApp, memory: &Memory) -> String {
+    let Some(lineage) = app.carry_over().and_then(|past| past.lineage.as_ref()) else {
+        return revisions::assigned(app);
+    };
+    let is_withheld = unready(app, memory).iter().any(Unready::withholds);
+    let before = lineage.before.as_ref().filter(|_| is_withheld);
+    before.unwrap_or(&lineage.assigned).clone()
+}
+
+/// The record that starts this revision again, unless it is the newest one. The newest one follows
+/// as an upgrade, with its hooks, unless one of these has failed already.
+fn resumed(app: &StoredApp, ran: &str, next: &Assigned) -> Option<Fallback> {
+    // Plain objects have no history.
+    if app.is_composed || is_same(ran, &app.revision()) {
+        return None;
+    }
+    let none = overrides_digest(&[]);
+    let (manifests, overrides) = digests_in(ran);
+    let needs_bundle = [overrides, app.overrides.as_deref()]
+        .into_iter()
+        .flatten()
+        .any(|one| one != none);
+    let earlier = app
+        .earlier
+        .as_deref()
+        .filter(|one| is_same(&one.name(), ran));
+    let fallback = revisions::falling_back(app, earlier).or_else(|| {
+        (!needs_bundle).then(|| Fallback {
+            revision: manifests.to_owned(),
+            instead_of: app.outline.digest.clone(),
+            is_untried: true,
+        })
+    })?;
+    let mut stopped = next.carry_over.unready.iter();
+    let has_failed = app.active().is_some()
+        && transfers::has_stopped(next)
+        && stopped.any(|one| one.withholds() && one.state == UnreadyState::Failed);
+    let is_untried = revisions::fallback(app).map_or(!has_failed, |one| one.is_untried);
+    Some(Fallback {
+        is_untried,
+        ..fallback
+    })
+}
+
+/// Whether the newest revision would start a Job or a hook that does not run yet.
+fn brings_runs(app: &StoredApp, memory: &Memory) -> bool {
+    let unready = unready(app, memory);
+    app.outline.runs.iter().any(|run| {
+        run.is_hook
+            || !app.status.completed_jobs.contains(&run.digest)
+                && unready.iter().all(|one| one.name != run.title)
+    })
+}
+
+/// The digests of the Jobs that have ended on the data.
+fn ended(app: &StoredApp, memory: &Memory, next: &Assigned) -> BTreeSet<String> {
+    let reported = seen(app, memory)
+        .into_iter()
+        .flat_map(|report| &report.completed);
+    let failed = app.outline.runs.iter().filter(|run| {
+        let mut stopped = next.carry_over.unready.iter();
+        app.active().is_some()
+            && stopped.any(|one| one.state == UnreadyState::Failed && one.name == run.title)
+    });
+    let all = reported.chain(&app.status.completed_jobs);
+    all.chain(failed.map(|run| &run.digest)).cloned().collect()
+}
+
+/// Overrules what the next assignment passes on, where the application continues on its data.
+pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, now: Timestamp, next: &mut Assigned) {
+    let stored = app.next_assignment();
+    if !app.needs.has_data || app.order.is_some() {
+        next.carry_over.lineage = None;
+        return;
+    }
+    let [old, new] = [&stored, &*next].map(|one| {
+        let active = one.copy(CopyRole::Active).map(|copy| &copy.target);
+        active.or(one.pending.as_ref()).cloned()
+    });
+    let data = next.carry_over.data_at.as_ref();
+    let is_on_data = new
+        .iter()
+        .all(|at| data.is_some_and(|data| data.is_same_place(at)));
+    let is_stopped = transfers::has_stopped(&stored) || transfers::has_stopped(next);
+    let is_empty = !is_stopped && (old != new && !is_on_data || volumes::abandons_in_place(app));
+    let continues = is_stopped || transfers::is_guarded(app) && !is_empty;
+    let restarts = is_stopped || continues && old != new;
+    let ran = last_run(app, memory);
+    let is_assigned = stored
+        .carry_over
+        .lineage
+        .iter()
+        .all(|one| is_same(&one.assigned, &app.revision()));
+    let is_deferred = !is_assigned
+        && !app.is_newest()
+        && (stored.back.is_some() || next.holds_runs() && brings_runs(app, memory));
+    if restarts || continues && (is_deferred || next.carry_over.fallback.is_some()) {
+        next.carry_over.fallback = resumed(app, &ran, next);
+    }
+
+    let mut finished = stored.carry_over.completed;
+    if restarts {
+        finished.extend(ended(app, memory, next));
+    }
+    let is_running = next.copy(CopyRole::Active).is_some();
+    let past = &mut next.carry_over;
+    // An earlier revision may have Jobs that the newest one lacks.
+    let may_be_earlier = past.fallback.is_some() || next.generation != app.generation;
+    past.completed.extend(finished.into_iter().filter(|digest| {
+        let run = app.outline.runs.iter().find(|run| run.digest == *digest);
+        !is_empty && run.map_or(may_be_earlier, |run| !run.is_hook)
+    }));
+    let is_cured = !restarts && seen(app, memory).is_some_and(is_up);
+    past.unready.retain(|one| {
+        let mut runs = app.outline.runs.iter().filter(|run| run.title == one.name);
+        match one.state {
+            UnreadyState::Failed => {
+                restarts || runs.any(|run| past.completed.contains(&run.digest))
+            }
+            _ => !is_empty && !is_cured,
+        }
+    });
+
+    let assigned = match &past.fallback {
+        _ if !is_running || next.generation != app.generation => ran.clone(),
+        Some(fallback) => fallback.revision.clone(),
+        None => app.revision(),
+    };
+    let is_applied =
+        seen(app, memory).is_some_and(|one| !one.unready.iter().any(Unready::withholds));
+    past.lineage = Some(Box::new(match past.lineage.take() {
+        Some(known) if is_same(&known.assigned, &assigned) => Lineage {
+            before: known.before.filter(|_| !is_applied),
+            ..*known
+        },
+        known => Lineage {
+            assigned,
+            since: known.is_some().then_some(now),
+            before: known.map(|_| ran),
+        },
+    }));
+}

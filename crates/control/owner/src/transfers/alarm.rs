@@ -1,0 +1,80 @@
+//! Keeps a standby whose original looks lost, until its user restores it or accepts the loss.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_model::loss::Loss;
+use krake_model::transfer::{Alarm, Stage, Transfer};
+use krake_workload::digest;
+use serde_json::json;
+
+use super::Step;
+use super::standby::captured_at;
+use crate::StoredApp;
+
+/// The id by which a user confirms the loss that the alarm of a transfer stands for.
+pub fn loss_id(transfer: &str, alarm: &Alarm) -> String {
+    digest(&json!([transfer, alarm.captured_at]))
+}
+
+/// The loss about which the user has to decide, and the text that asks for that.
+pub(crate) fn open(app: &StoredApp) -> Option<(Loss, String)> {
+    let mut all = app
+        .assigned()?
+        .transfers
+        .iter()
+        .filter(|one| one.refresh.is_some());
+    let (transfer, alarm) =
+        all.find_map(|one| Some((one, one.alarm.as_ref().filter(|it| !it.is_accepted)?)))?;
+    let (Transfer { from, to, .. }, name) = (transfer, app.app.argument());
+    let loss = Loss {
+        id: loss_id(&transfer.id, alarm),
+        data_at: to.clone(),
+        empty_at: from.clone(),
+        volumes: BTreeMap::new(),
+    };
+    let text = format!(
+        "its data looks lost: the volumes of {} at {from} were emptied or replaced. The standby at {to} keeps the data of {}, and is not refreshed. `krakectl move {name} --use-standby` restores that data; `krakectl confirm {name}` accepts the loss, and overwrites the standby",
+        Vec::from_iter(alarm.claims.iter().map(String::as_str)).join(", "),
+        alarm.captured_at.to_seconds_string()
+    );
+    Some((loss, text))
+}
+
+impl Step<'_> {
+    /// Stores what the senders have found, so that it outlasts them, and what the user has accepted.
+    pub(super) fn follow_alarms(&mut self) {
+        let (app, memory, all) = (self.app, &*self.memory, self.next.transfers.iter_mut());
+        for transfer in all.filter(|one| matches!(one.stage, Stage::Standby | Stage::Precopy)) {
+            let captured = captured_at(app, memory, transfer);
+            let found = memory
+                .transfers
+                .current(app, transfer, &transfer.from)
+                .and_then(|report| {
+                    let replaced = transfer.volumes.iter().filter(|(name, old)| {
+                        !old.id.is_empty()
+                            && report
+                                .volumes
+                                .get(*name)
+                                .is_some_and(|new| new.id != old.id)
+                    });
+                    let claims = BTreeSet::from_iter(replaced.map(|(name, _)| name.clone()));
+                    match captured.filter(|_| !claims.is_empty()) {
+                        Some(captured_at) => Some(Alarm {
+                            claims,
+                            captured_at,
+                            is_accepted: false,
+                        }),
+                        None => report.alarm.clone(),
+                    }
+                });
+            let mut known = transfer.alarm.take().into_iter().chain(found);
+            transfer.alarm = known
+                .find(|one| Some(one.captured_at) >= captured)
+                .map(|one| Alarm {
+                    is_accepted: one.is_accepted
+                        || app.confirmed.contains(&loss_id(&transfer.id, &one)),
+                    ..one
+                });
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Emptied disks, the volumes that a move leaves, and claims that no manifest has.
+
+use krake_model::transfer::Alarm;
+use krake_model::volume::VolumeSpec;
+
+use super::*;
+
+impl Play {
+    /// The claim `data` as a kept volume of the first site.
+    fn volume(&self, reason: &str) -> VolumeSpec {
+        let app = &self.app;
+        let volume = json!({"app": app.app, "uid": app.uid, "epoch": app.epoch(), "claim": "data",
+            "source": "StatefulSet/db", "reason": reason, "since": self.world.now(), "id": "1",
+            "location": "shop/data", "size": "", "bound": true, "canSetAside": true});
+        VolumeSpec {
+            target: self.world.sites[0].target.clone(),
+            volume: serde_json::from_value(volume).unwrap(),
+        }
+    }
+
+    /// Moves the application to its standby's site, which dies before there is a new standby.
+    fn lose_after_move(&mut self, pause: i64) {
+        self.movers(|_| ());
+        self.ask("site3", "copy");
+        self.reach_last_pass();
+        self.app.kept = vec![self.volume("Moved")];
+        self.movers(|_| ());
+        self.runs_at(3);
+        self.pass(1000 * (pause + 130));
+        self.world
+            .restarting
+            .insert(node(3), Duration::from_secs(130));
+        self.show();
+    }
+}
+
+#[test]
+fn a_standby_with_the_only_data_outlasts_drains_and_owners_until_the_confirmation() {
+    let mut play = database(json!({"standby": {}}));
+    let captured_at = play.world.now();
+    play.movers(|report| report.progress.total_bytes = 900);
+    play.movers(|report| {
+        report.alarm = Some(Alarm {
+            claims: ["data".to_owned()].into(),
+            captured_at,
+            is_accepted: false,
+        });
+    });
+    (play.memory, play.world.sites[2].draining) = (crate::Memory::default(), true);
+    play.runs_at(1);
+    play.ask("site2", "copy");
+    assert_eq!((play.transfers().len(), play.stage()), (1, None));
+    for kind in ["StandbyCurrent", "StartedWithoutData"] {
+        let said = play.says(kind);
+        assert!(
+            ["DataLooksLost", "move shop --use-standby", "confirm shop"]
+                .iter()
+                .all(|words| said.contains(words)),
+            "{said}"
+        );
+    }
+    assert_eq!(play.app.status.standby.as_ref().unwrap().bytes, 900);
+    (play.app.policy.pin, play.world.sites[2].draining) = (None, false);
+    play.app.confirmed = vec![play.app.status.losses[0].id.clone()];
+    play.show();
+    assert!(play.transfers()[0].alarm.as_ref().unwrap().is_accepted);
+    play.pass(1000);
+    play.movers(|report| report.progress.passes = 9);
+    assert_eq!(
+        (&play.transfers()[0].alarm, &*play.app.status.losses),
+        (&None, &[][..])
+    );
+    assert_eq!(play.app.status.standby.as_ref().unwrap().bytes, 0);
+}
+
+#[test]
+fn the_old_volumes_start_by_themselves_only_within_the_loss() {
+    for (pause, starts) in [(45, true), (46, false)] {
+        let standby = json!({"every": "10s", "maxLoss": "1m", "failoverAfter": "2m"});
+        let mut play = database(json!({"failover": {"mode": "exclusive"}, "standby": standby}));
+        play.lose_after_move(pause);
+        assert_eq!(play.stage(), starts.then_some(Stage::Fencing));
+        if starts {
+            play.pass(100_000);
+            play.show();
+            let stopped = play.app.kept[0].volume.keeping.since;
+            play.movers(|report| report.captured_at = Some(stopped));
+            assert_eq!(play.app.status.data_from, Some(stopped));
+            assert!(
+                play.says("StartedFromStandby")
+                    .contains("still pinned to site3")
+            );
+            // The volumes at the lost site are no standby.
+            assert_eq!(play.app.status.standby, None);
+        }
+    }
+}
+
+#[test]
+fn advice_names_each_copy_with_its_age_before_empty_volumes() {
+    for (may_use_kept, flags) in [
+        (true, "--use-standby"),
+        (false, "--to site1 --use-kept-volumes"),
+    ] {
+        let mut play = database(json!({"standby": {}}));
+        play.app.may_use_kept = may_use_kept;
+        play.lose_after_move(0);
+        let said = play.says("Ready");
+        let places = [flags, "(2m old)", "--abandon-data"].map(|words| said.find(words).unwrap());
+        assert!(places.is_sorted(), "{said}");
+        play.ask("site1", "kept");
+        assert!(
+            play.says("StartedFromKeptVolumes")
+                .contains("only in the volumes at site3")
+        );
+    }
+}
+
+#[test]
+fn claims_without_a_manifest_prevent_a_move_for_a_score_but_not_a_drain() {
+    for reason in ["Removed", "Unowned"] {
+        let mut play = Play::new(&[20.0, 300.0]);
+        play.settle();
+        play.report(1, ReportedState::Ready);
+        let volumes = vec![play.volume(reason)];
+        match reason {
+            "Removed" => play.app.kept = volumes,
+            _ => play.app.unowned = volumes,
+        }
+        play.world.sites[0].metrics.insert("carbon".into(), 1500.0);
+        for _ in 0..3 {
+            play.pass(2 * HOLD);
+            play.show();
+        }
+        assert_eq!(play.copies(), "site1:active");
+        play.world.sites[0].draining = true;
+        play.pass(20 * HOLD);
+        play.show();
+        assert_eq!(play.app.active().unwrap().target.site, "site2");
+        assert_eq!(play.app.status.losses, []);
+        play.app.outline.claims.declared.insert("data".to_owned());
+        play.show();
+        assert_eq!(
+            play.app.status.losses.len(),
+            usize::from(reason == "Removed")
+        );
+    }
+}

@@ -1,0 +1,100 @@
+//! Names the objects that are not ready or have not ended. A move with data decides by them when it
+//! stops the application, and when the application is back.
+
+use krake_model::continuity::{Unready, UnreadyState};
+use krake_model::jobs::JobState;
+use krake_workload::hooks::Event;
+use krake_workload::list;
+use krake_workload::shipped::has_ended_as;
+use serde_json::Value;
+
+use super::{Inner, Known};
+use crate::ledger::{Ledger, ObjectRef, Progress};
+use crate::readiness::{Health, runs_once};
+
+fn title(object: &ObjectRef) -> String {
+    format!("{}/{}", object.kind, object.name)
+}
+
+/// The hook that keeps a release from being done.
+pub(super) fn hook(ledger: &Ledger) -> Option<Unready> {
+    let release = ledger.release.as_ref()?;
+    let (name, state) = match &release.progress {
+        Progress::Done => return None,
+        Progress::Next => ("a hook".to_owned(), UnreadyState::Running),
+        Progress::Awaits(_, object) => (title(object), UnreadyState::Running),
+        Progress::Failed(_) => ("a hook".to_owned(), UnreadyState::Failed),
+    };
+    Some(Unready {
+        name,
+        state,
+        is_outdated: !release.is_applied && release.event == Event::Upgrade,
+        ..Unready::default()
+    })
+}
+
+/// Whether a workload has pods of an earlier version.
+fn has_older_pods(found: &Value) -> bool {
+    let count = |field: &str| found["status"][field].as_u64().unwrap_or(0);
+    count("replicas") > count("updatedReplicas")
+        || count("currentNumberScheduled") > count("updatedNumberScheduled")
+}
+
+impl Inner {
+    /// Whether an object is work that a stop would interrupt.
+    fn is_running(&self, known: &Known, object: &ObjectRef, found: Option<&Value>) -> bool {
+        let has_end = runs_once(&object.api_version, &object.kind)
+            && !known.ledger.has_finished(object)
+            && !known.ledger.has_failed(object);
+        let Some(found) = found else {
+            return has_end && known.applied.contains_key(object);
+        };
+        if object.kind == "CronJob" {
+            return list(&found["status"], "active").iter().any(|run| {
+                let mut timed = self.timed_jobs(known).into_iter();
+                !timed.any(|job| run["name"] == job.name && job.state == JobState::Waiting)
+            });
+        }
+        has_end
+            && !has_ended_as(&object.kind, found)
+            && found["spec"]["suspend"] != true
+            && found["spec"]["restartPolicy"] != "Always"
+    }
+
+    /// The entry of an object, unless it is ready and does no work with an end.
+    pub(super) fn unready(
+        &self,
+        known: &Known,
+        object: &ObjectRef,
+        found: Option<&Value>,
+        health: &Health,
+    ) -> Option<Unready> {
+        let place = &known.ledger.namespace;
+        let has_trouble = || {
+            self.capacity.get().is_some_and(|all| {
+                all.trouble(object, place).is_some() || all.why_unplaced(object, place).is_some()
+            })
+        };
+        let state = if self.is_running(known, object, found) {
+            UnreadyState::Running
+        } else if health.is_ready() {
+            return None;
+        } else if health.broken && object.kind == "Job" {
+            UnreadyState::Failed
+        } else if health.broken || health.refused || has_trouble() {
+            UnreadyState::Stuck
+        } else {
+            UnreadyState::Starting
+        };
+        Some(Unready {
+            name: title(object),
+            state,
+            ready: health.ready,
+            is_outdated: health.ready > 0
+                && object.api_version == "apps/v1"
+                && object.kind != "ReplicaSet"
+                && found.is_some_and(has_older_pods),
+            ..Unready::default()
+        })
+    }
+}

@@ -1,0 +1,257 @@
+//! Recognises a volume that has lost its data, before a capture of it replaces the standby.
+//!
+//! Names and sizes do not show that: PostgreSQL fills an empty disk with files of the old names,
+//! and Redis replaces all of its files in a rewrite. So the evidence is when files and directories
+//! were created. A volume is only suspected after a restart, because a disk cannot be replaced under
+//! a running pod. Nothing is written to the volume.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::time::Duration;
+
+use anyhow::Result;
+use bytes::Bytes;
+use krake_model::Timestamp;
+use krake_model::transfer::Alarm;
+use rustix::fs::{AtFlags, StatxFlags, statx};
+
+use crate::files::Tree;
+use crate::index::{Entries, Entry, Index, Kind, SEPARATOR};
+use crate::problem::permanent;
+use crate::shared::{Shared, State};
+
+/// How long the driver may take to report the restart of a container.
+const NOTICE_TIME: Duration = Duration::from_secs(5);
+/// An application changes no more files than this without leaving one of them untouched.
+const FEW_FILES: u64 = 16;
+
+/// A number of files that are not empty, and their size.
+#[derive(Clone, Copy, Debug, Default)]
+struct Amount {
+    files: u64,
+    bytes: u64,
+}
+
+impl Amount {
+    fn add(&mut self, entry: &Entry) {
+        self.files += 1;
+        self.bytes += entry.size();
+    }
+}
+
+/// How a volume differs from its standby.
+#[derive(Debug, Default)]
+struct Evidence {
+    /// The files of the standby.
+    old: Amount,
+    /// Those of them whose content is the same, and those whose name is gone.
+    equal: u64,
+    gone: u64,
+    /// Those of them whose subdirectory is still the same one, and those whose subdirectory was
+    /// created again.
+    in_same: u64,
+    in_recreated: u64,
+    /// The files of the volume.
+    new: Amount,
+    /// Those of them that existed at the capture.
+    survivors: Amount,
+    /// When the oldest of them was created, if the file system tells.
+    oldest: Option<Timestamp>,
+}
+
+impl Evidence {
+    /// Whether the volume still has the files of the capture, or a good part of them.
+    const fn is_intact(&self) -> bool {
+        self.equal == self.old.files
+            || self.survivors.files * 3 > self.old.files
+            || self.survivors.bytes > self.old.bytes / 10
+    }
+
+    /// Whether the application itself has replaced its files. `restart` is its first one since the
+    /// capture. `is_usual`: it has replaced all of them before, without a restart.
+    fn is_rewritten(&self, restart: Option<Timestamp>, is_usual: bool) -> bool {
+        let is_most = |files: u64| files * 2 > self.old.files;
+        let outlasts_restart = match self.oldest {
+            Some(oldest) => restart.is_none_or(|restart| oldest < restart),
+            None => self.old.files <= FEW_FILES,
+        };
+        let keeps_size = self.new.bytes >= self.old.bytes / 2;
+        let is_rotated = is_most(self.in_same) && self.gone > 0;
+        self.new.files > 0
+            && !is_most(self.in_recreated)
+            && (outlasts_restart && (keeps_size || is_rotated)
+                || keeps_size && (is_rotated || is_usual))
+    }
+}
+
+fn time(seconds: i64, nanos: u32) -> Timestamp {
+    Timestamp::from_millis(
+        seconds
+            .saturating_mul(1000)
+            .saturating_add(i64::from(nanos / 1_000_000)),
+    )
+}
+
+/// When a file was created. `None`: the file system does not tell, or the file is gone.
+fn birth(tree: &Tree, path: &[u8]) -> Option<Timestamp> {
+    let path = Vec::from_iter(
+        path.iter()
+            .map(|byte| if *byte == SEPARATOR { b'/' } else { *byte }),
+    );
+    let found = statx(
+        &tree.directory,
+        path,
+        AtFlags::SYMLINK_NOFOLLOW,
+        StatxFlags::BTIME,
+    )
+    .ok()?;
+    let is_known = found.stx_mask & StatxFlags::BTIME.bits() != 0 && found.stx_btime.tv_sec > 0;
+    is_known.then(|| time(found.stx_btime.tv_sec, found.stx_btime.tv_nsec))
+}
+
+/// The evidence for each volume. Files that were created up to `known` existed at the capture.
+fn compare(
+    tree: &Tree,
+    standby: &File,
+    index: &Index,
+    known: Timestamp,
+) -> Result<BTreeMap<String, Evidence>> {
+    let (mut olds, mut news) = (Entries::of(standby)?, index.entries()?);
+    let mut all = BTreeMap::<String, Evidence>::new();
+    let mut parent = (Bytes::new(), None);
+    while let Some(path) = [&olds.next, &news.next]
+        .into_iter()
+        .flatten()
+        .map(|one| one.path.clone())
+        .min()
+    {
+        let has_data = |one: &Entry| matches!(one.kind, Kind::File { size: 1.., .. });
+        let old = olds.next_if(|next| next == path)?.filter(has_data);
+        let new = news.next_if(|next| next == path)?.filter(has_data);
+        let volume = path
+            .split(|byte| *byte == SEPARATOR)
+            .next()
+            .unwrap_or_default();
+        let evidence = all
+            .entry(String::from_utf8_lossy(volume).into_owned())
+            .or_default();
+        if let Some(old) = &old {
+            evidence.old.add(old);
+            evidence.gone += u64::from(new.is_none());
+            evidence.equal += u64::from(new.as_ref().is_some_and(|new| new.kind == old.kind));
+            let directory = path.slice(
+                ..path
+                    .iter()
+                    .rposition(|byte| *byte == SEPARATOR)
+                    .unwrap_or(0),
+            );
+            if parent.0 != directory {
+                // The root of a volume outlasts the deletion of its files, so it proves nothing.
+                let born = birth(tree, &directory).filter(|_| directory != volume);
+                parent = (directory, born);
+            }
+            evidence.in_same += u64::from(parent.1.is_some_and(|born| born <= known));
+            evidence.in_recreated += u64::from(parent.1 > Some(known));
+        }
+        if let Some(new) = &new {
+            evidence.new.add(new);
+            let (born, modified) = (birth(tree, &path), old.map(|old| old.meta.modified));
+            let has_survived = match born {
+                // A volume that is newer than the capture has files at the standby, too.
+                Some(born) => born <= known || Some(born) <= modified.map(|at| time(at.0, at.1)),
+                None => modified.is_some_and(|at| at.0 == new.meta.modified.0),
+            };
+            if has_survived {
+                evidence.survivors.add(new);
+            }
+            evidence.oldest = evidence.oldest.into_iter().chain(born).min();
+        }
+    }
+    Ok(all)
+}
+
+/// What a sender remembers to judge its volumes.
+#[derive(Default)]
+pub(crate) struct Guard {
+    /// The listing of the standby's last capture.
+    pub standby: Option<File>,
+    /// Whether this process has committed a capture.
+    pub has_captured: bool,
+    /// The volumes whose files the running application has replaced completely.
+    rewritten: BTreeSet<String>,
+}
+
+/// The first start of a container after a capture. Kubernetes rounds its time down to a second.
+fn restart(state: &State, captured_at: Timestamp) -> Option<Timestamp> {
+    let starts = state.order.as_ref()?.starts.as_ref()?;
+    starts
+        .range(captured_at.plus_millis(-999)..)
+        .next()
+        .copied()
+}
+
+impl Guard {
+    /// Fails if `index` must not replace the capture of this time.
+    pub fn judge(
+        &mut self,
+        shared: &Shared,
+        (tree, index): (&Tree, &Index),
+        captured_at: Timestamp,
+    ) -> Result<()> {
+        let order = shared.order().unwrap_or_default();
+        let alarms = [order.alarm, shared.lock().alarm.clone()];
+        let raised = alarms
+            .into_iter()
+            .flatten()
+            .find(|one| one.captured_at >= captured_at);
+        let is_accepted = raised.as_ref().is_some_and(|one| one.is_accepted);
+        let Some(standby) = self.standby.as_ref().filter(|_| !is_accepted) else {
+            return Ok(());
+        };
+        let known = order.arrived_at.unwrap_or(captured_at).max(captured_at);
+        let mut suspects = compare(tree, standby, index, known)?;
+        let is_void = suspects.values().all(|one| one.new.files == 0);
+        suspects.retain(|_, one| !one.is_intact());
+        let has_restarted = |state: &State| {
+            let starts = state.order.as_ref().and_then(|order| order.starts.as_ref());
+            !self.has_captured
+                || state.sidecar_lost.is_some()
+                || starts.is_some_and(BTreeSet::is_empty)
+                || restart(state, captured_at).is_some()
+        };
+        let is_unusual = suspects
+            .iter()
+            .any(|(name, one)| !one.is_rewritten(Some(known), self.rewritten.contains(name)));
+        let patience = if is_unusual && !is_void && order.starts.is_some() {
+            NOTICE_TIME
+        } else {
+            Duration::ZERO
+        };
+        if !shared.wait(patience, has_restarted) && !is_void {
+            self.rewritten.extend(suspects.into_keys());
+            return Ok(());
+        }
+        let mut state = shared.lock();
+        // Files that were created after the loss outlast the next restart, so an alarm stands.
+        suspects.retain(|name, one| {
+            raised
+                .as_ref()
+                .is_some_and(|raised| raised.claims.contains(name))
+                || !one.is_rewritten(restart(&state, captured_at), self.rewritten.contains(name))
+        });
+        if suspects.is_empty() {
+            return Ok(());
+        }
+        let claims = Vec::from_iter(suspects.into_keys());
+        let message = format!(
+            "the data of claim `{}` looks lost, so the standby keeps its capture. `krakectl move --use-standby` restores it; to give it up, remove `spec.standby` and add it again",
+            claims.join("`, `")
+        );
+        state.alarm = Some(Alarm {
+            claims: claims.into_iter().collect(),
+            captured_at,
+            is_accepted: false,
+        });
+        Err(permanent(message))
+    }
+}

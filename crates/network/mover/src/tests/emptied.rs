@@ -1,0 +1,133 @@
+//! Volumes that lose their data, and applications that only look as if they had.
+
+use std::fs;
+use std::path::Path;
+
+use krake_model::transfer::Alarm;
+
+use super::trees::{assert_shows, describe, noise};
+use super::*;
+
+/// Changes a volume. `-NAME` removes a file or directory, and `NAME=SIZE` writes a file in place.
+fn change(volume: &Path, steps: &str) {
+    // The kernel's clock for files lags behind by a tick.
+    let pass_a_tick = || {
+        let due = now().plus_millis(30);
+        until(now, |now| *now > due);
+    };
+    pass_a_tick();
+    for step in steps.split_whitespace() {
+        if let Some((name, size)) = step.split_once('=') {
+            let path = volume.join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, noise(now().as_millis() as u64, size.parse().unwrap())).unwrap();
+        } else {
+            let path = volume.join(&step[1..]);
+            fs::remove_file(&path)
+                .or_else(|_| fs::remove_dir_all(path))
+                .unwrap();
+        }
+    }
+    pass_a_tick();
+}
+
+/// Captures the first files. Then the pod and the sender restart, between the two other changes.
+fn restarted([first, before, after]: [&str; 3]) -> ([Part; 1], Option<Alarm>) {
+    let mut parts = Part::standbys::<1>();
+    change(&parts[0].sender.volume, first);
+    capture(&mut parts);
+    let sender = &mut parts[0].sender;
+    sender.restart();
+    change(&sender.volume, before);
+    sender.order.starts = Some([now()].into());
+    change(&sender.volume, after);
+    let alarm = sender.until(|one| one.is_done || one.alarm.is_some()).alarm;
+    (parts, alarm)
+}
+
+const POSTGRES: &str = "pg/PG_VERSION=3 pg/base/1=9000 pg/base/2=9000 pg/base/3=90000";
+const REDIS: &str = "aof/manifest=90 aof/7.base=9000 aof/7.incr=60000";
+
+#[test]
+fn an_emptied_volume_raises_an_alarm_whatever_fills_it_again() {
+    for case in [
+        [POSTGRES, "-pg", ""],
+        [POSTGRES, "-pg", POSTGRES],
+        [REDIS, "-aof", "aof/manifest=90 aof/1.base=90"],
+        [
+            REDIS,
+            "-aof/manifest -aof/7.base -aof/7.incr",
+            "aof/manifest=90 aof/1.base=90",
+        ],
+        ["sqlite=8192", "-sqlite", "sqlite=8192"],
+        ["app/log=9000", "-app/log app/log=10", ""],
+        [".ready=1 a=900 b=900 c=900", "-a -b -c", "a=9"],
+    ] {
+        assert!(restarted(case).1.is_some(), "{case:?}");
+    }
+}
+
+#[test]
+fn rewrites_and_restarts_raise_no_alarm() {
+    for case in [
+        [POSTGRES, "", "pg/base/1=9000"],
+        [POSTGRES, "-pg/base/3 pg/base/4=900", ""],
+        [
+            REDIS,
+            "-aof/manifest -aof/7.base -aof/7.incr aof/manifest=90 aof/8.base=100",
+            "",
+        ],
+        ["dump.rdb=9000", "-dump.rdb dump.rdb=8000", ""],
+        ["sqlite=90000", "", "sqlite=4096"],
+        ["", "", "first=1"],
+    ] {
+        assert_eq!(restarted(case).1, None, "{case:?}");
+    }
+}
+
+#[test]
+fn a_running_application_may_replace_all_of_its_files() {
+    let mut parts = Part::standbys::<1>();
+    for steps in ["one/a=9000", "two/b=1 -one"] {
+        change(&parts[0].sender.volume, steps);
+        capture(&mut parts);
+    }
+    promote(&mut parts);
+    parts[0].assert_equal();
+}
+
+#[test]
+fn the_standby_outlasts_restarts_and_a_last_pass_until_the_loss_is_accepted() {
+    let (mut parts, alarm) = restarted(["sqlite=8192", "-sqlite", "sqlite=8192"]);
+    let [
+        Part {
+            sender, receiver, ..
+        },
+    ] = &mut parts;
+    let (good, emptied) = (
+        fs::read(receiver.volume.join("sqlite")).unwrap(),
+        describe(&sender.volume),
+    );
+    (sender.order.alarm, sender.order.starts) = (alarm.clone(), Some([now()].into()));
+    for task in [Task::Final(1), Task::Refresh] {
+        sender.restart();
+        receiver.begin(task);
+        sender.begin(task);
+        assert_eq!(sender.until(|one| says(one, "looks lost")).alarm, alarm);
+    }
+    assert_eq!(fs::read(receiver.volume.join("sqlite")).unwrap(), good);
+    assert_shows(&sender.volume, &emptied);
+    sender.order.alarm.as_mut().unwrap().is_accepted = true;
+    sender.until(|one| one.is_done && one.alarm.is_none());
+    promote(&mut parts);
+    parts[0].assert_equal();
+}
+
+#[test]
+fn files_that_a_move_has_brought_are_not_new() {
+    let (mut parts, _) = restarted([POSTGRES, "-pg", POSTGRES]);
+    parts[0].sender.order.arrived_at = Some(now());
+    parts[0]
+        .sender
+        .until(|one| one.is_done && one.alarm.is_none());
+}

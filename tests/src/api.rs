@@ -37,7 +37,7 @@ fn resource(plural: &str) -> (&'static str, Scope) {
             ("/apis/apps/v1", Scope::Namespaced)
         }
         "endpointslices" => ("/apis/discovery.k8s.io/v1", Scope::Namespaced),
-        "jobs" => ("/apis/batch/v1", Scope::Namespaced),
+        "jobs" | "cronjobs" => ("/apis/batch/v1", Scope::Namespaced),
         "roles" | "rolebindings" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Namespaced),
         "clusterroles" => ("/apis/rbac.authorization.k8s.io/v1", Scope::Cluster),
         other => panic!("add the resource {other} to this list"),

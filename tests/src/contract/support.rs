@@ -69,6 +69,7 @@ impl Site {
             pause_token: None,
             is_copied: false,
             holds_jobs: false,
+            holds_runs: false,
         }
     }
 

@@ -87,11 +87,7 @@ impl<'a> Release<'a> {
     }
 
     fn ctl(&self, verb: &str) {
-        succeeded(
-            &self
-                .user
-                .ctl(&format!("-n {0} {verb} {0}/objects", self.name)),
-        );
+        succeeded(&self.user.ctl(&format!("{verb} {}/objects", self.name)));
     }
 
     fn kubectl(&self, line: &str) -> String {

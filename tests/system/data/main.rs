@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops")]
 
 mod charts;
+mod continuity;
 mod database;
 mod handover;
 mod sealed;

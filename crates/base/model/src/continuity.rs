@@ -14,6 +14,9 @@ pub struct Unready {
     pub name: String,
     /// Why it is listed.
     pub state: UnreadyState,
+    /// The digest of its manifest, if it is a Job that has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest: Option<String>,
     /// Its ready pods.
     pub ready: u32,
     /// Whether pods of an earlier revision run in its place, or until it has ended.
@@ -83,7 +86,7 @@ mod tests {
             json!({"at": at, "epoch": Epoch::default(), "claims": ["data"], "isStandby": true});
         let copied = json!({"from": site, "to": site, "left": left, "later": ["Job/seed"]});
         let unready = json!({"name": "Job/seed", "state": "Failed", "ready": 0, "isOutdated": true,
-            "mounts": true, "serves": true, "isExcused": true});
+            "digest": "c", "mounts": true, "serves": true, "isExcused": true});
         let stored = json!({"copied": copied, "rewound": copied, "unready": [unready],
             "lineage": {"assigned": "b", "since": at, "before": "a"}});
         let read: CarryOver = serde_json::from_value(stored.clone()).unwrap();

@@ -95,6 +95,7 @@ impl Reports<'_> {
             let Some(manifest) = manifests.iter().find(|it| title(it) == one.name) else {
                 continue;
             };
+            one.digest = (one.state == UnreadyState::Failed).then(|| source_digest(manifest));
             one.mounts = Claims::of(std::slice::from_ref(manifest)).has_data();
             let labels = &manifest["spec"]["template"]["metadata"]["labels"];
             let services = manifests.iter().filter(|it| it["kind"] == "Service");

@@ -10,7 +10,7 @@ use krake_model::Timestamp;
 use krake_model::application::CopyRole;
 use krake_model::assignment::{Assigned, CopyReport, Fallback};
 use krake_model::continuity::{Lineage, Unready, UnreadyState};
-use krake_workload::history::{digests_in, is_same, overrides_digest};
+use krake_workload::history::{digests_in, is_same, name_of_ready, overrides_digest};
 
 use crate::classify::is_up;
 use crate::{Memory, StoredApp, revisions, transfers, volumes};
@@ -27,14 +27,7 @@ fn before_stop(app: &StoredApp) -> &[Unready] {
 
 /// The Jobs that had failed before a move, and that the new copy leaves out.
 pub(crate) fn failed_jobs(app: &StoredApp) -> impl Iterator<Item = &Unready> {
-    before_stop(app).iter().filter(|one| {
-        let mut runs = app.outline.runs.iter().filter(|run| run.title == one.name);
-        one.state == UnreadyState::Failed
-            && runs.any(|run| {
-                app.carry_over()
-                    .is_some_and(|past| past.completed.contains(&run.digest))
-            })
-    })
+    before_stop(app).iter().filter(|one| one.digest.is_some())
 }
 
 /// The objects that were not ready at the last report. The status has them when the site is lost.
@@ -119,7 +112,12 @@ pub(crate) fn note_stop(app: &StoredApp, memory: &Memory, is_failover: bool, nex
 /// The name of the newest revision that may have run on the data.
 fn last_run(app: &StoredApp, memory: &Memory) -> String {
     let Some(lineage) = app.carry_over().and_then(|past| past.lineage.as_ref()) else {
-        return revisions::assigned(app);
+        // An owner of an earlier version has written the assignment.
+        let ready = memory.copies.last_ready(app).filter(|_| {
+            memory.copies.was_ready == app.epoch()
+                || unready(app, memory).iter().any(Unready::withholds)
+        });
+        return ready.map_or_else(|| revisions::assigned(app), name_of_ready);
     };
     let is_withheld = unready(app, memory).iter().any(Unready::withholds);
     let before = lineage.before.as_ref().filter(|_| is_withheld);
@@ -172,17 +170,18 @@ fn brings_runs(app: &StoredApp, memory: &Memory) -> bool {
 }
 
 /// The digests of the Jobs that have ended on the data.
-fn ended(app: &StoredApp, memory: &Memory, next: &Assigned) -> BTreeSet<String> {
+fn ended(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     let reported = seen(app, memory)
         .into_iter()
         .flat_map(|report| &report.completed);
-    let failed = app.outline.runs.iter().filter(|run| {
-        let mut stopped = next.carry_over.unready.iter();
-        app.active().is_some()
-            && stopped.any(|one| one.state == UnreadyState::Failed && one.name == run.title)
-    });
-    let all = reported.chain(&app.status.completed_jobs);
-    all.chain(failed.map(|run| &run.digest)).cloned().collect()
+    let failed = unready(app, memory)
+        .into_iter()
+        .filter_map(|one| one.digest);
+    reported
+        .chain(&app.status.completed_jobs)
+        .cloned()
+        .chain(failed)
+        .collect()
 }
 
 /// Overrules what the next assignment passes on, where the application continues on its data.
@@ -219,7 +218,7 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, now: Timestamp, next: &m
 
     let mut finished = stored.carry_over.completed;
     if restarts {
-        finished.extend(ended(app, memory, next));
+        finished.extend(ended(app, memory));
     }
     let is_running = next.copy(CopyRole::Active).is_some();
     let past = &mut next.carry_over;
@@ -230,14 +229,9 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, now: Timestamp, next: &m
         !is_empty && run.map_or(may_be_earlier, |run| !run.is_hook)
     }));
     let is_cured = !restarts && seen(app, memory).is_some_and(is_up);
-    past.unready.retain(|one| {
-        let mut runs = app.outline.runs.iter().filter(|run| run.title == one.name);
-        match one.state {
-            UnreadyState::Failed => {
-                restarts || runs.any(|run| past.completed.contains(&run.digest))
-            }
-            _ => !is_empty && !is_cured,
-        }
+    past.unready.retain(|one| match &one.digest {
+        Some(job) => past.completed.contains(job),
+        None => !is_empty && !is_cured,
     });
 
     let assigned = match &past.fallback {
@@ -252,10 +246,13 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, now: Timestamp, next: &m
             before: known.before.filter(|_| !is_applied),
             ..*known
         },
-        known => Lineage {
-            assigned,
-            since: known.is_some().then_some(now),
-            before: known.map(|_| ran),
-        },
+        _ => {
+            let before = Some(ran).filter(|ran| !is_same(ran, &assigned));
+            Lineage {
+                assigned,
+                since: before.is_some().then_some(now),
+                before,
+            }
+        }
     }));
 }

@@ -162,9 +162,12 @@ pub(crate) fn users(pods: &[Value], is_meant: impl Fn(&str) -> bool) -> Vec<&Val
         .collect()
 }
 
-/// The last starts of the containers of these pods.
+/// The last starts of the containers of these pods. The run of a Job is no restart.
 pub(crate) fn starts(pods: &[&Value]) -> BTreeSet<Timestamp> {
-    let states = pods.iter().flat_map(|pod| containers(pod)).flat_map(|one| {
+    let lasting = pods
+        .iter()
+        .filter(|pod| pod["spec"]["restartPolicy"] == "Always");
+    let states = lasting.flat_map(|pod| containers(pod)).flat_map(|one| {
         [
             &one["state"]["running"],
             &one["state"]["terminated"],

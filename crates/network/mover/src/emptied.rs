@@ -15,6 +15,7 @@ use krake_model::Timestamp;
 use krake_model::transfer::Alarm;
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
+use crate::control::Task;
 use crate::files::Tree;
 use crate::index::{Entries, Entry, Index, Kind, SEPARATOR};
 use crate::problem::permanent;
@@ -24,6 +25,8 @@ use crate::shared::{Shared, State};
 const NOTICE_TIME: Duration = Duration::from_secs(5);
 /// An application changes no more files than this without leaving one of them untouched.
 const FEW_FILES: u64 = 16;
+/// How far the clock of a file system may be behind that of the first sender.
+const SKEW_MILLIS: i64 = 60_000;
 
 /// A number of files that are not empty, and their size.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,6 +54,8 @@ struct Evidence {
     /// created again.
     in_same: u64,
     in_recreated: u64,
+    /// Those of them that another file has replaced, which was last written before the capture.
+    outdated: u64,
     /// The files of the volume.
     new: Amount,
     /// Those of them that existed at the capture.
@@ -67,6 +72,10 @@ impl Evidence {
             || self.survivors.bytes > self.old.bytes / 10
     }
 
+    const fn keeps_size(&self) -> bool {
+        self.new.bytes >= self.old.bytes / 2
+    }
+
     /// Whether the application itself has replaced its files. `restart` is its first one since the
     /// capture. `is_usual`: it has replaced all of them before, without a restart.
     fn is_rewritten(&self, restart: Option<Timestamp>, is_usual: bool) -> bool {
@@ -75,10 +84,11 @@ impl Evidence {
             Some(oldest) => restart.is_none_or(|restart| oldest < restart),
             None => self.old.files <= FEW_FILES,
         };
-        let keeps_size = self.new.bytes >= self.old.bytes / 2;
+        let keeps_size = self.keeps_size();
         let is_rotated = is_most(self.in_same) && self.gone > 0;
         self.new.files > 0
             && !is_most(self.in_recreated)
+            && !is_most(self.outdated)
             && (outlasts_restart && (keeps_size || is_rotated)
                 || keeps_size && (is_rotated || is_usual))
     }
@@ -114,7 +124,7 @@ fn compare(
     tree: &Tree,
     standby: &File,
     index: &Index,
-    known: Timestamp,
+    (captured_at, known): (Timestamp, Timestamp),
 ) -> Result<BTreeMap<String, Evidence>> {
     let (mut olds, mut news) = (Entries::of(standby)?, index.entries()?);
     let mut all = BTreeMap::<String, Evidence>::new();
@@ -161,7 +171,12 @@ fn compare(
                 Some(born) => born <= known || Some(born) <= modified.map(|at| time(at.0, at.1)),
                 None => modified.is_some_and(|at| at.0 == new.meta.modified.0),
             };
-            if has_survived {
+            // A file that the capture has seen cannot have been different since before it.
+            let is_outdated = born.is_some()
+                && modified.is_some_and(|at| at.0 != new.meta.modified.0)
+                && time(new.meta.modified.0, 0).plus_millis(SKEW_MILLIS) < captured_at;
+            evidence.outdated += u64::from(is_outdated);
+            if has_survived && !is_outdated {
                 evidence.survivors.add(new);
             }
             evidence.oldest = evidence.oldest.into_iter().chain(born).min();
@@ -209,20 +224,21 @@ impl Guard {
             return Ok(());
         };
         let known = order.arrived_at.unwrap_or(captured_at).max(captured_at);
-        let mut suspects = compare(tree, standby, index, known)?;
-        let is_void = suspects.values().all(|one| one.new.files == 0);
+        let mut suspects = compare(tree, standby, index, (captured_at, known))?;
+        // A spool that has run empty ends its alarm when it has filled again.
+        let is_void = suspects.values().all(|one| one.new.files == 0)
+            || raised.is_some() && suspects.values().any(|one| !one.keeps_size());
         suspects.retain(|_, one| !one.is_intact());
+        let is_last_pass = matches!(order.task, Task::Final(_));
         let has_restarted = |state: &State| {
             let starts = state.order.as_ref().and_then(|order| order.starts.as_ref());
-            !self.has_captured
-                || state.sidecar_lost.is_some()
-                || starts.is_some_and(BTreeSet::is_empty)
-                || restart(state, captured_at).is_some()
+            let is_down = state.sidecar_lost.is_some() || starts.is_some_and(BTreeSet::is_empty);
+            !self.has_captured || is_down && !is_last_pass || restart(state, captured_at).is_some()
         };
         let is_unusual = suspects
             .iter()
             .any(|(name, one)| !one.is_rewritten(Some(known), self.rewritten.contains(name)));
-        let patience = if is_unusual && !is_void && order.starts.is_some() {
+        let patience = if is_unusual && !is_void && !is_last_pass && order.starts.is_some() {
             NOTICE_TIME
         } else {
             Duration::ZERO

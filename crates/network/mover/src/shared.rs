@@ -192,7 +192,7 @@ impl Shared {
                 |order: &Order| order.alarm.as_ref().is_some_and(|one| one.is_accepted);
             let last_start = |order: &Order| order.starts.as_ref()?.last().copied();
             state.is_due |= is_accepted(&order) && !is_accepted(&old)
-                || last_start(&order) > last_start(&old)
+                || last_start(&order) > last_start(&old) && state.missed.is_none()
                 || order.refresh != old.refresh;
             if old.secret != order.secret {
                 state.done.take_if(|task| matches!(task, Task::Final(_)));

@@ -120,7 +120,12 @@ impl Step<'_> {
             && (app.needs.kinds.contains("batch/v1/CronJob") || !app.status.jobs.is_empty());
         let hold = Some(now.plus_millis(limit.as_millis() as i64));
         let is_over = transfer.holds_until.map(|until| now > until);
-        let holds_until = match (gate(app, self.memory, self.world, transfer), is_over) {
+        let gate = gate(app, self.memory, self.world, transfer);
+        // A pod that restarts late in a long copy gets the whole time, too.
+        if let (Gate::Open, Some(pace)) = (&gate, &mut self.memory.transfers.pace) {
+            pace.begun = self.world.steady();
+        }
+        let holds_until = match (gate, is_over) {
             (Gate::Outdated(names), _) => {
                 return Err(format!(
                     "{names} works only with pods of an earlier revision, and those would not start again on its data. Apply a corrected version, or roll back"

@@ -115,11 +115,17 @@ fn old_volumes(app: &StoredApp, world: &dyn World) -> Option<Transfer> {
     })
 }
 
+/// Orders standbys. A successor of one with an alarm has captured the emptied volumes.
+fn worth(app: &StoredApp, memory: &Memory, standby: &Transfer) -> (bool, Option<Timestamp>) {
+    let has_alarm = standby.alarm.as_ref().is_some_and(|one| !one.is_accepted);
+    (has_alarm, captured_at(app, memory, standby))
+}
+
 /// The standby with the newest capture. There are two while one replaces the other.
 pub(super) fn refreshed<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Transfer> {
     let all = app.assigned()?.transfers.iter();
     let standbys = all.filter(|one| one.refresh.is_some());
-    standbys.max_by_key(|one| captured_at(app, memory, one))
+    standbys.max_by_key(|one| worth(app, memory, one))
 }
 
 /// The same, or the old volumes of the last move if their data is newer.
@@ -127,7 +133,7 @@ pub(super) fn newest(app: &StoredApp, memory: &Memory, world: &dyn World) -> Opt
     let all = old_volumes(app, world)
         .into_iter()
         .chain(refreshed(app, memory).cloned());
-    all.max_by_key(|one| captured_at(app, memory, one))
+    all.max_by_key(|one| worth(app, memory, one))
 }
 
 /// Notes in the next assignment when the old volumes are no longer the standby.

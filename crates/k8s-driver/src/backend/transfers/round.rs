@@ -4,10 +4,12 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use krake_driver::{BackendError, Code, Side, TransferOrder};
+use krake_model::Timestamp;
 use krake_model::transfer::Stage;
 use krake_mover::control::{Order, Task};
 use krake_workload::data::mounted_by;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tracing::debug;
 
@@ -21,7 +23,7 @@ use crate::movers::pods::{
 use crate::movers::policies::{self, POLICY};
 use crate::movers::report::Answer;
 use crate::movers::security::Confinement;
-use crate::movers::volumes::{first_user, neighbour, users};
+use crate::movers::volumes::{first_user, neighbour, starts, users};
 use crate::movers::{
     MANUAL, Note, TRANSFER, busy, is_deleted, name_of, named, noted, refused, transfer_of,
 };
@@ -269,7 +271,11 @@ impl<'a> Round<'a> {
                 "pod `{name}` has the name of a mover; delete it"
             )));
         }
-        if is_deleted(pod) || mover.replaces(pod, wanted.as_ref().ok()) {
+        // The disk may have been mounted again for the application, and the sender does not see that.
+        let last_start = starts(&users(&self.pods, |one| names.contains(one))).pop_last();
+        let is_stale = order.transfer.alarm.is_some()
+            && last_start > Timestamp::deserialize(&pod["metadata"]["creationTimestamp"]).ok();
+        if is_deleted(pod) || is_stale || mover.replaces(pod, wanted.as_ref().ok()) {
             self.inner.discard(PODS, pod).await?;
         } else if is_running(pod) {
             return Ok(Some(pod));
@@ -285,8 +291,10 @@ impl<'a> Round<'a> {
         for claim in claims {
             let name = name_of(claim);
             match first_user(&self.pods, name) {
-                // The move may be the remedy for a pod that cannot start here.
-                Some(pod) if is_move && age(pod) > MOUNT_SECONDS => {}
+                // A move may be the remedy for this pod, and a claim that is older has had another.
+                Some(pod)
+                    if age(pod) > MOUNT_SECONDS
+                        && (is_move || age(claim) - MOUNT_SECONDS > age(pod)) => {}
                 Some(pod) if age(pod) > PATIENCE_SECONDS => {
                     return Err(busy(format!(
                         "the mover waits until pod `{}` has mounted claim `{name}`",

@@ -12,7 +12,9 @@ use serde::Deserialize as _;
 use super::round::Round;
 use crate::backend::instances::labelled;
 use crate::movers::pods::address_of;
-use crate::movers::volumes::{of_custom_kind, shapes, source_of, starts, users, writers};
+use crate::movers::volumes::{
+    first_user, of_custom_kind, shapes, source_of, starts, users, writers,
+};
 use crate::movers::{ARRIVED, MANUAL, busy, is_deleted, name_of, refused, report, sidecar};
 
 /// The volumes of an application, and what keeps the stage from being done.
@@ -120,6 +122,13 @@ impl Round<'_> {
             .then(|| busy("the application has no bound claim at this site"));
         if !matches!(stage, Stage::Standby | Stage::Fencing | Stage::Precopy) {
             return Ok((volumes, obstacle));
+        }
+        // The claim of a new replica is empty until its pod starts, and must not hold up the others.
+        let known = &self.order.transfer.volumes;
+        if stage != Stage::Precopy && !known.is_empty() {
+            volumes.retain(|name, _| {
+                known.contains_key(name) || first_user(&self.pods, name).is_none()
+            });
         }
         let is_created = |claim: &str| source_of(&workload.components, claim).is_some();
         let related = self.inner.data_of_operators(workload.uid).await?;

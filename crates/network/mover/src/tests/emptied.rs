@@ -131,3 +131,46 @@ fn files_that_a_move_has_brought_are_not_new() {
         .sender
         .until(|one| one.is_done && one.alarm.is_none());
 }
+
+#[test]
+fn an_older_disk_with_the_same_names_raises_an_alarm() {
+    let mut parts = Part::standbys::<1>();
+    let (volume, older) = (
+        parts[0].sender.volume.clone(),
+        parts[0].sender.directory.path().join("older"),
+    );
+    change(&older, "db=8192");
+    fs::File::open(older.join("db"))
+        .unwrap()
+        .set_modified(UNIX_EPOCH)
+        .unwrap();
+    change(&volume, "db=8192");
+    capture(&mut parts);
+    parts[0].sender.restart();
+    fs::rename(older.join("db"), volume.join("db")).unwrap();
+    assert!(
+        parts[0]
+            .sender
+            .until(|one| one.is_done || one.alarm.is_some())
+            .alarm
+            .is_some()
+    );
+}
+
+#[test]
+fn a_little_new_data_does_not_end_the_alarm_of_a_running_application() {
+    let mut parts = Part::standbys::<1>();
+    change(&parts[0].sender.volume, "db=90000");
+    capture(&mut parts);
+    let sender = &parts[0].sender;
+    change(&sender.volume, "-db");
+    sender.until(|one| one.alarm.is_some());
+    change(&sender.volume, "db=4096");
+    let passes = sender.status().progress.passes;
+    assert!(
+        sender
+            .until(|one| one.progress.passes > passes + 6)
+            .alarm
+            .is_some()
+    );
+}

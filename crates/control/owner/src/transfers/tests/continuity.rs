@@ -64,7 +64,13 @@ fn a_job_that_has_ended_runs_again_only_on_empty_volumes() {
     for has_failed in [false, true] {
         let mut play = with_jobs(json!({}));
         match has_failed {
-            true => play.lacks(1, &[unready("Job/seed", Failed)]),
+            true => play.lacks(
+                1,
+                &[Unready {
+                    digest: Some(play.app.outline.runs[0].digest.clone()),
+                    ..unready("Job/seed", Failed)
+                }],
+            ),
             false => play.end_jobs(),
         }
         play.ask("site2", "copy");
@@ -138,6 +144,8 @@ fn a_revision_whose_first_hook_has_failed_has_not_run() {
     let mut play = database(json!({}));
     play.revise("second");
     play.runs_at(1);
+    // An owner of version 0.6 notes no revision.
+    play.app.assign.as_mut().unwrap().0.carry_over.lineage = None;
     play.revise("third");
     play.lacks(
         1,

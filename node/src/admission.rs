@@ -334,6 +334,9 @@ impl Admission for KrakeAdmission {
             volumes::PLURAL => {
                 volumes::protection(object).map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
             }
+            "applications" => {
+                transfers::protection(object).map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
+            }
             "sites" => (self.may_leave)(name).map_err(ApiError::forbidden),
             "namespaces" => namespaces::admit_delete(name, (self.app_in)(name).as_deref()),
             _ => Ok(()),

@@ -2,8 +2,10 @@
 
 use krake_answers::transfers::size;
 use krake_model::application::{ApplicationStatus, Pin, PinVolumes};
+use krake_model::{AppKey, loss};
 use krake_owner::world::World;
 use krake_workload::data::{Claims, copying, follows};
+use krake_workload::list;
 use serde_json::Value;
 
 use crate::kinds::manifests_of;
@@ -72,6 +74,19 @@ pub(super) fn refusal(
         ),
         _ => return None,
     })
+}
+
+/// Why an Application cannot be deleted: its standby would go with it.
+pub(super) fn protection(object: &Value) -> Option<String> {
+    let (metadata, status) = (&object["metadata"], &object["status"]);
+    let confirmed = loss::confirmed(object);
+    let is_open = list(status, "losses")
+        .iter()
+        .any(|one| confirmed.iter().all(|id| one["id"] != *id));
+    let name = AppKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?).argument();
+    (is_open && loss::looks_lost(object)).then(|| format!(
+        "the standby of {name} may have the only copy of its data, and would be deleted. First restore it with `krakectl move {name} --use-standby`, or give it up with `krakectl confirm {name}`"
+    ))
 }
 
 /// Why no backend of a site takes part in transfers.

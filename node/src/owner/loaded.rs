@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use krake_consensus::Entry;
-use krake_model::{AppKey, ApplicationSpec, GroupId, Revision, Timestamp};
+use krake_model::{AppKey, ApplicationSpec, GroupId, Revision, Timestamp, plain};
 use krake_owner::slots::Slots;
 use krake_owner::{RevisionSummary, StoredApp};
 use krake_spec::constraint::Constraint;
 use krake_spec::definitions::Definitions;
 use krake_spec::{Defaults, resolve};
 use krake_workload::history::History;
+use krake_workload::shipped::has_ended;
+use krake_workload::title;
 use serde::Deserialize;
 use serde_json::Value;
 use tracing::warn;
@@ -55,6 +57,7 @@ impl Loaded {
     /// anywhere.
     fn read_rest(self, federation: &Federation, group: GroupId) -> Option<Self> {
         let mut loaded = self.read_first_slot(federation, group)?;
+        loaded.app.shown_running = shown_running(&federation.catalog, &loaded.app);
         loaded.app.neighbours = slots::neighbours(&federation.catalog, &loaded.app);
         let before = loaded.several.take();
         if slots::is_coordinated(&federation.catalog, &loaded.app) {
@@ -188,6 +191,19 @@ fn read(
         ))
     });
     Some(stored)
+}
+
+/// The plain Jobs and Pods that do not show an end, while the application's volumes are copied.
+fn shown_running(catalog: &Catalog, app: &StoredApp) -> Vec<String> {
+    let is_moving = app.app.name == plain::APP && app.status.transfer.is_some();
+    let plurals = ["jobs", "pods"].into_iter().filter(|_| is_moving);
+    let all = plurals.flat_map(|plural| {
+        let prefix = records::object_key(plural, &app.app.namespace, "");
+        catalog.read_all::<Value>(catalog.group_of(&app.app), &prefix)
+    });
+    all.filter(|(_, one, _)| !has_ended(one))
+        .map(|(_, one, _)| title(&one))
+        .collect()
 }
 
 /// The revisions of an application, or of the Helm releases among its plain objects.

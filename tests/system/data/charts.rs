@@ -237,6 +237,10 @@ fn redis(net: &Testnet) {
     release.recovers();
 
     redis_loses_its_disk(&release);
+    refused(
+        &release.user.ctl("delete app objects -n redis"),
+        &["only copy of its data"],
+    );
     release.ctl("confirm");
     release.recovers();
 }

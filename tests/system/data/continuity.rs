@@ -109,6 +109,8 @@ fn plain_jobs_end_before_the_stop_or_start_after_the_move(net: &Testnet) {
     in_store(app, FIRST, "touch /data/go");
     app.runs_only_at(OTHER);
     is_suspended(OTHER, "false");
+    let shown = node(net).get(&["jobs", "migrate", "-n", "lab"]).unwrap();
+    assert_eq!(shown["status"]["succeeded"], 1);
     assert_eq!(
         cluster(net, OTHER, "get jobs -n lab -o name"),
         "job.batch/late\n"

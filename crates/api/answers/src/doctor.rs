@@ -214,7 +214,7 @@ pub fn of_containers(placement: &Value) -> Option<Finding> {
         let (app, site) = (format!("{namespace}/{name}"), copy["site"].as_str()?);
         let finding = Finding::new(
             format!("{app} is not ready at {site}: {message}"),
-            format!("`krakectl logs {app}` shows its output; check its image and its command, or go back with `krakectl rollout undo {app}`"),
+            format!("`krakectl logs {app}` shows its output; check its image and its command, or go back with `krakectl rollout undo {app}`, unless this revision has converted its data"),
         );
         Some(finding.of(&app).at(site).since(&copy["since"]))
     })

@@ -2,8 +2,7 @@
 
 use krake_model::Timestamp;
 use krake_model::transfer::{
-    COPY_FAILED, DATA_LOOKS_LOST, DATA_MOVED, STANDBY_CURRENT, Stage, StandbyStatus, TOO_SLOW,
-    TransferStatus,
+    COPY_FAILED, DATA_MOVED, STANDBY_CURRENT, Stage, StandbyStatus, TOO_SLOW, TransferStatus,
 };
 use krake_workload::list;
 use serde::Deserialize as _;
@@ -68,11 +67,6 @@ pub fn too_slow(app: &Value) -> Option<&str> {
 /// Why the standby of an Application is missing, or about to be too old.
 pub fn standby_trouble(app: &Value) -> Option<&str> {
     unmet(app, STANDBY_CURRENT)?["message"].as_str()
-}
-
-/// Whether the standby of an Application may have the only data.
-pub fn looks_lost(app: &Value) -> bool {
-    unmet(app, STANDBY_CURRENT).is_some_and(|one| one["reason"] == DATA_LOOKS_LOST)
 }
 
 /// The objects that are not ready, if none of them was ready before the last move either.

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use krake_model::loss::looks_lost;
 use krake_model::plain::APP;
 use krake_model::volume::KEEP_VOLUMES;
 use krake_workload::pods::spec_in;
@@ -56,7 +57,8 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
     // The API notes each client that writes an object. The settings of a user outlast the objects.
     let is_written = old["metadata"].get("managedFields").is_some();
     let mut new = old.clone();
-    if own.next().is_none() && (contents.is_deleted || !is_written) {
+    // The standby goes with the Application.
+    if own.next().is_none() && (contents.is_deleted || !is_written) && !looks_lost(old) {
         new["metadata"]["deletionTimestamp"] = now.into();
         // Deleted claims are gone by now. Those of StatefulSets stay, as they do in a cluster.
         new["metadata"]["annotations"][KEEP_VOLUMES] = "true".into();
@@ -204,6 +206,15 @@ mod tests {
         assert_eq!(manifests_of(&settle(&mut contents)).len(), 2);
         contents.objects.pop();
         assert!(is_deleted(&settle(&mut contents)));
+    }
+
+    #[test]
+    fn the_application_outlasts_its_objects_while_its_standby_has_the_only_data() {
+        let mut contents = with_pod();
+        let mut application = settle(&mut contents);
+        application["status"] = json!({"conditions": [{"reason": "DataLooksLost"}]});
+        (contents.objects, contents.application) = (Vec::new(), Some(application));
+        assert!(!is_deleted(&settle(&mut contents)));
     }
 
     #[test]

@@ -92,7 +92,7 @@ mod tests {
         let read: CarryOver = serde_json::from_value(stored.clone()).unwrap();
         assert_eq!(json!(read), stored);
         let stored = json!({"id": "1", "from": site, "to": site, "stage": "Fencing", "stops": 1,
-            "kept": left, "holdsUntil": at,
+            "kept": left, "succeeds": left, "holdsUntil": at,
             "alarm": {"claims": ["data"], "capturedAt": at, "isAccepted": false}});
         let read: Transfer = serde_json::from_value(stored.clone()).unwrap();
         assert_eq!(json!(read), stored);

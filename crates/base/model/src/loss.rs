@@ -54,6 +54,12 @@ pub fn confirmation(app: &Value) -> Option<Value> {
     Some(json!({"metadata": {"annotations": {CONFIRMED_LOSS: ids.join(",")}}}))
 }
 
+/// Whether the standby of an Application may have the only data.
+pub fn looks_lost(app: &Value) -> bool {
+    let mut conditions = app["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.any(|one| one["reason"] == crate::transfer::DATA_LOOKS_LOST)
+}
+
 /// The ids of the losses that the user of an Application has confirmed.
 pub fn confirmed(app: &Value) -> Vec<String> {
     let ids = app["metadata"]["annotations"][CONFIRMED_LOSS].as_str();

@@ -98,6 +98,9 @@ pub struct Transfer {
     /// Set while the standby may have the only data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alarm: Option<Alarm>,
+    /// The old volumes that are the standby until this one has a capture.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub succeeds: Option<Left>,
     /// Set if it copies nothing, because the application returns to these volumes at `to`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Left>,

@@ -1,8 +1,7 @@
 //! `confirm`: accepts that an application has started without its data.
 
 use clap::Args;
-use krake_answers::transfers::looks_lost;
-use krake_model::loss::confirmation;
+use krake_model::loss::{confirmation, looks_lost};
 
 use super::report::Outcome;
 use super::session::Session;

@@ -76,6 +76,8 @@ pub struct StoredApp {
     pub may_use_kept: bool,
     /// Its revisions, as messages name them, and when they were written. Only for a standby.
     pub written: Vec<(String, Timestamp)>,
+    /// The plain Jobs and Pods whose objects show no end yet. Only during a move with data.
+    pub shown_running: Vec<String>,
     /// How it is reached. `None` if the node has not worked that out yet.
     pub reach: Option<Reach>,
     /// The other namespaces in its full names that offer a Service to its own.
@@ -138,6 +140,7 @@ impl StoredApp {
             unowned: Vec::new(),
             may_use_kept: true,
             written: Vec::new(),
+            shown_running: Vec::new(),
             reach: None,
             callees: BTreeSet::new(),
             neighbours: Neighbours::new(),

@@ -126,6 +126,7 @@ fn draft(app: &StoredApp, world: &dyn World, from: &Target, to: &Target) -> Tran
         variant: variant_at(app, world, to),
         holds_until: None,
         alarm: None,
+        succeeds: None,
         kept: None,
     }
 }
@@ -230,7 +231,11 @@ impl Step<'_> {
                 // have lost.
                 lost.retain(|name, old| {
                     let is_replaced = |new: &Shape| !old.id.is_empty() && new.id != old.id;
-                    has_data && report.volumes.get(name).map_or(!is_up, is_replaced)
+                    has_data
+                        && report
+                            .volumes
+                            .get(name)
+                            .map_or(!is_up || transfer.alarm.is_some(), is_replaced)
                 });
                 transfer.volumes.extend(lost);
                 transfer.variant = variant_at(app, self.world, &transfer.to);

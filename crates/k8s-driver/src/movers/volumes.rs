@@ -179,6 +179,17 @@ pub(crate) fn starts(pods: &[&Value]) -> BTreeSet<Timestamp> {
         .collect()
 }
 
+/// Whether one of these pods has restarted since their volumes arrived, or has replaced another.
+pub(crate) fn has_restarted(pods: &[&Value], arrived_at: Timestamp) -> bool {
+    /// The first pods are created within this time.
+    const START_MILLIS: i64 = 6000;
+    pods.iter().any(|pod| {
+        let created = Timestamp::deserialize(&pod["metadata"]["creationTimestamp"]).ok();
+        created > Some(arrived_at.plus_millis(START_MILLIS))
+            || containers(pod).any(|one| one["restartCount"].as_u64() > Some(0))
+    })
+}
+
 fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     let fields = ["initContainerStatuses", "containerStatuses"].into_iter();
     fields.flat_map(|field| list(&pod["status"], field))

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use krake_model::Timestamp;
-use krake_model::transfer::{Alarm, Problem, Progress, Refresh};
+use krake_model::transfer::{Alarm, Left, Problem, Progress, Refresh};
 use serde::{Deserialize, Serialize};
 
 /// Where a mover takes orders.
@@ -57,6 +57,10 @@ pub struct Order {
     /// For a sender: when a transfer brought the volumes here, and so created all of their files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub arrived_at: Option<Timestamp>,
+    /// For a sender: the volumes that are the standby until its first capture, if a pod has
+    /// restarted since it arrived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub succeeds: Option<Left>,
     /// For a sender: the alarm that the owner has stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alarm: Option<Alarm>,

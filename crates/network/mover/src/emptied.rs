@@ -23,6 +23,8 @@ use crate::shared::{Shared, State};
 
 /// How long the driver may take to report the restart of a container.
 const NOTICE_TIME: Duration = Duration::from_secs(5);
+/// The same when the sender is new, too: a kubelet that has just started reports its pods late.
+const BOOT_TIME: Duration = Duration::from_secs(15);
 /// An application changes no more files than this without leaving one of them untouched.
 const FEW_FILES: u64 = 16;
 /// How far the clock of a file system may be behind that of the first sender.
@@ -102,6 +104,17 @@ fn time(seconds: i64, nanos: u32) -> Timestamp {
     )
 }
 
+fn volume_of(path: &[u8]) -> String {
+    let mut names = path.split(|byte| *byte == SEPARATOR);
+    String::from_utf8_lossy(names.next().unwrap_or_default()).into_owned()
+}
+
+/// The directory of a file, unless that is the root. The root outlasts the deletion of all files.
+fn subdirectory(path: &Bytes) -> Option<Bytes> {
+    let directory = path.slice(..path.iter().rposition(|byte| *byte == SEPARATOR)?);
+    directory.contains(&SEPARATOR).then_some(directory)
+}
+
 /// When a file was created. `None`: the file system does not tell, or the file is gone.
 fn birth(tree: &Tree, path: &[u8]) -> Option<Timestamp> {
     let path = Vec::from_iter(
@@ -128,7 +141,7 @@ fn compare(
 ) -> Result<BTreeMap<String, Evidence>> {
     let (mut olds, mut news) = (Entries::of(standby)?, index.entries()?);
     let mut all = BTreeMap::<String, Evidence>::new();
-    let mut parent = (Bytes::new(), None);
+    let mut parent = (None, None);
     while let Some(path) = [&olds.next, &news.next]
         .into_iter()
         .flatten()
@@ -138,27 +151,15 @@ fn compare(
         let has_data = |one: &Entry| matches!(one.kind, Kind::File { size: 1.., .. });
         let old = olds.next_if(|next| next == path)?.filter(has_data);
         let new = news.next_if(|next| next == path)?.filter(has_data);
-        let volume = path
-            .split(|byte| *byte == SEPARATOR)
-            .next()
-            .unwrap_or_default();
-        let evidence = all
-            .entry(String::from_utf8_lossy(volume).into_owned())
-            .or_default();
+        let evidence = all.entry(volume_of(&path)).or_default();
         if let Some(old) = &old {
             evidence.old.add(old);
             evidence.gone += u64::from(new.is_none());
             evidence.equal += u64::from(new.as_ref().is_some_and(|new| new.kind == old.kind));
-            let directory = path.slice(
-                ..path
-                    .iter()
-                    .rposition(|byte| *byte == SEPARATOR)
-                    .unwrap_or(0),
-            );
+            let directory = subdirectory(&path);
             if parent.0 != directory {
-                // The root of a volume outlasts the deletion of its files, so it proves nothing.
-                let born = birth(tree, &directory).filter(|_| directory != volume);
-                parent = (directory, born);
+                parent.1 = directory.as_ref().and_then(|path| birth(tree, path));
+                parent.0 = directory;
             }
             evidence.in_same += u64::from(parent.1.is_some_and(|born| born <= known));
             evidence.in_recreated += u64::from(parent.1 > Some(known));
@@ -238,12 +239,15 @@ impl Guard {
         let is_unusual = suspects
             .iter()
             .any(|(name, one)| !one.is_rewritten(Some(known), self.rewritten.contains(name)));
-        let patience = if is_unusual && !is_void && !is_last_pass && order.starts.is_some() {
-            NOTICE_TIME
-        } else {
-            Duration::ZERO
-        };
-        if !shared.wait(patience, has_restarted) && !is_void {
+        if is_unusual && !is_void && !is_last_pass && order.starts.is_some() {
+            let patience = if self.has_captured {
+                NOTICE_TIME
+            } else {
+                BOOT_TIME
+            };
+            shared.wait(patience, |state| restart(state, captured_at).is_some());
+        }
+        if !has_restarted(&shared.lock()) && !is_void {
             self.rewritten.extend(suspects.into_keys());
             return Ok(());
         }
@@ -255,19 +259,61 @@ impl Guard {
                 .is_some_and(|raised| raised.claims.contains(name))
                 || !one.is_rewritten(restart(&state, captured_at), self.rewritten.contains(name))
         });
-        if suspects.is_empty() {
-            return Ok(());
-        }
-        let claims = Vec::from_iter(suspects.into_keys());
-        let message = format!(
-            "the data of claim `{}` looks lost, so the standby keeps its capture. `krakectl move --use-standby` restores it; to give it up, remove `spec.standby` and add it again",
-            claims.join("`, `")
-        );
-        state.alarm = Some(Alarm {
-            claims: claims.into_iter().collect(),
-            captured_at,
-            is_accepted: false,
-        });
-        Err(permanent(message))
+        raise(&mut state, suspects.into_keys().collect(), captured_at)
     }
+}
+
+/// Fails if a first capture must not take the place of the old volumes of a move. There is no listing
+/// of these, so a volume passes if anything shows that it has arrived with that move.
+pub(crate) fn judge_first(shared: &Shared, tree: &Tree, index: &Index) -> Result<()> {
+    let order = shared.order().unwrap_or_default();
+    let known = order
+        .arrived_at
+        .or(order.succeeds.as_ref().map(|left| left.at));
+    let Some(known) = known.filter(|_| order.alarm.is_none_or(|one| !one.is_accepted)) else {
+        return Ok(());
+    };
+    let (mut entries, mut changed, mut proven) =
+        (index.entries()?, BTreeSet::new(), BTreeSet::new());
+    while let Some(entry) = entries.next_if(|_| true)? {
+        let (volume, directory) = (volume_of(&entry.path), subdirectory(&entry.path));
+        let modified = time(entry.meta.modified.0, entry.meta.modified.1);
+        let has_arrived = || {
+            birth(tree, &entry.path).unwrap_or(modified) <= known
+                || directory
+                    .and_then(|path| birth(tree, &path))
+                    .is_some_and(|born| born <= known)
+        };
+        if entry.size() > 0 && !proven.contains(&volume) && has_arrived() {
+            proven.insert(volume);
+        } else if modified > known {
+            changed.insert(volume);
+        }
+    }
+    let suspects = &changed - &proven;
+    let succeeded = |state: &State| state.order.as_ref()?.succeeds.clone();
+    shared.wait(BOOT_TIME, |state| {
+        suspects.is_empty() || succeeded(state).is_some()
+    });
+    let mut state = shared.lock();
+    succeeded(&state).map_or(Ok(()), |left| {
+        raise(&mut state, &suspects & &left.claims, left.at)
+    })
+}
+
+/// Fails with an alarm, unless there are no such claims.
+fn raise(state: &mut State, claims: BTreeSet<String>, captured_at: Timestamp) -> Result<()> {
+    if claims.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "the data of claim `{}` looks lost, so the standby keeps its capture. `krakectl move --use-standby` restores it; to give it up, remove `spec.standby` and add it again",
+        Vec::from_iter(claims.iter().map(String::as_str)).join("`, `")
+    );
+    state.alarm = Some(Alarm {
+        claims,
+        captured_at,
+        is_accepted: false,
+    });
+    Err(permanent(message))
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::Change;
 use crate::control::Task;
-use crate::emptied::Guard;
+use crate::emptied::{Guard, judge_first};
 use crate::files::{self, Tree};
 use crate::index::{self, Builder, Hash, Index, Item};
 use crate::link::{Link, Purpose};
@@ -260,11 +260,12 @@ impl Sender {
     }
 
     fn judge(&mut self, session: &Session) -> Result<()> {
-        let committed = session.holdings.committed;
-        committed.map_or(Ok(()), |at| {
-            self.guard
-                .judge(&self.shared, (&self.tree, &self.index), at)
-        })
+        match session.holdings.committed {
+            Some(at) => self
+                .guard
+                .judge(&self.shared, (&self.tree, &self.index), at),
+            None => judge_first(&self.shared, &self.tree, &self.index),
+        }
     }
 
     fn max_pause(&self) -> Option<Duration> {

@@ -194,6 +194,7 @@ impl Shared {
             state.is_due |= is_accepted(&order) && !is_accepted(&old)
                 || last_start(&order) > last_start(&old) && state.missed.is_none()
                 || order.refresh != old.refresh;
+            state.missed.take_if(|_| order.refresh != old.refresh);
             if old.secret != order.secret {
                 state.done.take_if(|task| matches!(task, Task::Final(_)));
             }

@@ -1,13 +1,11 @@
 //! Applications that lack their data, or that a drained site still runs.
 
-use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
+use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA, looks_lost};
 use krake_model::transfer::{DATA_MOVED, STANDBY_CURRENT, Stage};
 use serde_json::Value;
 
 use super::{APPLICATIONS_MAX, Finding, Severity};
-use crate::transfers::{
-    activity, failure, looks_lost, standby_of, standby_trouble, too_slow, transfer_of,
-};
+use crate::transfers::{activity, failure, standby_of, standby_trouble, too_slow, transfer_of};
 
 /// The field of a condition with the time at which it got its status.
 const CHANGED: &str = "lastTransitionTime";
@@ -67,7 +65,10 @@ pub fn of_transfers(app: &Value) -> Vec<Finding> {
         .map(|why| {
             let finding = Finding::new(
                 format!("the standby of {name} is not current: {why}"),
-                "a loss of its site may cost more than standby.maxLoss: see docs/databases.md",
+                match standby_of(app).and_then(|one| one.captured_at).filter(|_| app["status"]["phase"] == "Lost") {
+ Some(at) => format!("wait for its site, or start with the data from {}: `krakectl move {name} --use-standby`", at.to_seconds_string()),
+ None => "a loss of its site may cost more than standby.maxLoss: see docs/databases.md".to_owned(),
+},
             );
             let ends = items(app, "copies").chain([&app["status"]["standby"]]);
             let sites = ends

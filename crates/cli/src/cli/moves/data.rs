@@ -1,7 +1,8 @@
 //! Finds the sites for `move --cancel` and `move --use-standby`.
 
-use krake_answers::transfers::{looks_lost, span, standby_of, standby_trouble, transfer_of};
+use krake_answers::transfers::{span, standby_of, standby_trouble, transfer_of};
 use krake_model::AppKey;
+use krake_model::loss::looks_lost;
 use krake_model::transfer::Stage;
 use krake_workload::list;
 use serde_json::Value;

@@ -79,8 +79,10 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
     {
         return Progress::Failed(Box::new(failed_report(target, Some(object)).into()));
     }
-    if let (Goal::At(site), Some(why), false) = (goal, failure(object), reached) {
-        return Progress::Failed(Box::new(not_copied(target, site, why).into()));
+    if let (Goal::At(site), false) = (goal, reached)
+        && let Some(report) = not_moved(target, site, object)
+    {
+        return Progress::Failed(Box::new(report.into()));
     }
     if *goal == Goal::Running {
         let name = format!("{}/{}", target.namespace, target.name);
@@ -112,6 +114,22 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
     } else {
         Progress::NotYet
     }
+}
+
+/// The failure for a move that was given up or cancelled.
+fn not_moved(target: &Target, site: &str, app: &Value) -> Option<Report> {
+    failure(app)
+        .map(|why| not_copied(target, site, why))
+        .or_else(|| {
+            let pinned = app["spec"]["placement"]["pin"]["site"]
+                .as_str()
+                .filter(|at| *at != site)?;
+            let message = format!(
+                "the move to {site} was cancelled: {} is pinned to {pinned} now",
+                target.title()
+            );
+            Some(Report::new(Exit::Failed, "no-move", message))
+        })
 }
 
 /// The failure for an application without a suitable site, with the message of a condition.

@@ -26,6 +26,12 @@ pub(crate) fn open(app: &StoredApp) -> Option<(Loss, String)> {
     let (transfer, alarm) =
         all.find_map(|one| Some((one, one.alarm.as_ref().filter(|it| !it.is_accepted)?)))?;
     let (Transfer { from, to, .. }, name) = (transfer, app.app.argument());
+    let is_first = transfer
+        .succeeds
+        .iter()
+        .any(|left| left.at == alarm.captured_at);
+    let moved = app.carry_over()?.copied.as_ref().filter(|_| is_first);
+    let to = moved.map_or(to, |moved| &moved.from);
     let loss = Loss {
         id: loss_id(&transfer.id, alarm),
         data_at: to.clone(),

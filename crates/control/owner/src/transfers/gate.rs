@@ -19,7 +19,7 @@ const NAMED_MAX: usize = 5;
 /// What speaks against the stop. Each text names the objects.
 enum Gate {
     Open,
-    /// The site has not reported on the newest assignment.
+    /// The site has not reported on the newest assignment, or the plain objects do not show that yet.
     Unknown,
     /// Jobs or hooks have not ended.
     Runs(String),
@@ -78,7 +78,13 @@ fn gate(app: &StoredApp, memory: &Memory, world: &dyn World, transfer: &Transfer
     let closed = if waited > Some(app.policy.ready_timeout) || all.iter().any(Unready::withholds) {
         named(&is_at_stake).map(Gate::Outdated)
     } else {
-        named(&|one| one.state == UnreadyState::Starting || is_at_stake(one)).map(Gate::Starts)
+        // Helm waits for the object of a hook to show its end, and a removed copy reports none.
+        let is_unshown = app.outline.runs.iter().any(|run| {
+            report.completed.contains(&run.digest) && app.shown_running.contains(&run.title)
+        });
+        named(&|one| one.state == UnreadyState::Starting || is_at_stake(one))
+            .map(Gate::Starts)
+            .or(is_unshown.then_some(Gate::Unknown))
     };
     let runs = named(&|one| one.state == UnreadyState::Running).map(Gate::Runs);
     runs.or(closed).unwrap_or(Gate::Open)
@@ -122,7 +128,7 @@ impl Step<'_> {
         let is_over = transfer.holds_until.map(|until| now > until);
         let gate = gate(app, self.memory, self.world, transfer);
         // A pod that restarts late in a long copy gets the whole time, too.
-        if let (Gate::Open, Some(pace)) = (&gate, &mut self.memory.transfers.pace) {
+        if let (Gate::Open | Gate::Runs(_), Some(pace)) = (&gate, &mut self.memory.transfers.pace) {
             pace.begun = self.world.steady();
         }
         let holds_until = match (gate, is_over) {

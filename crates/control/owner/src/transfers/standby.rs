@@ -118,7 +118,8 @@ fn old_volumes(app: &StoredApp, world: &dyn World) -> Option<Transfer> {
 /// Orders standbys. A successor of one with an alarm has captured the emptied volumes.
 fn worth(app: &StoredApp, memory: &Memory, standby: &Transfer) -> (bool, Option<Timestamp>) {
     let has_alarm = standby.alarm.as_ref().is_some_and(|one| !one.is_accepted);
-    (has_alarm, captured_at(app, memory, standby))
+    let time = captured_at(app, memory, standby);
+    (has_alarm && time.is_some(), time)
 }
 
 /// The standby with the newest capture. There are two while one replaces the other.
@@ -136,7 +137,7 @@ pub(super) fn newest(app: &StoredApp, memory: &Memory, world: &dyn World) -> Opt
     all.max_by_key(|one| worth(app, memory, one))
 }
 
-/// Notes in the next assignment when the old volumes are no longer the standby.
+/// Notes in the next assignment whether the old volumes are still the standby.
 pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
     if let Some(left) = next
         .carry_over
@@ -147,6 +148,15 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
         let mut standbys = next.transfers.iter().filter(|one| one.refresh.is_some());
         left.is_standby &= app.policy.data.standby.is_some()
             && standbys.all(|one| captured_at(app, memory, one) < Some(left.at));
+    }
+    let left = next
+        .carry_over
+        .copied
+        .as_ref()
+        .and_then(|one| one.left.as_ref());
+    for one in &mut next.transfers {
+        let is_first = one.refresh.is_some() && captured_at(app, memory, one).is_none();
+        one.succeeds = left.filter(|left| left.is_standby && is_first).cloned();
     }
 }
 

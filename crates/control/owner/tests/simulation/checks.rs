@@ -333,6 +333,12 @@ impl Simulation {
                         .iter()
                         .any(|it| it.stage == Stage::Fencing)
                 });
+            // So does a move of an application that was down already.
+            let mut stopped = stored
+                .assigned()
+                .into_iter()
+                .flat_map(|one| &one.carry_over.unready);
+            let may_be_down = may_be_down || stopped.any(|one| one.mounts && !one.is_outdated);
             let serves = copies.iter().any(|copy| copy.serves(self.now));
             require(serves || may_be_down, || {
                 format!("I14: {app} has lost its working version: {status:?}")

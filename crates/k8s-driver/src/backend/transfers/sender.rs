@@ -13,7 +13,7 @@ use super::round::Round;
 use crate::backend::instances::labelled;
 use crate::movers::pods::address_of;
 use crate::movers::volumes::{
-    first_user, of_custom_kind, shapes, source_of, starts, users, writers,
+    first_user, has_restarted, of_custom_kind, shapes, source_of, starts, users, writers,
 };
 use crate::movers::{ARRIVED, MANUAL, busy, is_deleted, name_of, refused, report, sidecar};
 
@@ -69,17 +69,21 @@ impl Round<'_> {
             obstacle = Some(error);
             Vec::new()
         });
+        let arrived_at = usable
+            .iter()
+            .filter_map(|claim| {
+                Timestamp::deserialize(&claim["metadata"]["annotations"][ARRIVED]).ok()
+            })
+            .max();
         let order_of = |part: &str| {
             let mut own = Order {
                 receiver: order.doors.get(part).copied(),
                 alarm: transfer.alarm.clone(),
                 starts: transfer.refresh.map(|_| starts(&pods)),
-                arrived_at: usable
-                    .iter()
-                    .filter_map(|claim| {
-                        Timestamp::deserialize(&claim["metadata"]["annotations"][ARRIVED]).ok()
-                    })
-                    .max(),
+                arrived_at,
+                succeeds: transfer.succeeds.clone().filter(|left| {
+                    transfer.alarm.is_some() || has_restarted(&pods, arrived_at.unwrap_or(left.at))
+                }),
                 ..self.order_for(task)
             };
             if let Some((_, others)) = parts.split_first().filter(|(first, _)| first.0 == part) {

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use krake_model::transfer::Alarm;
+use krake_model::Epoch;
+use krake_model::transfer::{Alarm, Left};
 
 use super::trees::{assert_shows, describe, noise};
 use super::*;
@@ -173,4 +174,29 @@ fn a_little_new_data_does_not_end_the_alarm_of_a_running_application() {
             .alarm
             .is_some()
     );
+}
+
+#[test]
+fn the_first_capture_after_a_move_is_judged_by_what_has_arrived() {
+    for (arrived, later, is_lost) in [
+        (POSTGRES, "-pg pg/PG_VERSION=3", true),
+        ("db=900", "-db", true),
+        ("db=900", "db=9", false),
+        ("aof/7.base=900", "-aof/7.base aof/8.base=9", false),
+        ("", "", false),
+    ] {
+        let [mut part] = Part::standbys();
+        let sender = &mut part.sender;
+        change(&sender.volume, arrived);
+        sender.order.succeeds = Some(Left {
+            at: now(),
+            epoch: Epoch::default(),
+            claims: ["data".to_owned()].into(),
+            is_standby: true,
+        });
+        change(&sender.volume, later);
+        sender.begin(Task::Refresh);
+        let status = sender.until(|one| one.is_done || one.alarm.is_some());
+        assert_eq!(status.alarm.is_some(), is_lost, "{later}");
+    }
 }

@@ -527,7 +527,7 @@ impl Backend for KubernetesBackend {
             largest: room.largest,
             others: room.others,
             kinds,
-            real_names: inner.real_names().await,
+            real_names: inner.real_names().await?,
             begun: self.begun.load(Ordering::Relaxed),
         })
     }

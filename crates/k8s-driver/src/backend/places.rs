@@ -170,24 +170,26 @@ impl Inner {
     }
 
     /// The namespaces of the federation that have their real name here, or would get it.
-    pub(super) async fn real_names(&self) -> RealNames {
+    pub(super) async fn real_names(&self) -> Result<RealNames, BackendError> {
         let before = self.places.lock().surveyed.clone();
         if let Some((_, names)) = before
             .as_ref()
             .filter(|(at, _)| at.elapsed() < SURVEY_PAUSE)
         {
-            return names.clone();
+            return Ok(names.clone());
         }
         let found = match self.config.real_names.is_enabled() {
             true => self.list_namespaces(&ListParams::default()).await,
             false => self.own_namespaces().await,
         };
         let names = match (found, before) {
+            // An inventory that succeeded after this wait would hide the cluster's silence.
+            (Err(error), _) if error.code == Code::Unreachable => return Err(error),
             (Err(_), Some((_, names))) => names,
             (found, _) => (self.naming()).real_names(&self.judged(&found.unwrap_or_default())),
         };
         self.places.lock().surveyed = Some((Instant::now(), names.clone()));
-        names
+        Ok(names)
     }
 
     /// Lists namespaces, or else the projects that the node can see.

@@ -61,8 +61,8 @@ pub(crate) fn of_pod(status: &Value) -> Option<Trouble> {
         })
 }
 
-/// The same for a whole pod, whose Kubernetes node may have failed. Kubernetes then marks the pod as
-/// not ready, and leaves the last state of its containers.
+/// The same for a whole pod, whose Kubernetes node may have failed. Kubernetes then marks the pod
+/// as not ready, and leaves the last state of its containers.
 pub(crate) fn of_placed(pod: &Value) -> Option<Trouble> {
     let (status, conditions) = (&pod["status"], list(&pod["status"], "conditions"));
     let has = |kind: &str, value: &str| {

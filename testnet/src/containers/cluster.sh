@@ -80,7 +80,7 @@ follow() {
 volumes=/tmp/hostpath_pv
 provisioner() {
   follow persistentvolumeclaims '{{if and .metadata.annotations (not .spec.volumeName)
-    (eq .spec.volumeMode "Filesystem") (eq "krake.dev/testnet"
+    (eq .spec.volumeMode "Filesystem") (eq "krake-testnet"
       (print (index .metadata.annotations "volume.kubernetes.io/storage-provisioner")))}}
     {{- .metadata.namespace}} {{.metadata.name}} {{.metadata.uid}} {{.spec.storageClassName}} {{
       .spec.resources.requests.storage}} {{range .spec.accessModes}}{{.}},{{end}}{{"\n"}}{{end}}' |
@@ -89,7 +89,7 @@ provisioner() {
       kubectl create --validate=false --filename - <<END || true
 apiVersion: v1
 kind: PersistentVolume
-metadata: {name: pvc-$uid, annotations: {pv.kubernetes.io/provisioned-by: krake.dev/testnet}}
+metadata: {name: pvc-$uid, annotations: {pv.kubernetes.io/provisioned-by: krake-testnet}}
 spec:
   claimRef:
     {apiVersion: v1, kind: PersistentVolumeClaim, namespace: "$namespace", name: "$name", uid: $uid}
@@ -107,7 +107,7 @@ END
 # Deletes the provisioner's volumes after their claims, unless they are to be retained.
 reclaimer() {
   follow persistentvolumes '{{if and .metadata.annotations (eq .status.phase "Released")
-    (eq .spec.persistentVolumeReclaimPolicy "Delete") (eq "krake.dev/testnet"
+    (eq .spec.persistentVolumeReclaimPolicy "Delete") (eq "krake-testnet"
       (print (index .metadata.annotations "pv.kubernetes.io/provisioned-by")))}}
     {{- .metadata.name}}{{"\n"}}{{end}}' |
     while read -r name; do

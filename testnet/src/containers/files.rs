@@ -135,7 +135,7 @@ fn dns(cluster: &Cluster) -> String {
 fn objects(cluster: &Cluster) -> anyhow::Result<Value> {
     let mut class = crate::kube::storage_class();
     // This provisioner is a part of `cluster.sh`.
-    class["provisioner"] = "krake.dev/testnet".into();
+    class["provisioner"] = "krake-testnet".into();
     let mut items = vec![class];
     if cluster.has_guard {
         items.extend(serde_saphyr::from_multiple::<Value>(GUARD)?);

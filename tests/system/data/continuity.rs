@@ -1,4 +1,5 @@
-//! A move continues the same application, and its old volumes bring that back when the new site dies.
+//! A move continues the same application, and its old volumes bring that back when the new site
+//! dies.
 
 use krake_tests::apps::{ctl, node};
 use krake_tests::sealed::{User, holders};

@@ -212,7 +212,8 @@ mod tests {
     fn the_application_outlasts_its_objects_while_its_standby_has_the_only_data() {
         let mut contents = with_pod();
         let mut application = settle(&mut contents);
-        application["status"] = json!({"conditions": [{"reason": "DataLooksLost"}]});
+        application["status"] =
+            json!({"copies": [{}], "conditions": [{"reason": "DataLooksLost"}]});
         (contents.objects, contents.application) = (Vec::new(), Some(application));
         assert!(!is_deleted(&settle(&mut contents)));
     }

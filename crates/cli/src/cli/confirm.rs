@@ -37,8 +37,13 @@ pub async fn run(session: &Session, arguments: &ConfirmArgs) -> Outcome {
             false => session.ui.out(&effect)?,
         }
     }
+    let how = if looks_lost(&app) {
+        "with its volumes as they are"
+    } else {
+        "without its earlier data"
+    };
     session.client.merge(&path, &patch).await?;
-    session.ui.out(&format!(
-        "{title} confirmed: it continues without its earlier data"
-    ))
+    session
+        .ui
+        .out(&format!("{title} confirmed: it continues {how}"))
 }

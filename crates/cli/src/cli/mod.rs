@@ -128,7 +128,8 @@ async fn run(cli: &Cli, ui: Ui) -> Outcome<u8> {
         return done.map(|()| 0);
     }
     let mut global = cli.global.clone();
-    // Messages suggest these commands with NAMESPACE/NAME, and a sealed namespace has its own context.
+    // Messages suggest these commands with NAMESPACE/NAME, and a sealed namespace has its own
+    // context.
     if let Command::Move(moves::MoveArgs { app, .. })
     | Command::Confirm(confirm::ConfirmArgs { app })
     | Command::Start(start::StartArgs { app, .. })

@@ -330,8 +330,9 @@ pub(crate) fn manifests(
     manifests
 }
 
-/// Whether a plain Job or Pod that the site does not have yet waits for the end of a move with data.
-/// After the commit only hooks wait, because the other objects may need a Job to become ready.
+/// Whether a plain Job or Pod that the site does not have yet waits for the end of a move with
+/// data. After the commit only hooks wait, because the other objects may need a Job to become
+/// ready.
 fn is_deferred(manifest: &Value, assign: &Assigned, obeyed: Option<&Assignment>) -> bool {
     let is_arriving = assign.back.is_some() && assign.carry_over.copied.is_some();
     let waits =

@@ -1,4 +1,5 @@
-//! Volumes that no manifest uses now: they hold an application at their site, and can bring it back.
+//! Volumes that no manifest uses now: they hold an application at their site, and can bring it
+//! back.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,8 @@ fn is_uninstalled(app: &StoredApp, kept: &VolumeSpec) -> bool {
     kept.volume.bound && (is_own || app.is_composed && keeping.is_left_to(app.uid))
 }
 
-/// Keeps the application with such claims, and with those that have no owner, while it may run there.
+/// Keeps the application with such claims, and with those that have no owner, while it may run
+/// there.
 pub(crate) fn restrict(app: &StoredApp, problem: &mut Problem) {
     let uninstalled = app.kept.iter().filter(|kept| {
         is_uninstalled(app, kept)

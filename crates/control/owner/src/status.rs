@@ -199,7 +199,8 @@ fn conditions(
     if let Some(rolled_back) = &rolled_back {
         message += &format!("; {rolled_back}");
     }
-    // A copy keeps its state after a change of the policy, but that does not make the change applied.
+    // A copy keeps its state after a change of the policy, but that does not make the change
+    // applied.
     let is_assumed = current.is_some_and(|copy| copy.state == CopyState::Ready)
         && app.needs.has_data
         && placed.is_some_and(|copy| memory.copies.current(app, &copy.target).is_none())

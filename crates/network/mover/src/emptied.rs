@@ -2,8 +2,8 @@
 //!
 //! Names and sizes do not show that: PostgreSQL fills an empty disk with files of the old names,
 //! and Redis replaces all of its files in a rewrite. So the evidence is when files and directories
-//! were created. A volume is only suspected after a restart, because a disk cannot be replaced under
-//! a running pod. Nothing is written to the volume.
+//! were created. A volume is only suspected after a restart, because a disk cannot be replaced
+//! under a running pod. Nothing is written to the volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -263,8 +263,8 @@ impl Guard {
     }
 }
 
-/// Fails if a first capture must not take the place of the old volumes of a move. There is no listing
-/// of these, so a volume passes if anything shows that it has arrived with that move.
+/// Fails if a first capture must not take the place of the old volumes of a move. There is no
+/// listing of these, so a volume passes if anything shows that it has arrived with that move.
 pub(crate) fn judge_first(shared: &Shared, tree: &Tree, index: &Index) -> Result<()> {
     let order = shared.order().unwrap_or_default();
     let known = order

@@ -33,7 +33,8 @@ const SOON: Duration = Duration::from_secs(1);
 /// How long a site may take to say which claims it has.
 const ANSWER_TIME: Duration = Duration::from_secs(3);
 
-/// The most claims without an owner that a site lists for one namespace. Pods can create any number.
+/// The most claims without an owner that a site lists for one namespace. Pods can create any
+/// number.
 const UNOWNED_MAX: usize = 100;
 
 /// Whether the backend has the claims of a copy whose other objects are gone.

@@ -39,7 +39,7 @@ pub(crate) fn open(app: &StoredApp) -> Option<(Loss, String)> {
         volumes: BTreeMap::new(),
     };
     let text = format!(
-        "its data looks lost: the volumes of {} at {from} were emptied or replaced. The standby at {to} keeps the data of {}, and is not refreshed. `krakectl move {name} --use-standby` restores that data; `krakectl confirm {name}` accepts the loss, and overwrites the standby",
+        "its data looks lost: the volumes of {} at {from} may have been emptied or replaced. The standby at {to} keeps the data of {}, and is not refreshed. Check the data. `krakectl move {name} --use-standby` restores the standby; `krakectl confirm {name}` accepts the volumes as they are, and overwrites the standby",
         Vec::from_iter(alarm.claims.iter().map(String::as_str)).join(", "),
         alarm.captured_at.to_seconds_string()
     );
@@ -47,7 +47,8 @@ pub(crate) fn open(app: &StoredApp) -> Option<(Loss, String)> {
 }
 
 impl Step<'_> {
-    /// Stores what the senders have found, so that it outlasts them, and what the user has accepted.
+    /// Stores what the senders have found, so that it outlasts them, and what the user has
+    /// accepted.
     pub(super) fn follow_alarms(&mut self) {
         let (app, memory, all) = (self.app, &*self.memory, self.next.transfers.iter_mut());
         for transfer in all.filter(|one| matches!(one.stage, Stage::Standby | Stage::Precopy)) {

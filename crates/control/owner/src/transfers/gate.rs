@@ -19,7 +19,8 @@ const NAMED_MAX: usize = 5;
 /// What speaks against the stop. Each text names the objects.
 enum Gate {
     Open,
-    /// The site has not reported on the newest assignment, or the plain objects do not show that yet.
+    /// The site has not reported on the newest assignment, or the plain objects do not show that
+    /// yet.
     Unknown,
     /// Jobs or hooks have not ended.
     Runs(String),

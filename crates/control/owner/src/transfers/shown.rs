@@ -49,7 +49,8 @@ pub(crate) fn add(
         );
         let sent = memory.transfers.newest(&transfer, &transfer.from);
         let progress = progress(app, memory, &transfer);
-        // The sender measures its own volumes, which a standby that is not refreshed does not equal.
+        // The sender measures its own volumes, which a standby that is not refreshed does not
+        // equal.
         let is_measured = (progress.passes > 0 || progress.total_bytes > 0)
             && transfer.alarm.is_none()
             && sent.is_none_or(|one| one.alarm.is_none());

@@ -425,8 +425,8 @@ impl Simulation {
             ..
         } in movers.map(|mover| &mover.duty)
         {
-            // A move is tried again and again if its user has deleted the volumes, or has to correct
-            // the newest revision.
+            // A move is tried again and again if its user has deleted the volumes, or has to
+            // correct the newest revision.
             let is_bad = assignment.manifests[0].to_string().contains("bad-");
             require(
                 transfer.stage == Stage::Standby

@@ -271,7 +271,8 @@ impl<'a> Round<'a> {
                 "pod `{name}` has the name of a mover; delete it"
             )));
         }
-        // The disk may have been mounted again for the application, and the sender does not see that.
+        // The disk may have been mounted again for the application, and the sender does not see
+        // that.
         let last_start = starts(&users(&self.pods, |one| names.contains(one))).pop_last();
         let is_stale = order.transfer.alarm.is_some()
             && last_start > Timestamp::deserialize(&pod["metadata"]["creationTimestamp"]).ok();

@@ -127,7 +127,8 @@ impl Round<'_> {
         if !matches!(stage, Stage::Standby | Stage::Fencing | Stage::Precopy) {
             return Ok((volumes, obstacle));
         }
-        // The claim of a new replica is empty until its pod starts, and must not hold up the others.
+        // The claim of a new replica is empty until its pod starts, and must not hold up the
+        // others.
         let known = &self.order.transfer.volumes;
         if stage != Stage::Precopy && !known.is_empty() {
             volumes.retain(|name, _| {

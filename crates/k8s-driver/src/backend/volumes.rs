@@ -13,7 +13,6 @@ use krake_model::transfer::Left;
 use krake_model::volume::{Keeping, KeptReason, KeptVolume, Writes};
 use krake_model::{AppKey, AppUid, Epoch, Timestamp, plain};
 use krake_workload::data::{CLAIM, mounted_by};
-use krake_workload::digest;
 use kube::ResourceExt as _;
 use kube::api::{
     Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams, PostParams, Preconditions,
@@ -256,10 +255,7 @@ impl Inner {
         let (api, Some(claim)) = self.claim_of(volume).await? else {
             return Ok(());
         };
-        // The volumes of one instant get the same suffix.
-        let keeping = &volume.keeping;
-        let instant = digest(&json!([keeping.uid, keeping.epoch, keeping.since]));
-        let name = format!("{:.NAME_MAX$}-kept-{instant:.8}", keeping.claim);
+        let name = format!("{:.NAME_MAX$}-kept-{:.8}", volume.keeping.claim, volume.id);
         if claim.metadata.deletion_timestamp.is_none() {
             self.rename(&api, &claim, &name).await?;
         }

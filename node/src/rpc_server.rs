@@ -140,6 +140,10 @@ impl Services {
 fn report_of(from: NodeId, bytes: &[u8]) -> Option<CopyReport> {
     let report = records::read::<CopyReport>("a copy's report", bytes);
     let mut report = report.ok().filter(|report| report.node == from)?;
+    // Sites up to 0.6.0 report this epoch while they remove a copy without an assignment.
+    if report.epoch == krake_agent::orders::LAST {
+        report.epoch = krake_model::Epoch::default();
+    }
     if report.cause.is_none() {
         report.cause = report.message.as_deref().map(Cause::of_older_site);
     }

@@ -76,7 +76,7 @@ impl Agent {
                 }
             };
             self.note(
-                self.reports(&noted)
+                self.reports(&self.with_known_epoch(noted))
                     .state(ReportedState::Deleting, Some(message)),
             );
             (again, all_gone) = (Some(self.pause(app).max(least)), false);
@@ -122,7 +122,17 @@ impl Agent {
         Ok(deletion)
     }
 
-    pub(super) async fn gone(&self, mut noted: Assignment) {
+    /// Replaces [`LAST`] by the newest epoch that this site has obeyed. An owner that has received
+    /// `LAST` would ignore every later report as outdated.
+    fn with_known_epoch(&self, mut noted: Assignment) -> Assignment {
+        if noted.epoch == LAST {
+            let obeyed = self.inner.ledger.get(&noted.uid);
+            noted.epoch = obeyed.map(|obeyed| obeyed.epoch).unwrap_or_default();
+        }
+        noted
+    }
+
+    pub(super) async fn gone(&self, noted: Assignment) {
         self.inner.leases.forget(&noted.uid, &noted.backend);
         {
             let mut work = self.inner.work.lock();
@@ -134,21 +144,10 @@ impl Agent {
                 }
             }
         }
-        let obeyed = self
-            .inner
-            .ledger
-            .get(&noted.uid)
-            .filter(|_| noted.epoch == LAST);
-        if noted.epoch == LAST {
-            // The owner waits for a report with the newest epoch that this site knows.
-            noted.epoch = obeyed
-                .as_ref()
-                .map_or(Epoch::default(), |obeyed| obeyed.epoch);
-        }
+        let is_unnoted = noted.epoch == LAST && self.inner.ledger.get(&noted.uid).is_some();
+        let noted = self.with_known_epoch(noted);
         self.note(self.reports(&noted).state(ReportedState::Gone, None));
-        if obeyed.is_some()
-            && let Err(error) = self.offer_to_ledger(&noted).await
-        {
+        if is_unnoted && let Err(error) = self.offer_to_ledger(&noted).await {
             warn!(app = %noted.app, %error, "the removal could not be noted");
         }
     }

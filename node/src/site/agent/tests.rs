@@ -41,6 +41,7 @@ struct Probe {
     /// For how many applications it has room, if it can tell.
     room: Option<usize>,
     health: Health,
+    deletion: krake_driver::Deletion,
 }
 
 /// What becomes of the question whether a backend answers.
@@ -64,6 +65,7 @@ fn probe(federation: &Federation) -> Probe {
         applied: Arc::default(),
         room: None,
         health: Health::Answers,
+        deletion: krake_driver::Deletion::Gone,
     }
 }
 
@@ -282,6 +284,24 @@ async fn what_came_here_after_the_backup_runs_on_and_its_owner_hears_of_it() {
     // If the agent had removed it, the report would say that it is gone.
     assert_eq!((told.state, told.epoch), (ReportedState::Ready, epoch));
     host.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_removal_of_an_unassigned_copy_outdates_no_later_report() {
+    let directory = tempfile::tempdir().unwrap();
+    let federation = assigned(directory.path(), Some(node(9))).await;
+    let epoch = Epoch {
+        term: 1,
+        ..Epoch::default()
+    };
+    obey(directory.path(), epoch, None);
+    let probe = Probe {
+        deletion: krake_driver::Deletion::InProgress(vec!["Pod `a`".to_owned()]),
+        ..probe(&federation)
+    };
+    let told = first(start(&federation, directory.path(), probe)).await;
+    assert_eq!((told.state, told.epoch), (ReportedState::Deleting, epoch));
+    federation.catalog.host.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

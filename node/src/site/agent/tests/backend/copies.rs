@@ -59,7 +59,7 @@ impl Copies for Probe {
     }
 
     async fn delete(&self, _: AppUid, _: Epoch) -> Result<Deletion, BackendError> {
-        Ok(Deletion::Gone)
+        Ok(self.deletion.clone())
     }
 
     async fn fence(&self, _: AppUid) -> Result<(), BackendError> {

@@ -218,7 +218,7 @@ impl Ledger {
     pub fn offer(&self, assignment: &Assignment) -> Result<Offer, LedgerError> {
         let mut state = self.state.lock();
         if let Some(known) = state.book.entries.get(&assignment.uid) {
-            if known.epoch > assignment.epoch {
+            if krake_agent::orders::is_stale(assignment, known) {
                 return Ok(Offer::Stale(known.epoch));
             }
             if known.epoch == assignment.epoch

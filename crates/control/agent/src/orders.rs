@@ -28,6 +28,12 @@ pub const LAST: Epoch = Epoch {
     index: u64::MAX,
 };
 
+/// Whether a site must refuse an assignment, because it has obeyed a later one. The removal of a
+/// copy without an assignment keeps the epoch of that copy, and comes after it.
+pub fn is_stale(assignment: &Assignment, obeyed: &Assignment) -> bool {
+    (obeyed.epoch, obeyed.delete) > (assignment.epoch, assignment.delete)
+}
+
 /// What an agent reads of an Application object.
 #[derive(Clone, Debug)]
 pub struct Application {

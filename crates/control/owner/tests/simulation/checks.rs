@@ -95,11 +95,8 @@ impl Simulation {
                 continue;
             }
             if self.has_movers {
-                // An application that is gone has no clients.
-                if self.app(app).end.is_none() {
-                    self.check_writes(app)?;
-                    self.check_contents(app)?;
-                }
+                self.check_writes(app)?;
+                self.check_contents(app)?;
                 continue;
             }
             self.check_data(app)?;
@@ -319,26 +316,21 @@ impl Simulation {
             })?;
             // After a loss, it may wait for its user, or have only a bad version left.
             let may_be_down = matches!(self.weather, Weather::Storm | Weather::Turnover);
-            // A start from the standby continues a bad revision, which may have converted the data.
-            let mut versions = self
-                .catalog
-                .iter()
-                .flatten()
-                .filter(|one| one.stored.uid == stored.uid);
-            let may_be_down = may_be_down
-                || versions.any(|one| {
-                    one.stored
-                        .status
-                        .transfer
+            // A bad revision may have converted the data, so a start from the standby continues it.
+            // So does a move of an application that it has taken down already.
+            let is_continued = stored.assigned().is_some_and(|one| {
+                let versions = self.catalog.iter().flatten().map(|one| &one.stored);
+                let own = versions.filter(|one| one.uid == stored.uid);
+                own.flat_map(|one| &one.status.transfer)
+                    .any(|it| it.stage == Stage::Fencing)
+                    || one
+                        .carry_over
+                        .unready
                         .iter()
-                        .any(|it| it.stage == Stage::Fencing)
-                });
-            // So does a move of an application that was down already.
-            let mut stopped = stored
-                .assigned()
-                .into_iter()
-                .flat_map(|one| &one.carry_over.unready);
-            let may_be_down = may_be_down || stopped.any(|one| one.mounts && !one.is_outdated);
+                        .any(|one| one.mounts && !one.is_outdated)
+            });
+            let is_bad = copies.iter().any(|copy| copy.image().starts_with("bad"));
+            let may_be_down = may_be_down || is_bad && is_continued;
             let serves = copies.iter().any(|copy| copy.serves(self.now));
             require(serves || may_be_down, || {
                 format!("I14: {app} has lost its working version: {status:?}")

@@ -34,7 +34,7 @@ pub(crate) fn job(name: &str) -> Value {
 }
 
 impl Copy {
-    fn image(&self) -> &str {
+    pub(crate) fn image(&self) -> &str {
         let pod = &self.assignment.manifests[0]["spec"]["template"]["spec"];
         pod["containers"][0]["image"].as_str().unwrap()
     }

@@ -110,7 +110,8 @@ impl Site {
     /// Stores an assignment unless the site has obeyed a newer one.
     fn offer(&mut self, assignment: &Assignment, mistake: Option<Mistake>) -> bool {
         let known = self.ledger.get(&assignment.uid);
-        let is_stale = self.has_obeyed_newer(assignment) && mistake != Some(Mistake::NoFencing);
+        let is_stale = known.is_some_and(|known| krake_agent::orders::is_stale(assignment, known))
+            && mistake != Some(Mistake::NoFencing);
         if !is_stale && known != Some(assignment) {
             self.ledger.insert(assignment.uid, assignment.clone());
         }

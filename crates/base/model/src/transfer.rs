@@ -98,7 +98,7 @@ pub struct Transfer {
     /// Set while the standby may have the only data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alarm: Option<Alarm>,
-    /// The old volumes that are the standby until this one has a capture.
+    /// The standby until this one has a capture: the old volumes of a move, or another transfer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succeeds: Option<Left>,
     /// Set if it copies nothing, because the application returns to these volumes at `to`.

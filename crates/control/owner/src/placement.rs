@@ -15,6 +15,7 @@ use krake_workload::needs::Needs;
 
 use crate::classify::classify;
 use crate::exchange::{self, must_wait};
+use crate::left_behind::ANCHORED;
 use crate::memory::HOLD_MS;
 use crate::migration::moved;
 use crate::restart::liveness_of;
@@ -85,8 +86,12 @@ fn rests(app: &StoredApp, problem: &Problem) -> bool {
         .decision
         .as_ref()
         .filter(|shown| shown.chosen.as_ref() == current);
-    let is_shown =
-        shown.is_some_and(|shown| told_of_site(shown).is_none_or(|told| told.is_empty()));
+    let mut refusals = problem.sites.iter().flat_map(|site| &site.refusals);
+    let is_anchored = refusals.any(|one| one.starts_with(ANCHORED));
+    let is_shown = shown.is_some_and(|shown| {
+        told_of_site(shown).is_none_or(|told| told.is_empty())
+            && shown.reason.contains(ANCHORED) == is_anchored
+    });
     let is_asked = problem.trigger == Trigger::Timer && app.is_newest();
     is_asked && is_shown && best_site(problem).map(|site| &site.target) == current
 }
@@ -324,7 +329,9 @@ fn keep(app: &StoredApp, record: DecisionRecord, world: &dyn World, memory: &mut
             let shown = app.decision.as_ref();
             let tells = shown.is_none_or(|shown| {
                 // A copy from before a restore has no decision of its own.
-                shown.chosen == record.chosen && tells_of_site(shown, &record)
+                shown.chosen == record.chosen
+                    && tells_of_site(shown, &record)
+                    && shown.reason.contains(ANCHORED) == record.reason.contains(ANCHORED)
             });
             if tells {
                 Step::Wait(memory.search.next_decision)

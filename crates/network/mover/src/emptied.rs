@@ -7,6 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -16,7 +18,7 @@ use krake_model::transfer::Alarm;
 use rustix::fs::{AtFlags, StatxFlags, statx};
 
 use crate::control::Task;
-use crate::files::Tree;
+use crate::files::{Tree, is_reserved};
 use crate::index::{Entries, Entry, Index, Kind, SEPARATOR};
 use crate::problem::permanent;
 use crate::shared::{Shared, State};
@@ -27,6 +29,8 @@ const NOTICE_TIME: Duration = Duration::from_secs(5);
 const BOOT_TIME: Duration = Duration::from_secs(15);
 /// An application changes no more files than this without leaving one of them untouched.
 const FEW_FILES: u64 = 16;
+/// The most entries that one sample of a volume reads.
+const SAMPLED_MAX: usize = 200;
 /// How far the clock of a file system may be behind that of the first sender.
 const SKEW_MILLIS: i64 = 60_000;
 
@@ -193,8 +197,35 @@ pub(crate) struct Guard {
     pub standby: Option<File>,
     /// Whether this process has committed a capture.
     pub has_captured: bool,
-    /// The volumes whose files the running application has replaced completely.
-    rewritten: BTreeSet<String>,
+}
+
+/// Whether a volume has no file with data. In doubt, it has one.
+fn is_bare(volume: PathBuf) -> io::Result<bool> {
+    let (mut directories, mut seen) = (vec![volume], 0);
+    while let Some(directory) = directories.pop() {
+        for entry in std::fs::read_dir(directory)? {
+            let entry = entry?;
+            let found = entry.metadata()?;
+            seen += 1;
+            if seen > SAMPLED_MAX || found.is_file() && found.len() > 0 {
+                return Ok(false);
+            } else if found.is_dir() && !is_reserved(entry.file_name().as_encoded_bytes()) {
+                directories.push(entry.path());
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Stops trusting the rewrites of a volume that is empty now. An application that replaces its
+/// files keeps the old ones until it has written the new ones.
+pub(crate) fn sample_rewritten(shared: &Shared, volumes: &Path) {
+    let rewritten = shared.lock().rewritten.clone();
+    for name in rewritten {
+        if is_bare(volumes.join(&name)).unwrap_or(false) {
+            shared.lock().rewritten.remove(&name);
+        }
+    }
 }
 
 /// The first start of a container after a capture. Kubernetes rounds its time down to a second.
@@ -209,7 +240,7 @@ fn restart(state: &State, captured_at: Timestamp) -> Option<Timestamp> {
 impl Guard {
     /// Fails if `index` must not replace the capture of this time.
     pub fn judge(
-        &mut self,
+        &self,
         shared: &Shared,
         (tree, index): (&Tree, &Index),
         captured_at: Timestamp,
@@ -236,9 +267,9 @@ impl Guard {
             let is_down = state.sidecar_lost.is_some() || starts.is_some_and(BTreeSet::is_empty);
             !self.has_captured || is_down && !is_last_pass || restart(state, captured_at).is_some()
         };
-        let is_unusual = suspects
-            .iter()
-            .any(|(name, one)| !one.is_rewritten(Some(known), self.rewritten.contains(name)));
+        let is_unusual = suspects.iter().any(|(name, one)| {
+            !one.is_rewritten(Some(known), shared.lock().rewritten.contains(name))
+        });
         if is_unusual && !is_void && !is_last_pass && order.starts.is_some() {
             let patience = if self.has_captured {
                 NOTICE_TIME
@@ -248,7 +279,7 @@ impl Guard {
             shared.wait(patience, |state| restart(state, captured_at).is_some());
         }
         if !has_restarted(&shared.lock()) && !is_void {
-            self.rewritten.extend(suspects.into_keys());
+            shared.lock().rewritten.extend(suspects.into_keys());
             return Ok(());
         }
         let mut state = shared.lock();
@@ -257,19 +288,19 @@ impl Guard {
             raised
                 .as_ref()
                 .is_some_and(|raised| raised.claims.contains(name))
-                || !one.is_rewritten(restart(&state, captured_at), self.rewritten.contains(name))
+                || !one.is_rewritten(restart(&state, captured_at), state.rewritten.contains(name))
         });
         raise(&mut state, suspects.into_keys().collect(), captured_at)
     }
 }
 
-/// Fails if a first capture must not take the place of the old volumes of a move. There is no
-/// listing of these, so a volume passes if anything shows that it has arrived with that move.
+/// Fails if a first capture must not take the place of an earlier standby. There is no listing of
+/// that, so a volume passes if anything shows that it existed at that capture, or came with a move.
 pub(crate) fn judge_first(shared: &Shared, tree: &Tree, index: &Index) -> Result<()> {
     let order = shared.order().unwrap_or_default();
     let known = order
         .arrived_at
-        .or(order.succeeds.as_ref().map(|left| left.at));
+        .max(order.succeeds.as_ref().map(|left| left.at));
     let Some(known) = known.filter(|_| order.alarm.is_none_or(|one| !one.is_accepted)) else {
         return Ok(());
     };

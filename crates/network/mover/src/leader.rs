@@ -36,12 +36,21 @@ const MAX_LIVE_PASSES: u32 = 5;
 const ENDING_TIME: Duration = Duration::from_secs(60);
 /// The time between captures meanwhile.
 const ENDING_INTERVAL: Duration = Duration::from_secs(3);
+/// How often rewritten volumes are checked for data. A container takes longer to restart.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The work of a sending mover, until it stops.
 pub(crate) fn run(sender: Sender) {
     let shared = Arc::clone(&sender.shared);
     let own = Arc::clone(&shared);
     thread::spawn(move || watch_sidecars(&own));
+    let (own, volumes) = (Arc::clone(&shared), sender.tree.path.clone());
+    thread::spawn(move || {
+        while own.next().is_some() {
+            crate::emptied::sample_rewritten(&own, &volumes);
+            own.wait(SAMPLE_INTERVAL, |_| false);
+        }
+    });
     let mut leader = Leader {
         shared: Arc::clone(&shared),
         sender,

@@ -66,7 +66,7 @@ pub(crate) struct Outcome {
 
 pub(crate) struct Sender {
     pub shared: Arc<Shared>,
-    tree: Tree,
+    pub tree: Tree,
     /// What the receiver has once it has taken all that was sent.
     index: Index,
     session: Option<Session>,
@@ -259,7 +259,7 @@ impl Sender {
         Ok(outcome)
     }
 
-    fn judge(&mut self, session: &Session) -> Result<()> {
+    fn judge(&self, session: &Session) -> Result<()> {
         match session.holdings.committed {
             Some(at) => self
                 .guard

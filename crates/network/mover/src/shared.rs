@@ -34,6 +34,8 @@ pub(crate) struct State {
     pub missed: Option<Problem>,
     /// Set while volumes look emptied.
     pub alarm: Option<Alarm>,
+    /// The volumes whose files the running application has replaced completely.
+    pub rewritten: BTreeSet<String>,
     /// Whether a new order calls for a capture before its time.
     pub is_due: bool,
     /// When a sidecar stopped answering, if it still does not.

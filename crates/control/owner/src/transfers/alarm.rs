@@ -18,20 +18,28 @@ pub fn loss_id(transfer: &str, alarm: &Alarm) -> String {
 
 /// The loss about which the user has to decide, and the text that asks for that.
 pub(crate) fn open(app: &StoredApp) -> Option<(Loss, String)> {
-    let mut all = app
+    let all = app
         .assigned()?
         .transfers
         .iter()
         .filter(|one| one.refresh.is_some());
-    let (transfer, alarm) =
-        all.find_map(|one| Some((one, one.alarm.as_ref().filter(|it| !it.is_accepted)?)))?;
+    let (transfer, alarm) = all
+        .clone()
+        .find_map(|one| Some((one, one.alarm.as_ref().filter(|it| !it.is_accepted)?)))?;
     let (Transfer { from, to, .. }, name) = (transfer, app.app.argument());
+    let earlier = match &transfer.succeeds {
+        Some(left) if left.is_standby => app.carry_over()?.copied.as_ref().map(|moved| &moved.from),
+        Some(_) => all
+            .clone()
+            .find(|one| one.succeeds.is_none())
+            .map(|one| &one.to),
+        None => None,
+    };
     let is_first = transfer
         .succeeds
         .iter()
-        .any(|left| left.at == alarm.captured_at);
-    let moved = app.carry_over()?.copied.as_ref().filter(|_| is_first);
-    let to = moved.map_or(to, |moved| &moved.from);
+        .any(|left| left.at >= alarm.captured_at);
+    let to = earlier.filter(|_| is_first).unwrap_or(to);
     let loss = Loss {
         id: loss_id(&transfer.id, alarm),
         data_at: to.clone(),

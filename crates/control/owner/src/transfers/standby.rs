@@ -10,7 +10,7 @@ use krake_model::decision::{Target, Trigger};
 use krake_model::phase::Phase;
 use krake_model::transfer::{Left, Motive, Refresh, Stage, Transfer};
 use krake_model::volume::KeptVolume;
-use krake_model::{Steady, Timestamp};
+use krake_model::{Epoch, Steady, Timestamp};
 use krake_placement::decide::SiteState;
 use krake_spec::data::Standby;
 use krake_workload::digest;
@@ -137,7 +137,8 @@ pub(super) fn newest(app: &StoredApp, memory: &Memory, world: &dyn World) -> Opt
     all.max_by_key(|one| worth(app, memory, one))
 }
 
-/// Notes in the next assignment whether the old volumes are still the standby.
+/// Notes in the next assignment whether the old volumes are still the standby, and which standby
+/// each first capture replaces.
 pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
     if let Some(left) = next
         .carry_over
@@ -154,9 +155,21 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
         .copied
         .as_ref()
         .and_then(|one| one.left.as_ref());
+    let standbys = next.transfers.iter().filter(|one| one.refresh.is_some());
+    let captures = standbys.filter_map(|one| {
+        Some(Left {
+            at: captured_at(app, memory, one)?,
+            epoch: Epoch::default(),
+            claims: one.volumes.keys().cloned().collect(),
+            is_standby: false,
+        })
+    });
+    let earlier = captures
+        .chain(left.filter(|left| left.is_standby).cloned())
+        .max_by_key(|one| one.at);
     for one in &mut next.transfers {
         let is_first = one.refresh.is_some() && captured_at(app, memory, one).is_none();
-        one.succeeds = left.filter(|left| left.is_standby && is_first).cloned();
+        one.succeeds = earlier.clone().filter(|_| is_first);
     }
 }
 

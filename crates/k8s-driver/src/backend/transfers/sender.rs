@@ -82,7 +82,8 @@ impl Round<'_> {
                 starts: transfer.refresh.map(|_| starts(&pods)),
                 arrived_at,
                 succeeds: transfer.succeeds.clone().filter(|left| {
-                    transfer.alarm.is_some() || has_restarted(&pods, arrived_at.unwrap_or(left.at))
+                    transfer.alarm.is_some()
+                        || has_restarted(&pods, left.at.max(arrived_at.unwrap_or_default()))
                 }),
                 ..self.order_for(task)
             };

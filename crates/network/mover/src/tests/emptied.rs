@@ -98,6 +98,33 @@ fn a_running_application_may_replace_all_of_its_files() {
 }
 
 #[test]
+fn a_store_that_always_replaces_its_file_raises_an_alarm_only_if_it_was_empty() {
+    for is_emptied in [false, true] {
+        let mut parts = Part::standbys::<1>();
+        for steps in ["a=9000", "b=9000 -a"] {
+            change(&parts[0].sender.volume, steps);
+            capture(&mut parts);
+        }
+        let sender = &mut parts[0].sender;
+        sender.begin(Task::Wait);
+        sender.until(|one| !one.is_done);
+        if is_emptied {
+            change(&sender.volume, "-b");
+            let shared = &sender.mover.as_ref().unwrap().shared;
+            until(|| shared.lock().rewritten.len(), |count| *count == 0);
+        }
+        sender.order.starts = Some([now()].into());
+        change(
+            &sender.volume,
+            if is_emptied { "c=9000" } else { "c=9000 -b" },
+        );
+        sender.begin(Task::Refresh);
+        let alarm = sender.until(|one| one.is_done || one.alarm.is_some()).alarm;
+        assert_eq!(alarm.is_some(), is_emptied);
+    }
+}
+
+#[test]
 fn the_standby_outlasts_restarts_and_a_last_pass_until_the_loss_is_accepted() {
     let (mut parts, alarm) = restarted(["sqlite=8192", "-sqlite", "sqlite=8192"]);
     let [

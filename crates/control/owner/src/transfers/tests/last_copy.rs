@@ -74,6 +74,35 @@ fn a_standby_with_the_only_data_outlasts_drains_and_owners_until_the_confirmatio
 }
 
 #[test]
+fn an_emptied_disk_does_not_replace_the_standby_at_a_lost_site() {
+    let mut play = database(json!({"standby": {}}));
+    let captured_at = play.world.now();
+    play.movers(|_| ());
+    play.world.lost.insert(node(3));
+    play.pass(1_000_000);
+    play.runs_at(1);
+    play.runs_at(1);
+    let earlier = play.transfers()[1].succeeds.clone().unwrap();
+    assert_eq!(earlier.at, captured_at);
+    play.movers(|report| {
+        report.captured_at = None;
+        report.alarm = Some(Alarm {
+            claims: earlier.claims.clone(),
+            captured_at,
+            is_accepted: false,
+        });
+    });
+    play.runs_at(1);
+    assert!(
+        play.says("StartedWithoutData")
+            .contains("The standby at site3")
+    );
+    play.world.lost.clear();
+    play.ask("site3", "standby");
+    assert_eq!(play.stage(), Some(Stage::Fencing));
+}
+
+#[test]
 fn the_old_volumes_start_by_themselves_only_within_the_loss() {
     for (pause, starts) in [(45, true), (46, false)] {
         let standby = json!({"every": "10s", "maxLoss": "1m", "failoverAfter": "2m"});
@@ -133,6 +162,8 @@ fn claims_without_a_manifest_prevent_a_move_for_a_score_but_not_a_drain() {
             play.show();
         }
         assert_eq!(play.copies(), "site1:active");
+        let why = &play.app.decision.as_ref().unwrap().reason;
+        assert!(why.contains("claim data"), "{why}");
         play.world.sites[0].draining = true;
         play.pass(20 * HOLD);
         play.show();

@@ -175,12 +175,17 @@ fn right_for_path(request: &Request) -> Wanted {
     }
 }
 
-/// The other right with which a site's operator may list the applications at that site.
+/// The other right with which a site's operator may list the applications and volumes at that site.
 fn right_of_operator(asked: &Asked) -> Option<Wanted> {
-    let mut fields = roles::FIELDS_OF_SITE.iter();
-    let site = fields.find_map(|field| asked.fields.required(field))?;
-    let wanted = Wanted::new(&asked.verb, GROUP, roles::APPLICATIONS_OF_SITE).of("", site);
-    is_for_apps(Some(asked)).then_some(wanted)
+    let fields: &[&str] = match (&*asked.group, &*asked.resource) {
+        (GROUP, "applications") => &roles::FIELDS_OF_SITE,
+        (GROUP, "volumes") => &["spec.site"],
+        _ => return None,
+    };
+    let site = fields
+        .iter()
+        .find_map(|field| asked.fields.required(field))?;
+    Some(Wanted::new(&asked.verb, GROUP, roles::APPLICATIONS_OF_SITE).of("", site))
 }
 
 /// Whether a request changes something that not every socket may change.

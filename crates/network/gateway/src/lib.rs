@@ -311,10 +311,6 @@ impl Gateway {
 
     /// The gateway's state for its node.
     pub fn poll(&self) -> Poll {
-        let stranger = self
-            .stranger
-            .lock()
-            .filter(|(_, at)| at.elapsed() < STRANGER_TIME);
         let (ports, routes) = (self.ports.lock(), self.routes());
         let is_pod = |address: &IpAddr| {
             routes
@@ -322,6 +318,11 @@ impl Gateway {
                 .iter()
                 .any(|local| local.pods.contains_key(address))
         };
+        // A pod that the routes name late must not count again when it has ended.
+        self.stranger
+            .lock()
+            .take_if(|(address, at)| is_pod(address) || at.elapsed() >= STRANGER_TIME);
+        let stranger = self.stranger.lock().map(|(address, _)| address);
         let mut poll = Poll {
             announcement: self.announcement.lock().clone(),
             has: routes.version.clone(),
@@ -333,9 +334,7 @@ impl Gateway {
                 .map(|peer| peer.name.clone())
                 .collect(),
             unready: unready::mirrored(&routes, &self.peers.linked()),
-            stranger: stranger
-                .map(|(address, _)| address)
-                .filter(|address| !is_pod(address)),
+            stranger,
             answered: (self.config.check_machines).then(|| self.answered.lock().clone()),
             problem: ports.problem.clone(),
             traffic: self.meters.traffic(),

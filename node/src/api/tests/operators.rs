@@ -54,6 +54,16 @@ async fn a_limited_socket_has_the_rights_to_its_site_and_to_its_node() {
         ("GET", &at("standby.site", "oslo"), true),
         ("GET", &at("transfer.from", "oslo"), true),
         ("GET", &at("standby.site", "lund"), false),
+        (
+            "GET",
+            "/apis/krake.dev/v1/volumes?fieldSelector=spec.site%3Doslo",
+            true,
+        ),
+        (
+            "GET",
+            "/apis/krake.dev/v1/volumes?fieldSelector=spec.site%3Dlund",
+            false,
+        ),
         ("GET", APPS, false),
         ("POST", APPS, false),
         ("POST", "/apis/krake.dev/v1/users", false),

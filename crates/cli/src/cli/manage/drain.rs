@@ -295,7 +295,7 @@ fn tell_why_they_stay(session: &Session, rest: &Rest, site: &str) {
 /// Names the claims at the sites that no manifest has, because no move takes them along.
 async fn tell_of_claims(session: &Session, sites: &[String]) {
     for site in sites {
-        let path = format!("/apis/krake.dev/v1/volumes?labelSelector=krake.dev/site%3D{site}");
+        let path = format!("/apis/krake.dev/v1/volumes?fieldSelector=spec.site%3D{site}");
         // An older node has no such kind.
         let Ok(volumes) = session.client.list(&path, false).await else {
             continue;

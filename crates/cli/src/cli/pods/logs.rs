@@ -203,7 +203,13 @@ pub async fn run(session: &Session, arguments: &LogsArgs) -> Outcome {
         let printed = arguments
             .print(session, pod, &prefix(pod), &mut Position::default(), false)
             .await;
-        result = result.and(printed);
+        // The old pod of a move or a failover may have ended since the list was read.
+        let is_gone = printed
+            .as_ref()
+            .is_err_and(|failure| failure.exit == Exit::NotFound);
+        if !is_gone || pod.name() == pods[0].name() {
+            result = result.and(printed);
+        }
     }
     result
 }

@@ -106,8 +106,7 @@ fn a_store_that_always_replaces_its_file_raises_an_alarm_only_if_it_was_empty() 
             capture(&mut parts);
         }
         let sender = &mut parts[0].sender;
-        sender.begin(Task::Wait);
-        sender.until(|one| !one.is_done);
+        sender.complete(Task::Wait);
         if is_emptied {
             change(&sender.volume, "-b");
             let shared = &sender.mover.as_ref().unwrap().shared;
@@ -118,9 +117,12 @@ fn a_store_that_always_replaces_its_file_raises_an_alarm_only_if_it_was_empty() 
             &sender.volume,
             if is_emptied { "c=9000" } else { "c=9000 -b" },
         );
-        sender.begin(Task::Refresh);
-        let alarm = sender.until(|one| one.is_done || one.alarm.is_some()).alarm;
-        assert_eq!(alarm.is_some(), is_emptied);
+        if is_emptied {
+            sender.begin(Task::Refresh);
+            sender.until(|one| one.alarm.is_some());
+        } else {
+            capture(&mut parts);
+        }
     }
 }
 

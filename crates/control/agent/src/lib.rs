@@ -6,12 +6,14 @@
 //! 4. [`reports`] says what the owner is told.
 //! 5. [`transfers`] says which volumes the site sends and receives.
 //! 6. [`jobs`] says when the Jobs start that may wait.
+//! 7. [`custody`] corrects the choice of volumes in a sealed namespace.
 //!
 //! [`reservations`] keeps the capacity that the site has promised, and [`market`] says what it costs
 //! if copies leave for others.
 //!
 //! The simulation in `krake-owner` runs this crate together with that one, under faults.
 
+pub mod custody;
 pub mod jobs;
 pub mod machine;
 pub mod market;

@@ -360,6 +360,15 @@ fn ends_transfer(assign: &Assigned, copy: &AssignedCopy) -> bool {
     has_stopped && past.data_at.as_ref() == Some(&copy.target)
 }
 
+/// Whether a spec lets its application start on empty volumes without a confirmation.
+pub(crate) fn may_start_empty(spec: &ApplicationSpec) -> bool {
+    !spec.guards_data()
+        && allows_empty_volumes(
+            spec.migration.as_ref().and_then(|one| one.enabled),
+            spec.failover.as_ref().and_then(|one| one.mode),
+        )
+}
+
 fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> Reuse {
     let pin = application
         .spec
@@ -385,12 +394,7 @@ fn reuse(application: &Application, assign: &Assigned, copy: &AssignedCopy) -> R
         // The machines were here.
         return unless_told(Reuse::Undecided);
     }
-    let spec = &application.spec;
-    let may_be_empty = !spec.guards_data()
-        && allows_empty_volumes(
-            spec.migration.as_ref().and_then(|one| one.enabled),
-            spec.failover.as_ref().and_then(|one| one.mode),
-        );
+    let may_be_empty = may_start_empty(&application.spec);
     match (&assign.carry_over.data_at, word) {
         (Some(at), Some(PinVolumes::Kept)) if *at == copy.target => Reuse::Any,
         _ if ends_transfer(assign, copy) => unless_told(Reuse::Required),

@@ -1,20 +1,20 @@
 //! Carries out [`krake_seal::custody`]: checks each start and each transfer of a sealed
 //! application against what the holders themselves know.
 
+use krake_agent::custody::{Grant, Signed, Starting};
 use krake_agent::orders::Run;
 use krake_agent::transfers::Duty;
 use krake_agent::volumes::Reuse;
 use krake_driver::{BackendError, Code, HeldTransfer, Side};
-use krake_model::application::PinVolumes;
+use krake_model::AppKey;
+use krake_model::application::{Assignment, PinVolumes};
 use krake_model::decision::Target;
 use krake_model::transfer::{Stage, TransferReport};
 use krake_model::volume::{KeptVolume, VolumeSpec};
-use krake_model::{AppKey, ApplicationSpec};
-use krake_seal::custody::{Custody, Question, Start, highest};
+use krake_seal::custody::Custody;
 use krake_seal::whole::{of_application, of_volume};
-use krake_workload::data::{Claims, allows_empty_volumes};
+use krake_workload::data::Claims;
 
-use super::sealed::is_at_several;
 use super::{Agent, SiteBackend};
 use crate::clock::now;
 use crate::kinds::spec_of;
@@ -30,58 +30,30 @@ fn refused(holding: &Holding, app: &AppKey, what: &str, why: &str) -> BackendErr
     busy(format_args!("the namespace is sealed, and {why}"))
 }
 
-/// What a holder notes when a copy has its volumes, or a transfer has brought them.
-pub(super) struct Grant {
-    spec: ApplicationSpec,
-    /// The number of the last keeper, if this site becomes the next one.
-    after: Option<u64>,
-    /// Whether the word of the user's pin is carried out.
-    spends: bool,
-    transfer: Option<String>,
-}
-
-impl Grant {
-    pub(super) async fn note(
-        self,
-        holding: &Holding,
-        app: &AppKey,
-        backend: &str,
-    ) -> Result<(), BackendError> {
-        let note = |own: &mut Custody| {
-            if let Some(after) = self.after {
-                own.keep(backend, after);
-                own.taken = self.transfer;
-            }
-            if self.spends {
-                own.spend(&self.spec);
-            }
-        };
-        holding.save(&app.name, note).await.map_err(busy)
-    }
+/// Stores a grant on the holder's disk.
+pub(super) async fn note_grant(
+    holding: &Holding,
+    assignment: &Assignment,
+    grant: Grant,
+) -> Result<(), BackendError> {
+    let apply = |own: &mut Custody| grant.apply(own, &assignment.backend);
+    holding
+        .save(&assignment.app.name, apply)
+        .await
+        .map_err(busy)
 }
 
 impl Agent {
-    /// The signed spec of an application, and whether a removed holder may have had its data.
-    fn signed_spec(
-        &self,
-        holding: &Holding,
-        app: &AppKey,
-    ) -> Result<(ApplicationSpec, bool), BackendError> {
+    fn signed(&self, holding: &Holding, app: &AppKey) -> Result<Signed, BackendError> {
         let found = holding.view(&self.inner.federation.catalog, app, |view| {
             let since = view.whole.has_data_since;
-            let is_orphaned =
-                since.is_some_and(|step| view.held.seal.has_lost_a_holder_since(step));
-            Some((spec_of(&view.application()?).0, is_orphaned))
+            Some(Signed {
+                spec: spec_of(&view.application()?).0,
+                is_orphaned: since.is_some_and(|step| view.held.seal.has_lost_a_holder_since(step)),
+                floor: view.whole.number << 32,
+            })
         });
         found.ok_or_else(|| busy("the application has changed"))
-    }
-
-    /// A number above that of every keeper before the last write. A keeper by its user's word needs
-    /// it, because the one that it replaces may not answer.
-    fn floor(&self, holding: &Holding, app: &AppKey) -> u64 {
-        holding.view(&self.inner.federation.catalog, app, |view| {
-            view.whole.number << 32
-        })
     }
 
     /// Makes each last pass from here worthless, because a copy is about to write again.
@@ -108,64 +80,35 @@ impl Agent {
     /// Decides which kept volumes a copy starts with.
     pub(super) async fn may_start(
         &self,
-        (holding, backend): (&Holding, &SiteBackend),
-        (run, wanted): (&Run, &Claims),
+        holding: &Holding,
+        run: &Run,
         is_new: bool,
     ) -> Result<(Reuse, Grant), BackendError> {
-        let (site, app, uid) = (
-            &self.inner.federation.site,
-            &run.assignment.app,
-            run.assignment.uid,
-        );
-        let ((spec, is_orphaned), own) =
-            (self.signed_spec(holding, app)?, holding.custody(&app.name));
-        let word = own.word(&spec, site).filter(|_| is_new);
+        let Assignment {
+            app, uid, backend, ..
+        } = &run.assignment;
+        let site = &self.inner.federation.site;
+        let (signed, own) = (self.signed(holding, app)?, &holding.custody(&app.name));
+        let starting = Starting {
+            site,
+            run,
+            is_new,
+            own,
+        };
         let mut others = Vec::new();
-        if is_new || !own.keeps_at(&backend.name) {
-            others = self.standings(holding, app, uid).await;
-            let except = own.keeps_at(&backend.name).then_some(&*backend.name);
-            let here = self.standing(holding, (app, uid), except).await;
+        if starting.needs_answers() {
+            others = self.standings(holding, app, *uid).await;
+            let except = own.keeps_at(backend).then_some(&**backend);
+            let here = self.standing(holding, app, *uid, except).await;
             others.push((site.to_string(), here.ok()));
         }
-        let start = own.start(&Question {
-            backend: &backend.name,
-            word,
-            others: &others,
-            is_certain: wanted.has_data(),
-            is_orphaned,
-        });
-        let may_be_empty = !spec.guards_data()
-            && allows_empty_volumes(
-                spec.migration.as_ref().and_then(|one| one.enabled),
-                spec.failover.as_ref().and_then(|one| one.mode),
+        starting.decide(signed, &others).map_err(|why| {
+            let name = app.argument();
+            let why = format!(
+                "{why}. `krakectl move {name} --to {site}` starts it here with --abandon-data or --use-kept-volumes"
             );
-        let reuse = match (&start, run.reuse) {
-            (Ok(Start::Kept), _) => Reuse::Any,
-            (Ok(Start::Empty), _) if word.is_some() => Reuse::Nothing,
-            // These only make a copy wait.
-            (_, Reuse::Undecided) | (Ok(Start::Own), Reuse::Required) => run.reuse,
-            // Each of several sites has data of its own.
-            _ if is_at_several(&spec) => Reuse::Last,
-            (_, Reuse::Nothing) | (Err(_), _) if may_be_empty => Reuse::Nothing,
-            (Ok(Start::Own), _) => Reuse::Last,
-            (Ok(Start::Empty), _) => Reuse::Nothing,
-            (Err(why), _) => {
-                let name = app.argument();
-                let why = format!(
-                    "{why}. `krakectl move {name} --to {site}` starts it here with --abandon-data or --use-kept-volumes"
-                );
-                return Err(refused(holding, app, "a start", &why));
-            }
-        };
-        let is_own = start == Ok(Start::Own) && reuse != Reuse::Nothing;
-        let grant = Grant {
-            spec,
-            after: (!is_own && (is_new || !own.keeps_at(&backend.name)))
-                .then(|| highest(&others).max(word.map_or(0, |_| self.floor(holding, app)))),
-            spends: is_new,
-            transfer: None,
-        };
-        Ok((reuse, grant))
+            refused(holding, app, "a start", &why)
+        })
     }
 
     /// Checks that the volumes of a committed transfer are the newest, and takes them over.
@@ -179,7 +122,8 @@ impl Agent {
             &duty.assignment.app,
             &duty.transfer.id,
         );
-        let ((spec, _), own) = (self.signed_spec(holding, app)?, holding.custody(&app.name));
+        let Signed { spec, floor, .. } = self.signed(holding, app)?;
+        let own = holding.custody(&app.name);
         let after = match own.commit(id, (&spec, site), now()) {
             _ if own.taken.as_ref() == Some(id) => None,
             Err(why) => return Err(refused(holding, app, "the end of a transfer", &why)),
@@ -194,9 +138,7 @@ impl Agent {
                     ))
                 })?)
             }
-            Ok(_) if own.word(&spec, site) == Some(PinVolumes::Standby) => {
-                Some(self.floor(holding, app))
-            }
+            Ok(_) if own.word(&spec, site) == Some(PinVolumes::Standby) => Some(floor),
             Ok(_) => {
                 let others = self.standings(holding, app, duty.assignment.uid).await;
                 let after = own.promote(&others);
@@ -215,14 +157,15 @@ impl Agent {
     /// may connect: a standby also starts after its keeper was removed.
     pub(super) async fn may_transfer(
         &self,
-        (holding, backend): (&Holding, &SiteBackend),
+        holding: &Holding,
+        backend: &SiteBackend,
         duty: &Duty,
     ) -> Result<bool, BackendError> {
         let (transfer, app, uid) = (&duty.transfer, &duty.assignment.app, duty.assignment.uid);
         let refuse = |why: String| Err(refused(holding, app, "a transfer", &why));
         let (held, own) = (holding.held(), holding.custody(&app.name));
         if duty.side == Side::Sends {
-            let newest = Claims::of(&self.signed_spec(holding, app)?.0.source.manifests);
+            let newest = Claims::of(&self.signed(holding, app)?.spec.source.manifests);
             if !newest
                 .dropped_by(&Claims::of(&duty.assignment.manifests))
                 .is_empty()

@@ -82,7 +82,7 @@ impl Agent {
                 }
                 Question::Standing(app, uid) => {
                     let holding = holding(&app)?;
-                    let standing = self.standing(&holding, (&app, uid), None).await;
+                    let standing = self.standing(&holding, &app, uid, None).await;
                     Ok(json!(standing.map_err(|error| error.message)?))
                 }
                 Question::HandOver(app, id) => {
@@ -184,7 +184,8 @@ impl Agent {
     pub(super) async fn standing(
         &self,
         holding: &Holding,
-        (app, uid): (&AppKey, AppUid),
+        app: &AppKey,
+        uid: AppUid,
         except: Option<&str>,
     ) -> Result<Standing, BackendError> {
         let custody = holding.custody(&app.name);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use krake_agent::custody::is_at_several;
 use krake_agent::orders::{Application, Order, Records};
 use krake_agent::transfers::Duty;
 use krake_agent::volumes::Disposal;
@@ -302,9 +303,4 @@ impl Agent {
         });
         Ok(manifests)
     }
-}
-
-pub(super) fn is_at_several(spec: &ApplicationSpec) -> bool {
-    let sites = spec.placement.as_ref().and_then(|one| one.sites.as_ref());
-    sites.is_some_and(|sites| *sites != 1)
 }

@@ -16,6 +16,7 @@ use krake_traffic::doors;
 use parking_lot::Mutex;
 use tracing::{debug, info};
 
+use super::custody::note_grant;
 use super::reconcile::workload_of;
 use super::{Agent, SiteBackend};
 use crate::catalog::PATIENCE;
@@ -173,7 +174,7 @@ impl Agent {
         match &holding {
             Some(_) if state.kept.lock().contains(id) && duty.keeps() => {}
             Some(holding) if duty.keeps() => grant = Some(self.may_keep(holding, duty).await?),
-            Some(holding) => may_connect = self.may_transfer((holding, backend), duty).await?,
+            Some(holding) => may_connect = self.may_transfer(holding, backend, duty).await?,
             None => {}
         }
         let mut workload = workload_of(assignment);
@@ -195,7 +196,7 @@ impl Agent {
                 let time = self.keep_for(backend, &assignment.app);
                 driver.end(id, Some(&keeping(time, &workload))).await?;
                 if let Some((grant, holding)) = grant.zip(holding) {
-                    grant.note(&holding, &assignment.app, &backend.name).await?;
+                    note_grant(&holding, assignment, grant).await?;
                 }
                 state.kept.lock().insert(id.clone());
                 self.inner.volumes.notify_one();

@@ -17,6 +17,7 @@ use krake_workload::shipped::is_protected;
 use serde_json::Value;
 use tracing::{debug, info};
 
+use super::custody::note_grant;
 use super::reconcile::workload_of;
 use super::{Agent, SiteBackend};
 use crate::clock::now;
@@ -155,9 +156,7 @@ impl Agent {
         let copy = (assignment, &claims[..]);
         let (mut reuse, mut grant) = (run.reuse, None);
         if let Some(holding) = &holding {
-            let allowed = self
-                .may_start((holding, backend), (run, &wanted), is_new)
-                .await?;
+            let allowed = self.may_start(holding, run, is_new).await?;
             (reuse, grant) = (allowed.0, Some(allowed.1));
         }
         let reuse = match reuse {
@@ -179,7 +178,7 @@ impl Agent {
             |volumes: &Volumes<'_>| volumes.before_apply(&wanted, reuse, is_new, &federation.site);
         self.change_volumes(backend, copy, is_new, decide).await?;
         match grant.zip(holding) {
-            Some((grant, holding)) => grant.note(&holding, &assignment.app, &backend.name).await,
+            Some((grant, holding)) => note_grant(&holding, assignment, grant).await,
             None => Ok(()),
         }
     }

@@ -1,0 +1,117 @@
+//! Decides on which volumes a holder of a sealed namespace starts a copy.
+//!
+//! The owner's order is not signed. So it counts only where it cannot cost data, and the holders'
+//! own [`Custody`] decides the rest.
+
+use krake_model::ApplicationSpec;
+use krake_seal::custody::{Custody, Question, Standing, Start, highest};
+use krake_workload::data::Claims;
+
+use crate::orders::{Run, may_start_empty};
+use crate::volumes::Reuse;
+
+/// What the users of a sealed application have signed.
+#[derive(Clone, Debug)]
+pub struct Signed {
+    /// Its spec.
+    pub spec: ApplicationSpec,
+    /// Whether a holder was removed that may have had its data.
+    pub is_orphaned: bool,
+    /// A number above that of every keeper before the last write. A keeper that a user has chosen
+    /// needs it, because the previous one may not answer.
+    pub floor: u64,
+}
+
+/// A copy that its site is about to apply.
+#[derive(Clone, Copy, Debug)]
+pub struct Starting<'a> {
+    /// The name of the site.
+    pub site: &'a str,
+    /// The owner's order.
+    pub run: &'a Run,
+    /// Whether the backend has nothing of the copy yet.
+    pub is_new: bool,
+    /// What this holder has stored about the data.
+    pub own: &'a Custody,
+}
+
+/// What a holder stores when a copy has its volumes, or a transfer has brought them.
+#[derive(Clone, Debug)]
+pub struct Grant {
+    /// The signed spec.
+    pub spec: ApplicationSpec,
+    /// The number of the last keeper, if this site becomes the next one.
+    pub after: Option<u64>,
+    /// Whether the confirmation in the user's pin is used up.
+    pub spends: bool,
+    /// The transfer that has brought the volumes.
+    pub transfer: Option<String>,
+}
+
+impl Grant {
+    /// Notes that the volumes are in place at this backend.
+    pub fn apply(self, own: &mut Custody, backend: &str) {
+        if let Some(after) = self.after {
+            own.keep(backend, after);
+            own.taken = self.transfer;
+        }
+        if self.spends {
+            own.spend(&self.spec);
+        }
+    }
+}
+
+/// Whether a spec asks for more than one site.
+pub fn is_at_several(spec: &ApplicationSpec) -> bool {
+    let sites = spec.placement.as_ref().and_then(|one| one.sites.as_ref());
+    sites.is_some_and(|sites| *sites != 1)
+}
+
+impl Starting<'_> {
+    /// Whether [`Self::decide`] needs the answers of all holders.
+    pub fn needs_answers(&self) -> bool {
+        self.is_new || !self.own.keeps_at(&self.run.assignment.backend)
+    }
+
+    /// Decides with which kept volumes the copy starts. `others` has the answer of each holder. That
+    /// of this site leaves out the copy's backend if that is the keeper.
+    ///
+    /// # Errors
+    /// Why it would start without data that may exist.
+    pub fn decide(
+        &self,
+        signed: Signed,
+        others: &[(String, Option<Standing>)],
+    ) -> Result<(Reuse, Grant), String> {
+        let (spec, run) = (signed.spec, self.run);
+        let confirmed = self.own.word(&spec, self.site).filter(|_| self.is_new);
+        let start = self.own.start(&Question {
+            backend: &run.assignment.backend,
+            word: confirmed,
+            others,
+            is_certain: Claims::of(&run.assignment.manifests).has_data(),
+            is_orphaned: signed.is_orphaned,
+        });
+        let reuse = match (&start, run.reuse) {
+            (Ok(Start::Kept), _) => Reuse::Any,
+            (Ok(Start::Empty), _) if confirmed.is_some() => Reuse::Nothing,
+            // These only make a copy wait.
+            (_, Reuse::Undecided) | (Ok(Start::Own), Reuse::Required) => run.reuse,
+            // Each of several sites has data of its own.
+            _ if is_at_several(&spec) => Reuse::Last,
+            (_, Reuse::Nothing) | (Err(_), _) if may_start_empty(&spec) => Reuse::Nothing,
+            (Ok(Start::Own), _) => Reuse::Last,
+            (Ok(Start::Empty), _) => Reuse::Nothing,
+            (Err(why), _) => return Err(why.clone()),
+        };
+        let is_own = start == Ok(Start::Own) && reuse != Reuse::Nothing;
+        let after = highest(others).max(confirmed.map_or(0, |_| signed.floor));
+        let grant = Grant {
+            spec,
+            after: (!is_own && self.needs_answers()).then_some(after),
+            spends: self.is_new,
+            transfer: None,
+        };
+        Ok((reuse, grant))
+    }
+}

@@ -3,8 +3,6 @@
 //! Users, issuers, roles and bindings are in the meta group. Each node keeps a [`Directory`] of
 //! them, so a request is checked without a message to another node.
 
-pub mod admission;
-pub mod custom;
 mod directory;
 mod providers;
 pub(crate) mod sealed;

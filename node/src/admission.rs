@@ -1,41 +1,53 @@
-//! Checks of the API before a write, beyond the schemas.
+//! Admission: one ordered list of checks for each write of an API object, whatever its kind.
+//!
+//! Writes, dry runs and plans all go through [`Checks::run`]. Each check matches on the [`Class`]
+//! of the kind, so that a new class has to be decided on in all of them.
 
-pub(crate) mod contents;
+mod contents;
+mod definitions;
+pub mod deletion;
 pub(crate) mod full_names;
-pub(crate) mod ignored;
-pub(crate) mod jobs;
+mod ignored;
+mod ingresses;
+mod jobs;
 mod metrics;
 pub(crate) mod moves;
 pub(crate) mod namespaces;
+mod plain;
+mod plain_limits;
+pub(crate) mod rbac;
+pub(crate) mod releases;
+pub mod schema;
+mod sealed;
 pub(crate) mod several;
-pub(crate) mod traffic;
+mod traffic;
 pub(crate) mod transfers;
-pub(crate) mod warnings;
+pub mod warnings;
 
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind};
-use krake_model::ApplicationSpec;
-use krake_model::application::FailoverMode;
-use krake_model::kinds::descriptor;
-use krake_model::several::SITES_MAX;
-use krake_spec::definitions::Definitions;
-use krake_spec::{Defaults, FieldError, cluster_kinds, validate};
-use krake_workload::list;
-use serde_json::{Value, json};
+use futures::future::BoxFuture;
+use krake_kube_api::{Admission, ApiError, Cause, Hold, Kind, Registry};
+use krake_kube_kinds::object::{name, text};
+use krake_model::decision::Target;
+use krake_model::kinds::{CRDS, descriptor};
+use krake_model::plain::{is_custom_group, kind_of_plural};
+use krake_model::{AppKey, GroupId};
+use krake_spec::Defaults;
+use krake_workload::data::Claims;
+use krake_workload::hosts;
+use serde_json::Value;
 
-use crate::kinds::{
-    self, CHANGED_BY, CREATED_BY, DECIDED, FINALIZER, FORCED, MEMBER_FINALIZER, has_finalizer,
-};
-use crate::{formats, volumes};
-use krake_model::ids::is_dns_label;
-
-/// The largest size of an application in bytes. Every node has all applications in memory.
-const APPLICATION_BYTES_MAX: usize = 512 * 1024;
-
-/// Checks that another site stays when the site of this name leaves. The error says what to do.
-pub type MayLeave = dyn Fn(&str) -> Result<(), String> + Send + Sync;
+use self::schema::Rules;
+use crate::access::Caller;
+use crate::catalog::{Catalog, PATIENCE};
+use crate::federation::Federation;
+use crate::kinds::{METRICS, PLACEMENT_DEFAULTS};
+use crate::level::Feature;
+use crate::plain::stored;
+use crate::store::{CatalogStore, read_error};
+use crate::{formats, frozen, volumes};
 
 /// The advice for a client that wants to create a site.
 const SITES_JOIN: &str = "sites are made by joining: krakectl token create, then krake-node join";
@@ -43,443 +55,319 @@ const SITES_JOIN: &str = "sites are made by joining: krakectl token create, then
 const SITES_KEEP: &str =
     "volumes are written by the sites that keep them, and can only be read and deleted";
 /// The error for a client that writes a status.
-pub(crate) const STATUS_IS_OURS: &str = "the status is written by the federation only";
+const STATUS_IS_OURS: &str = "the status is written by the federation only";
 
-/// Whether all members read a format.
-pub type AllRead = dyn Fn(&str) -> bool + Send + Sync;
+/// The kinds that have the same checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// Application.
+    Application,
+    /// The built-in kinds of plain objects.
+    Plain,
+    /// Custom kinds. They may have the plural of any other kind.
+    Custom,
+    /// CustomResourceDefinition.
+    Definition,
+    /// Users, issuers, roles, bindings and quotas.
+    Access,
+    /// Namespace.
+    Namespace,
+    /// Site.
+    Site,
+    /// Metric.
+    Metric,
+    /// PlacementDefaults.
+    PlacementDefaults,
+    /// Volume.
+    Volume,
+    /// The kinds that clients only read.
+    ReadOnly,
+}
 
-/// The metrics that the federation defines at present.
-pub type CurrentDefinitions = dyn Fn() -> Arc<Definitions> + Send + Sync;
+impl Class {
+    /// The class of a kind.
+    pub fn of(kind: &Kind) -> Self {
+        match kind.plural.as_str() {
+            _ if is_custom_group(&kind.group) => Self::Custom,
+            "applications" => Self::Application,
+            CRDS => Self::Definition,
+            "namespaces" => Self::Namespace,
+            "sites" => Self::Site,
+            METRICS => Self::Metric,
+            PLACEMENT_DEFAULTS => Self::PlacementDefaults,
+            volumes::PLURAL => Self::Volume,
+            plural if kind_of_plural(plural).is_some() => Self::Plain,
+            plural if descriptor(plural).is_some_and(|one| one.format == Some(formats::ACCESS)) => {
+                Self::Access
+            }
+            _ => Self::ReadOnly,
+        }
+    }
+}
 
-/// The applications that use a metric, as `NAMESPACE/NAME`.
-pub type MetricUsers = dyn Fn(&str) -> Vec<String> + Send + Sync;
-/// Finds an application in a namespace.
-pub type AppIn = dyn Fn(&str) -> Option<String> + Send + Sync;
+/// What becomes of a write that passes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// It is stored.
+    Store,
+    /// It is only answered.
+    DryRun,
+    /// A dry run that viewers may ask for too, and whose pin need not say yet what becomes of data.
+    Plan,
+}
 
-/// The admission checks of one federation.
-#[derive(Clone)]
-pub struct KrakeAdmission {
-    /// The metrics that the federation defines at present.
-    pub definitions: Arc<CurrentDefinitions>,
-    /// Names the applications that use a metric.
-    pub metric_users: Arc<MetricUsers>,
+/// An object that a client wants to write.
+#[derive(Debug)]
+pub struct Write<'a> {
+    /// Its kind.
+    pub kind: &'a Kind,
+    /// The object that it replaces.
+    pub old: Option<&'a Value>,
+    /// The object. The checks complete it.
+    pub object: &'a mut Value,
+    /// What becomes of it.
+    pub mode: Mode,
+}
+
+impl Write<'_> {
+    fn class(&self) -> Class {
+        Class::of(self.kind)
+    }
+
+    fn namespace(&self) -> &str {
+        text(self.object, "/metadata/namespace")
+    }
+
+    fn name(&self) -> &str {
+        name(self.object)
+    }
+
+    fn app(&self) -> AppKey {
+        AppKey::new(self.namespace(), self.name())
+    }
+
+    /// The old object, or null.
+    fn before(&self) -> &Value {
+        self.old.unwrap_or(&Value::Null)
+    }
+
+    fn invalid(&self, cause: Cause) -> ApiError {
+        ApiError::invalid(&self.kind.group, &self.kind.kind, self.name(), vec![cause])
+    }
+
+    /// Fails if there are such faults.
+    fn refuse(&self, causes: impl IntoIterator<Item = Cause>) -> Result<(), ApiError> {
+        let (kind, causes) = (self.kind, Vec::from_iter(causes));
+        match causes.is_empty() {
+            true => Ok(()),
+            false => Err(ApiError::invalid(
+                &kind.group,
+                &kind.kind,
+                self.name(),
+                causes,
+            )),
+        }
+    }
+}
+
+/// Finds the backends that have the claims that an application only names.
+pub type FindClaims = dyn Fn(AppKey, Claims) -> BoxFuture<'static, Vec<Target>> + Send + Sync;
+
+/// The admission of one node.
+pub struct Checks {
+    /// The federation.
+    pub federation: Federation,
+    /// The store, which knows shares and quotas.
+    pub store: Arc<CatalogStore>,
+    /// The kinds that the API serves.
+    pub registry: Arc<Registry>,
     /// This node's defaults.
     pub defaults: Defaults,
-    /// Checks which sites may leave.
-    pub may_leave: Arc<MayLeave>,
-    /// Checks which fields can be used: an older node cannot read a spec with a newer field.
-    pub all_read: Arc<AllRead>,
-    /// Checks whether a namespace is in use.
-    pub app_in: Arc<AppIn>,
+    /// Asks the sites for claims.
+    pub find_claims: Box<FindClaims>,
 }
 
-impl std::fmt::Debug for KrakeAdmission {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KrakeAdmission").finish_non_exhaustive()
+impl Checks {
+    /// Checks and completes a write.
+    ///
+    /// # Errors
+    /// The refusal of the first check that it fails.
+    pub async fn run(&self, mut write: Write<'_>) -> Result<(), ApiError> {
+        rbac::permissions(&write)?;
+        frozen::check(self.catalog(), write.kind, write.object).await?;
+        self.level(&write).await?;
+        self.schema(&mut write)?;
+        self.contents(&mut write).await?;
+        self.quota(&write).await?;
+        // This comes last, because it writes to the catalog.
+        self.claim_hosts(&write).await
     }
-}
 
-/// Whether a field is refused only because a member does not know it.
-fn is_too_early(cause: &Cause) -> bool {
-    ["before all sites know", "belongs to a whole cluster"]
-        .iter()
-        .any(|words| cause.message.contains(words))
-}
+    const fn catalog(&self) -> &Catalog {
+        &self.federation.catalog
+    }
 
-impl KrakeAdmission {
-    fn application(&self, object: &mut Value, old: Option<&Value>) -> Result<(), ApiError> {
-        let text = |pointer: &str| {
-            object
-                .pointer(pointer)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-                .to_owned()
+    async fn catch_up(&self, groups: &[GroupId]) -> Result<(), ApiError> {
+        let read = self.catalog().host.read_barrier(groups, PATIENCE).await;
+        read.map_err(|error| read_error(&error))
+    }
+
+    /// Refuses kinds and fields that a member may be too old for.
+    async fn level(&self, write: &Write<'_>) -> Result<(), ApiError> {
+        use Class::*;
+        let require = |feature: Feature, what: &str| match feature.is_allowed(self.catalog()) {
+            true => Ok(()),
+            false => Err(ApiError::forbidden(format!("a {what} {}", feature.needs()))),
         };
-        let (namespace, name) = (text("/metadata/namespace"), text("/metadata/name"));
-        let mut causes = Vec::new();
-        for (field, value) in [("metadata.name", &name), ("metadata.namespace", &namespace)] {
-            if !is_dns_label(value) {
-                // kubectl prints this to a terminal unchanged, so control characters are escaped.
-                causes.push(Cause::new(field.to_owned(), format!(
-                    "`{}` must be 1 to 63 lower-case letters, digits and `-`, with a letter or digit at both ends",
-                    value.escape_debug()
-                )));
+        match write.class() {
+            Plain | Custom => return require(Feature::PlainObjects, "plain object"),
+            Definition => {
+                // The level may have risen a moment ago.
+                self.catch_up(&[GroupId::META]).await?;
+                return require(Feature::CustomResources, &write.kind.kind);
+            }
+            Metric | PlacementDefaults if !self.federation.all_read(formats::METRICS) => {
+                return Err(ApiError::forbidden(metrics::TOO_EARLY));
+            }
+            Access => self.access_level(write).await?,
+            Application | Metric | PlacementDefaults | Namespace | Site | Volume | ReadOnly => {}
+        }
+        write.refuse(moves::check_level(&self.federation, &write.kind.plural, write.object).err())
+    }
+
+    /// Checks the form and the size of an object. The later checks rely on these limits.
+    fn schema(&self, write: &mut Write<'_>) -> Result<(), ApiError> {
+        use Class::*;
+        let rules = Rules {
+            definitions: self.federation.definitions(),
+            defaults: &self.defaults,
+            all_read: &|format| self.federation.all_read(format),
+        };
+        match write.class() {
+            Application => {
+                let composed = plain::application(self.catalog(), write.old, write.object);
+                write.refuse(composed.err())?;
+                rules.check(Application, write.old, write.object)
+            }
+            Plain | Custom => plain::schema(self.catalog(), write),
+            Definition => definitions::schema(write),
+            Access => rbac::schema(write),
+            Volume => Err(ApiError::method_not_allowed(SITES_KEEP)),
+            class @ (Namespace | Site | Metric | PlacementDefaults | ReadOnly) => {
+                rules.check(class, write.old, write.object)
             }
         }
-        let before = old.unwrap_or(&Value::Null);
-        let size = oversize(object).filter(|bytes| Some(*bytes) > oversize(before));
-        if let Some(bytes) = size {
-            causes.push(Cause::new("spec", format!(
-                "the application has {bytes} bytes with its annotations, the limit is {APPLICATION_BYTES_MAX}; split it (plain kubectl apply keeps a second copy as an annotation, kubectl apply --server-side does not)"
-            )));
-        }
-        // A spec that an earlier version accepted must not prevent other changes.
-        if old.is_none_or(|old| old.get("spec") != object.get("spec")) {
-            // Each override is applied to each manifest, so their number is checked first.
-            let is_bounded =
-                size.is_none() && list(&object["spec"], "overrides").len() <= SITES_MAX as usize;
-            match is_bounded.then(|| overgrown(before, object)).flatten() {
-                Some(cause) => causes.push(cause),
-                None if size.is_some() => {}
-                None => {
-                    causes.extend(self.check_change(old, object, &namespace));
-                    if is_bounded {
-                        causes.extend(contents::new_faults(before, object));
-                    }
+    }
+
+    /// Checks what an object would do, beside all others in the federation.
+    async fn contents(&self, write: &mut Write<'_>) -> Result<(), ApiError> {
+        use Class::*;
+        let has_quota = || self.store.quotas.apply_to(write.namespace());
+        write.refuse(ignored::check(self.catalog(), has_quota, write.old, write.object).err())?;
+        write.refuse(sealed::fault(write))?;
+        match write.class() {
+            Application => {
+                if let Some(caller) = Caller::current().filter(|_| self.federation.has_access()) {
+                    rbac::sign(write.object, write.old, &caller.principal.name);
                 }
+                write.refuse(moves::check(&self.federation, write).err())?;
+                write.refuse(jobs::new_fault(
+                    self.catalog(),
+                    write.before(),
+                    write.object,
+                ))?;
+                write.refuse(traffic::early_offer(
+                    &self.federation,
+                    write.before(),
+                    write.object,
+                ))
+            }
+            Plain | Custom => self.plain_contents(write),
+            Definition => self.definition_contents(write).await,
+            Access => self.access_contents(write).await,
+            Namespace | Site | Metric | PlacementDefaults | Volume | ReadOnly => Ok(()),
+        }
+    }
+
+    /// Checks shares, quotas and limits. For a write that is stored, the store claims its share and
+    /// the quota of an Application instead, so that concurrent writes keep them too.
+    async fn quota(&self, write: &Write<'_>) -> Result<(), ApiError> {
+        use Class::*;
+        let is_dry = write.mode != Mode::Store;
+        if is_dry {
+            self.store
+                .check_share(write.kind, write.old, write.object)?;
+        }
+        match write.class() {
+            Application if is_dry => forbid(self.store.quotas.refusal(&write.app(), write.object)),
+            Plain | Custom => plain_limits::check(self.catalog(), &self.store.quotas, write).await,
+            Definition => self.definition_limits(write.object),
+            Access => self.access_limits(write),
+            Application | Namespace | Site | Metric | PlacementDefaults | Volume | ReadOnly => {
+                Ok(())
             }
         }
-        if !causes.is_empty() {
-            return Err(ApiError::invalid("krake.dev", "Application", &name, causes));
-        }
-        keep_finalizer(object, old, FINALIZER, "when no site holds a copy any more")
     }
 
-    /// The errors in a changed spec. What the application uses already stays usable while a member
-    /// does not know it.
-    fn check_change(&self, old: Option<&Value>, object: &Value, namespace: &str) -> Vec<Cause> {
-        let mut causes = self.check_spec(object, namespace);
-        if let Some(old) = old.filter(|_| causes.iter().any(is_too_early)) {
-            let known = self.check_spec(old, namespace);
-            causes.retain(|cause| {
-                !is_too_early(cause) || known.iter().all(|old| old.field != cause.field)
-            });
+    async fn claim_hosts(&self, write: &Write<'_>) -> Result<(), ApiError> {
+        let federation = &self.federation;
+        if write.class() == Class::Application {
+            traffic::claim(federation, write, write.before(), write.object).await
+        } else if hosts::is_routing(&write.kind.kind) {
+            let settings = stored::settings(self.catalog(), write.namespace());
+            let [before, after] = plain::as_applications(&settings, write);
+            traffic::claim(federation, write, &before, &after).await
+        } else {
+            Ok(())
         }
-        causes
-    }
-
-    /// The errors in an application's spec.
-    fn check_spec(&self, object: &Value, namespace: &str) -> Vec<Cause> {
-        let spec = object.get("spec").cloned().unwrap_or_default();
-        let spec = match serde_json::from_value::<ApplicationSpec>(spec) {
-            Ok(spec) => spec,
-            Err(error) => return vec![Cause::new("spec".to_owned(), error.to_string())],
-        };
-        let placement = spec.placement.as_ref();
-        let has_home = placement.is_some_and(|placement| !placement.home.is_empty());
-        let has_near = placement.is_some_and(|placement| !placement.near.is_empty());
-        let mode = spec.failover.as_ref().and_then(|failover| failover.mode);
-        let is_exclusive = mode == Some(FailoverMode::Exclusive);
-        let newer = [
-            (has_home, formats::HOME, "spec.placement.home"),
-            (is_exclusive, formats::EXCLUSIVE, "spec.failover.mode"),
-            (has_near, formats::METRICS, "spec.placement.near"),
-        ]
-        .into_iter();
-        let unread = newer.filter(|(is_used, format, _)| *is_used && !(self.all_read)(format));
-        let unread = unread.map(|(_, _, field)| {
-            let message = "cannot be used before all sites know this field: the node of at least one is older, or has not started yet (krakectl get nodes shows versions)";
-            FieldError { path: field.to_owned(), message: message.to_owned() }
-        });
-        let definitions = (self.definitions)();
-        let checked = validate(&spec, namespace, &definitions, &self.defaults);
-        let mut errors: Vec<FieldError> = unread.chain(checked.err().unwrap_or_default()).collect();
-        if !(self.all_read)(formats::METRICS) {
-            errors.extend(metrics::newer(&spec));
-        }
-        if !(self.all_read)(formats::CLUSTER_KINDS) {
-            errors.extend(cluster_kinds(&spec));
-        }
-        let errors = errors.into_iter();
-        errors
-            .map(|error| Cause::new(error.path, error.message))
-            .collect()
     }
 }
 
-/// Refuses overrides that make the objects of an application too large.
-fn overgrown(old: &Value, object: &Value) -> Option<Cause> {
-    let limit = match krake_plain::is_composed(object) {
-        true => krake_plain::bundle::BYTES_MAX,
-        false => APPLICATION_BYTES_MAX,
-    };
-    let bytes = contents::excess(old, object, limit)?;
-    Some(Cause::new(
-        "spec.overrides",
-        format!(
-            "the objects can have {bytes} bytes with their overrides, the limit is {limit}. A patch without `metadata.name` goes into each object of its kind: name the object, or put large files into an image"
-        ),
-    ))
-}
-
-/// The size of an application that is too large. What the server adds does not count, because an
-/// accepted object must stay changeable. Plain objects have a limit of their own.
-fn oversize(object: &Value) -> Option<usize> {
-    if object.to_string().len() <= APPLICATION_BYTES_MAX {
-        return None;
-    }
-    let mut given = object.clone();
-    if let Some(map) = given.as_object_mut() {
-        map.remove("status");
-    }
-    if krake_plain::is_composed(object) {
-        given["spec"]["source"]["manifests"] = json!([]);
-    }
-    if let Some(map) = given["metadata"].as_object_mut() {
-        map.remove("managedFields");
-    }
-    if let Some(Value::Object(map)) = given.pointer_mut("/metadata/annotations") {
-        map.retain(|key, _| key != CREATED_BY && key != CHANGED_BY);
-    }
-    let bytes = given.to_string().len();
-    (bytes > APPLICATION_BYTES_MAX).then_some(bytes)
-}
-
-/// Keeps the finalizer on an object until the federation removes it. After that, only finalizers of
-/// other programs hold the object.
-fn keep_finalizer(
-    object: &mut Value,
-    old: Option<&Value>,
-    finalizer: &str,
-    until: &str,
-) -> Result<(), ApiError> {
-    let deleting = old.filter(|old| old.pointer("/metadata/deletionTimestamp").is_some());
-    let released = deleting.is_some_and(|old| !has_finalizer(old, finalizer));
-    if released || has_finalizer(object, finalizer) {
-        return Ok(());
-    }
-    if deleting.is_some() {
-        return Err(ApiError::forbidden(format!(
-            "the finalizer {finalizer} is removed by the federation {until}"
-        )));
-    }
-    let list = object["metadata"]["finalizers"].as_array().cloned();
-    let mut list = list.unwrap_or_default();
-    list.push(finalizer.into());
-    object["metadata"]["finalizers"] = list.into();
-    Ok(())
-}
-
-/// Checks that a change of a site touches only the fields that an operator decides.
-fn site(object: &mut Value, old: Option<&Value>) -> Result<(), ApiError> {
-    let Some(old) = old else {
-        return Err(ApiError::method_not_allowed(SITES_JOIN));
-    };
-    let strip = |object: &Value| {
-        let mut spec = object.get("spec").cloned().unwrap_or_else(|| json!({}));
-        if let Some(spec) = spec.as_object_mut() {
-            for field in DECIDED {
-                spec.remove(field);
-            }
-        }
-        spec
-    };
-    if strip(object) != strip(old) {
-        return Err(ApiError::forbidden(
-            "only spec.cordoned and spec.draining of a site can be changed here; the rest comes from its node's configuration",
-        ));
-    }
-    // Sites that joined with an older version do not have it.
-    if !has_finalizer(old, MEMBER_FINALIZER) {
-        return Ok(());
-    }
-    keep_finalizer(
-        object,
-        Some(old),
-        MEMBER_FINALIZER,
-        "when its node is no longer a member",
-    )
+/// Fails if there is such a reason.
+fn forbid(why: Option<String>) -> Result<(), ApiError> {
+    why.map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
 }
 
 #[async_trait]
-impl Admission for KrakeAdmission {
+impl Admission for Checks {
     async fn admit(
         &self,
         kind: &Kind,
         old: Option<&Value>,
         object: &mut Value,
         subresource: &str,
-        _dry_run: bool,
+        dry_run: bool,
     ) -> Result<(), ApiError> {
-        if subresource == "status" {
-            return Err(ApiError::forbidden(STATUS_IS_OURS));
-        }
-        let format = descriptor(&kind.plural).and_then(|kind| kind.format);
-        match kind.plural.as_str() {
-            "applications" => self.application(object, old),
-            "namespaces" => namespaces::admit(object),
-            volumes::PLURAL => Err(ApiError::method_not_allowed(SITES_KEEP)),
-            "sites" => {
-                site(object, old)?;
-                // The status is the newest report, and is not stored. So a status that a client
-                // sends back is no change.
-                if let (Some(status), Some(map)) = (
-                    old.and_then(|old| old.get("status")),
-                    object.as_object_mut(),
-                ) {
-                    map.insert("status".to_owned(), status.clone());
-                }
-                Ok(())
-            }
-            _ if format == Some(formats::METRICS) && !(self.all_read)(formats::METRICS) => {
-                Err(ApiError::forbidden(metrics::TOO_EARLY))
-            }
-            kinds::METRICS => metrics::admit_metric(object, &(self.definitions)()),
-            kinds::PLACEMENT_DEFAULTS => metrics::admit_defaults(object, &(self.definitions)()),
-            _ => Ok(()),
-        }
+        forbid((subresource == "status").then(|| STATUS_IS_OURS.to_owned()))?;
+        let mode = if dry_run { Mode::DryRun } else { Mode::Store };
+        self.run(Write {
+            kind,
+            old,
+            object,
+            mode,
+        })
+        .await
     }
 
     async fn warnings(&self, kind: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
-        match kind.plural.as_str() {
-            "applications" => warnings::of_write(old, object),
-            _ => Vec::new(),
-        }
-    }
-
-    async fn admit_delete(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
-        let name = object.pointer("/metadata/name").and_then(Value::as_str);
-        let name = name.unwrap_or_default();
-        match kind.plural.as_str() {
-            volumes::PLURAL => {
-                volumes::protection(object).map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
-            }
-            "applications" => {
-                transfers::protection(object).map_or(Ok(()), |why| Err(ApiError::forbidden(why)))
-            }
-            "sites" => (self.may_leave)(name).map_err(ApiError::forbidden),
-            "namespaces" => namespaces::admit_delete(name, (self.app_in)(name).as_deref()),
-            _ => Ok(()),
-        }
+        self.warn(kind, old, object).await
     }
 
     fn never(&self, kind: &Kind, verb: &str, subresource: &str) -> Option<String> {
-        match (kind.plural.as_str(), subresource, verb) {
+        match (Class::of(kind), subresource, verb) {
             (_, "status", "patch" | "update") => Some(STATUS_IS_OURS.to_owned()),
-            (volumes::PLURAL, "", "create" | "patch" | "update") => Some(SITES_KEEP.to_owned()),
-            ("sites", "", "create") => Some(SITES_JOIN.to_owned()),
+            (Class::Volume, "", "create" | "patch" | "update") => Some(SITES_KEEP.to_owned()),
+            (Class::Site, "", "create") => Some(SITES_JOIN.to_owned()),
             _ => None,
         }
     }
 
+    async fn admit_delete(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
+        frozen::check(self.catalog(), kind, object).await?;
+        self.deletion(kind, object).await
+    }
+
     fn hold(&self, kind: &Kind, object: &Value, options: &Value) -> Result<Hold, ApiError> {
-        let policy = options.get("propagationPolicy").and_then(Value::as_str);
-        let orphans = options.get("orphanDependents").and_then(Value::as_bool) == Some(true);
-        if kind.plural == "applications" && (orphans || policy == Some("Orphan")) {
-            return Err(ApiError::forbidden(
-                "an application cannot be deleted without its objects at the sites: leave `--cascade=orphan` out",
-            ));
-        }
-        let forced = options.get("gracePeriodSeconds").and_then(Value::as_i64) == Some(0);
-        if kind.plural == kinds::METRICS && !forced {
-            metrics::admit_delete(object, &(self.definitions)(), &*self.metric_users)?;
-        }
-        let mut hold = Hold::default();
-        if kind.plural == "sites" {
-            // Sites that joined with an older version do not have it.
-            hold.finalizers.push(MEMBER_FINALIZER.to_owned());
-            if forced {
-                hold.annotations
-                    .push((FORCED.to_owned(), "true".to_owned()));
-            }
-        }
-        Ok(hold)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::run;
-    use krake_config::Config;
-
-    #[test]
-    fn an_operator_decides_whether_a_site_is_used_and_nothing_else_of_it() {
-        let old = json!({"spec": {"operator": "acme", "cordoned": false}});
-        let changed = |field: &str, value: Value| {
-            let mut new = old.clone();
-            new["spec"][field] = value;
-            site(&mut new, Some(&old))
-        };
-        for field in DECIDED {
-            assert!(changed(field, true.into()).is_ok(), "{field}");
-        }
-        let refused = changed("operator", "other".into()).unwrap_err();
-        assert_eq!(refused.code, 403);
-        assert!(
-            refused.message.contains("spec.draining"),
-            "{}",
-            refused.message
-        );
-    }
-
-    #[test]
-    fn the_spec_of_an_application_is_checked_when_it_is_another_one() {
-        let admission = KrakeAdmission {
-            definitions: Arc::new(Arc::default),
-            metric_users: Arc::new(|_| Vec::new()),
-            defaults: run::defaults(&Config::default()),
-            may_leave: Arc::new(|_| Ok(())),
-            all_read: Arc::new(|_| true),
-            app_in: Arc::new(|_| None),
-        };
-        let app = |constraint: &str, note: &str| {
-            let manifest =
-                json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}});
-            json!({
-                "metadata": {"namespace": "default", "name": "shop", "annotations": {"note": note}},
-                "spec": {
-                    "placement": {"require": [constraint]}, "source": {"manifests": [manifest]},
-                },
-            })
-        };
-        let admitted = |mut new: Value, old: Option<&Value>| {
-            let admitted = admission.application(&mut new, old);
-            admitted.map_err(|error| error.code)
-        };
-        // An older version may have accepted this.
-        let old = app("location in DE", "old");
-        assert_eq!(admitted(app("location in DE", "new"), Some(&old)), Ok(()));
-        assert_eq!(admitted(app("location in SE", "old"), Some(&old)), Err(422));
-        assert_eq!(admitted(app("location in (SE)", "old"), Some(&old)), Ok(()));
-        assert_eq!(admitted(old, None), Err(422));
-    }
-
-    #[test]
-    fn a_field_is_refused_while_an_older_node_could_not_read_it() {
-        let admission = |all_read: bool| KrakeAdmission {
-            definitions: Arc::new(Arc::default),
-            metric_users: Arc::new(|_| Vec::new()),
-            defaults: run::defaults(&Config::default()),
-            may_leave: Arc::new(|_| Ok(())),
-            all_read: Arc::new(move |_| all_read),
-            app_in: Arc::new(|_| None),
-        };
-        let manifest =
-            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}});
-        let app = |placement: Value| json!({"spec": {"placement": placement, "source": {"manifests": [manifest]}}});
-        let home = app(json!({"home": ["oslo"]}));
-        let refused = admission(false).check_spec(&home, "default");
-        let fields: Vec<&str> = refused.iter().map(|cause| &*cause.field).collect();
-        assert_eq!(fields, ["spec.placement.home"]);
-        assert!(admission(true).check_spec(&home, "default").is_empty());
-        let plain = app(json!({}));
-        assert!(admission(false).check_spec(&plain, "default").is_empty());
-        let mut exclusive = plain;
-        exclusive["spec"]["failover"] = json!({"mode": "exclusive"});
-        let refused = admission(false).check_spec(&exclusive, "default");
-        assert_eq!(refused[0].field, "spec.failover.mode");
-        assert!(admission(true).check_spec(&exclusive, "default").is_empty());
-        assert!(
-            admission(false)
-                .check_change(Some(&exclusive), &exclusive, "default")
-                .is_empty()
-        );
-        assert!(
-            !admission(false)
-                .check_change(Some(&home), &exclusive, "default")
-                .is_empty()
-        );
-    }
-
-    #[test]
-    fn what_the_server_adds_makes_no_application_too_large() {
-        let app = |note: usize, status: usize| {
-            let text = |bytes| "x".repeat(bytes);
-            json!({"metadata": {"annotations": {"note": text(note)}}, "status": text(status)})
-        };
-        assert_eq!(oversize(&app(1, 1)), None);
-        assert_eq!(oversize(&app(1, APPLICATION_BYTES_MAX)), None);
-        assert!(oversize(&app(APPLICATION_BYTES_MAX, 1)) > Some(APPLICATION_BYTES_MAX));
+        self.held(Class::of(kind), object, options)
     }
 }

@@ -54,10 +54,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use axum::extract::{Request, State};
-use axum::middleware;
 use axum::response::Response;
 use axum::routing::{MethodRouter, delete, get, post};
-use axum::{Extension, Router};
+use axum::{Extension, Router, middleware};
 use http::StatusCode;
 use krake_access::identity::ENTRANCE_PATH;
 use krake_kube_api::{ApiError, MemoryStore, Service, Waiting};
@@ -82,6 +81,7 @@ use self::pods::Streams;
 use self::request_metrics::RequestMetrics;
 use self::turns::Turns;
 use crate::access::Access;
+use crate::admission::Checks;
 use crate::adoption::Adoptions;
 use crate::audit::Trail;
 use crate::datadir::Identity;
@@ -99,6 +99,8 @@ pub struct ApiParts {
     pub federation: Federation,
     /// The API kinds.
     pub service: Arc<Service>,
+    /// Its admission.
+    pub checks: Arc<Checks>,
     /// The objects of these kinds.
     pub store: Arc<CatalogStore>,
     /// The owner of the applications that this node decides about.

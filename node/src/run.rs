@@ -21,31 +21,20 @@ use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use crate::access::Access;
-use crate::access::admission::AccessAdmission;
-use crate::access::custom::CustomAdmission;
-use crate::admission::KrakeAdmission;
+use crate::admission::Checks;
 use crate::adoption::Adoptions;
 use crate::api::ApiParts;
 use crate::api::server::Api;
 use crate::audit::Trail;
-use crate::built_in;
 use crate::catalog::Catalog;
-use crate::clock;
 use crate::datadir::{DataDir, Membership};
 use crate::dependents::Dependents;
 use crate::federation::Federation;
-use crate::health_log;
-use crate::level;
 use crate::membership::{self, Follower, departure, joining, own_record, upgrade};
-use crate::namespaces;
-use crate::open_files;
 use crate::owner::controller::Owner;
 use crate::records::Departure;
-use crate::reload;
-use crate::restart;
 use crate::rpc::client::NetworkTransport;
 use crate::rpc_server::{NodeHandler, Services};
-use crate::savings;
 use crate::sealed::{self, Seals};
 use crate::site::agent::{Agent, SiteBackend};
 use crate::site::ledger::Ledger;
@@ -53,9 +42,11 @@ use crate::site::pods::SitePods;
 use crate::site::report::Reporter;
 use crate::site::sources::Sources;
 use crate::store::CatalogStore;
-use crate::systemd;
 use crate::tasks::Tasks;
-use crate::traffic;
+use crate::{
+    built_in, clock, health_log, level, namespaces, open_files, reload, restart, savings, systemd,
+    traffic,
+};
 
 /// How long a stopping node waits until other nodes lead its groups.
 const HAND_OVER_TIME: Duration = Duration::from_secs(3);
@@ -340,55 +331,32 @@ fn kinds() -> Registry {
     registry
 }
 
-/// The Kubernetes-shaped API over a node's catalog.
-pub(crate) fn service(
+/// The admission of a node.
+pub(crate) fn checks(
     federation: &Federation,
     store: &Arc<CatalogStore>,
     agent: &Agent,
     defaults: &Defaults,
-) -> Arc<Service> {
-    let inner = KrakeAdmission {
-        definitions: {
-            let federation = federation.clone();
-            Arc::new(move || federation.definitions())
-        },
-        metric_users: {
-            let federation = federation.clone();
-            Arc::new(move |metric: &str| federation.users_of_metric(metric))
-        },
+) -> Arc<Checks> {
+    let agent = agent.clone();
+    Arc::new(Checks {
+        federation: federation.clone(),
+        store: Arc::clone(store),
+        registry: Arc::new(kinds()),
         defaults: defaults.clone(),
-        may_leave: {
-            let federation = federation.clone();
-            Arc::new(move |site: &str| federation.may_leave(site))
-        },
-        all_read: {
-            let federation = federation.clone();
-            Arc::new(move |format: &str| federation.all_read(format))
-        },
-        app_in: {
-            let catalog = federation.catalog.clone();
-            Arc::new(move |namespace: &str| namespaces::application_in(&catalog, namespace))
-        },
-    };
-    let registry = Arc::new(kinds());
-    Arc::new(Service {
-        registry: Arc::clone(&registry),
-        store: Arc::clone(store) as _,
-        admission: Arc::new(CustomAdmission {
-            registry,
-            inner: AccessAdmission {
-                inner,
-                federation: federation.clone(),
-                store: Arc::clone(store),
-                find_claims: {
-                    let agent = agent.clone();
-                    Arc::new(move |app, claims| {
-                        let agent = agent.clone();
-                        Box::pin(async move { agent.find_claims(&app, &claims).await })
-                    })
-                },
-            },
+        find_claims: Box::new(move |app, claims| {
+            let agent = agent.clone();
+            Box::pin(async move { agent.find_claims(&app, &claims).await })
         }),
+    })
+}
+
+/// The Kubernetes-shaped API over a node's catalog.
+pub(crate) fn service(checks: &Arc<Checks>) -> Arc<Service> {
+    Arc::new(Service {
+        registry: Arc::clone(&checks.registry),
+        store: Arc::clone(&checks.store) as _,
+        admission: Arc::clone(checks) as _,
         version: json!({
             "major": "1", "minor": "33", "gitVersion": format!("v1.33.0+krake-{}", env!("CARGO_PKG_VERSION")),
             "platform": format!("{}/{}", std::env::consts::OS, std::env::consts::ARCH),
@@ -454,7 +422,8 @@ async fn compose(
         boot,
         config,
     );
-    let service = service(&federation, &store, &agent, &defaults);
+    let checks = checks(&federation, &store, &agent, &defaults);
+    let service = service(&checks);
     let adoptions = Adoptions::new(&federation, &agent, &service, &store);
     let api = Api::start(
         config,
@@ -464,6 +433,7 @@ async fn compose(
             day_file: config.testnet.day_file.clone(),
             federation: federation.clone(),
             service,
+            checks,
             adoptions: Arc::clone(&adoptions),
             store: Arc::clone(&store),
             owner: owner.clone(),

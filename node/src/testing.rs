@@ -26,6 +26,16 @@ pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 /// A fixed time.
 pub(crate) const NOON: Timestamp = Timestamp::from_millis(1_764_000_000_123);
 
+/// A node's defaults for applications.
+pub(crate) const DEFAULTS: krake_spec::Defaults = krake_spec::Defaults {
+    detect_after: LIMIT,
+    ready_timeout: LIMIT,
+    overlap: LIMIT,
+    reschedule_interval: LIMIT,
+    hold_for: LIMIT,
+    max_metric_age: LIMIT,
+};
+
 pub(crate) fn node(number: u8) -> NodeId {
     NodeId::from_bytes([number; 32])
 }

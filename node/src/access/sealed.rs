@@ -12,8 +12,8 @@ use super::{Access, Caller, Proof, unauthorized};
 use crate::sealed::Holding;
 
 /// The name under which [`POLICY`] knows each user's own namespace.
-pub(super) const OWN: &str = "sealed";
-pub(super) static POLICY: LazyLock<Policy> = LazyLock::new(|| roles::of_sealed(OWN));
+pub(crate) const OWN: &str = "sealed";
+pub(crate) static POLICY: LazyLock<Policy> = LazyLock::new(|| roles::of_sealed(OWN));
 
 /// The beginning of the names of a sealed namespace's users.
 pub(crate) fn users_of(namespace: &str) -> String {

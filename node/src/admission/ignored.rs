@@ -17,6 +17,14 @@ use crate::level::Feature;
 /// The place of an object's own annotation.
 const OWN: &str = "metadata.annotations";
 
+/// The object, unless it is a custom one. The spec of that only looks like an Application's.
+fn as_application(object: &Value) -> &Value {
+    match krake_workload::custom::group_of(object) {
+        Some(_) => &Value::Null,
+        None => object,
+    }
+}
+
 /// An object and the objects of its `content`, if they ignore fields.
 fn annotated<'a>(object: &'a Value, content: &Content<'a>) -> impl Iterator<Item = Possible<'a>> {
     let own = Possible {
@@ -38,9 +46,12 @@ fn excess(place: &str, manifest: &Value) -> Option<Cause> {
 
 /// Refuses too many or too long paths in an object, or in the objects of an Application. An
 /// annotation that is stored already passes, so that its application stays changeable.
-pub(crate) fn check_limits(old: Option<&Value>, object: &Value) -> Result<(), Cause> {
+fn check_limits(old: Option<&Value>, object: &Value) -> Result<(), Cause> {
     let old = old.unwrap_or(&Value::Null);
-    let (before, after) = (Content::of(old), Content::of(object));
+    let (before, after) = (
+        Content::of(as_application(old)),
+        Content::of(as_application(object)),
+    );
     let text = |one: Possible<'_>| ignored::annotation(&one.object).to_owned();
     let known = LazyCell::new(|| annotated(old, &before).map(text).collect::<BTreeSet<_>>());
     let found = annotated(object, &after).find_map(|one| {
@@ -50,21 +61,18 @@ pub(crate) fn check_limits(old: Option<&Value>, object: &Value) -> Result<(), Ca
     found.map_or(Ok(()), Err)
 }
 
-/// Like [`check_limits`] for a custom object, whose spec has no manifests.
-pub(crate) fn check_custom_limits(old: Option<&Value>, object: &Value) -> Result<(), Cause> {
-    let is_new = old.map(ignored::annotation) != Some(ignored::annotation(object));
-    excess(OWN, object).filter(|_| is_new).map_or(Ok(()), Err)
-}
-
 /// Refuses lower requests in an ignored field. A site would count them, and its pods would keep the
 /// higher ones.
 fn check_requests(old: &Value, object: &Value) -> Result<(), Cause> {
-    let before = Vec::from_iter(manifests_of(old).iter().chain([old]));
+    let before = Vec::from_iter(manifests_of(as_application(old)).iter().chain([old]));
     let hides = |new: &&Value| {
         let mut before = before.iter().filter(|old| title(old) == title(new));
         !ignored::named(new).is_empty() && before.any(|old| ignored::hides_requests(old, new))
     };
-    let found = manifests_of(object).iter().chain([object]).find(hides);
+    let found = manifests_of(as_application(object))
+        .iter()
+        .chain([object])
+        .find(hides);
     found.map_or(Ok(()), |manifest| {
         let text = format!(
             "{} has lower requests than before, but its pods would keep theirs: remove that field from {IGNORE_FIELDS}",
@@ -81,7 +89,7 @@ pub(crate) fn check(
     old: Option<&Value>,
     object: &Value,
 ) -> Result<(), Cause> {
-    let content = Content::of(object);
+    let content = Content::of(as_application(object));
     if annotated(object, &content).next().is_none() {
         return Ok(());
     }
@@ -89,7 +97,7 @@ pub(crate) fn check(
     let mut known = BTreeMap::<String, BTreeSet<Field>>::new();
     if let Some(old) = old {
         check_requests(old, object)?;
-        for one in annotated(old, &Content::of(old)) {
+        for one in annotated(old, &Content::of(as_application(old))) {
             let fields = known.entry(title(&one.object)).or_default();
             fields.extend(ignored::named(&one.object));
         }
@@ -156,7 +164,7 @@ mod tests {
                 assert_eq!(check_requests(&long, new), Ok(()));
             }
         }
-        assert!(check_custom_limits(None, &map(101)).is_err());
-        assert_eq!(check_custom_limits(Some(&map(101)), &map(101)), Ok(()));
+        assert!(check_limits(None, &map(101)).is_err());
+        assert_eq!(check_limits(Some(&map(101)), &map(101)), Ok(()));
     }
 }

@@ -64,7 +64,7 @@ pub(super) fn admit_defaults(object: &Value, definitions: &Definitions) -> Resul
 pub(super) fn admit_delete(
     object: &Value,
     definitions: &Definitions,
-    users: &super::MetricUsers,
+    users: impl Fn(&str) -> Vec<String>,
 ) -> Result<(), ApiError> {
     let name = name_of(object);
     if built_in(&default_definitions()).contains_key(name) {

@@ -12,7 +12,7 @@ use krake_workload::machines;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::transfers;
+use super::{Mode, Write, transfers};
 use crate::federation::Federation;
 use crate::kinds::access::QUOTAS;
 use crate::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, manifests_of, spec_of};
@@ -107,18 +107,12 @@ fn is_refused(status: &ApplicationStatus) -> bool {
 }
 
 /// Refuses a change that would lose data, or that no site can carry out.
-pub(crate) fn check(
-    federation: &Federation,
-    app: &AppKey,
-    old: Option<&Value>,
-    object: &Value,
-) -> Result<(), Cause> {
-    check_change(federation, app, old, object)?;
-    check_pin(federation, app, old, object, &status_of(old))
+pub(super) fn check(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
+    check_change(federation, &write.app(), write.old, write.object)?;
+    check_pin(federation, write)
 }
 
-/// The same without its pin, because a plan may show a move before its user has spoken about data.
-pub(crate) fn check_change(
+fn check_change(
     federation: &Federation,
     app: &AppKey,
     old: Option<&Value>,
@@ -189,13 +183,9 @@ fn of_machines(
 }
 
 /// Refuses a new pin whose site or whose word about volumes cannot be used.
-fn check_pin(
-    federation: &Federation,
-    app: &AppKey,
-    old: Option<&Value>,
-    object: &Value,
-    status: &ApplicationStatus,
-) -> Result<(), Cause> {
+fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
+    let (app, old, object) = (&write.app(), write.old, &*write.object);
+    let status = &status_of(old);
     let pin_of = |object: &Value| Pin::deserialize(&object["spec"]["placement"]["pin"]).ok();
     let Some(pin) = pin_of(object).filter(|pin| old.and_then(pin_of).as_ref() != Some(pin)) else {
         return Ok(());
@@ -230,7 +220,8 @@ fn check_pin(
         return Err(Cause::new("spec.placement.pin.volumes", why));
     }
     let message = match (pin.volumes, left) {
-        (None, Some(left)) if is_at_stake => {
+        // A plan may show a move before its user has decided about the data.
+        (None, Some(left)) if is_at_stake && write.mode != Mode::Plan => {
             let command = format!("krakectl move {name} --to {site}");
             let ways = match transfers::obstacle(object, status) {
                 Some(why) => format!(", and {why}. `{command} --abandon-data`"),

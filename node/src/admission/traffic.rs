@@ -19,6 +19,8 @@ use krake_workload::possible::Content;
 use krake_workload::{hosts, title};
 use serde_json::Value;
 
+use super::plain::about_object;
+use super::{Class, Mode, Write};
 use crate::catalog::{PATIENCE, put};
 use crate::federation::Federation;
 use crate::kinds::spec_of;
@@ -53,16 +55,20 @@ fn newly_named(old: &Value, new: &Value) -> BTreeMap<String, String> {
     named
 }
 
-/// Reserves the host names that an Application newly exposes for its namespace. With `dry_run` it
+/// Reserves the host names that an Application newly exposes for its namespace. A dry run
 /// only checks that they are free. An ingress controller also follows objects that are not exposed,
 /// so the hosts that these name must not belong to another namespace either.
 pub(crate) async fn claim(
     federation: &Federation,
-    namespace: &str,
-    (old, new): (&Value, &Value),
-    dry_run: bool,
-    invalid: impl Fn(Cause) -> ApiError,
+    write: &Write<'_>,
+    old: &Value,
+    new: &Value,
 ) -> Result<(), ApiError> {
+    let namespace = write.namespace();
+    let invalid = |cause| match write.class() {
+        Class::Application => write.invalid(cause),
+        _ => write.invalid(about_object(cause)),
+    };
     let (mut wanted, named) = (&exposed(new) - &exposed(old), newly_named(old, new));
     let (catalog, mut tried) = (&federation.catalog, 0);
     while !(wanted.is_empty() && named.is_empty()) {
@@ -91,7 +97,7 @@ pub(crate) async fn claim(
         if let Some(why) = shares::refusal(catalog, GroupId::META, namespace) {
             return Err(ApiError::forbidden(why));
         }
-        if dry_run {
+        if write.mode != Mode::Store {
             break;
         }
         let claims = wanted.iter().take(CLAIMS_MAX).map(|host| {

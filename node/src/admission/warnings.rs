@@ -4,12 +4,17 @@ mod restarts;
 
 use std::collections::BTreeSet;
 
-use krake_kube_api::Cause;
+use krake_kube_api::{Cause, Kind};
+use krake_model::AppKey;
 use krake_spec::is_cluster_scoped;
+use krake_workload::custom::{OPTIONAL, is_marked_optional};
+use krake_workload::data::Claims;
 use krake_workload::machines::ignored_user_data;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::kinds::manifests_of;
+use super::{Checks, Class, definitions, full_names, ingresses, moves, plain, several, traffic};
+use crate::kinds::{manifests_of, resource, spec_of};
+use crate::{custom, volumes};
 
 /// The largest number of warnings about one application.
 const WARNINGS_MAX: usize = 20;
@@ -18,8 +23,69 @@ fn list<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
     value[key].as_array().into_iter().flatten()
 }
 
-/// The warnings for a write of an application.
-pub(super) fn of_write(old: Option<&Value>, object: &Value) -> Vec<Cause> {
+impl Checks {
+    /// The warnings about an object that was written.
+    pub(super) async fn warn(
+        &self,
+        kind: &Kind,
+        old: Option<&Value>,
+        object: &Value,
+    ) -> Vec<Cause> {
+        let federation = &self.federation;
+        let (mut warnings, mut of_spec) = (Vec::new(), Vec::new());
+        match Class::of(kind) {
+            Class::Application => {
+                warnings = of_write(old, object);
+                if old.is_none_or(|old| old["spec"] != object["spec"]) {
+                    of_spec = self.about_sites(old, object).await;
+                }
+            }
+            Class::Plain => {
+                warnings = plain::warnings(federation, object);
+                warnings.extend(traffic::of_object(federation, object));
+                warnings.extend(ingresses::unpublished(federation, old, object).await);
+            }
+            Class::Custom => {
+                warnings = plain::warnings(federation, object);
+                let known = custom::outline(self.catalog(), &resource(kind));
+                let is_optional = known.is_some_and(|one| one.annotation(OPTIONAL) == Some("true"));
+                if old.is_none() && !is_optional && !is_marked_optional(object) {
+                    let spec = json!({"source": {"manifests": [object]}});
+                    let application = json!({"metadata": object["metadata"], "spec": spec});
+                    of_spec = self.store.quotas.uncounted(&application);
+                }
+            }
+            Class::Definition => of_spec.extend(definitions::warning(object)),
+            _ => {}
+        }
+        warnings.extend(of_spec.into_iter().map(|text| Cause::new("spec", text)));
+        warnings
+    }
+
+    /// The warnings about an application that depend on the sites and on its neighbours.
+    async fn about_sites(&self, old: Option<&Value>, object: &Value) -> Vec<String> {
+        let (federation, manifests) = (&self.federation, manifests_of(object));
+        let (namespace, name) = plain::names(object);
+        let app = &AppKey::new(namespace, name);
+        let mut about_traffic = traffic::warnings(federation, app, object);
+        about_traffic.extend(several::warnings(federation, app, old, object));
+        let lacking = || full_names::expected(federation, app, &spec_of(object).0);
+        let about_names = full_names::warnings(federation, namespace, manifests, lacking);
+        let sites = (self.find_claims)(app.clone(), Claims::of(manifests)).await;
+        let kept = volumes::kept_in(self.catalog(), namespace);
+        [
+            moves::warnings(old, object, &sites, &kept),
+            about_traffic,
+            about_names,
+            traffic::awaited(object),
+            self.store.quotas.uncounted(object),
+        ]
+        .concat()
+    }
+}
+
+/// The warnings for a write of an application that follow from the object alone.
+pub fn of_write(old: Option<&Value>, object: &Value) -> Vec<Cause> {
     let effects = of_effects(old, object).into_iter();
     let effects = effects.map(|message| Cause::new("spec", message));
     effects

@@ -29,8 +29,8 @@ use super::{
     ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, operators, seals,
     undo,
 };
-use crate::access::admission::reading_secrets;
 use crate::access::{Caller, Proof};
+use crate::admission::rbac::reading_secrets;
 use crate::audit;
 use crate::kinds::GROUP;
 use crate::kinds::access::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};

@@ -1,5 +1,7 @@
 //! `/v1/plan` and `/v1/why`: where applications would run, and why one runs where it does.
 
+mod dry_run;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -9,7 +11,6 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
-use krake_access::rbac::Wanted;
 use krake_kube_api::error::escaped;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
@@ -17,6 +18,11 @@ use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
 use krake_model::several::{SlotRecord, Variant};
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
 use krake_owner::restart::liveness_of;
+use krake_owner::slots::{Preview, Slots, preview};
+use krake_owner::status::has_completed;
+use krake_owner::variant::variant_at;
+use krake_owner::world::World;
+use krake_owner::{Memory, StoredApp, counts_as_lost, leases, wishes};
 use krake_placement::decide::{Problem, SiteState, decide, what_would_move};
 use krake_spec::expose::entrances_anywhere;
 use krake_spec::{ResolvedPolicy, cluster_kinds, validate};
@@ -25,26 +31,20 @@ use krake_workload::variant::render;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::json::{Answer, Path, ProblemJson, body_of, unread};
+use self::dry_run::{admitted, key_of};
+use super::json::{Answer, Path, ProblemJson, body_of, unavailable, unread};
 use super::{ApiParts, ApiState};
-use crate::access::Caller;
 use crate::admission::warnings::of_effects;
-use crate::admission::{full_names, ignored, moves, several, transfers};
+use crate::admission::{full_names, moves, several, transfers};
 use crate::catalog::Catalog;
 use crate::clock::now;
-use crate::federation::Moment;
 use crate::formats;
-use crate::kinds::{GROUP, spec_of};
+use crate::kinds::spec_of;
 use crate::level::Feature;
 use crate::owner::slots;
 use crate::records::{self, PlacementStatus};
 use crate::rpc::client::ask;
 use crate::rpc::{self, Reply, Reserve};
-use krake_owner::slots::{Preview, Slots, preview};
-use krake_owner::status::has_completed;
-use krake_owner::variant::variant_at;
-use krake_owner::world::World;
-use krake_owner::{Memory, StoredApp, counts_as_lost, leases, wishes};
 
 /// The largest number of applications in one plan.
 const PLAN_MAX: usize = 200;
@@ -70,26 +70,12 @@ pub(super) async fn plan(State(shared): State<ApiState>, request: Request) -> An
             format!("a plan has at most {PLAN_MAX} applications"),
         ));
     }
-    let federation = &shared.parts.federation;
-    let moment = federation.moment();
-    let keys = Caller::current().and_then(|caller| caller.holding()?.held().keys.clone());
     let mut questions = Vec::new();
-    for (index, object) in request.applications.iter().enumerate() {
-        // Sites are asked with the manifests, so these are sealed first.
-        let sealed = keys.as_ref().map(|keys| {
-            let mut object = object.clone();
-            object.as_object_mut()?.remove("apiVersion");
-            object["kind"] = "Application".into();
-            keys.sealed(object)
-        });
-        let sealed = sealed.map(Option::unwrap_or_default);
-        let object = sealed.as_ref().unwrap_or(object);
-        let one = question(&shared.parts, &moment, index, object)?;
-        let app = &one.problem.app;
-        moves::check_change(federation, app, one.old.as_ref(), &one.object)
-            .and_then(|()| ignored::check_limits(one.old.as_ref(), &one.object))
-            .map_err(|cause| invalid(app, index, &[(&cause.field, &cause.message)]))?;
-        questions.push(one);
+    for (index, object) in request.applications.into_iter().enumerate() {
+        let (old, object) = admitted(&shared.parts, index, object).await?;
+        questions.push(question(&shared.parts, old, object).ok_or_else(|| {
+            unavailable("the metrics of the federation have just changed; try again")
+        })?);
     }
     let answers = questions.into_iter().map(|question| {
         let parts = &shared.parts;
@@ -373,45 +359,6 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     }
 }
 
-fn unprocessable(detail: String, errors: Vec<Value>) -> ProblemJson {
-    let status = StatusCode::UNPROCESSABLE_ENTITY;
-    ProblemJson::new(status, "krake::invalid-application", detail).listing(errors)
-}
-
-/// The answer for an application with these fields and their faults.
-fn invalid(app: &AppKey, index: usize, faults: &[(&String, &String)]) -> ProblemJson {
-    let listed = faults.iter().map(|(field, message)| {
-        json!({"field": format!("applications[{index}].{field}"), "message": message})
-    });
-    let lines = faults
-        .iter()
-        .map(|(field, message)| format!("{field}: {message}"));
-    let detail = format!("{app}: {}", itertools::join(lines, "\n"));
-    unprocessable(detail, listed.collect())
-}
-
-/// Reads the spec of an application, and resolves it.
-fn checked(
-    parts: &ApiParts,
-    app: &AppKey,
-    index: usize,
-    object: &Value,
-) -> Result<(ApplicationSpec, (ResolvedPolicy, Needs)), ProblemJson> {
-    let spec = object.get("spec").cloned().unwrap_or_default();
-    let spec: ApplicationSpec = serde_json::from_value(spec).map_err(|error| {
-        unprocessable(format!("applications[{index}].spec: {error}"), Vec::new())
-    })?;
-    let definitions = parts.federation.definitions();
-    let mut resolved =
-        validate(&spec, &app.namespace, &definitions, &parts.defaults).map_err(|errors| {
-            let faults = errors.iter().map(|one| (&one.path, &one.message));
-            invalid(app, index, &Vec::from_iter(faults))
-        })?;
-    let sites = (parts.federation.seals).sites(&parts.federation.catalog, &app.namespace);
-    crate::sealed::confine(&mut resolved.0, sites);
-    Ok((spec, resolved))
-}
-
 /// The application as it would be stored with a spec, and its slots.
 fn planned(
     parts: &ApiParts,
@@ -442,30 +389,19 @@ fn planned(
     (planned, read.flatten().map(|read| read.slots))
 }
 
-fn question(
-    parts: &ApiParts,
-    moment: &Moment,
-    index: usize,
-    object: &Value,
-) -> Result<Question, ProblemJson> {
-    let text = |pointer: &str, default: &str| {
-        let found = object.pointer(pointer).and_then(Value::as_str);
-        found.unwrap_or(default).to_owned()
-    };
-    let app = AppKey::new(
-        text("/metadata/namespace", "default"),
-        text("/metadata/name", "unnamed"),
+/// The question for an object that would replace `stored`. `None` if its spec is not valid.
+fn question(parts: &ApiParts, stored: Option<Value>, object: Value) -> Option<Question> {
+    let (federation, app) = (&parts.federation, key_of(&object));
+    let (catalog, moment) = (&federation.catalog, &federation.moment());
+    let (spec, definitions) = (
+        ApplicationSpec::deserialize(&object["spec"]).ok()?,
+        federation.definitions(),
     );
-    if let Some(caller) = Caller::current() {
-        // A plan tells what a write would do, and so what is stored.
-        let wanted = Wanted::new("patch", GROUP, "applications");
-        caller.require(&wanted.of(&app.namespace, &app.name))?;
-    }
-    let definitions = parts.federation.definitions();
-    let catalog = &parts.federation.catalog;
-    let stored = stored(catalog, &app);
-    let object = &*krake_plain::compose::as_written(object, stored.as_ref());
-    let (spec, resolved) = checked(parts, &app, index, object)?;
+    let mut resolved = validate(&spec, &app.namespace, &definitions, &parts.defaults).ok()?;
+    crate::sealed::confine(
+        &mut resolved.0,
+        federation.seals.sites(catalog, &app.namespace),
+    );
     let trigger = if changes(stored.as_ref(), &spec) {
         Trigger::SpecChanged
     } else {
@@ -515,13 +451,13 @@ fn question(
         now: now(),
         better_since: None,
     };
-    Ok(Question {
+    Some(Question {
         problem,
         request,
         app: planned,
         slots,
         old: stored,
-        object: object.clone(),
+        object,
         is_for_some: !cluster_kinds(&spec).is_empty(),
         is_why: false,
     })
@@ -540,7 +476,7 @@ async fn appraise(parts: &ApiParts, object: &Value) -> Option<Planned> {
     if object.pointer("/metadata/deletionTimestamp").is_some() {
         return None;
     }
-    let mut question = question(parts, &parts.federation.moment(), 0, object).ok()?;
+    let mut question = question(parts, Some(object.clone()), object.clone())?;
     question.is_why = true;
     // An application runs only after its Jobs have completed.
     question.problem.jobs_done = object["status"]["phase"] == "Running";

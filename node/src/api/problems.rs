@@ -22,6 +22,10 @@ const PAGES: &[(&str, &str)] = &[
         "No role of the user allows this. kubectl auth can-i --list shows what they allow; an administrator of the namespace or of the federation can bind another one.",
     ),
     (
+        "frozen",
+        "A site's operator is adopting or releasing the namespace. Try again when that has ended.",
+    ),
+    (
         "internal",
         "The node could not do what it should be able to do. Please report it, with what the node's log says.",
     ),

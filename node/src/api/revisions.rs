@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::ApiState;
 use super::json::{Answer, Path, ProblemJson, unread};
 use crate::access::Caller;
-use crate::access::admission::reading_secrets;
+use crate::admission::rbac::reading_secrets;
 use crate::catalog::Catalog;
 use crate::kinds::{manifests_of, spec_of};
 use crate::level;

@@ -1,5 +1,6 @@
 //! Requests to a node that is alone in its federation.
 
+mod admission;
 mod apart;
 mod custom;
 mod dashboard;
@@ -108,7 +109,8 @@ impl Node {
         let id = federation.genesis.federation_id().unwrap().to_string();
         let access = Access::start(federation.catalog.clone(), &id, &federation.seals);
         let own = SitePods::new("oslo".into(), Vec::new(), BTreeSet::new(), access.clone());
-        let service = run::service(&federation, &store, &agent, &defaults);
+        let checks = run::checks(&federation, &store, &agent, &defaults);
+        let service = run::service(&checks);
         let parts = ApiParts {
             admin_token_file: data.admin_token_file(),
             data_dir: data.path().to_owned(),
@@ -118,6 +120,7 @@ impl Node {
             trail: Trail::new(federation.catalog.clone()),
             dependents: Arc::new(Dependents::new(federation.clone(), own)),
             service,
+            checks,
             store,
             owner: Owner::new(federation.clone(), defaults.clone(), agent.clone()),
             agent: agent.clone(),

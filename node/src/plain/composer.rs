@@ -26,17 +26,16 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::{admission, sealed, stored};
+use super::{sealed, stored};
 use crate::catalog::{self, Catalog, PATIENCE, put};
 use crate::clock::now;
-use crate::custom;
 use crate::federation::Federation;
-use crate::frozen;
 use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
 use crate::records::{self, OBJECTS};
 use crate::sealed::{Holding, Seals};
 use crate::store::{CatalogStore, Writer};
 use crate::tasks::Tasks;
+use crate::{custom, frozen};
 
 /// How long no object must have changed. Clients write the objects of one version one by one.
 const QUIET: Duration = Duration::from_millis(500);
@@ -418,7 +417,7 @@ fn removal((key, entry): &(String, Entry)) -> Operation {
 
 /// Deletes a plain object as a client would.
 fn deletion(stored: &(String, Entry), object: &Value) -> Result<Operation, ApiError> {
-    let hold = admission::hold(object, &Value::Null)?;
+    let hold = super::hold(object, &Value::Null)?;
     if hold.finalizers.is_empty() && krake_kube_api::finalizers(object).is_empty() {
         return Ok(removal(stored));
     }

@@ -16,7 +16,7 @@ use crate::kinds::spec_of;
 use crate::records::{self, RecordError};
 
 /// The entries of the objects whose kind is chosen, in the order of kinds and names.
-pub(super) fn entries(
+pub(crate) fn entries(
     catalog: &Catalog,
     namespace: &str,
     is_chosen: impl Fn(&PlainKind) -> bool,
@@ -30,7 +30,7 @@ pub(super) fn entries(
 }
 
 /// The entries of the objects that clients have written. Those of custom kinds come last.
-pub(super) fn written(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)> {
+pub(crate) fn written(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)> {
     let group = catalog.group_of(&app_of(namespace));
     let mut found = entries(catalog, namespace, |kind| kind.is_written);
     for kind in custom::kinds_in(catalog, group) {
@@ -41,13 +41,13 @@ pub(super) fn written(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)
 }
 
 /// Reads entries. One that cannot be read is an error: its sites would delete it (I11).
-pub(super) fn parse(entries: &[(String, Entry)]) -> Result<Vec<Value>, RecordError> {
+pub(crate) fn parse(entries: &[(String, Entry)]) -> Result<Vec<Value>, RecordError> {
     let read = |(key, entry): &(String, Entry)| records::read(key, &entry.value);
     entries.iter().map(read).collect()
 }
 
 /// The roles and bindings that go to the sites.
-pub(super) fn rights(catalog: &Catalog, namespace: &str) -> Result<Vec<Value>, RecordError> {
+pub(crate) fn rights(catalog: &Catalog, namespace: &str) -> Result<Vec<Value>, RecordError> {
     let [roles, bindings] = [ROLES, ROLE_BINDINGS].map(|plural| {
         let prefix = records::object_key(plural, namespace, "");
         parse(&catalog.host.list(GroupId::META, &prefix).0)
@@ -56,7 +56,7 @@ pub(super) fn rights(catalog: &Catalog, namespace: &str) -> Result<Vec<Value>, R
 }
 
 /// The Application with the name of the one that runs the plain objects.
-pub(super) fn application(catalog: &Catalog, namespace: &str) -> Option<Value> {
+pub(crate) fn application(catalog: &Catalog, namespace: &str) -> Option<Value> {
     let app = app_of(namespace);
     let (mut object, entry) = catalog.read(catalog.group_of(&app), &records::app_key(&app))?;
     set_revision(&mut object, entry.modified.number());
@@ -65,7 +65,7 @@ pub(super) fn application(catalog: &Catalog, namespace: &str) -> Option<Value> {
 
 /// The spec of that Application, as the only field of an object. Its manifests are skipped, because
 /// each write of a plain object asks for this.
-pub(super) fn outline(catalog: &Catalog, namespace: &str) -> Option<Value> {
+pub(crate) fn outline(catalog: &Catalog, namespace: &str) -> Option<Value> {
     #[derive(Deserialize, Serialize)]
     struct Outline {
         spec: Spec,
@@ -87,7 +87,7 @@ pub(super) fn outline(catalog: &Catalog, namespace: &str) -> Option<Value> {
 }
 
 /// The spec of the Application without its manifests, or the one that it would get.
-pub(super) fn settings(catalog: &Catalog, namespace: &str) -> ApplicationSpec {
+pub(crate) fn settings(catalog: &Catalog, namespace: &str) -> ApplicationSpec {
     let stored = outline(catalog, namespace).map(|object| spec_of(&object).0);
     let mut spec = stored.unwrap_or_default();
     spec.source.namespace = Some(WholeNamespace {});
@@ -95,7 +95,7 @@ pub(super) fn settings(catalog: &Catalog, namespace: &str) -> ApplicationSpec {
 }
 
 /// Whether the namespace is being deleted.
-pub(super) fn is_ending(catalog: &Catalog, namespace: &str) -> bool {
+pub(crate) fn is_ending(catalog: &Catalog, namespace: &str) -> bool {
     let key = records::object_key("namespaces", "", namespace);
     let object = catalog.read::<Value>(GroupId::META, &key);
     object.is_some_and(|(object, _)| is_deleted(&object))

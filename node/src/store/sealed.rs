@@ -6,19 +6,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use krake_consensus::{Expect, Operation, ProposeError};
 use krake_kube_api::store::{modified, revision_of, set_revision};
-use krake_kube_api::{
-    ApiError, Cause, EventLog, Freshness, Kind, Listing, Scope, Staleness, Store,
-};
+use krake_kube_api::{ApiError, EventLog, Freshness, Kind, Listing, Scope, Staleness, Store};
 use krake_model::several::{Bundle, Override};
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, GroupId, Revision, plain};
-use krake_plain::{DEFAULT_ACCOUNT, bundle, is_deleted};
+use krake_plain::{DEFAULT_ACCOUNT, bundle};
 use krake_seal::keys::Keys;
 use krake_seal::whole::{self, Whole};
 use krake_workload::history::History;
-use krake_workload::machines;
-use krake_workload::offers::{self, OFFER_TO};
-use krake_workload::possible::Content;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -274,49 +269,13 @@ impl SealedStore {
         }
     }
 
-    /// Refuses what would not work in a sealed namespace. `sealed` is the same object.
-    fn check(&self, kind: &Kind, object: &Value, sealed: &Value) -> Result<(), Cause> {
-        let is_application = kind.plural == APPLICATIONS;
-        let content = match is_application {
-            true => Content::of(object),
-            false => Content::new(std::slice::from_ref(object), &[]),
-        };
-        let offers = |one: &Value| offers::namespaces(one).is_ok_and(|to| !to.is_empty());
-        if content
-            .objects(|kind| kind == "Service")
-            .any(|one| offers(&one.object))
-        {
-            let why = format!(
-                "a sealed namespace cannot use {OFFER_TO}, because any member can run pods in another namespace: expose the Service, with a password"
-            );
-            return Err(Cause::new("metadata.annotations", why));
-        }
-        let (held, pin) = (self.holding.held(), &object["spec"]["placement"]["pin"]);
-        let holders = held.seal.holders();
-        if let Some(site) = pin["site"].as_str().filter(|_| is_application)
-            && !holders.contains_key(site)
-        {
-            let all = itertools::join(holders.keys(), ", ");
-            let why = format!("{site} is no holder of the sealed namespace: choose one of {all}");
-            return Err(Cause::new("spec.placement.pin.site", why));
-        }
-        let count = |one: &Value| machines::all(manifests_of(one)).count();
-        match count(object) == count(sealed) {
-            true => Ok(()),
-            false => Err(Cause::new(
-                "spec.source.manifests",
-                "sealed user data grows by a third, and is then too long: keep it below 22,000 bytes",
-            )),
-        }
-    }
-
     async fn put(
         &self,
         kind: &Kind,
         object: Value,
         replaces: Option<Revision>,
     ) -> Result<Arc<Value>, ApiError> {
-        let (held, name) = (self.holding.held(), names(&object).1);
+        let held = self.holding.held();
         let sealed = held
             .keys
             .as_ref()
@@ -333,10 +292,6 @@ impl SealedStore {
             plural if is_signed(plural) => None,
             plural => return Err(ApiError::forbidden(format!("{plural} cannot be written"))),
         };
-        if !is_deleted(&object) {
-            let invalid = |cause| ApiError::invalid(&kind.group, &kind.kind, &name, vec![cause]);
-            self.check(kind, &object, &sealed).map_err(invalid)?;
-        }
         let writer = (&*self.holding, kind, Writer::Client);
         let written = self.inner.put_signed(writer, sealed, (replaces, word));
         let mut written = Arc::unwrap_or_clone(written.await?);

@@ -17,9 +17,12 @@ use axum::{Json, Router};
 use krake_consensus::ReadError;
 use krake_kube_api::Waiting;
 use krake_kube_api::service::FieldValidation;
-use krake_kube_api::{Freshness, MemoryStore, Registry, Service};
+use krake_kube_api::{
+    Admission, ApiError, Cause, Freshness, Hold, Kind, MemoryStore, Registry, Service,
+};
 use krake_model::GroupId;
-use krake_node::admission::KrakeAdmission;
+use krake_node::admission::schema::Rules;
+use krake_node::admission::{Class, deletion, warnings};
 use krake_spec::Defaults;
 use serde_json::{Value, json};
 
@@ -53,28 +56,52 @@ struct Shared {
     name: &'static str,
 }
 
+/// The checks of a node that need no catalog.
+struct WithoutCatalog;
+
+#[async_trait::async_trait]
+impl Admission for WithoutCatalog {
+    async fn admit(
+        &self,
+        kind: &Kind,
+        old: Option<&Value>,
+        object: &mut Value,
+        _: &str,
+        _: bool,
+    ) -> Result<(), ApiError> {
+        let minute = Duration::from_secs(60);
+        let defaults = &Defaults {
+            detect_after: minute,
+            ready_timeout: minute,
+            overlap: minute,
+            reschedule_interval: minute,
+            hold_for: minute,
+            max_metric_age: minute,
+        };
+        let rules = Rules {
+            definitions: Arc::default(),
+            defaults,
+            all_read: &|_| true,
+        };
+        rules.check(Class::of(kind), old, object)
+    }
+
+    async fn warnings(&self, _: &Kind, old: Option<&Value>, object: &Value) -> Vec<Cause> {
+        warnings::of_write(old, object)
+    }
+
+    fn hold(&self, kind: &Kind, object: &Value, options: &Value) -> Result<Hold, ApiError> {
+        deletion::hold(Class::of(kind), object, options)
+    }
+}
+
 impl Federation {
     pub fn new() -> Self {
-        let minute = Duration::from_secs(60);
         let store = Arc::<MemoryStore>::default();
         let service = Service {
             registry: Arc::new(Registry::new(krake_node::kinds::all())),
             store: Arc::<MemoryStore>::clone(&store),
-            admission: Arc::new(KrakeAdmission {
-                definitions: Arc::new(Arc::default),
-                metric_users: Arc::new(|_| Vec::new()),
-                defaults: Defaults {
-                    detect_after: minute,
-                    ready_timeout: minute,
-                    overlap: minute,
-                    reschedule_interval: minute,
-                    hold_for: minute,
-                    max_metric_age: minute,
-                },
-                may_leave: Arc::new(|_| Ok(())),
-                all_read: Arc::new(|_| true),
-                app_in: Arc::new(|_| None),
-            }),
+            admission: Arc::new(WithoutCatalog),
             version: json!({"major": "1", "minor": "33", "gitVersion": "v1.33.0+krake-test"}),
             field_validation: FieldValidation::Strict,
             waiting: Waiting::default(),

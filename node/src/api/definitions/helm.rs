@@ -15,8 +15,8 @@ use krake_model::plain::app_of;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use crate::admission::releases::pending_action;
 use crate::catalog::{self, Catalog};
-use crate::plain::releases::pending_action;
 use crate::records;
 
 /// Helm's annotation with the name of an object's release.

@@ -3,10 +3,10 @@
 use super::plain::core;
 use super::*;
 
-const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(super) const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const NONE: &Value = &Value::Null;
 
-fn definition(plural: &str, kind: &str) -> Value {
+pub(super) fn definition(plural: &str, kind: &str) -> Value {
     let spec = json!({"type": "object", "properties": {"size": {"type": "integer"}}});
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
     let version = |name: &str| json!({"name": name, "served": true, "storage": name == "v1", "schema": schema});
@@ -16,11 +16,11 @@ fn definition(plural: &str, kind: &str) -> Value {
             "names": {"plural": plural, "kind": kind}, "versions": [version("v1"), version("v2")]}})
 }
 
-fn object(kind: &str, name: &str) -> Value {
+pub(super) fn object(kind: &str, name: &str) -> Value {
     json!({"apiVersion": "example.org/v1", "kind": kind, "metadata": {"name": name}, "spec": {"size": 1}})
 }
 
-fn path(namespace: &str, plural: &str) -> String {
+pub(super) fn path(namespace: &str, plural: &str) -> String {
     format!("/apis/example.org/v1/namespaces/{namespace}/{plural}")
 }
 

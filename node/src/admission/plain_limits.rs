@@ -3,28 +3,30 @@
 //! A write is checked against the objects that exist, so writes at the same time can exceed a limit
 //! together. The composer then holds them back from the sites.
 
-use krake_kube_api::{ApiError, Kind};
+use krake_kube_api::ApiError;
 use krake_model::plain::app_of;
 use krake_plain::bundle::{self, BYTES_MAX, STORED_BYTES_MAX};
 use krake_spec::PLAIN_OBJECTS_MAX;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::stored;
+use super::Write;
 use crate::admission::contents;
 use crate::catalog::{Catalog, PATIENCE};
 use crate::kinds::resource;
+use crate::plain::stored;
 use crate::quota::Quotas;
 use crate::records;
 use crate::store::read_error;
 
-/// Refuses an object with which its namespace would grow beyond a limit. `settings` is the spec of
-/// its Application.
+/// Refuses an object with which its namespace would grow beyond a limit.
 pub(super) async fn check(
-    (catalog, quotas): (&Catalog, &Quotas),
-    kind: &Kind,
-    (namespace, name): (&str, &str),
-    (object, settings): (&Value, &Value),
+    catalog: &Catalog,
+    quotas: &Quotas,
+    write: &Write<'_>,
 ) -> Result<(), ApiError> {
+    let (kind, object) = (write.kind, &*write.object);
+    let (namespace, name) = (write.namespace(), write.name());
+    let settings = json!(stored::settings(catalog, namespace));
     let (app, has_quota) = (app_of(namespace), quotas.apply_to(namespace));
     if has_quota {
         // The client's last write may not have reached this replica yet.

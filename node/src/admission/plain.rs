@@ -1,29 +1,28 @@
 //! Checks and completes the plain objects that clients write, and the Application that runs them.
 
-use krake_kube_api::{ApiError, Cause, Hold, Kind};
+use krake_kube_api::{ApiError, Cause, Kind};
 use krake_model::ApplicationSpec;
 use krake_model::ids::is_dns_label;
 use krake_model::plain::{APP, app_of};
 use krake_plain::{bundle, derived, is_composed, is_deleted};
 use krake_spec::{Defaults, resolve};
-use krake_workload::data::CLAIM;
-use krake_workload::{custom, hosts, shipped, title};
+use krake_workload::{shipped, title};
 use serde_json::{Value, json};
 
-use super::{limits, stored};
+use super::{Checks, Class, Write};
 use crate::admission::{contents, full_names, jobs, traffic};
 use crate::catalog::Catalog;
 use crate::federation::Federation;
-use crate::kinds::manifests_of;
-use crate::quota::Quotas;
+use crate::kinds::{manifests_of, resource};
+use crate::plain::stored;
+use crate::records;
 use crate::store::account;
 use crate::store::derived::origin;
-use crate::{level, records};
 
 /// The annotations that only the federation writes.
 const OURS: [&str; 3] = [shipped::ASSIGNED, shipped::REFUSED, shipped::REVISION];
 
-fn names(object: &Value) -> (&str, &str) {
+pub(super) fn names(object: &Value) -> (&str, &str) {
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
     (text("namespace"), text("name"))
 }
@@ -46,9 +45,7 @@ pub(crate) fn check_not_derived(
 
 /// Checks that a namespace can get another plain object.
 fn check_namespace(catalog: &Catalog, namespace: &str) -> Result<(), ApiError> {
-    let why = if !level::Feature::PlainObjects.is_allowed(catalog) {
-        format!("a plain object {}", level::Feature::PlainObjects.needs())
-    } else if !is_dns_label(namespace) {
+    let why = if !is_dns_label(namespace) {
         format!("{namespace:?} cannot be the name of a namespace")
     } else if stored::is_ending(catalog, namespace) {
         format!("the namespace {namespace} is being deleted: wait until it is gone")
@@ -76,7 +73,8 @@ fn keep_annotations(old: Option<&Value>, object: &mut Value) {
 /// nothing in the whole namespace.
 fn conflicts(
     federation: &Federation,
-    (defaults, mut spec): (&Defaults, ApplicationSpec),
+    defaults: &Defaults,
+    mut spec: ApplicationSpec,
     old: Option<&Value>,
     object: &Value,
 ) -> Vec<Cause> {
@@ -92,7 +90,7 @@ fn conflicts(
 }
 
 /// Turns an error in an Application with one manifest into an error in that object.
-fn about_object(cause: Cause) -> Cause {
+pub(super) fn about_object(cause: Cause) -> Cause {
     let (path, why) = (cause.field, cause.message);
     match path.strip_prefix("spec.source.manifests[0]") {
         Some(field) => Cause::new(field.strip_prefix('.').unwrap_or("metadata"), why),
@@ -103,57 +101,53 @@ fn about_object(cause: Cause) -> Cause {
     }
 }
 
-/// Checks and completes a plain object. `old` is the object that it replaces.
-pub(crate) async fn admit(
-    (federation, defaults, quotas): (&Federation, &Defaults, &Quotas),
-    kind: &Kind,
-    old: Option<&Value>,
-    object: &mut Value,
-    dry_run: bool,
-) -> Result<(), ApiError> {
-    let catalog = &federation.catalog;
-    let is_built_in = custom::group_of(object).is_none();
-    if is_built_in {
-        check_not_derived(catalog, kind, object)?;
+/// Checks and completes a plain object.
+pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), ApiError> {
+    if write.class() == Class::Plain {
+        check_not_derived(catalog, write.kind, write.object)?;
     }
-    if old.is_none_or(account::is_implied) {
-        check_namespace(catalog, names(object).0)?;
+    if write.old.is_none_or(account::is_implied) {
+        check_namespace(catalog, write.namespace())?;
     }
-    if is_built_in {
-        krake_kube_kinds::admit(kind, old, object)?;
+    if write.class() == Class::Plain {
+        krake_kube_kinds::admit(write.kind, write.old, write.object)?;
     }
-    keep_annotations(old, object);
-    let (namespace, name) = names(object);
-    let settings = stored::settings(catalog, namespace);
-    let [before, after] = [old, Some(&*object)].map(|one| {
+    keep_annotations(write.old, write.object);
+    Ok(())
+}
+
+/// The old and the new object, each as the only manifest of an Application with these settings.
+pub(super) fn as_applications(settings: &ApplicationSpec, write: &Write<'_>) -> [Value; 2] {
+    [write.old, Some(&*write.object)].map(|one| {
         let mut application = json!({"spec": settings});
         application["spec"]["source"]["manifests"] = Value::from_iter(one.cloned());
         application
-    });
-    let mut causes = conflicts(federation, (defaults, settings), old, object);
-    causes.extend(
-        contents::new_faults(&before, &after)
-            .into_iter()
-            .chain(traffic::early_offer(federation, &before, &after))
-            .chain(jobs::new_fault(catalog, &before, &after))
-            .map(about_object),
-    );
-    if !causes.is_empty() {
-        return Err(ApiError::invalid(&kind.group, &kind.kind, name, causes));
+    })
+}
+
+impl Checks {
+    /// Checks a plain object as a manifest of its Application.
+    pub(super) fn plain_contents(&self, write: &Write<'_>) -> Result<(), ApiError> {
+        let (federation, catalog) = (&self.federation, self.catalog());
+        let settings = stored::settings(catalog, write.namespace());
+        let [before, after] = &as_applications(&settings, write);
+        let mut faults = contents::new_faults(before, after);
+        faults.extend(traffic::early_offer(federation, before, after));
+        faults.extend(jobs::new_fault(catalog, before, after));
+        let mut causes = conflicts(
+            federation,
+            &self.defaults,
+            settings,
+            write.old,
+            write.object,
+        );
+        causes.extend(faults.into_iter().map(about_object));
+        write.refuse(causes)?;
+        match write.old.is_none() && resource(write.kind) == "secrets" {
+            true => self.release(write.object),
+            false => Ok(()),
+        }
     }
-    limits::check(
-        (catalog, quotas),
-        kind,
-        (namespace, name),
-        (object, &after["spec"]),
-    )
-    .await?;
-    if hosts::is_routing(&kind.kind) {
-        let invalid =
-            |cause| ApiError::invalid(&kind.group, &kind.kind, name, vec![about_object(cause)]);
-        traffic::claim(federation, namespace, (&before, &after), dry_run, invalid).await?;
-    }
-    Ok(())
 }
 
 /// Warnings about a plain object that was written.
@@ -169,28 +163,6 @@ pub(crate) fn warnings(federation: &Federation, object: &Value) -> Vec<Cause> {
     let found = full_names::warnings(federation, namespace, std::slice::from_ref(object), lacking);
     let about = |text| Cause::new("spec", format!("{}: {text}", title(object)));
     found.into_iter().map(about).collect()
-}
-
-/// What the deletion of a plain object waits for. As in a cluster, most objects go at once, so that
-/// a client can create them again.
-pub(crate) fn hold(object: &Value, options: &Value) -> Result<Hold, ApiError> {
-    let policy = &options["propagationPolicy"];
-    let has_pods =
-        krake_workload::pods::spec_in(object).is_some() || custom::group_of(object).is_some();
-    if has_pods && (policy == "Orphan" || options["orphanDependents"] == true) {
-        return Err(ApiError::forbidden(
-            "an object cannot be deleted without its pods at the sites: leave `--cascade=orphan` out",
-        ));
-    }
-    let kind = custom::qualified_kind(object);
-    let waits = kind == CLAIM || kind == "Pod" || policy == "Foreground";
-    // An implied account cannot be removed from the catalog, so its deletion has to be a write.
-    let waits = waits || account::is_implied(object);
-    let finalizer = (waits && bundle::is_sent(object)).then(|| shipped::FINALIZER.to_owned());
-    Ok(Hold {
-        finalizers: Vec::from_iter(finalizer),
-        ..Hold::default()
-    })
 }
 
 /// Keeps the composer's manifests in the Application of plain objects, and other Applications away

@@ -6,9 +6,9 @@ use krake_spec::publishing::advice;
 use krake_workload::custom::qualified_kind;
 use serde_json::Value;
 
-use super::stored;
 use crate::catalog::PATIENCE;
 use crate::federation::Federation;
+use crate::plain::stored;
 
 /// The warning with the command that publishes an object, if that is a new or changed Ingress.
 pub(crate) async fn unpublished(

@@ -104,7 +104,7 @@ fn without_state() -> ApiError {
 impl Access {
     /// Reads the directory, and follows its changes in the current runtime.
     pub fn start(catalog: Catalog, federation: &str, seals: &Arc<Seals>) -> Self {
-        let mut changes = catalog.host.watch(&directory::PREFIXES);
+        let mut changes = catalog.watch(&directory::PREFIXES);
         let (sender, directory) = watch::channel(Arc::new(Directory::read(&catalog)));
         let (questions, mut asked) = mpsc::channel(QUESTIONS_MAX);
         let access = Self {
@@ -167,8 +167,10 @@ impl Access {
 
     /// Waits until the directory has the changes of rights that were committed before this call.
     pub(crate) async fn catch_up(&self) {
-        let host = &self.catalog.host;
-        let _ = host.read_barrier(&[GroupId::META], CONFIRMED_WITHIN).await;
+        let catalog = &self.catalog;
+        let _ = catalog
+            .catch_up_within(&[GroupId::META], CONFIRMED_WITHIN)
+            .await;
         let (question, answer) = oneshot::channel();
         if self.questions.send(question).await.is_ok() {
             let _ = answer.await;
@@ -180,7 +182,7 @@ impl Access {
     /// # Errors
     /// 503 while the node has no state of the federation.
     pub(crate) async fn await_state(&self) -> Result<(), ApiError> {
-        if self.catalog.host.staleness(GroupId::META).age.is_none() {
+        if self.catalog.staleness(GroupId::META).age.is_none() {
             self.catch_up().await;
         }
         self.admin_hash().map(drop).ok_or_else(without_state)
@@ -225,7 +227,7 @@ impl Access {
     }
 
     fn admin_hash(&self) -> Option<String> {
-        Some(self.catalog.read(GroupId::META, records::ADMIN_HASH)?.0)
+        Some(self.catalog.read(&records::admin_hash())?.0)
     }
 
     async fn of_credential(

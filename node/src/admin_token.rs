@@ -3,9 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use krake_consensus::{Expect, Operation};
-use serde_json::json;
 
-use crate::catalog::put;
 use crate::records;
 
 /// Makes a token, and the operation that stores its hash.
@@ -14,8 +12,8 @@ pub(crate) fn new_token(expect: Expect) -> (String, Operation) {
         "krake-admin-{}",
         URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
     );
-    let hash = json!(blake3::hash(token.as_bytes()).to_hex().as_str());
-    let record = put(records::ADMIN_HASH, records::write(&hash), expect);
+    let hash = blake3::hash(token.as_bytes()).to_string();
+    let record = records::admin_hash().put(&hash, expect);
     (token, record)
 }
 

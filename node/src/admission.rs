@@ -41,7 +41,7 @@ use serde_json::Value;
 
 use self::schema::Rules;
 use crate::access::Caller;
-use crate::catalog::{Catalog, PATIENCE};
+use crate::catalog::Catalog;
 use crate::federation::Federation;
 use crate::kinds::{METRICS, PLACEMENT_DEFAULTS};
 use crate::level::Feature;
@@ -208,7 +208,7 @@ impl Checks {
     }
 
     async fn catch_up(&self, groups: &[GroupId]) -> Result<(), ApiError> {
-        let read = self.catalog().host.read_barrier(groups, PATIENCE).await;
+        let read = self.catalog().catch_up(groups).await;
         read.map_err(|error| read_error(&error))
     }
 

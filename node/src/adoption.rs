@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use krake_consensus::{Command, Expect, Operation};
+use krake_consensus::{Expect, Operation};
 use krake_driver::Adoption;
 use krake_kube_api::Service;
 use krake_model::GroupId;
@@ -26,15 +26,16 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::warn;
 
-pub use self::plan::{Order, Outcome, Plan, Progress, Verb};
-use crate::catalog::{Catalog, PATIENCE};
+use crate::catalog::Catalog;
 use crate::federation::Federation;
 use crate::frozen::{self, Freeze, Stage};
 use crate::level::Feature;
-use crate::records;
+use crate::records::{self, Home, Key};
 use crate::sealed::Holding;
 use crate::site::agent::{Agent, SiteBackend};
 use crate::store::CatalogStore;
+
+pub use self::plan::{Order, Outcome, Plan, Progress, Verb};
 
 /// How often unfinished adoptions and releases are looked at.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -211,10 +212,7 @@ impl Adoptions {
     pub async fn keep(self: Arc<Self>) {
         let catalog = self.catalog();
         loop {
-            let shards = catalog.shard_groups().into_iter();
-            let records =
-                shards.flat_map(|group| catalog.read_all::<Freeze>(group, frozen::PREFIX));
-            for (key, freeze, _) in Vec::from_iter(records) {
+            for (key, freeze, _) in catalog.read_all(&frozen::all()) {
                 let namespace = &key[frozen::PREFIX.len()..];
                 if !self.is_in_charge(namespace, &freeze) {
                     continue;
@@ -240,7 +238,7 @@ impl Adoptions {
     fn is_in_charge(&self, namespace: &str, freeze: &Freeze) -> bool {
         let (catalog, site) = (self.catalog(), &freeze.target.site);
         *self.federation.site == **site
-            || (catalog.host.leads(frozen::group(catalog, namespace))
+            || (catalog.leads(frozen::group(catalog, namespace))
                 && catalog.departures().contains_key(&freeze.target.node)
                 && catalog.members().iter().all(|one| one.site.name != *site))
     }
@@ -274,7 +272,7 @@ impl Adoptions {
             (Stage::TakingOver, None) => {}
             (Stage::Releasing, _) => self.let_go(namespace, &freeze, backend).await?,
         }
-        self.propose(group, vec![delete(frozen::key(namespace))])
+        self.propose(group, vec![frozen::key(namespace).delete(Expect::Any)])
             .await?;
         self.ordered.lock().remove(namespace);
         self.catch_up(&[group]).await
@@ -299,23 +297,22 @@ impl Adoptions {
     async fn thaw_shards(&self, namespace: &str) -> anyhow::Result<()> {
         let (catalog, key) = (self.catalog(), frozen::key(namespace));
         for group in catalog.shard_groups() {
-            if group != frozen::group(catalog, namespace) && catalog.host.get(group, &key).is_some()
-            {
-                self.propose(group, vec![delete(key.clone())]).await?;
+            if group != frozen::group(catalog, namespace) && catalog.get(group, &key).is_some() {
+                self.propose(group, vec![key.delete(Expect::Any)]).await?;
             }
         }
         Ok(())
     }
 
     async fn catch_up(&self, groups: &[GroupId]) -> anyhow::Result<()> {
-        Ok(self.catalog().host.read_barrier(groups, PATIENCE).await?)
+        Ok(self.catalog().catch_up(groups).await?)
     }
 
     /// Commits operations, in several commands if they are many.
     async fn propose(&self, group: GroupId, operations: Vec<Operation>) -> anyhow::Result<()> {
         for some in operations.chunks(OPERATIONS_MAX) {
-            let command = Command::new(some.to_vec());
-            (self.catalog().host.propose(group, command, PATIENCE)).await?;
+            let command = some.to_vec();
+            (self.catalog().propose(group, command)).await?;
         }
         Ok(())
     }
@@ -333,7 +330,9 @@ impl Adoptions {
         let mut deletions = BTreeMap::<GroupId, Vec<Operation>>::new();
         for (key, uid) in &freeze.objects {
             let group = self.group_of(namespace, key);
-            let stored = self.catalog().read::<Value>(group, key);
+            let stored = self
+                .catalog()
+                .read(&Key::<Value>::new(Home::Group(group), key));
             if stored.is_some_and(|(object, _)| object["metadata"]["uid"] == *uid) {
                 let operations = deletions.entry(group).or_default();
                 operations.push(delete(key.clone()));
@@ -353,7 +352,7 @@ impl Adoptions {
         namespace: &str,
     ) -> anyhow::Result<BTreeMap<String, Value>> {
         let mut objects = BTreeMap::new();
-        for (key, entry) in self.catalog().host.list(group, prefix).0 {
+        for (key, entry) in self.catalog().list(group, prefix) {
             if records::object_names(&key).0 == namespace {
                 let object = records::read(&key, &entry.value)?;
                 objects.insert(key, object);

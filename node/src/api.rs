@@ -59,6 +59,7 @@ use axum::routing::{MethodRouter, delete, get, post};
 use axum::{Extension, Router, middleware};
 use http::StatusCode;
 use krake_access::identity::ENTRANCE_PATH;
+use krake_consensus::Host;
 use krake_kube_api::{ApiError, MemoryStore, Service, Waiting};
 use krake_model::NodeId;
 use krake_model::kinds::CRDS;
@@ -99,7 +100,9 @@ pub struct ApiParts {
     pub federation: Federation,
     /// The API kinds.
     pub service: Arc<Service>,
-    /// Its admission.
+    /// The replicas of the catalog, for backups, metrics, operators and `krake-catalog/2`.
+    pub host: Host,
+    /// The admission of that API.
     pub checks: Arc<Checks>,
     /// The objects of these kinds.
     pub store: Arc<CatalogStore>,
@@ -166,6 +169,7 @@ impl Shared {
         Arc::new(Self {
             catalog: CatalogServer::new(
                 catalog,
+                parts.host.clone(),
                 limits.refused.clone(),
                 Handle::current(),
                 stop.clone(),

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_access::audit::{Record, Verdict};
-use krake_consensus::{Command, Expect, Operation, Part, ProposeError};
+use krake_consensus::{Expect, Operation, Part, ProposeError};
 use krake_model::{GroupId, Timestamp};
 use parking_lot::Mutex;
 use tracing::{debug, warn};
 
-use crate::catalog::{self, Catalog, PATIENCE, put};
+use crate::catalog::{self, Catalog, put};
 use crate::clock::now;
 use crate::records::{self, AUDIT, REFUSED};
 
@@ -58,14 +58,14 @@ fn operation(record: Record) -> Operation {
 
 /// A command with these operations, and with the record of the current request if there is one.
 /// `name` is that of the object, which a request to create it does not have in its path.
-pub fn command(mut operations: Vec<Operation>, name: &str) -> Command {
+pub fn command(mut operations: Vec<Operation>, name: &str) -> Vec<Operation> {
     let record = CURRENT.try_with(|record| Record {
         time: now(),
         name: name.to_owned(),
         ..record.clone()
     });
     operations.extend(record.ok().map(operation));
-    Command::new(operations)
+    operations
 }
 
 /// The audit trail, as one node writes and reads it. Cheap to clone.
@@ -121,8 +121,7 @@ impl Trail {
         group: GroupId,
         operations: Vec<Operation>,
     ) -> Result<(), ProposeError> {
-        let command = Command::new(operations);
-        self.catalog.host.propose(group, command, PATIENCE).await?;
+        self.catalog.propose(group, operations).await?;
         Ok(())
     }
 
@@ -142,13 +141,7 @@ impl Trail {
                     after: Some(&after),
                     ..Part::all(prefix)
                 };
-                let found = self
-                    .catalog
-                    .host
-                    .list_part(group, part)
-                    .0
-                    .entries
-                    .into_iter();
+                let found = self.catalog.list_part(group, part).0.entries.into_iter();
                 entries.extend(found.map(|(key, entry)| (key[prefix.len()..].to_owned(), entry)));
             }
         }
@@ -203,18 +196,19 @@ impl Trail {
     }
 
     async fn trim(&self, group: GroupId, prefix: &str, kept: usize) -> Result<(), ProposeError> {
-        let host = &self.catalog.host;
+        let catalog = &self.catalog;
         let first = |most| {
-            host.list_part(
-                group,
-                Part {
-                    most,
-                    ..Part::all(prefix)
-                },
-            )
-            .0
+            catalog
+                .list_part(
+                    group,
+                    Part {
+                        most,
+                        ..Part::all(prefix)
+                    },
+                )
+                .0
         };
-        if !host.leads(group) {
+        if !catalog.leads(group) {
             return Ok(());
         }
         let oldest = match first(0).more.saturating_sub(kept) {
@@ -249,12 +243,12 @@ mod tests {
         let refusals = (2..10).map(|number| record(number, Verdict::Refused));
         let all = refusals.chain([record(1, Verdict::Allowed)]).map(operation);
         trail.propose(GroupId::META, all.collect()).await.unwrap();
-        let host = &trail.catalog.host;
+        let catalog = &trail.catalog;
         for prefix in [AUDIT, REFUSED] {
-            host.read_barrier(&[GroupId::META], PATIENCE).await.unwrap();
+            catalog.catch_up(&[GroupId::META]).await.unwrap();
             trail.trim(GroupId::META, prefix, 3).await.unwrap();
         }
-        host.read_barrier(&[GroupId::META], PATIENCE).await.unwrap();
+        catalog.catch_up(&[GroupId::META]).await.unwrap();
         let times = |since, limit| -> Vec<i64> {
             let found = trail.read(Timestamp::from_millis(since), limit, |_| true);
             found.iter().map(|(_, one)| one.time.as_millis()).collect()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use krake_access::rbac::{self, Role};
 use krake_access::roles;
-use krake_consensus::{Command, Expect, Operation};
+use krake_consensus::{Expect, Operation};
 use krake_model::metric::{PlacementDefaultsSpec, built_in};
 use krake_model::{Genesis, GroupId};
 use serde::Serialize;
@@ -16,14 +16,13 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast::error::RecvError;
 use tracing::debug;
 
-use crate::catalog::{PATIENCE, put};
+use crate::catalog::put;
 use crate::clock::now;
 use crate::federation::Federation;
 use crate::federation::metrics::founded_defaults;
-use crate::formats;
 use crate::kinds::access::CLUSTER_ROLES;
 use crate::kinds::{DEFAULTS_NAME, GROUP, METRICS, PLACEMENT_DEFAULTS, VERSION};
-use crate::records;
+use crate::{formats, records};
 
 /// The pause after a failed attempt, and between two checks for what went unnoticed.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -33,20 +32,20 @@ const OBJECTS_MAX: usize = 100;
 /// Writes the objects that are missing whenever this node leads the meta group. Runs until the
 /// program ends. Members that do not read such objects have none.
 pub async fn keep(federation: Federation) {
-    let host = &federation.catalog.host;
+    let catalog = &federation.catalog;
     let prefixes =
         [METRICS, PLACEMENT_DEFAULTS, CLUSTER_ROLES, "nodes"].map(|plural| format!("{plural}/"));
     let prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
-    let mut changes = host.watch(&prefixes);
-    let mut status = host.status();
+    let mut changes = catalog.watch(&prefixes);
+    let mut status = catalog.status();
     loop {
-        let is_due = |format| host.leads(GroupId::META) && federation.all_read(format);
+        let is_due = |format| catalog.leads(GroupId::META) && federation.all_read(format);
         let metrics = is_due(formats::METRICS).then(|| missing(&federation));
         let roles = is_due(formats::ACCESS).then(|| roles(&federation));
         let missing = metrics.into_iter().chain(roles).flatten();
         let missing: Vec<Operation> = missing.take(OBJECTS_MAX).collect();
         if !missing.is_empty() {
-            let written = host.propose(GroupId::META, Command::new(missing), PATIENCE);
+            let written = catalog.propose(GroupId::META, missing);
             if let Err(error) = written.await {
                 debug!(%error, "built-in objects are not in the catalog yet");
             }
@@ -64,10 +63,10 @@ pub async fn keep(federation: Federation) {
 }
 
 fn missing(federation: &Federation) -> Vec<Operation> {
-    let host = &federation.catalog.host;
+    let catalog = &federation.catalog;
     let defaults = founded_defaults(&federation.catalog, &federation.genesis);
     let objects = objects(&federation.genesis, &defaults).into_iter();
-    let missing = objects.filter(|(key, _)| host.get(GroupId::META, key).is_none());
+    let missing = objects.filter(|(key, _)| catalog.get(GroupId::META, key).is_none());
     let puts = missing.map(|(key, object)| put(key, records::write(&object), Expect::Absent));
     puts.collect()
 }
@@ -108,7 +107,7 @@ fn roles(federation: &Federation) -> Vec<Operation> {
     let of_sites = sites.map(|member| roles::of_site(&member.site.name));
     let mut wanted: BTreeSet<String> = roles::names().map(str::to_owned).chain(of_sites).collect();
     let mut operations = Vec::new();
-    for (key, stored, _) in catalog.read_all::<Role>(GroupId::META, &format!("{CLUSTER_ROLES}/")) {
+    for (key, stored, _) in catalog.read_all(&records::objects(CLUSTER_ROLES, "").view::<Role>()) {
         let (_, name) = records::object_names(&key);
         match roles::built_in(&name) {
             Some(_) if !wanted.contains(&name) => operations.push(Operation::Delete {

@@ -3,33 +3,144 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use krake_consensus::{Entry, Expect, Host, Operation};
+use krake_consensus::{
+    Batch, Command, Committed, Compacted, Counters, Details, Entry, Expect, GroupStatus, Host,
+    KeptChanges, Listed, Operation, Part, ProposeError, ReadError, Staleness,
+};
 use krake_model::several::SlotNumber;
-use krake_model::{AppKey, Genesis, GroupId, Member, NodeId, Revision};
+use krake_model::{AppKey, GroupId, Member, NodeId, Revision};
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 use tracing::error;
 
-use crate::records::{self, Assigned, Departure, Gap, Leaving};
+use crate::records::{self, Assigned, Departure, Gap, Home, Key, Leaving, Prefix};
 
 /// How long a request waits for a group's leader.
 pub const PATIENCE: Duration = Duration::from_secs(10);
 
 /// The groups of this node's federation. Cheap to clone.
+///
+/// It does not give its [`Host`] away. Only the code that has started the host can change members,
+/// transfer leadership or take backups.
 #[derive(Debug, Clone)]
 pub struct Catalog {
-    /// The replicas.
-    pub host: Host,
+    host: Host,
     /// The number of shards.
     pub shards: u16,
 }
 
-impl Catalog {
-    /// Wraps a host for the federation of `genesis`.
-    pub const fn new(host: Host, genesis: &Genesis) -> Self {
-        Self {
-            host,
-            shards: genesis.shard_count,
+/// Passes calls on to the methods of [`Host`] with the same names.
+macro_rules! of_host {
+    ($(fn $name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {$(
+        #[doc = concat!("See [`Host::", stringify!($name), "`].")]
+        pub fn $name(&self, $($argument: $kind),*) -> $result {
+            self.host.$name($($argument),*)
         }
+    )*};
+}
+
+/// The state of this node's replicas, and their entries as bytes.
+impl Catalog {
+    of_host! {
+        fn get(group: GroupId, key: &str) -> Option<Entry>;
+        fn list_part(group: GroupId, part: Part<'_>) -> (Listed, Revision);
+        fn next_key(group: GroupId, prefix: &str, after: Option<&str>) -> Option<String>;
+        fn kept_changes(group: GroupId) -> KeptChanges;
+        fn revision(group: GroupId) -> Revision;
+        fn incarnation(group: GroupId) -> u32;
+        fn size(group: GroupId) -> (usize, u64);
+        fn staleness(group: GroupId) -> Staleness;
+        fn check_here(groups: &[GroupId]) -> Result<(), ReadError>;
+        fn has_failed(group: GroupId) -> bool;
+        fn counters() -> &Counters;
+        fn is_full() -> bool;
+        fn is_read_only() -> bool;
+        fn leads(group: GroupId) -> bool;
+        fn status() -> watch::Receiver<BTreeMap<GroupId, GroupStatus>>;
+        fn node_of(replica: u64) -> Option<NodeId>;
+        fn member_count() -> usize;
+        fn watch(prefixes: &[&str]) -> tokio::sync::broadcast::Receiver<std::sync::Arc<[Batch]>>;
+    }
+
+    /// The entries under a prefix.
+    pub fn list(&self, group: GroupId, prefix: &str) -> Vec<(String, Entry)> {
+        self.host.list(group, prefix).0
+    }
+
+    /// See [`Host::list_at`].
+    pub async fn list_at(
+        &self,
+        group: GroupId,
+        part: Part<'_>,
+        at: Revision,
+    ) -> Result<Listed, Compacted> {
+        self.host.list_at(group, part, at).await
+    }
+
+    /// See [`Host::details`].
+    pub async fn details(&self, time: Duration) -> Option<Details> {
+        self.host.details(time).await
+    }
+
+    /// See [`Host::close`].
+    pub async fn close(
+        &self,
+        groups: &[GroupId],
+        at: Revision,
+        time: Duration,
+    ) -> Result<(), ReadError> {
+        self.host.close(groups, at, time).await
+    }
+
+    /// Waits until this node's replicas have everything that was committed before.
+    pub async fn catch_up(&self, groups: &[GroupId]) -> Result<(), ReadError> {
+        self.catch_up_within(groups, PATIENCE).await
+    }
+
+    /// The same with another time limit.
+    pub async fn catch_up_within(
+        &self,
+        groups: &[GroupId],
+        time: Duration,
+    ) -> Result<(), ReadError> {
+        self.host.read_barrier(groups, time).await
+    }
+
+    /// Commits operations together. They may use the reserve of a full group.
+    pub async fn propose(&self, group: GroupId, operations: Vec<Operation>) -> Proposed {
+        self.propose_within(group, operations, PATIENCE).await
+    }
+
+    /// The same with another time limit.
+    pub async fn propose_within(
+        &self,
+        group: GroupId,
+        operations: Vec<Operation>,
+        time: Duration,
+    ) -> Proposed {
+        let command = Command::new(operations);
+        self.host.propose(group, command, time).await
+    }
+
+    /// Commits operations of a user, which a full group refuses.
+    pub async fn submit(&self, group: GroupId, operations: Vec<Operation>) -> Proposed {
+        let command = Command::new(operations);
+        self.host.submit(group, command, PATIENCE).await
+    }
+
+    /// Stops this node's replicas.
+    pub async fn stop(&self) {
+        self.host.stop().await;
+    }
+}
+
+type Proposed = Result<Committed, ProposeError>;
+
+/// Groups and records.
+impl Catalog {
+    /// Wraps a host for a federation with so many shards.
+    pub const fn new(host: Host, shards: u16) -> Self {
+        Self { host, shards }
     }
 
     /// All shards' groups.
@@ -54,9 +165,23 @@ impl Catalog {
         self.group_of(&AppKey::new("", site))
     }
 
+    /// The entry of a record in this node's replica.
+    pub fn entry<T>(&self, key: &Key<T>) -> Option<Entry> {
+        self.get(key.home.group(self.shards), key)
+    }
+
+    /// The entries of a set of records, with their keys.
+    pub fn entries<T>(&self, prefix: &Prefix<T>) -> Vec<(String, Entry)> {
+        let list = |group| self.list(group, &prefix.text);
+        match &prefix.home {
+            Some(home) => list(home.group(self.shards)),
+            None => self.shard_groups().into_iter().flat_map(list).collect(),
+        }
+    }
+
     /// Reads a record from this node's replica. A damaged record is logged, and counts as absent.
-    pub fn read<T: DeserializeOwned>(&self, group: GroupId, key: &str) -> Option<(T, Entry)> {
-        let entry = self.host.get(group, key)?;
+    pub fn read<T: DeserializeOwned>(&self, key: &Key<T>) -> Option<(T, Entry)> {
+        let entry = self.entry(key)?;
         parse(key, &entry).map(|value| (value, entry))
     }
 
@@ -64,16 +189,12 @@ impl Catalog {
     ///
     /// # Errors
     /// When the record exists and cannot be read. A later version may have written it.
-    pub fn find<T: DeserializeOwned>(
-        &self,
-        group: GroupId,
-        key: &str,
-    ) -> Result<Option<(T, Entry)>, String> {
+    pub fn find<T: DeserializeOwned>(&self, key: &Key<T>) -> Result<Option<(T, Entry)>, String> {
         let read = |entry: Entry| match records::read(key, &entry.value) {
             Ok(value) => Ok((value, entry)),
             Err(error) => Err(error.to_string()),
         };
-        self.host.get(group, key).map(read).transpose()
+        self.entry(key).map(read).transpose()
     }
 
     /// The records whose keys are `prefix` and the number of a slot.
@@ -82,22 +203,16 @@ impl Catalog {
     /// When one of them cannot be read.
     pub fn find_slots<T: DeserializeOwned>(
         &self,
-        group: GroupId,
-        prefix: &str,
+        prefix: &Prefix<T>,
     ) -> Result<Vec<(SlotNumber, T, Entry)>, String> {
         let read = |(key, entry): (String, Entry)| {
-            let slot = key[prefix.len()..]
+            let slot = key[prefix.text.len()..]
                 .parse()
                 .map_err(|_| format!("`{key}` names no slot"))?;
             let value = records::read(&key, &entry.value).map_err(|error| error.to_string())?;
             Ok((slot, value, entry))
         };
-        self.host
-            .list(group, prefix)
-            .0
-            .into_iter()
-            .map(read)
-            .collect()
+        self.entries(prefix).into_iter().map(read).collect()
     }
 
     /// The assignments of all slots of an application.
@@ -105,13 +220,12 @@ impl Catalog {
     /// # Errors
     /// When one of them cannot be read.
     pub fn assignments(&self, app: &AppKey) -> Result<Vec<(SlotNumber, Assigned, Entry)>, String> {
-        let (group, key) = (self.group_of(app), records::assign_key(app));
+        let key = records::assign_key(app);
         // The last slot becomes slot 0, so in this order it cannot be missed.
-        let mut all = self.find_slots(group, &format!("{key}/"))?;
+        let mut all = self.find_slots(&key.as_prefix().join("/"))?;
         all.splice(
             ..0,
-            self.find(group, &key)?
-                .map(|(assign, entry)| (0, assign, entry)),
+            self.find(&key)?.map(|(assign, entry)| (0, assign, entry)),
         );
         Ok(all)
     }
@@ -134,20 +248,15 @@ impl Catalog {
     /// backup.
     pub fn is_lost(&self, revision: Revision) -> bool {
         let group = GroupId::from_number(revision.group_number());
-        let gaps = self.read::<Vec<Gap>>(group, records::RESTORED);
+        let gaps = self.read::<Vec<Gap>>(&Key::new(Home::Group(group), records::RESTORED));
         let gaps = gaps.map(|(gaps, _)| gaps).unwrap_or_default();
         let is_in = |gap: &Gap| gap.after < revision && revision < gap.until;
         gaps.iter().any(is_in)
     }
 
     /// Reads all records under `prefix`, with their keys.
-    pub fn read_all<T: DeserializeOwned>(
-        &self,
-        group: GroupId,
-        prefix: &str,
-    ) -> Vec<(String, T, Entry)> {
-        let (entries, _) = self.host.list(group, prefix);
-        entries
+    pub fn read_all<T: DeserializeOwned>(&self, prefix: &Prefix<T>) -> Vec<(String, T, Entry)> {
+        self.entries(prefix)
             .into_iter()
             .filter_map(|(key, entry)| parse(&key, &entry).map(|value| (key, value, entry)))
             .collect()
@@ -177,7 +286,7 @@ impl Catalog {
 
     /// The members, as this node's replica of the meta group has them.
     pub fn members(&self) -> Vec<Member> {
-        self.read_all(GroupId::META, records::MEMBERS)
+        self.read_all(&records::members())
             .into_iter()
             .map(|(_, member, _)| member)
             .collect()
@@ -186,7 +295,7 @@ impl Catalog {
     /// What keeps members from leaving, as this node's replica of the meta group has it. Members
     /// that have only just begun to leave are missing.
     pub fn leave_records(&self) -> BTreeMap<NodeId, Leaving> {
-        self.by_node(records::LEAVING)
+        self.by_node(&records::leaving())
     }
 
     /// Members that are leaving and have to give their votes away.
@@ -198,13 +307,15 @@ impl Catalog {
 
     /// The members that left, as this node's replica of the meta group has it.
     pub fn departures(&self) -> BTreeMap<NodeId, Departure> {
-        self.by_node(records::DEPARTED)
+        self.by_node(&records::departed())
     }
 
-    fn by_node<T: DeserializeOwned>(&self, prefix: &str) -> BTreeMap<NodeId, T> {
-        self.read_all::<T>(GroupId::META, prefix)
+    fn by_node<T: DeserializeOwned>(&self, prefix: &Prefix<T>) -> BTreeMap<NodeId, T> {
+        self.read_all(prefix)
             .into_iter()
-            .filter_map(|(key, record, _)| Some((key.strip_prefix(prefix)?.parse().ok()?, record)))
+            .filter_map(|(key, record, _)| {
+                Some((key.strip_prefix(&prefix.text)?.parse().ok()?, record))
+            })
             .collect()
     }
 }
@@ -216,6 +327,11 @@ pub(crate) fn put(key: impl Into<String>, value: bytes::Bytes, expect: Expect) -
         value,
         expect,
     }
+}
+
+/// The condition that a record is still this entry, or still absent.
+pub fn as_read(entry: Option<&Entry>) -> Expect {
+    entry.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified))
 }
 
 /// Reads a record. A damaged record is logged, and counts as absent.

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::catalog::Catalog;
+use crate::kinds::views;
 use crate::records::{self, OBJECTS};
 
 /// Prefix of the definitions in the meta group.
@@ -46,13 +47,13 @@ impl Outline {
 
 /// The definition with this name.
 pub(crate) fn outline(catalog: &Catalog, name: &str) -> Option<Outline> {
-    let key = records::object_key(CRDS, "", name);
-    Some(catalog.read(GroupId::META, &key)?.0)
+    let key = records::object(CRDS, "", name);
+    Some(catalog.read(&key.view())?.0)
 }
 
 /// All definitions, with their names.
 pub(crate) fn definitions(catalog: &Catalog) -> Vec<(String, Entry)> {
-    let all = catalog.host.list(GroupId::META, PREFIX).0.into_iter();
+    let all = catalog.list(GroupId::META, PREFIX).into_iter();
     all.map(|(key, entry)| (records::object_names(&key).1, entry))
         .collect()
 }
@@ -67,7 +68,7 @@ pub(crate) fn kind_of_key(key: &str) -> Option<String> {
 /// found if it was written while its definition was being deleted (I11).
 pub(crate) fn kinds_in(catalog: &Catalog, shard: GroupId) -> Vec<String> {
     let (mut found, mut after) = (Vec::new(), None);
-    while let Some(key) = catalog.host.next_key(shard, OBJECTS, after.as_deref()) {
+    while let Some(key) = catalog.next_key(shard, OBJECTS, after.as_deref()) {
         found.extend(kind_of_key(&key));
         // `0` follows `/`, so all objects of the kind have lower keys.
         after = Some(format!(
@@ -88,7 +89,7 @@ pub(crate) fn plain_plurals(catalog: &Catalog, shard: GroupId) -> Vec<String> {
 pub(crate) fn example(catalog: &Catalog, kind: &str) -> Option<String> {
     let prefix = records::kind_prefix(kind);
     let mut shards = catalog.shard_groups().into_iter();
-    let key = shards.find_map(|shard| catalog.host.next_key(shard, &prefix, None))?;
+    let key = shards.find_map(|shard| catalog.next_key(shard, &prefix, None))?;
     Some(key[prefix.len()..].to_owned())
 }
 
@@ -98,9 +99,8 @@ pub(crate) fn serving(catalog: &Catalog, kinds: &[String]) -> Vec<(String, Strin
         return Vec::new();
     }
     let mut found = Vec::new();
-    for (key, site, _) in catalog.read_all::<Value>(GroupId::META, "sites/") {
-        let backends = site["spec"]["backends"].as_object().into_iter().flatten();
-        let served = backends.flat_map(|(_, backend)| krake_workload::list(backend, "kinds"));
+    for (key, site, _) in catalog.read_all(&records::objects("sites", "").view::<views::Site>()) {
+        let served = site.spec.backends.values().flat_map(|one| &one.kinds);
         let wanted = served.filter_map(|served| kinds.iter().find(|kind| served == *kind));
         found.extend(wanted.map(|kind| (kind.clone(), records::object_names(&key).1)));
     }

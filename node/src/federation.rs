@@ -13,20 +13,20 @@ use std::time::Duration;
 
 use krake_access::identity::NodeApi;
 use krake_gossip::Network;
-use krake_model::{Genesis, GroupId, NodeId, Revision};
+use krake_model::{AppKey, Genesis, GroupId, NodeId, Revision};
 use krake_spec::definitions::Definitions;
 use krake_spec::metrics_of;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use self::committed::Committed;
-pub use self::liveness::liveness;
 use self::metrics::Judged;
-pub use self::moment::Moment;
 use crate::catalog::Catalog;
-use crate::formats;
 use crate::kinds::spec_of;
-use crate::sealed::Seals;
+use crate::sealed::{Seals, Verified};
+use crate::{formats, records};
+
+pub use self::liveness::liveness;
+pub use self::moment::Moment;
 
 /// What a node reports about a cluster that it has not asked yet.
 pub const NOT_ASKED: &str = "it has not been asked yet";
@@ -68,6 +68,11 @@ impl std::fmt::Debug for Federation {
 }
 
 impl Federation {
+    /// Reads an application, and verifies its seal: see [`Seals::read`].
+    pub fn application<T>(&self, app: &AppKey, read: impl Fn(&Verified<'_>) -> T) -> T {
+        self.seals.read(&self.catalog, app, read)
+    }
+
     /// The metrics that the federation defines at present, by name.
     pub fn definitions(&self) -> Arc<Definitions> {
         Arc::clone(&self.committed().definitions)
@@ -76,8 +81,10 @@ impl Federation {
     /// The applications whose weights or constraints name a metric.
     pub fn users_of_metric(&self, metric: &str) -> Vec<String> {
         let definitions = self.definitions();
-        let groups = self.catalog.shard_groups().into_iter();
-        let apps = groups.flat_map(|group| self.catalog.read_all::<Value>(group, "applications/"));
+        let apps = self
+            .catalog
+            .read_all(&records::objects("applications", ""))
+            .into_iter();
         let users = apps.filter_map(|(key, app, _)| {
             let uses = metrics_of(&spec_of(&app).0, &definitions).contains(metric);
             uses.then(|| key.trim_start_matches("applications/").to_owned())
@@ -122,7 +129,7 @@ impl Federation {
     /// Whether users and roles are in use: all members know them, or once did.
     pub fn has_access(&self) -> bool {
         let role = crate::records::object_key(crate::kinds::access::CLUSTER_ROLES, "", "view");
-        self.all_read(formats::ACCESS) || self.catalog.host.get(GroupId::META, &role).is_some()
+        self.all_read(formats::ACCESS) || self.catalog.get(GroupId::META, &role).is_some()
     }
 
     /// The nodes of sites that are leaving.

@@ -11,7 +11,8 @@
 use std::collections::BTreeSet;
 
 use krake_model::NodeId;
-use serde_json::Value;
+
+use crate::kinds::views::Node;
 
 /// Site reports that say what one machine of each backend has free.
 pub const REPORT_4: &str = "report/4";
@@ -89,38 +90,33 @@ const OF_LEVEL: [(u32, &[&str]); 2] = [
 ];
 
 /// Gives a Node object that names no formats those of the federation's level.
-pub(crate) fn assume(node: &mut Value, level: u32) {
+pub(crate) fn assume(node: &mut Node, level: u32) {
     let known = OF_LEVEL.iter().filter(|(from, _)| *from <= level);
     let known = known.flat_map(|(_, formats)| formats.iter().copied());
-    if let Some(Value::Object(spec)) = node.get_mut("spec") {
-        spec.entry("reads").or_insert_with(|| known.collect());
-    }
+    node.spec
+        .reads
+        .get_or_insert_with(|| known.map(str::to_owned).collect());
 }
 
 /// The nodes that read a format, by the Node objects in the catalog.
-pub(crate) fn readers(format: &str, nodes: &[Value]) -> BTreeSet<NodeId> {
-    let reads = |node: &&Value| {
-        let reads = node["spec"]["reads"].as_array();
-        reads.is_some_and(|reads| reads.iter().any(|one| one == format))
-    };
-    let names = nodes.iter().filter(reads);
-    names
-        .filter_map(|node| node["spec"]["node"].as_str()?.parse().ok())
+pub(crate) fn readers(format: &str, nodes: &[Node]) -> BTreeSet<NodeId> {
+    let reads = |node: &&Node| node.spec.reads.iter().any(|all| all.contains(format));
+    nodes
+        .iter()
+        .filter(reads)
+        .filter_map(|node| node.spec.node)
         .collect()
 }
 
 /// The formats that all `members` read, by the Node objects in the catalog.
 pub(crate) fn common(
     members: impl IntoIterator<Item = NodeId>,
-    nodes: &[Value],
+    nodes: &[Node],
 ) -> BTreeSet<String> {
-    let reads = |member: NodeId| -> BTreeSet<String> {
-        let member = member.to_string();
-        let mut nodes = nodes.iter();
-        let own = nodes.find(|node| node["spec"]["node"] == member.as_str());
-        let reads = own.and_then(|node| node["spec"]["reads"].as_array());
-        let reads = reads.into_iter().flatten().filter_map(Value::as_str);
-        reads.map(ToOwned::to_owned).collect()
+    let reads = |member: NodeId| {
+        let own = nodes.iter().find(|node| node.spec.node == Some(member));
+        own.and_then(|node| node.spec.reads.clone())
+            .unwrap_or_default()
     };
     let all = members.into_iter().map(reads);
     all.reduce(|all, one| &all & &one).unwrap_or_default()
@@ -128,9 +124,10 @@ pub(crate) fn common(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::kinds::views;
     use crate::testing::node;
 
     #[test]
@@ -143,7 +140,8 @@ mod tests {
             object(1, json!([REPORT_4, "report/5"])),
             object(2, json!([REPORT_4])),
             old,
-        ];
+        ]
+        .map(|one| views::of(&one));
         let common = |members: &[u8]| common(members.iter().map(|member| node(*member)), &nodes);
         assert_eq!(common(&[1, 2]), [REPORT_4.to_owned()].into());
         assert_eq!(common(&[1, 2, 3]), [].into());
@@ -157,7 +155,7 @@ mod tests {
     fn a_member_that_has_not_started_reads_what_all_programs_of_the_level_read() {
         let assumed = |level: u32, mut spec: Value| {
             spec["node"] = json!(node(1));
-            let mut object = json!({"spec": spec});
+            let mut object = views::of(&json!({"spec": spec}));
             assume(&mut object, level);
             common([node(1)], &[object])
         };

@@ -15,8 +15,9 @@ use krake_model::{AppKey, AppUid, GroupId};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::catalog::{Catalog, PATIENCE};
+use crate::catalog::Catalog;
 use crate::kinds::access::QUOTAS;
+use crate::records::{Home, Key, Prefix};
 
 /// The prefix of the records.
 pub(crate) const PREFIX: &str = "frozen/";
@@ -56,8 +57,18 @@ impl Freeze {
     }
 }
 
-pub(crate) fn key(namespace: &str) -> String {
-    format!("{PREFIX}{namespace}")
+/// The record of a namespace.
+pub(crate) fn key(namespace: &str) -> Key<Freeze> {
+    key_beside(&app_of(namespace))
+}
+
+fn key_beside(app: &AppKey) -> Key<Freeze> {
+    Key::new(Home::App(app.clone()), format!("{PREFIX}{}", app.namespace))
+}
+
+/// The records of all namespaces.
+pub(crate) fn all() -> Prefix<Freeze> {
+    Prefix::new(None, PREFIX)
 }
 
 /// The shard of a namespace's plain objects.
@@ -67,7 +78,7 @@ pub(crate) fn group(catalog: &Catalog, namespace: &str) -> GroupId {
 
 /// The record in this node's replica.
 pub(crate) fn of(catalog: &Catalog, namespace: &str) -> Option<(Freeze, Entry)> {
-    catalog.read(group(catalog, namespace), &key(namespace))
+    catalog.read(&key(namespace))
 }
 
 /// The stage at which the plain objects of a namespace are frozen.
@@ -78,11 +89,14 @@ pub(crate) fn stage_of_objects(catalog: &Catalog, namespace: &str) -> Option<Sta
 
 /// Whether a site's operator is releasing an application from this site.
 pub(crate) fn is_released(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
-    let groups = [catalog.group_of(app), group(catalog, &app.namespace)];
-    let read = |group| catalog.read::<Freeze>(group, &key(&app.namespace));
-    groups.into_iter().filter_map(read).any(|(freeze, _)| {
-        freeze.stage == Stage::Releasing && freeze.target.site == site && freeze.holds(&app.name)
-    })
+    let keys = [key_beside(app), key(&app.namespace)];
+    keys.iter()
+        .filter_map(|key| catalog.read(key))
+        .any(|(freeze, _)| {
+            freeze.stage == Stage::Releasing
+                && freeze.target.site == site
+                && freeze.holds(&app.name)
+        })
 }
 
 /// Refuses a client's change or deletion of a frozen object. Rights can always be taken away.
@@ -98,7 +112,7 @@ pub(crate) async fn check(catalog: &Catalog, kind: &Kind, object: &Value) -> Res
     if frozen().is_some() {
         // The operator's command may have ended a moment ago. Without an answer, the record counts.
         let groups = [group(catalog, namespace)];
-        let _ = catalog.host.read_barrier(&groups, PATIENCE).await;
+        let _ = catalog.catch_up(&groups).await;
     }
     frozen().map_or(Ok(()), |(freeze, _)| {
         let does = match freeze.stage {

@@ -121,7 +121,7 @@ fn changes(
 pub async fn keep(federation: Federation) {
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let status = federation.catalog.host.status();
+    let status = federation.catalog.status();
     let mut reigns = Reigns::default();
     let (mut unheard, mut read_only) = (BTreeSet::new(), BTreeSet::new());
     loop {
@@ -201,11 +201,11 @@ fn tell_elections(federation: &Federation, news: &Elections) {
 
 /// Names groups, with their terms and the index up to which they are applied here.
 fn described(federation: &Federation, groups: &[GroupId]) -> String {
-    let host = &federation.catalog.host;
-    let status = host.status();
+    let catalog = &federation.catalog;
+    let status = catalog.status();
     let named = groups.iter().take(NAMED_MAX).map(|group| {
         let term = status.borrow().get(group).map_or(0, |status| status.term);
-        let index = host.staleness(*group).index;
+        let index = catalog.staleness(*group).index;
         format!("{group} (term {term}, index {index})")
     });
     let named: Vec<String> = named.collect();

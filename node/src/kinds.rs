@@ -7,6 +7,7 @@ mod events;
 pub mod plain;
 mod schemas;
 mod stored;
+pub mod views;
 
 use std::borrow::Cow;
 
@@ -16,8 +17,7 @@ use krake_model::plain::is_custom_group;
 pub use self::events::event;
 pub use self::plain::ADVICE;
 pub use self::stored::{
-    has_finalizer, is_cordoned, is_draining, keeps_volumes, manifests_of, spec_of, start_now,
-    unsupported,
+    has_finalizer, is_cordoned, is_draining, keeps_volumes, manifests_of, spec_of, unsupported,
 };
 
 /// The API group of the federation's own kinds.

@@ -8,9 +8,8 @@
 //! The newest level stays open until a version with it is released. More features may enter it, and
 //! builds in between need not read each other's data. A released level never changes.
 
-use krake_model::GroupId;
-
 use crate::catalog::Catalog;
+use crate::records::{Home, Key};
 
 /// The level of federations that 0.4.0 or an earlier version has founded.
 pub const FIRST: u32 = 1;
@@ -113,11 +112,14 @@ impl Feature {
     }
 }
 
+/// The record of the level.
+pub fn key() -> Key<u32> {
+    Key::new(Home::META, KEY)
+}
+
 /// The level in this node's replica.
 pub fn of(catalog: &Catalog) -> u32 {
-    catalog
-        .read(GroupId::META, KEY)
-        .map_or(FIRST, |(level, _)| level)
+    catalog.read(&key()).map_or(FIRST, |(level, _)| level)
 }
 
 #[cfg(test)]

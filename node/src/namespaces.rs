@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use krake_consensus::{Command, Expect, Operation, ProposeError};
+use krake_consensus::{Expect, Operation, ProposeError};
 use krake_model::kinds::{Storage, stored_as};
 use krake_model::plain::{APP, app_of};
 use krake_model::{GroupId, Revision};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tracing::debug;
 
 use crate::admission::namespaces::{DEFAULT, complete};
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, put};
 use crate::clock::now;
 use crate::kinds::access::{ROLE_BINDINGS, ROLES};
 use crate::kinds::has_finalizer;
@@ -35,7 +35,6 @@ const UNUSED_TIME: Duration = Duration::from_secs(600);
 const OBJECTS_MAX: usize = 100;
 
 const APPLICATIONS: &str = "applications/";
-const NAMESPACES: &str = "namespaces/";
 
 /// A namespace that has an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,7 +67,7 @@ pub(crate) fn may_seal(catalog: &Catalog, namespace: &str) -> Result<(), String>
 pub(crate) fn one_in(catalog: &Catalog, plural: &str, namespace: &str) -> Option<String> {
     let prefix = format!("{plural}/{namespace}/");
     let groups = catalog.shard_groups().into_iter();
-    let mut keys = groups.filter_map(|group| catalog.host.next_key(group, &prefix, None));
+    let mut keys = groups.filter_map(|group| catalog.next_key(group, &prefix, None));
     keys.next().map(|key| records::object_names(&key).1)
 }
 
@@ -76,7 +75,7 @@ pub(crate) fn one_in(catalog: &Catalog, plural: &str, namespace: &str) -> Option
 pub(crate) fn application_in(catalog: &Catalog, namespace: &str) -> Option<String> {
     let prefix = format!("{APPLICATIONS}{namespace}/");
     let groups = catalog.shard_groups().into_iter();
-    let all = groups.flat_map(|group| catalog.host.list(group, &prefix).0);
+    let all = groups.flat_map(|group| catalog.list(group, &prefix));
     let mut names = all.map(|(key, _)| records::object_names(&key).1);
     names.find(|name| name != APP || !stored::has_application(catalog, namespace))
 }
@@ -98,7 +97,7 @@ fn used(catalog: &Catalog) -> BTreeSet<String> {
 }
 
 fn known(catalog: &Catalog) -> BTreeMap<String, Known> {
-    let all = catalog.read_all::<Value>(GroupId::META, NAMESPACES);
+    let all = catalog.read_all(&records::objects("namespaces", ""));
     let all = all.into_iter().map(|(key, object, entry)| {
         let fields = object.pointer("/metadata/managedFields");
         let known = Known {
@@ -155,21 +154,20 @@ fn object(name: &str) -> Value {
 
 /// Removes the deleted namespaces whose plain objects are gone, with their roles and bindings.
 async fn release(catalog: &Catalog) -> anyhow::Result<()> {
-    let host = &catalog.host;
-    for (key, mut object, entry) in catalog.read_all::<Value>(GroupId::META, NAMESPACES) {
+    for (key, mut object, entry) in catalog.read_all(&records::objects("namespaces", "")) {
         let name = records::object_names(&key).1;
         if !krake_plain::is_deleted(&object) || !has_finalizer(&object, FINALIZER) {
             continue;
         }
         let group = catalog.group_of(&app_of(&name));
-        host.read_barrier(&[group], INTERVAL).await?;
+        catalog.catch_up_within(&[group], INTERVAL).await?;
         if stored::has_any(catalog, &name) {
             continue;
         }
         let rights = [ROLES, ROLE_BINDINGS].map(|plural| records::object_key(plural, &name, ""));
         let rights = rights
             .iter()
-            .flat_map(|prefix| host.list(GroupId::META, prefix).0);
+            .flat_map(|prefix| catalog.list(GroupId::META, prefix));
         let delete = |key, expect| Operation::Delete { key, expect };
         let mut operations = Vec::from_iter(rights.map(|(key, _)| delete(key, Expect::Any)));
         if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
@@ -180,8 +178,7 @@ async fn release(catalog: &Catalog) -> anyhow::Result<()> {
             true => delete(key, unchanged),
             false => put(key, records::write(&object), unchanged),
         });
-        host.propose(GroupId::META, Command::new(operations), PATIENCE)
-            .await?;
+        catalog.propose(GroupId::META, operations).await?;
     }
     Ok(())
 }
@@ -203,11 +200,7 @@ async fn look(
     });
     let operations: Vec<Operation> = added.chain(removed).collect();
     if !operations.is_empty() {
-        let command = Command::new(operations);
-        catalog
-            .host
-            .submit(GroupId::META, command, PATIENCE)
-            .await?;
+        catalog.submit(GroupId::META, operations).await?;
     }
     Ok(())
 }
@@ -218,7 +211,7 @@ pub(crate) async fn keep(catalog: Catalog) {
     let mut unused = BTreeMap::new();
     loop {
         let begun = Instant::now();
-        if !catalog.host.leads(GroupId::META) {
+        if !catalog.leads(GroupId::META) {
             unused.clear();
         } else if let Err(error) = look(&catalog, &mut unused).await {
             debug!(%error, "the objects of the namespaces could not be written");
@@ -268,12 +261,8 @@ mod tests {
             let (namespace, name) = app.split_once('/').unwrap();
             let group = catalog.group_of(&krake_model::AppKey::new(namespace, name));
             let key = format!("{APPLICATIONS}{app}");
-            let command = Command::new(vec![put(key, "{}".into(), Expect::Absent)]);
-            catalog
-                .host
-                .propose(group, command, PATIENCE)
-                .await
-                .unwrap();
+            let command = vec![put(key, "{}".into(), Expect::Absent)];
+            catalog.propose(group, command).await.unwrap();
         }
         assert_eq!(one_in(&catalog, "applications", "b").as_deref(), Some("x"));
         assert_eq!(one_in(&catalog, "applications", "c"), None);
@@ -281,8 +270,8 @@ mod tests {
         look(&catalog, &mut unused).await.unwrap();
         let names: Vec<String> = known(&catalog).into_keys().collect();
         assert_eq!(names, ["a", "a-b", "a0", "b", "default"]);
-        let before = catalog.host.revision(GroupId::META);
+        let before = catalog.revision(GroupId::META);
         look(&catalog, &mut unused).await.unwrap();
-        assert_eq!(catalog.host.revision(GroupId::META), before);
+        assert_eq!(catalog.revision(GroupId::META), before);
     }
 }

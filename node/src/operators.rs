@@ -3,14 +3,13 @@
 use std::path::Path;
 
 use krake_consensus::{Expect, Operation};
-use krake_model::GroupId;
 
 use crate::catalog::{Catalog, put};
 use crate::{admin_token, records};
 
 /// Whether operators are limited, as this node's replica says.
 pub(crate) fn are_limited(catalog: &Catalog) -> bool {
-    let record = catalog.read(GroupId::META, records::OPERATORS_LIMITED);
+    let record = catalog.read(&records::operators_limited());
     record.is_some_and(|(limited, _)| limited)
 }
 
@@ -22,7 +21,7 @@ pub(crate) fn set_limited(limited: bool) -> Operation {
 
 /// The problem and its cure, if `file` gives the limited operator of `site` all rights.
 pub(crate) fn finding(catalog: &Catalog, site: &str, file: &Path) -> Option<(String, String)> {
-    let (hash, _) = catalog.read::<String>(GroupId::META, records::ADMIN_HASH)?;
+    let (hash, _) = catalog.read(&records::admin_hash())?;
     let token = are_limited(catalog).then(|| std::fs::read_to_string(file).ok())??;
     admin_token::matches(token.trim(), &hash).then(|| {
         let file = file.display();

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use krake_access::quota::{self, Amounts, Demand, Limit};
 use krake_access::scaling::Scaling;
-use krake_consensus::{Command, Entry, Expect, Operation, ProposeError, ReadError};
+use krake_consensus::{Entry, Expect, Operation, ProposeError, ReadError};
 use krake_model::{AppKey, GroupId, Revision};
 use krake_owner::status::ROLLED_BACK;
 use krake_workload::possible;
@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use crate::catalog::{self, Catalog, PATIENCE, put};
 use crate::custom;
 use crate::kinds::access::QUOTAS;
-use crate::records::{self, FENCE, USAGE};
+use crate::records::{self, FENCE, Home, Key, USAGE};
 use crate::turns::{Turn, Turns};
 
 /// How long a write waits for claims that are in its way, before it ends them.
@@ -129,7 +129,7 @@ impl Usage {
         let mut usage = Self::of(&object);
         let history = || {
             let key = stays_behind(&object).then(|| records::history_key(app))?;
-            Some(catalog.read(catalog.group_of(app), &key)?.0)
+            Some(catalog.read(&key)?.0)
         };
         for bundle in possible::earlier(&object, history) {
             object["spec"]["source"]["manifests"] = bundle.manifests.into();
@@ -190,8 +190,8 @@ impl Quotas {
     }
 
     fn limits(&self, namespace: &str) -> Vec<Limit> {
-        let prefix = format!("{QUOTAS}/{namespace}/");
-        let quotas = self.catalog.read_all::<Value>(GroupId::META, &prefix);
+        let prefix = records::objects(QUOTAS, namespace);
+        let quotas = self.catalog.read_all(&prefix);
         quotas
             .iter()
             .flat_map(|(_, one, _)| self.limits_of(one))
@@ -228,7 +228,7 @@ impl Quotas {
             .unwrap_or_default();
         let prefix = format!("applications/{namespace}/");
         let groups = self.catalog.shard_groups().into_iter();
-        let stored = groups.flat_map(|group| self.catalog.host.list(group, &prefix).0);
+        let stored = groups.flat_map(|group| self.catalog.list(group, &prefix));
         let demands = stored.map(|(key, entry)| {
             let app = key[prefix.len()..].to_owned();
             let same = known
@@ -305,7 +305,7 @@ impl Quotas {
 
     fn fence_of(&self, namespace: &str, app: &str) -> Option<Revision> {
         let group = self.catalog.group_of(&AppKey::new(namespace, app));
-        let entry = self.catalog.host.get(group, &format!("{FENCE}{namespace}"));
+        let entry = self.catalog.get(group, &format!("{FENCE}{namespace}"));
         entry.map(|entry| entry.modified)
     }
 
@@ -326,8 +326,8 @@ impl Quotas {
             return Ok(None);
         }
         let (new, group) = (Usage::of(object), self.catalog.group_of(app));
-        let key = records::object_key("applications", &app.namespace, &app.name);
-        let stored = self.catalog.host.get(group, &key);
+        let key = records::app_key(app);
+        let stored = self.catalog.get(group, &key);
         let stored = stored.filter(|stored| Some(stored.modified) == replaces);
         let stored = stored.and_then(|old| catalog::parse::<Value>(&key, &old));
         if stored.is_some_and(|old| !new.grows(&limits, &Usage::of(&old))) {
@@ -354,20 +354,18 @@ impl Quotas {
         replaces: Option<Revision>,
         is_patient: bool,
     ) -> Result<Option<Operation>, Denial> {
-        let (host, namespace) = (&self.catalog.host, app.namespace.as_str());
+        let (catalog, namespace) = (&self.catalog, app.namespace.as_str());
         let home = self.catalog.group_of(&AppKey::new(namespace, ""));
-        let key = format!("{USAGE}{namespace}");
+        let key = Key::<Vec<Claim>>::new(Home::Group(home), format!("{USAGE}{namespace}"));
         // The order matters. A claim that an earlier writer has removed from the record was settled
         // before the barrier, and one whose fence has moved is among the applications read later.
         // An outdated record does no harm: it cannot be replaced.
-        let (mut claims, revision) = match self.catalog.read::<Vec<Claim>>(home, &key) {
+        let (mut claims, revision) = match self.catalog.read(&key) {
             Some((claims, entry)) => (claims, Some(entry.modified)),
             None => (Vec::new(), None),
         };
         let groups = Catalog::all_groups(self.catalog.shards);
-        host.read_barrier(&groups, PATIENCE)
-            .await
-            .map_err(Denial::Unread)?;
+        catalog.catch_up(&groups).await.map_err(Denial::Unread)?;
         claims.retain(|claim| self.fence_of(namespace, &claim.app) == claim.fence);
         let own = self.fence_of(namespace, &app.name);
         let (demands, limits) = (self.demands(namespace), self.limits(namespace));
@@ -393,8 +391,8 @@ impl Quotas {
             amounts: new.demand.amounts.clone(),
             fence: own,
         });
-        let command = Command::new(vec![put(key, records::write(&claims), expecting(revision))]);
-        match host.propose(home, command, PATIENCE).await {
+        let command = vec![key.put(&claims, expecting(revision))];
+        match catalog.propose(home, command).await {
             Ok(_) => Ok(Some(fence(namespace, own))),
             Err(ProposeError::Conflict { .. }) => Ok(None),
             Err(error) => Err(Denial::Unwritten(error)),
@@ -403,8 +401,11 @@ impl Quotas {
 
     /// Ends a claim that will not be used. If this fails, the next write that it hinders ends it.
     pub async fn end(&self, app: &AppKey, fence: Operation) {
-        let (group, command) = (self.catalog.group_of(app), Command::new(vec![fence]));
-        let _ = self.catalog.host.propose(group, command, CLAIM_TIME).await;
+        let (group, command) = (self.catalog.group_of(app), vec![fence]);
+        let _ = self
+            .catalog
+            .propose_within(group, command, CLAIM_TIME)
+            .await;
     }
 }
 
@@ -425,11 +426,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let catalog = alone(directory.path()).await.catalog;
         let write = async |group, operations| {
-            let written = catalog
-                .host
-                .propose(group, Command::new(operations), PATIENCE)
-                .await;
-            catalog.host.read_barrier(&[group], PATIENCE).await.unwrap();
+            let written = catalog.propose(group, operations).await;
+            catalog.catch_up(&[group]).await.unwrap();
             written
         };
         let limit =

@@ -30,14 +30,24 @@
 pub use krake_model::assignment::{
     Assigned, AssignedCopy, CopyReport, Lease, ReportedState, Tombstone,
 };
+mod key;
+
+use std::fmt::Display;
+
 use krake_model::ids::{AppUid, NodeId, shard_of};
-use krake_model::plain;
-use krake_model::several::SlotNumber;
-use krake_model::{AppKey, DecisionRecord, GroupId, Revision, Timestamp};
+use krake_model::kinds::{Storage, descriptor};
+use krake_model::metric::PlacementDefaultsSpec;
+use krake_model::several::{Bundle, Coordination, SlotNumber, SlotRecord};
+use krake_model::{AppKey, DecisionRecord, GroupId, Member, Revision, Timestamp, plain};
+use krake_savings::Day;
+use krake_seal::signed::Signed;
+use krake_workload::history::History;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
+
+pub use self::key::{Home, Key, Prefix};
 
 /// The value of a record does not have the form that its key promises.
 #[derive(Debug, Error)]
@@ -80,6 +90,8 @@ pub const NO_REPLICA: u64 = 0;
 pub const ADMIN_HASH: &str = "admin-token";
 /// The meta group's key that says whether each socket is limited to its site. Absent: no.
 pub const OPERATORS_LIMITED: &str = "operators-limited";
+/// Prefix of Application objects.
+pub const APPLICATIONS: &str = "applications/";
 /// Prefix of members.
 pub const MEMBERS: &str = "members/";
 /// Prefix of invitations.
@@ -123,39 +135,63 @@ pub const SEALS: &str = "seals/";
 /// Prefix of the wholes of sealed applications.
 pub const WHOLES: &str = "wholes/";
 
+macro_rules! places {
+    ($($name:ident: $place:ident<$record:ty> = $home:expr, $text:ident;)*) => {$(
+        #[doc = concat!("The place and type of [`", stringify!($text), "`].")]
+        pub fn $name() -> $place<$record> {
+            $place::new($home, $text)
+        }
+    )*};
+}
+
+places! {
+    admin_hash: Key<String> = Home::META, ADMIN_HASH;
+    founding_defaults: Key<PlacementDefaultsSpec> = Home::META, FOUNDING_DEFAULTS;
+    next_replica: Key<u64> = Home::META, NEXT_REPLICA;
+    operators_limited: Key<bool> = Home::META, OPERATORS_LIMITED;
+    claims: Prefix<String> = Some(Home::META), CLAIMS;
+    departed: Prefix<Departure> = Some(Home::META), DEPARTED;
+    leaving: Prefix<Leaving> = Some(Home::META), LEAVING;
+    members: Prefix<Member> = Some(Home::META), MEMBERS;
+    tokens: Prefix<TokenRecord> = Some(Home::META), TOKENS;
+    assignments: Prefix<Assigned> = None, ASSIGN;
+    savings_days: Prefix<Day> = None, SAVINGS_DAYS;
+    tombstones: Prefix<Tombstone> = None, TOMBS;
+}
+
 /// Key of the seal of a namespace.
-pub fn seal_key(namespace: &str) -> String {
-    format!("{SEALS}{namespace}")
+pub fn seal_key(namespace: &str) -> Key<Signed> {
+    Key::new(Home::META, format!("{SEALS}{namespace}"))
 }
 
 /// Key of the whole of a sealed application.
-pub fn whole_key(app: &AppKey) -> String {
-    format!("{WHOLES}{}/{}", app.namespace, app.name)
+pub fn whole_key(app: &AppKey) -> Key<Signed> {
+    of_app(WHOLES, app, "")
 }
 
 /// Key of a backend's gateway.
-pub fn gateway_key(node: &NodeId, backend: &str) -> String {
-    format!("{GATEWAYS}{node}/{backend}")
+pub fn gateway_key(node: &NodeId, backend: &str) -> Key<GatewayRecord> {
+    Key::new(Home::META, format!("{GATEWAYS}{node}/{backend}"))
 }
 
 /// Key of a member.
-pub fn member_key(node: &NodeId) -> String {
-    format!("{MEMBERS}{node}")
+pub fn member_key(node: &NodeId) -> Key<Member> {
+    Key::new(Home::META, format!("{MEMBERS}{node}"))
 }
 
 /// Key of what keeps a member from leaving.
-pub fn leaving_key(node: &NodeId) -> String {
-    format!("{LEAVING}{node}")
+pub fn leaving_key(node: &NodeId) -> Key<Leaving> {
+    Key::new(Home::META, format!("{LEAVING}{node}"))
 }
 
 /// Key of a member that left.
-pub fn departed_key(node: &NodeId) -> String {
-    format!("{DEPARTED}{node}")
+pub fn departed_key(node: &NodeId) -> Key<Departure> {
+    Key::new(Home::META, format!("{DEPARTED}{node}"))
 }
 
 /// Key of an invitation.
-pub fn token_key(id: &[u8; 16]) -> String {
-    format!("{TOKENS}{}", hex::encode(id))
+pub fn token_key(id: &[u8; 16]) -> Key<TokenRecord> {
+    Key::new(Home::META, format!("{TOKENS}{}", hex::encode(id)))
 }
 
 /// Prefix of all API objects of a kind. The plural of a custom kind has a dot and its group behind
@@ -180,6 +216,25 @@ pub fn object_key(plural: &str, namespace: &str, name: &str) -> String {
     } else {
         format!("{prefix}{namespace}/{name}")
     }
+}
+
+/// An API object. The roles and bindings of a sealed namespace are in another group.
+pub fn object(plural: &str, namespace: &str, name: &str) -> Key<Value> {
+    let home = objects(plural, namespace).home;
+    let home = home.unwrap_or_else(|| Home::App(app_of(namespace, name)));
+    Key::new(home, object_key(plural, namespace, name))
+}
+
+/// The API objects of a kind in a namespace, or in all if that is empty.
+pub fn objects(plural: &str, namespace: &str) -> Prefix<Value> {
+    let home = match descriptor(plural).map(|kind| kind.storage) {
+        Some(Storage::Federation | Storage::Rights) => Some(Home::META),
+        Some(Storage::Application) => None,
+        Some(Storage::Plain) | None => {
+            (!namespace.is_empty()).then(|| Home::App(plain::app_of(namespace)))
+        }
+    };
+    Prefix::new(home, object_key(plural, namespace, ""))
 }
 
 /// The API group and the plural of the plain object with this key.
@@ -210,31 +265,44 @@ pub fn object_names(key: &str) -> (String, String) {
 }
 
 /// Key of an app's assignment.
-pub fn assign_key(app: &AppKey) -> String {
-    format!("{ASSIGN}{}/{}", app.namespace, app.name)
+pub fn assign_key(app: &AppKey) -> Key<Assigned> {
+    of_app(ASSIGN, app, "")
 }
 
 /// Key of the assignment of a slot.
-pub fn slot_assign_key(app: &AppKey, slot: SlotNumber) -> String {
+pub fn slot_assign_key(app: &AppKey, slot: SlotNumber) -> Key<Assigned> {
     match slot {
         0 => assign_key(app),
-        _ => format!("{}/{slot}", assign_key(app)),
+        _ => of_app(ASSIGN, app, &format!("/{slot}")),
     }
 }
 
 /// Key of what the coordinator of an application's slots has decided.
-pub fn coordination_key(app: &AppKey) -> String {
-    object_key("coordination", &app.namespace, &app.name)
+pub fn coordination_key(app: &AppKey) -> Key<Coordination> {
+    of_app("coordination/", app, "")
 }
 
-/// Prefix of the statuses and decisions of an application's slots. Their numbers follow.
-pub fn slots_prefix(app: &AppKey) -> String {
-    format!("slots/{}/{}/", app.namespace, app.name)
+/// Key of the status and decision of a slot. Without a number, it is the prefix of all slots.
+pub fn slot_key(app: &AppKey, number: impl Display) -> Key<SlotRecord> {
+    of_app("slots/", app, &format!("/{number}"))
 }
 
-/// Prefix of an application's bundles. Their digests follow.
-pub fn bundles_prefix(app: &AppKey) -> String {
-    format!("bundles/{}/{}/", app.namespace, app.name)
+/// Key of a bundle. Without a digest, it is the prefix of all bundles of the application.
+pub fn bundle_key(app: &AppKey, digest: &str) -> Key<Bundle> {
+    of_app("bundles/", app, &format!("/{digest}"))
+}
+
+/// Key of a Placement object.
+pub fn placement_key(app: &AppKey) -> Key<Value> {
+    of_app("placements/", app, "")
+}
+
+fn of_app<T>(prefix: &str, app: &AppKey, suffix: &str) -> Key<T> {
+    let AppKey { namespace, name } = app;
+    Key::new(
+        Home::App(app.clone()),
+        format!("{prefix}{namespace}/{name}{suffix}"),
+    )
 }
 
 /// The application to which the key of an object or an assignment in a shard belongs.
@@ -244,13 +312,13 @@ pub fn app_of_key(key: &str) -> Option<AppKey> {
 }
 
 /// Key of an Application object.
-pub fn app_key(app: &AppKey) -> String {
-    object_key("applications", &app.namespace, &app.name)
+pub fn app_key(app: &AppKey) -> Key<Value> {
+    of_app(APPLICATIONS, app, "")
 }
 
 /// Key of the history of an application's manifests.
-pub fn history_key(app: &AppKey) -> String {
-    object_key("revisions", &app.namespace, &app.name)
+pub fn history_key(app: &AppKey) -> Key<History> {
+    of_app("revisions/", app, "")
 }
 
 /// Prefix of the events or volumes of an application. Their names begin with its name and a dot.
@@ -264,8 +332,8 @@ pub fn app_of(namespace: &str, name: &str) -> AppKey {
 }
 
 /// Key of a deleted app's tombstone.
-pub fn tomb_key(uid: &AppUid) -> String {
-    format!("{TOMBS}{uid}")
+pub fn tomb_key(app: &AppKey, uid: &AppUid) -> Key<Tombstone> {
+    Key::new(Home::App(app.clone()), format!("{TOMBS}{uid}"))
 }
 
 /// The group that holds an app and everything that belongs to it.

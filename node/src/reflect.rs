@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_consensus::{Batch, Command, Expect, Operation, ProposeError};
-use krake_model::application::{CopyState, CopyStatus};
+use krake_consensus::{Batch, Expect, Operation, ProposeError};
+use krake_model::application::CopyState;
 use krake_model::decision::Outcome;
 use krake_model::phase::Phase;
-use krake_model::plain;
-use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
+use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp, plain};
 use krake_owner::status::EventDraft;
 use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
 use krake_workload::custom::group_of;
@@ -24,12 +23,13 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, put};
 use crate::clock::now;
 use crate::custom;
 use crate::frozen::{self, Stage};
 use crate::kinds::event;
-use crate::records::{self, CopyReport, PlacementStatus, ReportedState};
+use crate::kinds::views::{self, Placement};
+use crate::records::{self, CopyReport, ReportedState};
 use crate::tasks::Tasks;
 use crate::work_queue::{self, WorkQueue};
 
@@ -55,20 +55,9 @@ type Reports = BTreeMap<(NodeId, String), Arc<CopyReport>>;
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Application {
-    metadata: Value,
+    metadata: views::Metadata,
     spec: Value,
-    status: Copies,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Copies {
-    copies: Vec<CopyStatus>,
-}
-
-#[derive(Deserialize)]
-struct Placement {
-    status: PlacementStatus,
+    status: views::Status,
 }
 
 struct Reflector {
@@ -112,7 +101,7 @@ impl Reflector {
     }
 
     fn leads(&self, namespace: &str) -> bool {
-        self.catalog.host.leads(self.group(namespace))
+        self.catalog.leads(self.group(namespace))
     }
 
     fn look_at(&self, namespace: String) {
@@ -142,7 +131,7 @@ impl Reflector {
     }
 
     fn look_at_group(&self, group: GroupId) {
-        let (entries, _) = self.catalog.host.list(group, records::OBJECTS);
+        let entries = self.catalog.list(group, records::OBJECTS);
         for (key, _) in entries {
             self.look_at(records::object_names(&key).0);
         }
@@ -164,9 +153,9 @@ impl Reflector {
     }
 
     async fn follow(self: Arc<Self>) {
-        let host = &self.catalog.host;
-        let mut batches = host.watch(&[records::OBJECTS, "applications/"]);
-        let (mut status, mut led) = (host.status(), BTreeSet::new());
+        let catalog = &self.catalog;
+        let mut batches = catalog.watch(&[records::OBJECTS, "applications/"]);
+        let (mut status, mut led) = (catalog.status(), BTreeSet::new());
         status.mark_changed();
         loop {
             tokio::select! {
@@ -233,8 +222,8 @@ impl Reflector {
         let (mut objects, mut revisions) = (Vec::new(), BTreeMap::new());
         let mut plurals = BTreeMap::new();
         for plural in custom::plain_plurals(&self.catalog, group) {
-            let prefix = records::object_key(&plural, namespace, "");
-            for (key, object, entry) in self.catalog.read_all::<Value>(group, &prefix) {
+            let prefix = records::objects(&plural, namespace);
+            for (key, object, entry) in self.catalog.read_all(&prefix) {
                 plurals.extend(group_of(&object).map(|_| (kind_of(&object), plural.clone())));
                 revisions.insert(key, entry.modified);
                 objects.push(object);
@@ -247,16 +236,16 @@ impl Reflector {
             true => LOOK_PAUSE,
             false => WRITE_PAUSE,
         };
-        let (host, mut failed) = (&self.catalog.host, None);
+        let (catalog, mut failed) = (&self.catalog, None);
         for (is_new, operations) in commands(operations) {
-            let command = Command::new(operations);
+            let command = operations;
             // A full shard still takes a status, but no further objects.
             let written = match is_new {
                 true if crate::shares::refusal(&self.catalog, group, namespace).is_some() => {
                     continue;
                 }
-                true => host.submit(group, command, PATIENCE).await,
-                false => host.propose(group, command, PATIENCE).await,
+                true => catalog.submit(group, command).await,
+                false => catalog.propose(group, command).await,
             };
             match written {
                 Ok(_) | Err(ProposeError::Full { .. }) => {}
@@ -268,8 +257,7 @@ impl Reflector {
     }
 
     fn changes(&self, app: &AppKey, objects: &[Value]) -> Result<Changes, String> {
-        let group = self.catalog.group_of(app);
-        let found = self.catalog.find(group, &records::app_key(app))?;
+        let found = self.catalog.find(&records::app_key(app).view())?;
         if found.is_none() {
             self.reports.lock().remove(&app.namespace);
         }
@@ -280,10 +268,10 @@ impl Reflector {
         } = found.map(|(app, _)| app).unwrap_or_default();
         let reports = self.reports.lock().get(&app.namespace).cloned();
         let mut reports = reports.unwrap_or_default();
-        reports.retain(|_, report| metadata["uid"] == report.uid.to_string());
+        reports.retain(|_, report| metadata.uid == Some(report.uid));
         let members = self.catalog.members();
         let mut assignments = self.catalog.assignments(app)?;
-        assignments.retain(|(_, assign, _)| metadata["uid"] == assign.uid.to_string());
+        assignments.retain(|(_, assign, _)| metadata.uid == Some(assign.uid));
         let mut copies = Vec::new();
         for (_, assign, entry) in &assignments {
             let phase = Phase::of(assign);
@@ -303,12 +291,12 @@ impl Reflector {
                 });
             }
         }
-        let key = records::object_key("placements", &app.namespace, &app.name);
-        let placement = self.catalog.read::<Placement>(group, &key);
+        let key = records::placement_key(app);
+        let placement = self.catalog.read(&key.view::<Placement>());
         let decision = placement.and_then(|(placement, _)| placement.status.decision);
         let failed = decision.filter(|decision| {
             decision.outcome == Outcome::Unplaceable
-                && metadata["generation"] == decision.generation
+                && metadata.generation == Some(decision.generation)
         });
         let refused = objects
             .iter()
@@ -361,8 +349,9 @@ impl Reflector {
         let (mut operations, expect) = (Vec::new(), Expect::Any);
         let begin = format!("{}.warning-", app.name);
         let key = |name: &str| records::object_key("events", &app.namespace, name);
-        let group = self.catalog.group_of(app);
-        let known = self.catalog.read_all::<Value>(group, &key(&begin));
+        let known = self
+            .catalog
+            .read_all(&records::object("events", &app.namespace, &begin).as_prefix());
         let known = known.into_iter().map(|(key, event, _)| (key, event));
         let mut known: BTreeMap<String, Value> = known.collect();
         for one in warnings.into_iter().take(EVENTS_MAX) {
@@ -394,7 +383,7 @@ impl Reflector {
         }
         if !operations.is_empty() {
             let group = self.catalog.group_of(app);
-            let (mut known, _) = self.catalog.host.list(group, &key(&begin));
+            let mut known = self.catalog.list(group, &key(&begin));
             known.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.created));
             let oldest = known.into_iter().skip(EVENTS_MAX - operations.len());
             operations.extend(oldest.map(|(key, _)| Operation::Delete { key, expect }));

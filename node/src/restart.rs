@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use krake_consensus::{Command, Expect};
+use krake_consensus::Expect;
 use krake_model::{GroupId, NodeId};
-use serde_json::Value;
 
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::Catalog;
+use crate::kinds::views;
 use crate::records;
 
 const ANNOTATION: &str = "krake.dev/stopped-boot";
@@ -37,22 +37,18 @@ pub(crate) async fn announce(
 }
 
 async fn write(catalog: &Catalog, site: &str, boot: u64) -> anyhow::Result<()> {
-    let key = records::object_key("nodes", "", site);
-    let read = catalog.read::<Value>(GroupId::META, &key);
+    let key = records::object("nodes", "", site);
+    let read = catalog.read(&key);
     let (mut object, entry) = read.context("the catalog has no Node object")?;
     object["metadata"]["annotations"][ANNOTATION] = boot.to_string().into();
     let expect = Expect::Revision(entry.modified);
-    let command = Command::new(vec![put(key, records::write(&object), expect)]);
-    catalog
-        .host
-        .propose(GroupId::META, command, PATIENCE)
-        .await?;
+    let command = vec![key.put(&object, expect)];
+    catalog.propose(GroupId::META, command).await?;
     Ok(())
 }
 
 /// The node of a Node object, and the last of its starts that it has ended in order.
-pub(crate) fn announced(object: &Value) -> Option<(NodeId, u64)> {
-    let boot = object["metadata"]["annotations"][ANNOTATION].as_str()?;
-    let node = object["spec"]["node"].as_str()?;
-    Some((node.parse().ok()?, boot.parse().ok()?))
+pub(crate) fn announced(node: &views::Node) -> Option<(NodeId, u64)> {
+    let boot = node.metadata.annotations.stopped_boot.parse();
+    node.spec.node.zip(boot.ok())
 }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use krake_consensus::Host;
 use krake_gossip::Handler;
 use krake_model::cause::Cause;
 use krake_model::{GroupId, NodeId};
@@ -22,6 +23,8 @@ use crate::site::pods::SitePods;
 
 /// The parts of a node that answer.
 pub struct Services {
+    /// The replicas of the catalog, which get the messages of the others.
+    pub host: Host,
     /// The catalog and the members.
     pub federation: Federation,
     /// This site's agent, which reserves capacity.
@@ -57,9 +60,9 @@ impl Services {
         match request {
             Request::Members => Reply::Members(catalog.members()),
             Request::MembersOf => {
-                let has_meta = catalog.host.check_here(&[GroupId::META]).is_ok();
+                let has_meta = catalog.check_here(&[GroupId::META]).is_ok();
                 Reply::MembersOf {
-                    incarnation: has_meta.then(|| catalog.host.incarnation(GroupId::META)),
+                    incarnation: has_meta.then(|| catalog.incarnation(GroupId::META)),
                     members: catalog.members(),
                 }
             }
@@ -187,7 +190,7 @@ async fn answer_in(
 impl Handler for NodeHandler {
     fn frame(&self, from: NodeId, bytes: &[u8]) {
         if let Some(services) = self.services.get() {
-            services.federation.catalog.host.receive(from, bytes);
+            services.host.receive(from, bytes);
         }
     }
 
@@ -195,7 +198,7 @@ impl Handler for NodeHandler {
         let services = self.services()?;
         match bytes.split_first() {
             Some((&FOR_CONSENSUS, rest)) => {
-                let host = &services.federation.catalog.host;
+                let host = &services.host;
                 host.handle_call(from, rest).await
             }
             Some((&FOR_NODE, rest)) => {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use krake_config::{BackendConfig, Config, SiteConfig};
-use krake_consensus::DiskError;
+use krake_consensus::{DiskError, Host};
 use krake_gossip::{Network, NetworkConfig};
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
 use krake_model::{AppKey, FederationId};
@@ -204,7 +204,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
     let transport = Arc::<NetworkTransport>::default();
     transport.connect(network.clone());
     let path = membership::catalog_path(&data);
-    let host = krake_consensus::Host::start(
+    let host = Host::start(
         &krake_consensus::Config {
             groups: u32::from(genesis.shard_count) + 1,
             ..krake_consensus::Config::new(catalog_owner, stored.replica, path, boot)
@@ -214,7 +214,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
     )
     .map_err(|error| unusable(&data, error))?;
     let federation = Federation {
-        catalog: Catalog::new(host.clone(), &genesis),
+        catalog: Catalog::new(host.clone(), genesis.shard_count),
         network,
         genesis: Arc::new(genesis),
         own: identity.node(),
@@ -227,7 +227,7 @@ pub async fn run(config: Config, read: reload::Read, io: &Handle) -> anyhow::Res
         seals,
     };
     let mut node = compose(
-        &config, &data, stored, &identity, boot, federation, backends, &handler, io,
+        &config, &data, stored, &identity, boot, host, federation, backends, &handler, io,
     )
     .await?;
     tokio::spawn(reload::on_hangups(
@@ -310,6 +310,7 @@ fn end_membership(data: &DataDir, departure: &Departure, apps: &[AppKey]) -> any
 }
 
 struct Node {
+    host: Host,
     federation: Federation,
     store: Arc<CatalogStore>,
     api: Api,
@@ -390,6 +391,7 @@ async fn compose(
     stored: Membership,
     identity: &Arc<crate::datadir::Identity>,
     boot: u64,
+    host: Host,
     federation: Federation,
     backends: Vec<Arc<SiteBackend>>,
     handler: &Arc<NodeHandler>,
@@ -428,6 +430,7 @@ async fn compose(
     let api = Api::start(
         config,
         ApiParts {
+            host: host.clone(),
             admin_token_file: data.admin_token_file(),
             data_dir: data.path().to_owned(),
             day_file: config.testnet.day_file.clone(),
@@ -449,6 +452,7 @@ async fn compose(
     )
     .await?;
     handler.complete(Services {
+        host: host.clone(),
         federation: federation.clone(),
         agent: agent.clone(),
         owner: owner.clone(),
@@ -458,7 +462,14 @@ async fn compose(
         work: Handle::current(),
     });
     let contacts = config.peers.contacts.clone();
-    let follower = Follower::start(federation.clone(), Arc::clone(data), stored, contacts).await;
+    let follower = Follower::start(
+        federation.clone(),
+        host.clone(),
+        Arc::clone(data),
+        stored,
+        contacts,
+    )
+    .await;
     let (left, outdated) = (follower.left(), follower.outdated());
     let tasks = Tasks::default();
     tasks.spawn("follower", follower.run());
@@ -487,6 +498,7 @@ async fn compose(
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
     tasks.spawn("reporter", reporter.run());
     Ok(Node {
+        host,
         federation,
         store,
         api,
@@ -502,7 +514,7 @@ async fn compose(
 async fn wait(node: &mut Node, directory: &Path) -> anyhow::Result<Option<Departure>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut failed = node.federation.catalog.host.failed();
+    let mut failed = node.host.failed();
     // From here on the API is served, and a signal stops the node in order.
     systemd::notify("READY=1");
     let task_ended = async {
@@ -553,7 +565,7 @@ async fn announce_restart(federation: &Federation, boot: u64) {
 /// node.
 async fn stop(node: &Node, config: &Config, boot: u64, is_member: bool) -> bool {
     systemd::notify("STOPPING=1");
-    let (api, host) = (&node.api, &node.federation.catalog.host);
+    let (api, host) = (&node.api, &node.host);
     api.stop();
     if is_member {
         tokio::join!(

@@ -5,13 +5,14 @@
 mod files;
 mod holding;
 mod upkeep;
+mod verified;
 mod writing;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use krake_model::{AppKey, AppUid, GroupId};
+use krake_model::{AppKey, AppUid};
 use krake_seal::seal::{Holders, Seal};
 use krake_seal::signed::{Signed, Signer};
 use krake_spec::ResolvedPolicy;
@@ -19,10 +20,12 @@ use krake_spec::constraint::Constraint;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-pub(crate) use self::holding::{Found, Holding, View};
-pub(crate) use self::upkeep::keep;
 use crate::catalog::Catalog;
 use crate::records;
+
+pub(crate) use self::holding::{Found, Holding, View};
+pub(crate) use self::upkeep::keep;
+pub use self::verified::{Refusal, Verified};
 
 /// The most namespaces that a node holds. Any member can bring it one.
 const HELD_MAX: usize = 1000;
@@ -137,9 +140,7 @@ impl Seals {
 
 /// The record of a seal in this node's replica.
 pub(crate) fn recorded(catalog: &Catalog, namespace: &str) -> Option<Signed> {
-    let entry = catalog
-        .host
-        .get(GroupId::META, &records::seal_key(namespace))?;
+    let entry = catalog.entry(&records::seal_key(namespace))?;
     serde_json::from_slice(&entry.value).ok()
 }
 

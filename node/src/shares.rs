@@ -45,7 +45,7 @@ const IN_SHARDS: [&str; 12] = [
 
 /// The bytes of this node's replica of a group.
 pub(crate) fn size(catalog: &Catalog, group: GroupId) -> usize {
-    catalog.host.size(group).1 as usize
+    catalog.size(group).1 as usize
 }
 
 /// The bytes that each namespace has in a group, or only one of them.
@@ -58,13 +58,15 @@ fn held(catalog: &Catalog, group: GroupId, only: Option<&str>) -> BTreeMap<Strin
     let mut held = BTreeMap::new();
     for plural in plurals {
         let prefix = records::object_key(plural, only.unwrap_or_default(), "");
-        for (key, entry) in catalog.host.list(group, &prefix).0 {
+        for (key, entry) in catalog.list(group, &prefix) {
             *held.entry(records::object_names(&key).0).or_default() +=
                 key.len() + entry.value.len();
         }
     }
-    let hosts = records::CLAIMS.to_owned() + &krake_traffic::claims::of_host("");
-    for (key, holder, entry) in catalog.read_all::<String>(group, &hosts) {
+    let hosts = records::claims()
+        .within(group)
+        .join(&krake_traffic::claims::of_host(""));
+    for (key, holder, entry) in catalog.read_all(&hosts) {
         *held.entry(holder).or_default() += key.len() + entry.value.len();
     }
     held
@@ -90,8 +92,8 @@ pub(crate) fn refusal(catalog: &Catalog, group: GroupId, namespace: &str) -> Opt
         return None;
     }
     let held = held(catalog, group, Some(namespace)).remove(namespace)?;
-    let key = records::object_key("namespaces", "", namespace);
-    let object = || catalog.read::<Value>(GroupId::META, &key);
+    let key = records::object("namespaces", "", namespace);
+    let object = || catalog.read(&key);
     if held < SHARE || object().is_some_and(|(object, _)| is_exempt(&object)) {
         return None;
     }

@@ -158,7 +158,7 @@ impl CatalogStore {
             .map(String::as_str)
             .chain(META_RECORDS)
             .collect();
-        let batches = catalog.host.watch(&followed);
+        let batches = catalog.watch(&followed);
         let groups = Catalog::all_groups(catalog.shards);
         let of_shard = Room {
             events: (KEPT.events / groups.len()).max(KEPT_OF_GROUP_MIN.events),
@@ -167,7 +167,7 @@ impl CatalogStore {
         let (mut group_events, mut known) = (BTreeMap::new(), BTreeMap::new());
         let (mut floor, mut past) = (0, Vec::new());
         for group in groups {
-            let kept = catalog.host.kept_changes(group);
+            let kept = catalog.kept_changes(group);
             let is_shard = group != GroupId::META;
             if is_shard {
                 floor = kept.floor.number().max(floor);
@@ -209,13 +209,13 @@ impl CatalogStore {
         groups: &[GroupId],
         part: Part<'_>,
     ) -> Result<(Vec<Listed>, Revision), ApiError> {
-        let host = &self.catalog.host;
+        let catalog = &self.catalog;
         let deadline = Instant::now() + PATIENCE;
         let left = || deadline.saturating_duration_since(Instant::now());
         loop {
             let closed = |at| async move {
                 let stamp = Revision::from_number(at);
-                let closed = host.close(groups, stamp, left()).await;
+                let closed = catalog.close(groups, stamp, left()).await;
                 closed.map_err(|error| read_error(&error))
             };
             let mut at = newest(&self.catalog, groups);
@@ -249,8 +249,9 @@ impl CatalogStore {
         groups: &[GroupId],
         part: Part<'_>,
     ) -> Result<(Vec<Listed>, Revision), ApiError> {
-        let host = &self.catalog.host;
-        host.check_here(groups)
+        let catalog = &self.catalog;
+        catalog
+            .check_here(groups)
             .map_err(|error| read_error(&error))?;
         let closed = Revision::from_number(self.closed.load(Ordering::Relaxed));
         if self.events.check_flow().is_ok()
@@ -259,7 +260,7 @@ impl CatalogStore {
         {
             return Ok((found, closed));
         }
-        let found = groups.iter().map(|group| host.list_part(*group, part).0);
+        let found = groups.iter().map(|group| catalog.list_part(*group, part).0);
         Ok((found.collect(), closed))
     }
 
@@ -272,7 +273,7 @@ impl CatalogStore {
     ) -> Result<Vec<Listed>, Compacted> {
         let mut found = Vec::new();
         for group in groups {
-            found.push(self.catalog.host.list_at(*group, part, at).await?);
+            found.push(self.catalog.list_at(*group, part, at).await?);
         }
         Ok(found)
     }
@@ -309,7 +310,7 @@ impl CatalogStore {
         let own = match groups {
             // A group's own revisions arrive in order.
             [group] if Revision::from_number(revision).group_number() == group.number() => {
-                self.catalog.host.revision(*group).number()
+                self.catalog.revision(*group).number()
             }
             _ => 0,
         };
@@ -317,11 +318,11 @@ impl CatalogStore {
     }
 
     async fn freshen(&self, groups: &[GroupId], freshness: Freshness) -> Result<(), ApiError> {
-        let host = &self.catalog.host;
+        let catalog = &self.catalog;
         let fresh = match freshness {
-            Freshness::Any => host.check_here(groups),
+            Freshness::Any => catalog.check_here(groups),
             Freshness::AtLeast(revision) if self.has(groups, revision) => Ok(()),
-            Freshness::Latest | Freshness::AtLeast(_) => host.read_barrier(groups, PATIENCE).await,
+            Freshness::Latest | Freshness::AtLeast(_) => catalog.catch_up(groups).await,
         };
         fresh.map_err(|error| read_error(&error))?;
         self.check_kept(freshness)
@@ -358,9 +359,7 @@ impl CatalogStore {
     }
 
     fn staleness_of(&self, groups: &[GroupId]) -> Staleness {
-        let all = groups
-            .iter()
-            .map(|group| self.catalog.host.staleness(*group));
+        let all = groups.iter().map(|group| self.catalog.staleness(*group));
         let all: Vec<krake_consensus::Staleness> = all.collect();
         let ages: Option<Vec<Duration>> = all.iter().map(|one| one.age).collect();
         // A list over several groups lacks what is not closed yet.
@@ -388,18 +387,18 @@ impl CatalogStore {
         if self.has(groups, at.number()) {
             return Ok(());
         }
-        let host = &self.catalog.host;
+        let catalog = &self.catalog;
         let deadline = Instant::now() + PATIENCE;
         let left = || deadline.saturating_duration_since(Instant::now());
         let newest = || newest(&self.catalog, &Catalog::all_groups(self.catalog.shards));
         if newest() < at.number() {
-            let read = host.read_barrier(groups, left()).await;
+            let read = catalog.catch_up_within(groups, left()).await;
             read.map_err(|error| read_error(&error))?;
         }
         if newest() < at.number() {
             return Err(ApiError::too_new(at.number(), newest()));
         }
-        let closed = host.close(groups, at, left()).await;
+        let closed = catalog.close(groups, at, left()).await;
         closed.map_err(|error| read_error(&error))?;
         if groups == self.catalog.shard_groups() {
             self.closed.fetch_max(at.number(), Ordering::Relaxed);
@@ -460,7 +459,7 @@ impl CatalogStore {
         let (found, revision) = match groups[..] {
             [group] => {
                 self.freshen(&groups, freshness).await?;
-                let (listed, revision) = self.catalog.host.list_part(group, range.part());
+                let (listed, revision) = self.catalog.list_part(group, range.part());
                 (vec![listed], revision)
             }
             // `kubectl rollout status` asks for any state of one object, right after it has changed
@@ -511,11 +510,11 @@ impl CatalogStore {
         uses_reserve: bool,
     ) -> Result<Revision, ProposeError> {
         let command = audit::command(operations, name);
-        let host = &self.catalog.host;
+        let catalog = &self.catalog;
         let committed = if uses_reserve {
-            host.propose(group, command, PATIENCE).await?
+            catalog.propose(group, command).await?
         } else {
-            host.submit(group, command, PATIENCE).await?
+            catalog.submit(group, command).await?
         };
         Ok(committed.revision)
     }
@@ -632,9 +631,9 @@ impl CatalogStore {
     ) -> Arc<Value> {
         set_revision(&mut object, revision.number());
         let object = Arc::new(object);
-        let host = &self.catalog.host;
+        let catalog = &self.catalog;
         self.ahead
-            .written(host, key, bytes, group, revision, &object);
+            .written(catalog, key, bytes, group, revision, &object);
         object
     }
 }
@@ -675,7 +674,7 @@ impl Range {
 
 /// The highest revision that this node has in these groups.
 fn newest(catalog: &Catalog, groups: &[GroupId]) -> u64 {
-    let revisions = groups.iter().map(|group| catalog.host.revision(*group));
+    let revisions = groups.iter().map(|group| catalog.revision(*group));
     revisions.max().unwrap_or(Revision::NONE).number()
 }
 
@@ -760,13 +759,13 @@ impl Store for CatalogStore {
         let group = self.group(kind, namespace, name);
         self.freshen(&[group], freshness).await?;
         let key = records::object_key(&resource(kind), namespace.unwrap_or_default(), name);
-        let host = &self.catalog.host;
+        let catalog = &self.catalog;
         let written = match freshness {
-            Freshness::Any => self.ahead.get(host, &key).map(Arc::unwrap_or_clone),
+            Freshness::Any => self.ahead.get(catalog, &key).map(Arc::unwrap_or_clone),
             Freshness::Latest | Freshness::AtLeast(_) => None,
         };
         let mut object = written
-            .or_else(|| object(&key, &host.get(group, &key)?))
+            .or_else(|| object(&key, &catalog.get(group, &key)?))
             .or_else(|| {
                 let scope = Scope {
                     namespace,

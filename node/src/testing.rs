@@ -11,7 +11,7 @@ use krake_gossip::{Network, NetworkConfig};
 use krake_model::member::Location;
 use krake_model::{Genesis, Member, NodeId, SiteRecord, Timestamp};
 
-use crate::catalog::{Catalog, PATIENCE};
+use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::datadir::DataDir;
 use crate::federation::Federation;
@@ -96,6 +96,11 @@ pub(crate) async fn found(directory: &Path) {
 /// Starts the catalog of a site that founded a federation, for the `boot`-th time. Its groups have
 /// no leader yet.
 pub(crate) async fn open(directory: &Path, boot: u64) -> Federation {
+    open_with_host(directory, boot).await.0
+}
+
+/// The same, with the host of its replicas.
+pub(crate) async fn open_with_host(directory: &Path, boot: u64) -> (Federation, Host) {
     let data = DataDir::open_existing(directory).unwrap();
     let (stored, genesis) = data.require_membership().unwrap();
     let identity = data.identity(rand::random).unwrap();
@@ -111,8 +116,8 @@ pub(crate) async fn open(directory: &Path, boot: u64) -> Federation {
     let host = Host::start(&config, Arc::new(NoTransport), now).unwrap();
     let members = stored.members.iter().map(|member| info_of(member, true));
     host.set_members(members.collect()).await;
-    Federation {
-        catalog: Catalog::new(host, &genesis),
+    let federation = Federation {
+        catalog: Catalog::new(host.clone(), genesis.shard_count),
         network: network.await.unwrap(),
         genesis: Arc::new(genesis),
         own: identity.node(),
@@ -123,18 +128,23 @@ pub(crate) async fn open(directory: &Path, boot: u64) -> Federation {
         giving_votes: Arc::default(),
         traffic: Arc::default(),
         seals: Arc::new(Seals::open(directory, &identity.seed(), BTreeMap::new()).unwrap()),
-    }
+    };
+    (federation, host)
 }
 
 /// A node that founded a federation and leads all its groups. Its files are in `directory`.
 pub(crate) async fn alone(directory: &Path) -> Federation {
+    alone_with_host(directory).await.0
+}
+
+/// The same, with the host of its replicas.
+pub(crate) async fn alone_with_host(directory: &Path) -> (Federation, Host) {
     let data = directory.join("data");
     found(&data).await;
-    let federation = open(&data, 2).await;
+    let (federation, host) = open_with_host(&data, 2).await;
     let groups = Catalog::all_groups(federation.genesis.shard_count);
-    let host = &federation.catalog.host;
-    host.read_barrier(&groups, PATIENCE).await.unwrap();
-    federation
+    federation.catalog.catch_up(&groups).await.unwrap();
+    (federation, host)
 }
 
 /// Calls `found` again and again until it returns something.

@@ -103,9 +103,7 @@ fn update(
         for group in catalog.shard_groups() {
             changed.apps.extend(
                 catalog
-                    .host
                     .list(group, APPLICATIONS)
-                    .0
                     .iter()
                     .filter_map(|(key, _)| records::app_of_key(key)),
             );
@@ -116,9 +114,7 @@ fn update(
             .gateways()
             .into_iter()
             .map(|(name, (_, gateway))| (name, gateway));
-        let claims = catalog
-            .read_all::<String>(GroupId::META, records::CLAIMS)
-            .into_iter();
+        let claims = catalog.read_all(&records::claims()).into_iter();
         let claims =
             claims.map(|(key, holder, _)| (key[records::CLAIMS.len()..].to_owned(), holder));
         let (gateways, claims): (BTreeMap<_, _>, BTreeMap<_, _>) =
@@ -145,7 +141,8 @@ fn update(
     let (mut namespaces, mut partners) = (BTreeSet::new(), BTreeSet::new());
     for key in changed.apps {
         let known = directory.get(&key).cloned();
-        if directory.set(&key, read(federation, &key, known.as_deref())) {
+        let app = federation.application(&key, |one| read(federation, &key, one, known.as_deref()));
+        if directory.set(&key, app) {
             partners.extend(known.iter().flat_map(|known| known.partners()).cloned());
             namespaces.insert(key.namespace);
         }
@@ -184,7 +181,7 @@ async fn follow(federation: Federation, owner: Owner) {
         records::CLAIMS,
         "sites/",
     ];
-    let mut rounds = federation.catalog.host.watch(&prefixes);
+    let mut rounds = federation.catalog.watch(&prefixes);
     let mut seals = federation.seals.changes();
     let (mut directory, mut changed) = (
         Directory::default(),

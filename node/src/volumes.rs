@@ -4,17 +4,17 @@
 //! deletes the object tells the site to delete the volume.
 
 use krake_agent::volumes::Published;
-use krake_consensus::{Command, Entry, Expect, Operation, ProposeError};
+use krake_consensus::{Entry, Expect, Operation, ProposeError};
 use krake_model::volume::{KeptReason, VolumeSpec};
-use krake_model::{AppKey, GroupId, plain};
+use krake_model::{AppKey, plain};
 use krake_owner::status::EventDraft;
 use serde_json::{Value, json};
 
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, as_read, put};
 use crate::clock::now;
 use crate::kinds::access::{APP_LABEL, SITE_LABEL};
 use crate::kinds::event;
-use crate::records;
+use crate::records::{self, Key, Prefix};
 
 /// The plural of the kind Volume.
 pub const PLURAL: &str = "volumes";
@@ -33,26 +33,20 @@ fn read(object: &Value) -> Option<Published> {
 }
 
 /// The objects under a prefix of keys.
-pub fn under(catalog: &Catalog, group: GroupId, prefix: &str) -> Vec<Published> {
-    let objects = catalog.read_all::<Value>(group, prefix).into_iter();
+pub fn under(catalog: &Catalog, prefix: &Prefix<Value>) -> Vec<Published> {
+    let objects = catalog.read_all(prefix).into_iter();
     objects.filter_map(|(_, object, _)| read(&object)).collect()
 }
 
 /// The objects of all sites.
 pub fn all(catalog: &Catalog) -> Vec<Published> {
-    let groups = catalog.shard_groups().into_iter();
-    groups
-        .flat_map(|group| under(catalog, group, records::VOLUMES))
-        .collect()
+    under(catalog, &records::objects(PLURAL, ""))
 }
 
 /// The objects of the applications that have, or had, a name.
 pub fn of_app(catalog: &Catalog, app: &AppKey) -> Vec<Published> {
-    under(
-        catalog,
-        catalog.group_of(app),
-        &records::prefix_of(PLURAL, app),
-    )
+    let own = records::object(PLURAL, &app.namespace, &app.name);
+    under(catalog, &own.as_prefix().join("."))
 }
 
 /// The volumes that an application can use, because their user has not deleted them.
@@ -77,9 +71,7 @@ pub fn unowned(catalog: &Catalog, namespace: &str) -> Vec<VolumeSpec> {
 
 /// The volumes that sites keep for the applications of a namespace.
 pub fn kept_in(catalog: &Catalog, namespace: &str) -> impl Iterator<Item = VolumeSpec> + Clone {
-    let prefix = records::object_key(PLURAL, namespace, "");
-    let groups = catalog.shard_groups().into_iter();
-    let all = groups.flat_map(move |group| under(catalog, group, &prefix));
+    let all = under(catalog, &records::objects(PLURAL, namespace)).into_iter();
     all.map(|one| one.spec).filter(|spec| !is_unowned(spec))
 }
 
@@ -93,10 +85,10 @@ pub fn protection(object: &Value) -> Option<String> {
 }
 
 /// The key of the object of a volume, and what is stored there.
-fn stored(catalog: &Catalog, spec: &VolumeSpec) -> (String, Option<(Value, Entry)>) {
+fn stored(catalog: &Catalog, spec: &VolumeSpec) -> (Key<Value>, Option<(Value, Entry)>) {
     let app = &spec.volume.keeping.app;
-    let key = records::object_key(PLURAL, &app.namespace, &spec.name());
-    let found = catalog.read(catalog.group_of(app), &key);
+    let key = records::object(PLURAL, &app.namespace, &spec.name());
+    let found = catalog.read(&key);
     (key, found)
 }
 
@@ -120,9 +112,7 @@ async fn propose(
     app: &AppKey,
     operations: Vec<Operation>,
 ) -> Result<(), ProposeError> {
-    let proposed = catalog
-        .host
-        .propose(catalog.group_of(app), Command::new(operations), PATIENCE);
+    let proposed = catalog.propose(catalog.group_of(app), operations);
     proposed.await.map(drop)
 }
 
@@ -136,9 +126,7 @@ pub async fn publish(
     announces: bool,
 ) -> Result<(), ProposeError> {
     let (keeping, (key, found)) = (&spec.volume.keeping, stored(catalog, spec));
-    let expect = found.as_ref().map_or(Expect::Absent, |(_, entry)| {
-        Expect::Revision(entry.modified)
-    });
+    let expect = as_read(found.as_ref().map(|(_, entry)| entry));
     let known = found
         .map(|(object, _)| object)
         .filter(|object| is_of(object, spec));
@@ -177,7 +165,7 @@ pub async fn publish(
             Expect::Any,
         ));
     }
-    operations.push(put(key, records::write(&object), expect));
+    operations.push(key.put(&object, expect));
     propose(catalog, &keeping.app, operations).await
 }
 
@@ -191,9 +179,7 @@ pub async fn note_deletion(
     namespace: &str,
     id: &str,
 ) -> Result<(), ProposeError> {
-    let prefix = records::object_key(PLURAL, namespace, "");
-    let groups = catalog.shard_groups().into_iter();
-    let mut all = groups.flat_map(|group| under(catalog, group, &prefix));
+    let mut all = under(catalog, &records::objects(PLURAL, namespace)).into_iter();
     let Some(Published { spec, .. }) = all.find(|one| one.spec.volume.id == id && !one.is_deleted)
     else {
         return Ok(());
@@ -203,11 +189,7 @@ pub async fn note_deletion(
         return Ok(());
     };
     object["metadata"]["deletionTimestamp"] = now().to_seconds_string().into();
-    let marked = put(
-        key,
-        records::write(&object),
-        Expect::Revision(entry.modified),
-    );
+    let marked = key.put(&object, Expect::Revision(entry.modified));
     propose(catalog, &spec.volume.keeping.app, vec![marked]).await
 }
 
@@ -220,15 +202,8 @@ pub async fn withdraw(catalog: &Catalog, spec: &VolumeSpec) -> Result<(), Propos
     let Some((_, entry)) = found.filter(|(object, _)| is_of(object, spec)) else {
         return Ok(());
     };
-    let mut operations = vec![Operation::Delete {
-        key,
-        expect: Expect::Revision(entry.modified),
-    }];
-    if catalog
-        .host
-        .get(catalog.group_of(app), &records::app_key(app))
-        .is_none()
-    {
+    let mut operations = vec![key.delete(Expect::Revision(entry.modified))];
+    if catalog.entry(&records::app_key(app)).is_none() {
         // No owner is left that would delete it.
         operations.push(Operation::Delete {
             key: event_of(spec).1,

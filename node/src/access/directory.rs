@@ -6,7 +6,7 @@ use krake_access::identity::{IssuerSpec, Principal, UserSpec};
 use krake_access::rbac::{Binding, Policy, Role, Wanted};
 use krake_access::roles::bindings_of_socket;
 use krake_login::Vouched;
-use krake_model::{GroupId, Timestamp};
+use krake_model::Timestamp;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -60,7 +60,7 @@ struct Object<T: Default> {
 
 /// The objects of a kind, with their namespace and name.
 fn all<T: DeserializeOwned>(catalog: &Catalog, plural: &str) -> Vec<((String, String), T)> {
-    let all = catalog.read_all::<T>(GroupId::META, &format!("{plural}/"));
+    let all = catalog.read_all(&records::objects(plural, "").view::<T>());
     let all = all.into_iter();
     all.map(|(key, object, _)| (records::object_names(&key), object))
         .collect()

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use jsonwebtoken::Header;
 use krake_access::identity::Oidc;
-use krake_consensus::{Command, Expect};
+use krake_consensus::Expect;
 use krake_login::Vouched;
 use krake_login::oidc::{Keys, check, fetch, vouched};
 use krake_model::GroupId;
@@ -19,8 +19,8 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::Directory;
-use crate::catalog::{Catalog, PATIENCE, put};
-use crate::records::{self, ISSUER_KEYS};
+use crate::catalog::Catalog;
+use crate::records::{Home, ISSUER_KEYS, Key};
 
 /// The shortest time between two requests for a provider's keys. Any stranger can cause one.
 const PAUSE: Duration = Duration::from_secs(10);
@@ -39,6 +39,10 @@ pub(super) struct Providers {
     attempts: Mutex<BTreeMap<(String, String), Arc<Attempt>>>,
 }
 
+fn keys_key(issuer: &str) -> Key<Keys> {
+    Key::new(Home::META, format!("{ISSUER_KEYS}{issuer}"))
+}
+
 impl Providers {
     pub(super) fn new(catalog: Catalog) -> Self {
         Self {
@@ -48,9 +52,7 @@ impl Providers {
     }
 
     fn stored(&self, issuer: &str, oidc: &Oidc) -> Keys {
-        let stored = self
-            .catalog
-            .read::<Keys>(GroupId::META, &format!("{ISSUER_KEYS}{issuer}"));
+        let stored = self.catalog.read(&keys_key(issuer));
         let stored = stored.map(|(keys, _)| keys);
         stored
             .filter(|keys| keys.url == oidc.url)
@@ -112,16 +114,11 @@ impl Providers {
             return result.clone();
         }
         let work = async {
-            let (keys, host) = (fetch(oidc).await?, &self.catalog.host);
+            let (keys, catalog) = (fetch(oidc).await?, &self.catalog);
             if keys != self.stored(issuer, oidc) {
-                let write = put(
-                    format!("{ISSUER_KEYS}{issuer}"),
-                    records::write(&keys),
-                    Expect::Any,
-                );
-                host.propose(GroupId::META, Command::new(vec![write]), PATIENCE)
-                    .await?;
-                host.read_barrier(&[GroupId::META], PATIENCE).await?;
+                let write = keys_key(issuer).put(&keys, Expect::Any);
+                catalog.propose(GroupId::META, vec![write]).await?;
+                catalog.catch_up(&[GroupId::META]).await?;
             }
             anyhow::Ok(())
         };
@@ -146,7 +143,7 @@ impl Providers {
                 .retain(|(issuer, _), _| known.issuers.contains_key(issuer));
             for (issuer, spec) in &known.issuers {
                 if let Some(oidc) = &spec.oidc
-                    && self.catalog.host.leads(GroupId::META)
+                    && self.catalog.leads(GroupId::META)
                 {
                     // A failure is logged, and tried again.
                     let _ = self.refresh(issuer, oidc, INTERVAL).await;

@@ -2,7 +2,6 @@
 
 use krake_kube_api::{ApiError, Hold, Kind};
 use krake_kube_kinds::object::name;
-use krake_model::GroupId;
 use krake_model::kinds::{Storage, stored_as};
 use krake_model::plain::app_of;
 use krake_plain::rights::is_for_accounts;
@@ -14,7 +13,7 @@ use crate::kinds::access::{ROLE_BINDINGS, ROLES};
 use crate::kinds::{FORCED, MEMBER_FINALIZER};
 use crate::namespaces::application_in;
 use crate::plain::stored;
-use crate::volumes;
+use crate::{records, volumes};
 
 fn is_forced(options: &Value) -> bool {
     options["gracePeriodSeconds"] == 0
@@ -85,7 +84,7 @@ impl Checks {
         let catalog = &self.federation.catalog;
         let has_objects = stored::has_any(catalog, namespace);
         stored_as(Storage::Rights).find(|plural| {
-            let all = catalog.read_all::<Value>(GroupId::META, &format!("{plural}/{namespace}/"));
+            let all = catalog.read_all(&records::objects(plural, namespace));
             all.iter().any(|(_, object, _)| match *plural {
                 ROLES if has_objects => false,
                 ROLE_BINDINGS if has_objects => !is_for_accounts(object),

@@ -6,7 +6,6 @@ use krake_spec::publishing::advice;
 use krake_workload::custom::qualified_kind;
 use serde_json::Value;
 
-use crate::catalog::PATIENCE;
 use crate::federation::Federation;
 use crate::plain::stored;
 
@@ -25,7 +24,7 @@ pub(crate) async fn unpublished(
     );
     // Its Service, or the entry that publishes it, may have been written a moment ago.
     let groups = [catalog.group_of(&app_of(namespace))];
-    catalog.host.read_barrier(&groups, PATIENCE).await.ok()?;
+    catalog.catch_up(&groups).await.ok()?;
     let services = stored::entries(catalog, namespace, |kind| kind.kind == "Service");
     let services = stored::parse(&services).ok()?;
     let exposed = stored::settings(catalog, namespace).expose;

@@ -192,7 +192,6 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
     };
     let (catalog, site, name) = (&federation.catalog, &pin.site, &app.argument());
     if catalog
-        .host
         .get(GroupId::META, &records::object_key("sites", "", site))
         .is_none()
     {

@@ -203,7 +203,7 @@ pub(crate) fn application(
     let group = catalog.group_of(&app_of(namespace));
     let taken = derived::manifests(object).find(|(kind, name, _)| {
         let key = records::object_key(kind.plural, namespace, name);
-        catalog.host.get(group, &key).is_some()
+        catalog.get(group, &key).is_some()
     });
     taken.map_or(Ok(()), |(_, _, manifest)| {
         let why = format!(

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::Write;
 use crate::admission::contents;
-use crate::catalog::{Catalog, PATIENCE};
+use crate::catalog::Catalog;
 use crate::kinds::resource;
 use crate::plain::stored;
 use crate::quota::Quotas;
@@ -31,7 +31,7 @@ pub(super) async fn check(
     if has_quota {
         // The client's last write may not have reached this replica yet.
         let groups = [catalog.group_of(&app)];
-        let read = catalog.host.read_barrier(&groups, PATIENCE).await;
+        let read = catalog.catch_up(&groups).await;
         read.map_err(|error| read_error(&error))?;
     }
     let key = records::object_key(&resource(kind), namespace, name);

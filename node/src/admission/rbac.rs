@@ -388,7 +388,7 @@ impl Checks {
     pub(super) fn access_limits(&self, write: &Write<'_>) -> Result<(), ApiError> {
         let plural = &write.kind.plural;
         let prefix = format!("{plural}/{}/", write.namespace());
-        let count = || self.catalog().host.list(GroupId::META, &prefix).0.len();
+        let count = || self.catalog().list(GroupId::META, &prefix).len();
         let is_full = write.kind.namespaced && write.old.is_none() && count() >= OF_NAMESPACE_MAX;
         forbid(is_full.then(|| format!("a namespace has at most {OF_NAMESPACE_MAX} {plural}")))
     }

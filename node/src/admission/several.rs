@@ -22,11 +22,7 @@ fn texts<'a>(value: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
 
 fn application(catalog: &Catalog, namespace: &str, name: &str) -> Option<Value> {
     let app = AppKey::new(namespace, name);
-    Some(
-        catalog
-            .read(catalog.group_of(&app), &records::app_key(&app))?
-            .0,
-    )
+    Some(catalog.read(&records::app_key(&app))?.0)
 }
 
 /// Whether an entry is the name of a site that the federation does not have.
@@ -35,7 +31,7 @@ fn is_unknown_site(federation: &Federation, entry: &str) -> bool {
         return false;
     };
     let key = records::object_key("sites", "", &name);
-    federation.catalog.host.get(GroupId::META, &key).is_none()
+    federation.catalog.get(GroupId::META, &key).is_none()
 }
 
 /// The chain of `with` from a placement to the first application that `is_goal`, by its name and
@@ -145,7 +141,7 @@ pub(crate) fn warnings(
     let (catalog, spec) = (&federation.catalog, &object["spec"]);
     let (placement, mut warnings) = (&spec["placement"], Vec::new());
     if let Some(wanted) = placement["sites"].as_u64() {
-        let count = catalog.host.list(GroupId::META, "sites/").0.len();
+        let count = catalog.list(GroupId::META, "sites/").len();
         if wanted > count as u64 {
             warnings.push(format!("`sites` is {wanted}, but the federation has {count}: lower it, or add sites. The condition WishesMet says where it runs meanwhile"));
         }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use krake_consensus::{Command, Expect};
+use krake_consensus::Expect;
 use krake_kube_api::{ApiError, Cause};
 use krake_model::decision::Target;
 use krake_model::plain::app_of;
@@ -21,7 +21,7 @@ use serde_json::Value;
 
 use super::plain::about_object;
 use super::{Class, Mode, Write};
-use crate::catalog::{PATIENCE, put};
+use crate::catalog::put;
 use crate::federation::Federation;
 use crate::kinds::spec_of;
 use crate::level::Feature;
@@ -72,9 +72,9 @@ pub(crate) async fn claim(
     let (mut wanted, named) = (&exposed(new) - &exposed(old), newly_named(old, new));
     let (catalog, mut tried) = (&federation.catalog, 0);
     while !(wanted.is_empty() && named.is_empty()) {
-        let caught_up = catalog.host.read_barrier(&[GroupId::META], PATIENCE).await;
+        let caught_up = catalog.catch_up(&[GroupId::META]).await;
         caught_up.map_err(|error| read_error(&error))?;
-        let held = catalog.read_all::<String>(GroupId::META, records::CLAIMS);
+        let held = catalog.read_all(&records::claims());
         let held = (held.into_iter())
             .map(|(key, holder, _)| (key[records::CLAIMS.len()..].to_owned(), holder));
         let mut directory = federation.traffic.directory().unwrap_or_default();
@@ -104,8 +104,8 @@ pub(crate) async fn claim(
             let key = format!("{}{}", records::CLAIMS, of_host(host));
             put(key, records::write(&namespace), Expect::Absent)
         });
-        let command = Command::new(claims.collect());
-        match catalog.host.submit(GroupId::META, command, PATIENCE).await {
+        let command = claims.collect();
+        match catalog.submit(GroupId::META, command).await {
             Ok(_) if wanted.len() <= CLAIMS_MAX => break,
             Ok(_) => {}
             Err(error) if tried + 1 == TRIES_MAX => return Err(write_error(&error)),

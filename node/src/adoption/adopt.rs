@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use krake_consensus::{Command, Entry, Expect, Operation};
+use krake_consensus::{Entry, Expect, Operation};
 use krake_model::application::CopyRole;
 use krake_model::plain::{APP, app_of};
 use krake_model::{AppUid, GroupId, Revision};
@@ -123,16 +123,9 @@ impl Adoptions {
             apps: [(APP.to_owned(), uid)].into(),
             objects: (listed.filter_map(|(key, one)| Some((key.clone(), text(one)?)))).collect(),
         };
-        let (host, group) = (
-            &self.catalog().host,
-            frozen::group(self.catalog(), namespace),
-        );
-        let record = put(
-            frozen::key(namespace),
-            records::write(&freeze),
-            Expect::Absent,
-        );
-        let begun = host.submit(group, Command::new(vec![record]), PATIENCE);
+        let (catalog, group) = (&self.catalog(), frozen::group(self.catalog(), namespace));
+        let record = frozen::key(namespace).put(&freeze, Expect::Absent);
+        let begun = catalog.submit(group, vec![record]);
         let begun = begun.await?.revision;
         for group in [GroupId::META, group] {
             self.copy(namespace, group, begun, adoptee).await?;
@@ -160,7 +153,7 @@ impl Adoptions {
             }
             // A write that arrives late must not outlast the undoing.
             let still_frozen = (group != GroupId::META).then(|| Operation::Check {
-                key: frozen::key(namespace),
+                key: frozen::key(namespace).into(),
                 expect: Expect::Revision(begun),
             });
             let (mut operations, mut bytes) = (Vec::from_iter(still_frozen), 0);
@@ -172,8 +165,7 @@ impl Adoptions {
                 bytes += value.len();
                 operations.push(put(key, value, Expect::Absent));
             }
-            let command = Command::new(operations);
-            catalog.host.submit(group, command, PATIENCE).await?;
+            catalog.submit(group, operations).await?;
         }
         Ok(())
     }
@@ -204,28 +196,13 @@ impl Adoptions {
             Err(Denial::Unread(error)) => bail!(error),
         };
         let mut operations = vec![
-            put(
-                frozen::key(namespace),
-                records::write(&freeze),
-                Expect::Revision(begun),
-            ),
-            put(
-                records::app_key(&app),
-                records::write(application),
-                Expect::Absent,
-            ),
-            put(
-                records::assign_key(&app),
-                records::write(&assign),
-                Expect::Absent,
-            ),
+            frozen::key(namespace).put(&freeze, Expect::Revision(begun)),
+            records::app_key(&app).put(application, Expect::Absent),
+            records::assign_key(&app).put(&assign, Expect::Absent),
         ];
         operations.extend(permit.iter().map(|permit| permit.fence.clone()));
         let (catalog, command) = (self.catalog(), audit::command(operations, namespace));
-        (catalog
-            .host
-            .submit(catalog.group_of(&app), command, PATIENCE))
-        .await?;
+        (catalog.submit(catalog.group_of(&app), command)).await?;
         Ok(())
     }
 
@@ -262,7 +239,7 @@ impl Adoptions {
         backend: &SiteBackend,
     ) -> anyhow::Result<bool> {
         let (app, catalog) = (app_of(namespace), self.catalog());
-        let stored = catalog.read::<Value>(catalog.group_of(&app), &records::app_key(&app));
+        let stored = catalog.read(&records::app_key(&app));
         let application = stored.map(|(object, _)| object).unwrap_or_default();
         let uid = freeze.apps.get(APP).context("the record has no UID")?;
         let observed = backend.driver.observe_one(*uid).await?;

@@ -26,7 +26,6 @@ use tracing::info;
 use super::plan::lacking;
 use super::{Adoptions, Order, Outcome, Plan, adoption_of, delete, helm, only};
 use crate::audit;
-use crate::catalog::{PATIENCE, put};
 use crate::frozen::{self, Freeze, Stage};
 use crate::kinds::access::{ROLE_BINDINGS, ROLES};
 use crate::kinds::manifests_of;
@@ -326,13 +325,9 @@ impl Adoptions {
     /// The point of no return.
     async fn begin_release(&self, namespace: &str, freeze: &Freeze) -> anyhow::Result<()> {
         let (catalog, group) = (self.catalog(), frozen::group(self.catalog(), namespace));
-        let record = put(
-            frozen::key(namespace),
-            records::write(freeze),
-            Expect::Absent,
-        );
+        let record = frozen::key(namespace).put(freeze, Expect::Absent);
         let command = audit::command(vec![record], namespace);
-        let committed = catalog.host.propose(group, command, PATIENCE).await;
+        let committed = catalog.propose(group, command).await;
         committed.context("the release may have begun, and the node then finishes it as soon as it can: run the command again")?;
         info!(namespace, "a namespace is being released");
         Ok(())
@@ -352,8 +347,8 @@ impl Adoptions {
         let shards = Vec::from_iter(shards.into_iter().filter(|group| *group != home));
         let key = frozen::key(namespace);
         for group in &shards {
-            if catalog.host.get(*group, &key).is_none() {
-                let record = put(&key, records::write(freeze), Expect::Any);
+            if catalog.get(*group, &key).is_none() {
+                let record = key.put(freeze, Expect::Any);
                 self.propose(*group, vec![record]).await?;
             }
         }
@@ -406,21 +401,21 @@ impl Adoptions {
     /// elsewhere in the meantime has no assignment then, so its site removes it.
     fn removal(&self, group: GroupId, app: &AppKey) -> Vec<Operation> {
         let own = [
-            records::app_key(app),
-            records::assign_key(app),
-            records::object_key("placements", &app.namespace, &app.name),
-            records::history_key(app),
-            records::coordination_key(app),
+            records::app_key(app).into(),
+            records::assign_key(app).into(),
+            records::placement_key(app).into(),
+            records::history_key(app).into(),
+            records::coordination_key(app).into(),
         ];
         let prefixes = [
-            records::slots_prefix(app),
-            records::bundles_prefix(app),
+            records::slot_key(app, "").into(),
+            records::bundle_key(app, "").into(),
             records::prefix_of("events", app),
         ];
-        let host = &self.catalog().host;
+        let catalog = &self.catalog();
         let others = prefixes
             .iter()
-            .flat_map(|prefix| host.list(group, prefix).0);
+            .flat_map(|prefix| catalog.list(group, prefix));
         let keys = own.into_iter().chain(others.map(|(key, _)| key));
         keys.map(delete).collect()
     }

@@ -9,16 +9,15 @@ use serde_json::json;
 use super::ApiState;
 use super::json::{ProblemJson, written};
 use crate::admin_token::new_token;
-use crate::catalog::PATIENCE;
 use crate::store::write_error;
 
 /// The path, which only the Unix socket serves.
 pub(crate) const PATH: &str = "/v1/admin-token";
 pub(super) async fn replace(State(shared): State<ApiState>) -> Result<Response, ProblemJson> {
     let (token, record) = new_token(Expect::Any);
-    let host = &shared.parts.federation.catalog.host;
+    let catalog = &shared.parts.federation.catalog;
     let command = crate::audit::command(vec![record], "");
-    let committed = host.propose(GroupId::META, command, PATIENCE).await;
+    let committed = catalog.propose(GroupId::META, command).await;
     let committed = committed.map_err(|error| write_error(&error))?;
     tracing::info!("the admin token was replaced");
     Ok(written(committed.revision, json!({"token": token})))

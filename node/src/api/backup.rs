@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use futures::{StreamExt as _, stream};
 use http::{StatusCode, header};
-use krake_consensus::{BackupWriter, ReadError};
+use krake_consensus::{BackupWriter, Host, ReadError};
 use serde::Deserialize;
 
 use super::ApiState;
@@ -45,7 +45,7 @@ pub(super) async fn take(
         ProblemJson::new(StatusCode::BAD_REQUEST, "krake::invalid", text)
     })?;
     let local = query.consistency == Consistency::Local;
-    respond(&shared.parts.federation, local)
+    respond(&shared.parts.federation, &shared.parts.host, local)
         .await
         .map_err(|error| {
             unavailable(format!(
@@ -59,17 +59,17 @@ pub(super) async fn take(
 ///
 /// # Errors
 /// When a group's leader does not confirm how new this node's replica is.
-async fn respond(federation: &Federation, local: bool) -> Result<Response, ReadError> {
+async fn respond(federation: &Federation, host: &Host, local: bool) -> Result<Response, ReadError> {
     let catalog = &federation.catalog;
     let groups = Catalog::all_groups(catalog.shards);
     if !local {
-        catalog.host.read_barrier(&groups, PATIENCE).await?;
+        host.read_barrier(&groups, PATIENCE).await?;
     }
     let id = federation.genesis.federation_id().map_err(other);
     let state = (
         BackupWriter::default(),
         VecDeque::from(groups),
-        catalog.host.clone(),
+        host.clone(),
     );
     let begin = stream::once(async move {
         let mut state = state;

@@ -21,7 +21,7 @@ use krake_catalog_client::protocol::{
     self, Ask, Changed, Freshness, PAGE_BYTES, PAGE_ENTRIES_MAX, REQUEST_BYTES_MAX, Refusal, Reply,
     Request, Response, UNASKED, UPGRADE, write_frame,
 };
-use krake_consensus::{Change, Compacted, Earlier, Entry, ProposeError, Staleness};
+use krake_consensus::{Change, Compacted, Earlier, Entry, Host, ProposeError, Staleness};
 use krake_model::{GroupId, Revision};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
@@ -79,6 +79,7 @@ const READ_BYTES: usize = 64 * 1024;
 #[derive(Debug, Clone)]
 pub struct CatalogServer {
     catalog: Catalog,
+    host: Host,
     refused: Refused,
     connections: Arc<Semaphore>,
     request_kib: Arc<Semaphore>,
@@ -106,9 +107,16 @@ fn refuse(status: StatusCode, text: &'static str) -> HttpResponse {
 impl CatalogServer {
     /// Serves `catalog` until `stop` is cancelled. Refusals are counted in `refused`, and long
     /// computations run in the runtime `work`.
-    pub fn new(catalog: Catalog, refused: Refused, work: Handle, stop: CancellationToken) -> Self {
+    pub fn new(
+        catalog: Catalog,
+        host: Host,
+        refused: Refused,
+        work: Handle,
+        stop: CancellationToken,
+    ) -> Self {
         Self {
             catalog,
+            host,
             refused,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             request_kib: Arc::new(Semaphore::new(REQUEST_KIB_MAX)),
@@ -304,7 +312,7 @@ impl Connection {
         let welcome = Reply::Welcome {
             shards: self.api.catalog.shards,
             in_flight_max: IN_FLIGHT_MAX,
-            replica: self.api.catalog.host.replica(),
+            replica: self.api.host.replica(),
         };
         self.say(UNASKED, welcome, None).await;
         let buffer = Vec::with_capacity(READ_BYTES);
@@ -460,7 +468,7 @@ impl Connection {
         earlier: Earlier,
     ) -> Result<Reply, Refusal> {
         protocol::check_write(group, &command, self.api.catalog.shards)?;
-        let host = &self.api.catalog.host;
+        let host = &self.api.host;
         let committed = host.submit_since(group, command, earlier, PATIENCE).await;
         let committed = committed.map_err(|error| match error {
             ProposeError::Busy { .. } => Refusal::Busy {
@@ -468,7 +476,7 @@ impl Connection {
             },
             error => Refusal::Write(error),
         })?;
-        let leader = self.api.catalog.host.leader(group);
+        let leader = self.api.host.leader(group);
         Ok(Reply::Committed { committed, leader })
     }
 
@@ -484,7 +492,7 @@ impl Connection {
     /// confirmed that it has everything.
     async fn fresh(&self, group: GroupId, freshness: Freshness) -> Result<bool, Refusal> {
         self.check_group(group)?;
-        let host = &self.api.catalog.host;
+        let host = &self.api.host;
         let is_new_enough = match freshness {
             Freshness::Stale => true,
             Freshness::AtLeast(revision) => {
@@ -522,7 +530,7 @@ impl Connection {
     async fn get(&self, group: GroupId, key: &str, freshness: Freshness) -> Result<Reply, Refusal> {
         let is_confirmed = self.fresh(group, freshness).await?;
         // Read in this order, so that the entry is at least as new as the revision and the age say.
-        let host = &self.api.catalog.host;
+        let host = &self.api.host;
         let Staleness { index, age } = host.staleness(group);
         let revision = host.revision(group);
         let entry = host.get(group, key);
@@ -557,7 +565,7 @@ impl Connection {
                 retry_after_ms: RETRY_AFTER_MS,
             });
         };
-        let (entries, revision) = self.api.catalog.host.list(group, prefix);
+        let (entries, revision) = self.api.host.list(group, prefix);
         let rest = Rest {
             revision,
             entries: entries.into(),
@@ -596,7 +604,7 @@ impl Connection {
         limit: u32,
     ) -> Result<Reply, Refusal> {
         // Read before the list, so that the list is at least as new as the age says.
-        let Staleness { index, age } = self.api.catalog.host.staleness(group);
+        let Staleness { index, age } = self.api.host.staleness(group);
         let listed = self.list(group, prefix, limit, Freshness::Stale).await?;
         Ok(match listed {
             Reply::Page {
@@ -659,7 +667,7 @@ impl Connection {
         if after.is_none() {
             // Without a replica there is no current revision to begin at, and the watch would get
             // the whole history.
-            let here = self.api.catalog.host.check_here(&[group]);
+            let here = self.api.host.check_here(&[group]);
             here.map_err(|error| Refusal::Read {
                 reason: error.to_string(),
             })?;
@@ -701,7 +709,7 @@ impl Connection {
             prefix,
             after,
         } = watched;
-        let host = &self.api.catalog.host;
+        let host = &self.api.host;
         let revision = after.unwrap_or_else(|| host.revision(group));
         let mut following = host.follow(group, revision)?;
         let watching = Reply::Watching { revision };
@@ -752,15 +760,16 @@ impl Connection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::alone;
+    use crate::federation::Federation;
 
     /// A connection to a node that is alone. Its replies are not read.
     async fn connection(in_flight: usize) -> (Arc<Connection>, tempfile::TempDir) {
         let directory = tempfile::tempdir().unwrap();
-        let catalog = alone(directory.path()).await.catalog;
+        let (Federation { catalog, .. }, host) =
+            crate::testing::alone_with_host(directory.path()).await;
         let (work, stop) = (Handle::current(), CancellationToken::new());
         let connection = Connection {
-            api: CatalogServer::new(catalog, Refused::default(), work, stop),
+            api: CatalogServer::new(catalog, host, Refused::default(), work, stop),
             replies: mpsc::channel(1).0,
             in_flight: Arc::new(Semaphore::new(in_flight)),
             changes_kib: Arc::new(Semaphore::new(1)),
@@ -801,7 +810,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn what_nobody_has_confirmed_says_how_old_it_may_be() {
         let (connection, _directory) = connection(1).await;
-        let host = &connection.api.catalog.host;
+        let host = &connection.api.host;
         let (group, revision) = (GroupId::META, host.revision(GroupId::META));
         let of_another = Revision::from_number(GroupId::of_shard(1).number().into());
         for (freshness, is_confirmed) in [

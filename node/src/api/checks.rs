@@ -156,7 +156,7 @@ fn of_volumes(federation: &Federation) -> impl Iterator<Item = Finding> + use<> 
 fn of_assignments(federation: &Federation) -> Vec<Finding> {
     let (catalog, world) = (&federation.catalog, federation.moment());
     let groups = catalog.shard_groups().into_iter();
-    let entries = groups.flat_map(|group| catalog.host.list(group, records::ASSIGN).0);
+    let entries = groups.flat_map(|group| catalog.list(group, records::ASSIGN));
     let findings = entries.filter_map(|(key, entry)| {
         let app = key.trim_start_matches(records::ASSIGN);
         match records::read::<Assigned>(&key, &entry.value) {
@@ -240,10 +240,10 @@ fn old_certificate(site: &str) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use krake_consensus::{Command, Expect};
+    use krake_consensus::Expect;
 
     use super::*;
-    use crate::catalog::{PATIENCE, put};
+    use crate::catalog::put;
 
     fn told(offsets: &[(&str, i64)]) -> Vec<String> {
         let offsets = offsets
@@ -267,13 +267,10 @@ mod tests {
             assignment.to_owned().into(),
             Expect::Any,
         );
-        let written =
-            catalog
-                .host
-                .propose(catalog.group_of(&app), Command::new(vec![record]), PATIENCE);
+        let written = catalog.propose(catalog.group_of(&app), vec![record]);
         written.await.unwrap();
         let findings = of_assignments(&federation).into_iter();
-        catalog.host.stop().await;
+        catalog.stop().await;
         findings.map(|finding| finding.problem).collect()
     }
 

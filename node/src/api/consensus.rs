@@ -85,15 +85,15 @@ fn states(federation: &Federation, names: &Names, details: &Details) -> States {
 /// All groups, with the reason if their state is an old one, because the disk blocks the consensus
 /// thread.
 async fn details(federation: &Federation) -> Result<(Details, Option<String>), ProblemJson> {
-    let host = &federation.catalog.host;
-    if host.is_read_only() {
+    let catalog = &federation.catalog;
+    if catalog.is_read_only() {
         let missing = format!(
             "{} takes no part, for its disk is full or hangs, which its log tells: make room there, or see what holds it up. This is what it knew of the groups before; another site knows more",
             federation.site
         );
-        return Ok((known(host), Some(missing)));
+        return Ok((known(catalog), Some(missing)));
     }
-    let details = host.details(LOOK_TIME).await.ok_or_else(|| {
+    let details = catalog.details(LOOK_TIME).await.ok_or_else(|| {
         ProblemJson::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "krake::unavailable",
@@ -104,12 +104,12 @@ async fn details(federation: &Federation) -> Result<(Details, Option<String>), P
 }
 
 /// What this node knows about the groups without asking the consensus thread.
-fn known(host: &Host) -> Details {
-    let groups = host.status().borrow().clone();
+fn known(catalog: &Catalog) -> Details {
+    let groups = catalog.status().borrow().clone();
     let (failed, working): (Vec<GroupStatus>, Vec<GroupStatus>) =
         groups.into_values().partition(|group| group.failed);
     let detail = |status: GroupStatus| {
-        let applied = host.staleness(status.group).index;
+        let applied = catalog.staleness(status.group).index;
         GroupDetail {
             status,
             commit: applied,
@@ -208,12 +208,12 @@ async fn groups(federation: &Federation) -> Result<Value, ProblemJson> {
     let (details, missing) = details(federation).await?;
     let names = Names::new(federation);
     let states = states(federation, &names, &details);
-    let (host, site) = (&federation.catalog.host, &*federation.site);
+    let (catalog, site) = (&federation.catalog, &*federation.site);
     let group = |id: GroupId| {
         let known = details.groups.iter().find(|known| known.status.group == id);
         match known {
             Some(detail) => {
-                let mut group = group_json(detail, host.size(id), &names, &states);
+                let mut group = group_json(detail, catalog.size(id), &names, &states);
                 if let Some(reason) = &missing {
                     group["missing"] = json!(reason);
                 }
@@ -365,7 +365,12 @@ fn may_lead(
 /// # Errors
 /// When the group or the site is unknown, or the site's node cannot lead the group or did not get
 /// it in time.
-async fn transfer(federation: &Federation, group: &str, site: &str) -> Result<Value, ProblemJson> {
+async fn transfer(
+    federation: &Federation,
+    host: &Host,
+    group: &str,
+    site: &str,
+) -> Result<Value, ProblemJson> {
     let group = parse_group(group, federation.catalog.shards)?;
     let names = Names::new(federation);
     let found = names.members().find(|m| m.site.name == site);
@@ -378,8 +383,8 @@ async fn transfer(federation: &Federation, group: &str, site: &str) -> Result<Va
             format!("there is no site `{site}`; there are {known}"),
         ));
     };
-    let host = &federation.catalog.host;
-    let status = host.status().borrow().get(&group).cloned();
+    let catalog = &federation.catalog;
+    let status = catalog.status().borrow().get(&group).cloned();
     let from = status.as_ref().and_then(|status| status.leader);
     if let Some(status) = &status {
         may_lead(federation, &names, member, status)?;
@@ -459,7 +464,7 @@ pub(super) async fn hand_over(
     request: Request,
 ) -> Answer {
     let TransferRequest { to } = body_of(request).await?;
-    let answer = transfer(&shared.parts.federation, &group, &to).await?;
+    let answer = transfer(&shared.parts.federation, &shared.parts.host, &group, &to).await?;
     info!(group, to, "an operator had leadership handed over");
     Ok(Json(answer))
 }
@@ -585,9 +590,9 @@ mod tests {
     async fn what_the_thread_told_last_is_known_without_it() {
         let directory = tempfile::tempdir().unwrap();
         let federation = alone(directory.path()).await;
-        let host = &federation.catalog.host;
-        host.stop().await;
-        let Details { groups, failed, .. } = known(host);
+        let catalog = &federation.catalog;
+        catalog.stop().await;
+        let Details { groups, failed, .. } = known(catalog);
         assert_eq!((groups.len(), failed.len()), (3, 0));
         for group in groups {
             assert_eq!(group.status.leader, Some(1));
@@ -599,8 +604,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn nothing_is_handed_to_a_site_that_would_give_it_back() {
         let directory = tempfile::tempdir().unwrap();
-        let federation = alone(directory.path()).await;
-        let host = &federation.catalog.host;
+        let (federation, host) = crate::testing::alone_with_host(directory.path()).await;
+        let catalog = &federation.catalog;
         // Only the first member votes.
         let members = [federation.catalog.members().remove(0), member(2, "bergen")];
         let refused = async |states: [&str; 2]| {
@@ -613,14 +618,14 @@ mod tests {
                 }
                 let site_key = records::object_key("sites", "", &member.site.name);
                 let member_key = records::member_key(&member.node);
-                operations.push(put(member_key, records::write(member), Expect::Any));
+                operations.push(member_key.put(member, Expect::Any));
                 operations.push(put(site_key, records::write(&site), Expect::Any));
             }
             let command = Command::new(operations);
             let written = host.propose(GroupId::META, command, PATIENCE).await;
             written.unwrap();
-            host.read_barrier(&[GroupId::META], PATIENCE).await.unwrap();
-            let moved = transfer(&federation, "meta", "bergen").await;
+            catalog.catch_up(&[GroupId::META]).await.unwrap();
+            let moved = transfer(&federation, &host, "meta", "bergen").await;
             moved.unwrap_err()
         };
         let is_asked = "krake::not-a-voter";

@@ -43,7 +43,7 @@ impl Definitions {
     /// Serves the kinds in this node's replica, and follows their changes until `stop`.
     pub(super) fn start(parts: &ApiParts, stop: &CancellationToken) -> Arc<Self> {
         let catalog = parts.federation.catalog.clone();
-        let mut changes = catalog.host.watch(&[custom::PREFIX]);
+        let mut changes = catalog.watch(&[custom::PREFIX]);
         let definitions = Arc::new(Self {
             runs: Runs::new(catalog.clone()),
             catalog,

@@ -103,10 +103,10 @@ impl Call<'_> {
         let group = catalog.group_of(&plain::app_of(namespace));
         let key = records::object_key(&kind.plural, namespace, name);
         // Without a majority, the dependents of sites are still shown.
-        let _ = catalog.host.read_barrier(&[group], FRESH_TIME).await;
+        let _ = catalog.catch_up_within(&[group], FRESH_TIME).await;
         let is_derived = || derived::origin(catalog, kind, namespace, name).is_some();
         !name.is_empty()
-            && (catalog.host.get(group, &key).is_some() || (derived::has(kind) && is_derived()))
+            && (catalog.get(group, &key).is_some() || (derived::has(kind) && is_derived()))
     }
 
     async fn by_catalog(self, request: Request) -> Response {

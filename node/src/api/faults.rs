@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{Request, State};
 use http::StatusCode;
 use krake_access::identity::Principal;
-use krake_consensus::{Command, Expect, Operation};
+use krake_consensus::{Expect, Operation};
 use krake_model::{AppKey, GroupId, NodeId};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -14,8 +14,9 @@ use serde_json::{Value, json};
 use super::json::{Answer, ProblemJson, body_of, unavailable};
 use super::{ApiState, Shared};
 use crate::catalog::{Catalog, PATIENCE, put};
+use crate::records::{self, Home, Prefix};
+use crate::rpc;
 use crate::rpc::client::ask_within;
-use crate::{records, rpc};
 
 fn faults_only(shared: &Shared) -> Result<(), ProblemJson> {
     if shared.faults {
@@ -101,11 +102,11 @@ pub(super) async fn misbehave(State(shared): State<ApiState>, request: Request) 
     let answer = match body_of(request).await? {
         Misdeed::List(prefix) => {
             let groups = Catalog::all_groups(catalog.shards);
-            let read = catalog.host.read_barrier(&groups, PATIENCE).await;
+            let read = catalog.catch_up(&groups).await;
             read.map_err(unavailable)?;
-            let all = groups
-                .into_iter()
-                .flat_map(|group| catalog.read_all::<Value>(group, &prefix));
+            let all = groups.into_iter().flat_map(|group| {
+                catalog.read_all(&Prefix::<Value>::new(Some(Home::Group(group)), &prefix))
+            });
             Value::from_iter(all.map(|(key, value, _)| (key, value)))
         }
         Misdeed::Write(app, all) => {
@@ -117,9 +118,7 @@ pub(super) async fn misbehave(State(shared): State<ApiState>, request: Request) 
                 },
             });
             let group = app.map_or(GroupId::META, |app| catalog.group_of(&app));
-            let written = catalog
-                .host
-                .propose(group, Command::new(all.collect()), PATIENCE);
+            let written = catalog.propose(group, all.collect());
             written.await.map_err(unavailable)?;
             Value::Null
         }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_model::report::{BackendReport, SiteReport};
-use krake_model::{GroupId, NodeId, Timestamp};
+use krake_model::{NodeId, Timestamp};
+use krake_owner::world::Liveness;
 use serde_json::{Value, json};
 
 use crate::federation::{Federation, liveness};
 use crate::kinds::is_draining;
-use crate::records::{self, Leaving};
+use crate::records;
 use crate::store::Overlay;
-use krake_owner::world::Liveness;
 
 /// The state of a member that has not been heard yet.
 const UNKNOWN: &str = "Unknown";
@@ -81,7 +81,7 @@ fn add_site(federation: &Federation, object: &mut Value) {
     let mut status = json!({"state": state_of_site(state_of(federation, &node), object)});
     if object.pointer("/metadata/deletionTimestamp").is_some() {
         let key = records::leaving_key(&node);
-        let leaving = federation.catalog.read::<Leaving>(GroupId::META, &key);
+        let leaving = federation.catalog.read(&key);
         let waits = leaving.map(|(leaving, _)| leaving.waits);
         status["leaving"] = waits
             .unwrap_or_else(|| "it has just begun to leave".to_owned())
@@ -132,7 +132,7 @@ fn add_node(federation: &Federation, object: &mut Value) {
         return;
     };
     let replica = object.pointer("/spec/replica").and_then(Value::as_u64);
-    let groups = federation.catalog.host.status();
+    let groups = federation.catalog.status();
     let leads = groups
         .borrow()
         .values()

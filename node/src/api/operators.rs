@@ -16,7 +16,6 @@ use super::ApiState;
 use super::guard::Admitted;
 use super::json::{ProblemJson, body_of, written};
 use crate::access::Proof;
-use crate::catalog::PATIENCE;
 use crate::level::Feature;
 use crate::operators::set_limited;
 use crate::store::write_error;
@@ -46,7 +45,7 @@ pub(super) async fn set(
         return Err(ProblemJson::new(StatusCode::CONFLICT, "krake::level", text));
     }
     let command = crate::audit::command(vec![set_limited(limited)], "");
-    let committed = catalog.host.propose(GroupId::META, command, PATIENCE).await;
+    let committed = catalog.propose(GroupId::META, command).await;
     let committed = committed.map_err(|error| write_error(&error))?;
     access.catch_up().await;
     let directory = access.directory();

@@ -15,7 +15,7 @@ use krake_kube_api::error::escaped;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
-use krake_model::several::{SlotRecord, Variant};
+use krake_model::several::Variant;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
 use krake_owner::restart::liveness_of;
 use krake_owner::slots::{Preview, Slots, preview};
@@ -39,7 +39,7 @@ use crate::admission::{full_names, moves, several, transfers};
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::formats;
-use crate::kinds::spec_of;
+use crate::kinds::{spec_of, views};
 use crate::level::Feature;
 use crate::owner::slots;
 use crate::records::{self, PlacementStatus};
@@ -368,8 +368,7 @@ fn planned(
     resolved: (ResolvedPolicy, Needs),
 ) -> (StoredApp, Option<Slots>) {
     let catalog = &parts.federation.catalog;
-    let assign =
-        catalog.read::<records::Assigned>(catalog.group_of(app), &records::assign_key(app));
+    let assign = catalog.read(&records::assign_key(app));
     let uid = stored.and_then(|stored| stored["metadata"]["uid"].as_str()?.parse().ok());
     let uid = uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4()));
     let mut planned = StoredApp::new(app.clone(), uid, spec, resolved);
@@ -465,8 +464,8 @@ fn question(parts: &ApiParts, stored: Option<Value>, object: Value) -> Option<Qu
 
 /// An application as it is stored.
 fn stored(catalog: &Catalog, app: &AppKey) -> Option<Value> {
-    let key = records::object_key("applications", &app.namespace, &app.name);
-    let (object, _) = catalog.read::<Value>(catalog.group_of(app), &key)?;
+    let key = records::app_key(app);
+    let (object, _) = catalog.read(&key)?;
     Some(object)
 }
 
@@ -486,9 +485,8 @@ async fn appraise(parts: &ApiParts, object: &Value) -> Option<Planned> {
 
 /// The stored copies and decisions of an application.
 fn placement_of(catalog: &Catalog, app: &AppKey) -> Option<PlacementStatus> {
-    let key = records::object_key("placements", &app.namespace, &app.name);
-    let (object, _) = catalog.read::<Value>(catalog.group_of(app), &key)?;
-    serde_json::from_value(object.get("status")?.clone()).ok()
+    let key = records::placement_key(app).view::<views::Placement>();
+    Some(catalog.read(&key)?.0.status)
 }
 
 pub(super) async fn why(
@@ -517,7 +515,7 @@ pub(super) async fn why(
         }
     };
     if let Some(object) = object {
-        let stored = catalog.find_slots::<SlotRecord>(group, &records::slots_prefix(&key));
+        let stored = catalog.find_slots(&records::slot_key(&key, "").as_prefix());
         let mut stored: Vec<_> = stored.into_iter().flatten().collect();
         stored.sort_by_key(|(number, ..)| *number);
         let decisions = stored.into_iter().filter_map(|(number, record, _)| {

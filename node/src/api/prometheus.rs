@@ -73,7 +73,7 @@ const SITE_METRICS: [(&str, &str, &str); 5] = [
 /// Answers with all metrics of this node.
 pub(super) async fn show(State(shared): State<ApiState>) -> Response {
     let federation = &shared.parts.federation;
-    let details = federation.catalog.host.details(LOOK_TIME).await;
+    let details = federation.catalog.details(LOOK_TIME).await;
     let owned = shared.parts.owner.owned();
     let (limits, requests) = (&shared.limits, &shared.requests);
     let values = shared.parts.reporter.values();
@@ -305,7 +305,7 @@ fn sources(registry: &mut Registry, values: &Values) {
 
 /// The disk under the catalog.
 fn disk(registry: &mut Registry, federation: &Federation) {
-    let counters = federation.catalog.host.counters();
+    let counters = federation.catalog.counters();
     let times = Times::new(&counters.writes);
     let writes: Counter = Counter::default();
     writes.inc_by(times.count());
@@ -404,7 +404,7 @@ fn refusals(registry: &mut Registry, federation: &Federation, limits: &Limits) {
     );
     let dropped = Family::<[(&str, &str); 1], Counter>::default();
     let sent = &federation.network.traffic().frames_dropped;
-    let received = &federation.catalog.host.counters().frames_dropped;
+    let received = &federation.catalog.counters().frames_dropped;
     for (direction, count) in [("sent", sent), ("received", received)] {
         let dropped = dropped.get_or_create(&[("direction", direction)]);
         dropped.inc_by(count.load(Ordering::Relaxed));
@@ -430,12 +430,12 @@ fn gauges(registry: &mut Registry, federation: &Federation, owned: usize) {
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         registry.register(name, help, gauge);
     };
-    let groups = federation.catalog.host.status().borrow().clone();
+    let groups = federation.catalog.status().borrow().clone();
     let working = groups.values().filter(|group| !group.failed);
     gauge("groups", "Groups with a replica here", working.count());
     let led = groups.values().filter(|group| group.leads).count();
     gauge("groups_led", "Groups this node leads", led);
-    let counters = federation.catalog.host.counters();
+    let counters = federation.catalog.counters();
     let ahead = counters.stamps_ahead_ms.load(Ordering::Relaxed) / 1000;
     gauge(
         "stamps_ahead_seconds",
@@ -471,9 +471,9 @@ fn gauges(registry: &mut Registry, federation: &Federation, owned: usize) {
     gauge(
         "disk_full",
         "1 while there is no room for the catalog and this node is read-only",
-        usize::from(federation.catalog.host.is_full()),
+        usize::from(federation.catalog.is_full()),
     );
-    let sizes = groups.keys().map(|id| federation.catalog.host.size(*id).1);
+    let sizes = groups.keys().map(|id| federation.catalog.size(*id).1);
     let bytes: u64 = sizes.clone().sum();
     gauge("catalog_bytes", "Bytes the catalog holds", bytes as usize);
     gauge(
@@ -491,7 +491,7 @@ fn gauges(registry: &mut Registry, federation: &Federation, owned: usize) {
 
 fn counters(registry: &mut Registry, federation: &Federation) {
     let traffic = federation.network.traffic();
-    let consensus = federation.catalog.host.counters();
+    let consensus = federation.catalog.counters();
     for (name, help, counted) in [
         (
             "consensus_terms",
@@ -575,17 +575,15 @@ fn counters(registry: &mut Registry, federation: &Federation) {
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
-    use krake_consensus::PeerProgress;
-    use krake_model::SignedReport;
+    use krake_consensus::{Expect, PeerProgress};
+    use krake_metric_sources::ask::Measured;
     use krake_model::report::{BackendReport, SiteReport};
+    use krake_model::{AppKey, SignedReport};
+    use serde_json::json;
 
     use super::*;
     use crate::catalog::PATIENCE;
     use crate::testing::{NOON, alone};
-    use krake_consensus::{Command, Expect};
-    use krake_metric_sources::ask::Measured;
-    use krake_model::AppKey;
-    use serde_json::json;
 
     const RULES: &str = include_str!("../../../packaging/monitoring/krake.rules.yml");
     const DASHBOARD: &str = include_str!("../../../packaging/monitoring/krake.dashboard.json");
@@ -676,8 +674,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let federation = alone(directory.path()).await;
         report(&federation, directory.path()).await;
-        let host = &federation.catalog.host;
-        let mut details = host.details(PATIENCE).await.unwrap();
+        let catalog = &federation.catalog;
+        let mut details = catalog.details(PATIENCE).await.unwrap();
         // As if a replica followed, one entry behind.
         let meta = &mut details.groups[0];
         meta.peers.push(PeerProgress {
@@ -708,10 +706,8 @@ mod tests {
         let db = json!({"status": {"standby": standby, "conditions": [{"type": "StandbyCurrent", "status": "True"}]}});
         let group = federation.catalog.group_of(&AppKey::new("a", "db"));
         let db = crate::catalog::put("applications/a/db", db.to_string().into(), Expect::Any);
-        host.propose(group, Command::new(vec![db]), PATIENCE)
-            .await
-            .unwrap();
-        host.read_barrier(&[group], PATIENCE).await.unwrap();
+        catalog.propose(group, vec![db]).await.unwrap();
+        catalog.catch_up(&[group]).await.unwrap();
         let mut registry = crate::api::gateway_metrics::tests::example();
         crate::api::transfers::register(&mut registry, &federation.catalog).await;
         last_backup(&mut registry, directory.path(), PATIENCE).await;
@@ -769,6 +765,6 @@ mod tests {
         assert!(value(age) < 60.0);
         let age = r#"krake_standby_age_seconds{namespace="a",application="db"}"#;
         assert!((600.0..660.0).contains(&value(age)));
-        host.stop().await;
+        catalog.stop().await;
     }
 }

@@ -110,7 +110,7 @@ async fn relayed(federation: &Federation, members: &[Member]) -> Relayed {
 fn voters(federation: &Federation) -> BTreeSet<BTreeSet<String>> {
     let members = federation.catalog.members().into_iter();
     let sites = BTreeMap::from_iter(members.map(|member| (member.replica, member.site.name)));
-    let status = federation.catalog.host.status();
+    let status = federation.catalog.status();
     let groups = status.borrow();
     let voters = groups
         .values()

@@ -5,7 +5,6 @@ use axum::extract::{RawQuery, State};
 use http::StatusCode;
 use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
-use krake_model::several::{Bundle, Coordination};
 use krake_spec::expose::for_earlier;
 use krake_workload::history::{History, Revision, digest_of, overrides_digest};
 use krake_workload::secrets;
@@ -17,17 +16,13 @@ use crate::access::Caller;
 use crate::admission::rbac::reading_secrets;
 use crate::catalog::Catalog;
 use crate::kinds::{manifests_of, spec_of};
-use crate::level;
-use crate::records;
 use crate::store::history::history_of;
+use crate::{level, records};
 
 /// The number of the revision that was ready last.
 fn last_ready(catalog: &Catalog, app: &AppKey, object: &Value, history: &History) -> Option<u64> {
-    let group = catalog.group_of(app);
-    let record = catalog.read::<Coordination>(group, &records::coordination_key(app));
-    let good = record.and_then(|(record, _)| {
-        catalog.read::<Bundle>(group, &(records::bundles_prefix(app) + &record.good))
-    });
+    let record = catalog.read(&records::coordination_key(app));
+    let good = record.and_then(|(record, _)| catalog.read(&records::bundle_key(app, &record.good)));
     let ready = history.revisions.iter().rfind(|one| {
         let last = &object["status"]["lastReady"];
         last["revision"] == one.digest
@@ -57,7 +52,7 @@ pub(super) async fn list(
     let caller = Caller::current();
     let holding = caller.as_ref().and_then(|caller| caller.holding());
     let found = match holding {
-        None => (catalog.read::<Value>(group, &records::app_key(&app)))
+        None => (catalog.read(&records::app_key(&app)))
             .map(|(object, _)| (history_of(catalog, &app, &object), object)),
         // `rollout undo` would make a user write one of them.
         Some(holding) => holding.view(catalog, &app, |view| {

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use super::guard::Admitted;
 use super::json::{Answer, Path, ProblemJson, body_of, unavailable, unread};
 use super::{ApiState, Shared};
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::level::Feature;
 use crate::namespaces::may_seal;
@@ -143,13 +143,9 @@ pub(super) async fn create(
     if unreached.len() == seal.holders().len() {
         return Err(refused(unreached.join("; ")));
     }
-    let record = put(
-        records::seal_key(&namespace),
-        records::write(seal.signed()),
-        Expect::Any,
-    );
+    let record = records::seal_key(&namespace).put(seal.signed(), Expect::Any);
     let command = crate::audit::command(vec![record], &namespace);
-    let written = catalog.host.propose(GroupId::META, command, PATIENCE).await;
+    let written = catalog.propose(GroupId::META, command).await;
     written.map_err(|error| write_error(&error))?;
     Ok(Json(json!({"unreached": unreached})))
 }
@@ -173,9 +169,8 @@ async fn offer<'a>(
 
 /// An application of the namespace that has a copy or a standby at one of these sites.
 fn staying_at(catalog: &Catalog, namespace: &str, sites: &[String]) -> Option<String> {
-    let prefix = format!("{}{namespace}/", records::ASSIGN);
-    let groups = catalog.shard_groups().into_iter();
-    let mut all = groups.flat_map(|group| catalog.read_all::<records::Assigned>(group, &prefix));
+    let prefix = records::assignments().join(namespace).join("/");
+    let mut all = catalog.read_all(&prefix).into_iter();
     all.find_map(|(_, assign, _)| {
         let mut copies = assign.copies.iter().map(|copy| &copy.target.site);
         let site = copies.find(|site| sites.contains(site))?;

@@ -108,7 +108,7 @@ impl Visible {
 fn visible(parts: &ApiParts, caller: Option<&Caller>) -> Vec<Visible> {
     let catalog = &parts.federation.catalog;
     let groups = catalog.shard_groups().into_iter();
-    let keys = groups.flat_map(|group| catalog.host.list(group, "applications/").0);
+    let keys = groups.flat_map(|group| catalog.list(group, "applications/"));
     let keys: BTreeSet<AppKey> = keys
         .map(|(key, _)| records::object_names(&key))
         .map(|(namespace, name)| AppKey::new(namespace, name))
@@ -133,7 +133,7 @@ fn without_majority(parts: &ApiParts, world: &dyn World) -> BTreeSet<GroupId> {
         .filter(|one| world.liveness(&one.node, parts.defaults.detect_after) != Liveness::Lost)
         .map(|member| member.replica)
         .collect();
-    let groups = catalog.host.status().borrow().clone();
+    let groups = catalog.status().borrow().clone();
     let lacking = groups
         .iter()
         .filter(|(_, group)| group.voters.intersection(&alive).count() * 2 <= group.voters.len());

@@ -21,7 +21,7 @@ use crate::{level, operators};
 use krake_owner::world::World as _;
 
 pub(super) async fn livez(State(shared): State<ApiState>) -> Response {
-    match shared.parts.federation.catalog.host.failure() {
+    match shared.parts.host.failure() {
         None => "ok\n".into_response(),
         Some(failure) => {
             (StatusCode::INTERNAL_SERVER_ERROR, format!("{failure}\n")).into_response()
@@ -32,14 +32,13 @@ pub(super) async fn livez(State(shared): State<ApiState>) -> Response {
 /// Ready means that this node knows a leader of every group, and can read the meta group.
 pub(super) async fn readyz(State(shared): State<ApiState>) -> Response {
     let federation = &shared.parts.federation;
-    if federation.catalog.host.is_read_only() {
+    if federation.catalog.is_read_only() {
         let text = "the disk is full or does not answer, or no more files can be opened: this node is read-only until that is over\n";
         return (StatusCode::SERVICE_UNAVAILABLE, text).into_response();
     }
     let expected = usize::from(federation.genesis.shard_count) + 1;
     let with_leader = federation
         .catalog
-        .host
         .status()
         .borrow()
         .values()
@@ -51,8 +50,7 @@ pub(super) async fn readyz(State(shared): State<ApiState>) -> Response {
     }
     let barrier = federation
         .catalog
-        .host
-        .read_barrier(&[GroupId::META], Duration::from_secs(2));
+        .catch_up_within(&[GroupId::META], Duration::from_secs(2));
     match barrier.await {
         Ok(()) => "ok\n".into_response(),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
@@ -88,11 +86,11 @@ pub(super) fn of(federation: &Federation) -> Answer {
             .cloned()
             .unwrap_or_else(|| replica.to_string())
     };
-    let known = federation.catalog.host.status().borrow().clone();
+    let known = federation.catalog.status().borrow().clone();
     let groups = Catalog::all_groups(federation.catalog.shards).into_iter();
     let groups: Vec<Value> = groups
         .map(|id| {
-            let (entries, bytes) = federation.catalog.host.size(id);
+            let (entries, bytes) = federation.catalog.size(id);
             // A group without a working replica here is shown without a leader.
             let group = known.get(&id);
             let voters = group.iter().flat_map(|group| &group.voters);

@@ -21,7 +21,7 @@ use futures::StreamExt as _;
 use http::{HeaderMap, Method, header};
 use http_body_util::BodyExt as _;
 use krake_config::Config;
-use krake_consensus::{Command, Expect};
+use krake_consensus::Expect;
 use krake_model::{AppKey, GroupId, Resources, Revision};
 use serde_json::Value;
 use tokio::net::UnixListener;
@@ -33,13 +33,13 @@ use crate::catalog::put;
 use crate::commands::leave::{Ask, leave};
 use crate::datadir::DataDir;
 use crate::kinds::FORCED;
-use crate::records;
+use crate::records::{self, Home, Key};
 use crate::run;
 use crate::site::agent::Agent;
 use crate::site::ledger::Ledger;
 use crate::site::pods::SitePods;
 use crate::store::CatalogStore;
-use crate::testing::{LIMIT, alone, until};
+use crate::testing::{LIMIT, until};
 
 const APPS: &str = "/apis/krake.dev/v1/namespaces/default/applications";
 
@@ -92,7 +92,7 @@ impl Answered {
 impl Node {
     async fn start(limits: Limits) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let federation = alone(directory.path()).await;
+        let (federation, host) = crate::testing::alone_with_host(directory.path()).await;
         let data = DataDir::open_existing(&directory.path().join("data")).unwrap();
         let identity = Arc::new(data.identity(rand::random).unwrap());
         let agent = Agent::new(
@@ -112,6 +112,7 @@ impl Node {
         let checks = run::checks(&federation, &store, &agent, &defaults);
         let service = run::service(&checks);
         let parts = ApiParts {
+            host,
             admin_token_file: data.admin_token_file(),
             data_dir: data.path().to_owned(),
             day_file: None,
@@ -161,8 +162,8 @@ impl Node {
     /// A record as it is now, and the revision that it has.
     async fn record(&self, group: GroupId, key: &str) -> (Value, Revision) {
         let catalog = &self.shared.parts.federation.catalog;
-        catalog.host.read_barrier(&[group], LIMIT).await.unwrap();
-        let (record, entry) = catalog.read(group, key).unwrap();
+        catalog.catch_up(&[group]).await.unwrap();
+        let (record, entry) = catalog.read(&Key::new(Home::Group(group), key)).unwrap();
         (record, entry.modified)
     }
 
@@ -250,10 +251,10 @@ async fn decisions_and_invitations_are_read_as_new_as_asked() {
     assert_eq!(made.status, 201, "{}", made.text);
     let revision = made.header("krake-revision").unwrap();
     let why = "/v1/why/default/shop";
-    let host = &node.shared.parts.federation.catalog.host;
+    let catalog = &node.shared.parts.federation.catalog;
     for stands in [true, false] {
         if !stands {
-            host.stop().await;
+            catalog.stop().await;
         }
         for path in [why, "/v1/tokens"] {
             let newest = node.get(path).await;
@@ -335,7 +336,7 @@ async fn that_no_site_fits_is_written_with_the_decision() {
 async fn what_is_only_as_new_as_asked_says_how_old_it_may_be() {
     let node = Node::start(Limits::default()).await;
     let catalog = &node.shared.parts.federation.catalog;
-    let revision = catalog.host.revision(GroupId::META).number();
+    let revision = catalog.revision(GroupId::META).number();
     let sites = "/apis/krake.dev/v1/sites";
     for path in [sites, &format!("{sites}/oslo")] {
         let newest = node.get(path).await;
@@ -444,8 +445,8 @@ async fn who_takes_a_site_out_is_asked_where_data_would_be_lost() {
         let group = catalog.group_of(&AppKey::new("default", name));
         let (mut app, _) = node.record(group, &key).await;
         app["status"]["copies"] = json!([{"site": "oslo", "role": "active"}]);
-        let command = Command::new(vec![put(key, records::write(&app), Expect::Present)]);
-        catalog.host.propose(group, command, LIMIT).await.unwrap();
+        let command = vec![put(key, records::write(&app), Expect::Present)];
+        catalog.propose(group, command).await.unwrap();
     };
     // This one cannot leave anyway.
     let last = "the last site cannot leave";
@@ -476,8 +477,8 @@ async fn who_takes_a_site_out_is_asked_where_data_would_be_lost() {
         let (mut site, _) = node.record(GroupId::META, &key).await;
         site["metadata"][field] = value;
         let changed = put(key.clone(), records::write(&site), Expect::Present);
-        let command = Command::new(vec![changed]);
-        let written = catalog.host.propose(GroupId::META, command, LIMIT).await;
+        let command = vec![changed];
+        let written = catalog.propose(GroupId::META, command).await;
         written.unwrap();
     };
     // A repeated command asks no question, because "no" would change nothing.
@@ -503,11 +504,11 @@ async fn a_site_whose_leaving_is_called_off_is_as_it_was() {
     };
     let leaving = records::leaving_key(&federation.own);
     let unchanged = Expect::Revision(revision);
-    let command = Command::new(vec![
+    let command = vec![
         put(key.clone(), records::write(&site), unchanged),
-        put(leaving, records::write(&noted), Expect::Absent),
-    ]);
-    let begun = catalog.host.propose(GroupId::META, command, LIMIT).await;
+        leaving.put(&noted, Expect::Absent),
+    ];
+    let begun = catalog.propose(GroupId::META, command).await;
     begun.unwrap();
     let call_off = async |site: &str| {
         let path = format!("/v1/leaving/{site}");

@@ -10,17 +10,16 @@ use krake_consensus::{Expect, ProposeError};
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::GroupId;
+use krake_model::ids::is_dns_label;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ApiState;
 use super::json::{Path, ProblemJson, body_of, unavailable, unread, unwritten, written};
-use crate::catalog::{PATIENCE, put};
 use crate::clock::now;
 use crate::membership::invitations;
-use crate::records::{self, TokenRecord, TokenState};
+use crate::records::{self, Home, TokenRecord, TokenState};
 use crate::store::write_error;
-use krake_model::ids::is_dns_label;
 
 /// The default lifetime of a token, and the longest one, in seconds.
 const TOKEN_LIFETIME: u64 = 3600;
@@ -74,7 +73,7 @@ pub(super) async fn list_tokens(
     let read = shared.parts.store.read(&[GroupId::META], freshness).await;
     let staleness = read.map_err(unread)?;
     let tokens: Vec<Value> = catalog
-        .read_all::<TokenRecord>(GroupId::META, records::TOKENS)
+        .read_all(&records::tokens())
         .into_iter()
         .map(|(key, record, _)| {
             let mut value = json!(record);
@@ -94,15 +93,14 @@ pub(super) async fn revoke_token(
     Path(id): Path<String>,
 ) -> Result<Response, ProblemJson> {
     let catalog = &shared.parts.federation.catalog;
-    let key = format!("{}{id}", records::TOKENS);
+    let key = records::tokens().key(Home::META, &id);
     let body = json!({"id": id, "state": "revoked"});
     loop {
         catalog
-            .host
-            .read_barrier(&[GroupId::META], PATIENCE)
+            .catch_up(&[GroupId::META])
             .await
             .map_err(unavailable)?;
-        let Some((record, entry)) = catalog.read::<TokenRecord>(GroupId::META, &key) else {
+        let Some((record, entry)) = catalog.read(&key) else {
             return Err(ProblemJson::new(
                 StatusCode::NOT_FOUND,
                 "krake::not-found",
@@ -125,9 +123,9 @@ pub(super) async fn revoke_token(
             ..record
         };
         let expect = Expect::Revision(entry.modified);
-        let revocation = put(key.clone(), records::write(&revoked), expect);
+        let revocation = key.put(&revoked, expect);
         let command = crate::audit::command(vec![revocation], &id);
-        match catalog.host.propose(GroupId::META, command, PATIENCE).await {
+        match catalog.propose(GroupId::META, command).await {
             // The token was used or revoked meanwhile. Neither can be undone, and the next attempt
             // shows which.
             Err(ProposeError::Conflict { .. }) => {}

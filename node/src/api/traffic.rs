@@ -11,7 +11,6 @@ use krake_answers::traffic::{Traffic, TrafficError};
 use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
 use krake_traffic::usage::RECENT_MINUTES;
-use serde_json::Value;
 
 use super::json::{Path, ProblemJson, unread};
 use super::{ApiParts, ApiState};
@@ -36,10 +35,7 @@ pub(super) async fn show(
         .read(&[group], freshness(query.as_deref())?)
         .await
         .map_err(unread)?;
-    if catalog
-        .read::<Value>(group, &records::app_key(&app))
-        .is_none()
-    {
+    if catalog.read(&records::app_key(&app)).is_none() {
         let detail = format!("there is no application {app}");
         return Err(ProblemJson::new(
             StatusCode::NOT_FOUND,

@@ -27,7 +27,7 @@ use crate::catalog::{self, Catalog};
 use crate::clock::now;
 use crate::federation::Federation;
 use crate::level::Feature;
-use crate::records::{self, Assigned};
+use crate::records;
 
 /// Where the site's operator asks for the [`Handovers`].
 pub(crate) const HANDOVER: &str = "/v1/handover";
@@ -44,7 +44,7 @@ fn containing(
     const PREFIX: &str = "applications/";
     let entries = groups
         .into_iter()
-        .flat_map(|group| catalog.host.list(group, PREFIX).0);
+        .flat_map(|group| catalog.list(group, PREFIX));
     entries.filter_map(move |(key, entry)| {
         str::from_utf8(&entry.value)
             .ok()
@@ -80,8 +80,7 @@ pub(super) fn findings(federation: &Federation) -> Vec<(String, String)> {
     let stuck = apps
         .filter(|(_, object)| follows(object))
         .filter_map(|(app, _)| {
-            let (assign, _) =
-                catalog.read::<Assigned>(catalog.group_of(&app), &records::assign_key(&app))?;
+            let (assign, _) = catalog.read(&records::assign_key(&app))?;
             let at = &assign
                 .copies
                 .iter()
@@ -143,7 +142,7 @@ pub(super) async fn register(registry: &mut Registry, catalog: &Catalog) {
     let catalog = catalog.clone();
     let reading = tokio::task::spawn_blocking(move || {
         let mut led = catalog.shard_groups();
-        led.retain(|group| catalog.host.leads(*group));
+        led.retain(|group| catalog.leads(*group));
         for (key, app) in containing(&catalog, led, STANDBY_CURRENT) {
             let labels = [("namespace", key.namespace), ("application", key.name)];
             for (family, value) in families

@@ -246,11 +246,7 @@ fn own_member(
 
 /// The changes to the restored meta group. Only this node keeps a replica id.
 fn changes(backup: &Backup, own: &Member, others: &[Member], members: &[Member]) -> Vec<Operation> {
-    let mut operations = vec![put(
-        records::NEXT_REPLICA,
-        records::write(&(own.replica + 1)),
-        Expect::Any,
-    )];
+    let mut operations = vec![records::next_replica().put(&(own.replica + 1), Expect::Any)];
     // Otherwise an invitation that was used or revoked after the backup would be valid again.
     for (key, _) in backup.list(GroupId::META, records::TOKENS) {
         operations.push(Operation::Delete {
@@ -259,17 +255,13 @@ fn changes(backup: &Backup, own: &Member, others: &[Member], members: &[Member])
         });
     }
     for member in others.iter().chain([own]) {
-        let value = records::write(member);
-        operations.push(put(records::member_key(&member.node), value, Expect::Any));
+        operations.push(records::member_key(&member.node).put(member, Expect::Any));
     }
     let replaced = members
         .iter()
         .filter(|member| member.site.name == own.site.name && member.node != own.node);
     for member in replaced {
-        operations.push(Operation::Delete {
-            key: records::member_key(&member.node),
-            expect: Expect::Any,
-        });
+        operations.push(records::member_key(&member.node).delete(Expect::Any));
     }
     let object_of = |key: &str| {
         let entry = backup.get(GroupId::META, key)?;
@@ -421,17 +413,12 @@ mod tests {
             catalog.group_of(&before.app),
             records::assign_key(&before.app),
         );
-        let written = |assign: &Assigned| vec![put(&key, records::write(assign), Expect::Any)];
+        let written = |assign: &Assigned| vec![key.put(assign, Expect::Any)];
         // The second write puts the commit of the first one on the disk.
         for _ in 0..2 {
-            let command = Command::new(written(&before));
-            catalog
-                .host
-                .propose(group, command, PATIENCE)
-                .await
-                .unwrap();
+            catalog.propose(group, written(&before)).await.unwrap();
         }
-        catalog.host.stop().await;
+        catalog.stop().await;
         let owner = membership::owner_of(&federation.genesis, federation.own).unwrap();
         let backup = Backup::of_files(&scratch.path().join("catalog"), owner, now()).unwrap();
         let changed = taken_over(&backup, node(1), node(2)).unwrap();
@@ -445,11 +432,8 @@ mod tests {
         config.site.name = "oslo".to_owned();
         config.node.data_dir = scratch.path().join("oslo");
         found(&config.node.data_dir).await;
-        let federation = open(&config.node.data_dir, 2).await;
-        let (id, host) = (
-            federation.genesis.federation_id().unwrap(),
-            &federation.catalog.host,
-        );
+        let (federation, host) = crate::testing::open_with_host(&config.node.data_dir, 2).await;
+        let id = federation.genesis.federation_id().unwrap();
         let groups = Catalog::all_groups(federation.catalog.shards);
         host.read_barrier(&groups, PATIENCE).await.unwrap();
         let saved = |shard: u16| {

@@ -82,7 +82,7 @@ impl Mirror {
         let catalog = &self.sites.federation.catalog;
         let prefix = records::object_key(&kind.plural, namespace.unwrap_or_default(), "");
         let groups = catalog.shard_groups().into_iter();
-        let stored = groups.flat_map(|group| catalog.host.list(group, &prefix).0);
+        let stored = groups.flat_map(|group| catalog.list(group, &prefix));
         let shown = derived::has(kind).then(|| derived::list(catalog, kind, within(namespace)));
         let all = stored.chain(shown.into_iter().flat_map(|listed| listed.entries));
         let read = |(key, entry): (String, _)| {

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::federation::Federation;
-use crate::records::{self, ASSIGN, Assigned, TOMBS, Tombstone};
+use crate::records::{self, Home, Prefix};
 use crate::site::pods::{PRINCIPAL, SitePods};
 use crate::volumes;
 
@@ -38,9 +38,10 @@ impl Sites {
     /// The sites with applications of a namespace, or of all.
     pub fn running(&self, namespace: Option<&str>) -> BTreeMap<NodeId, String> {
         let catalog = &self.federation.catalog;
-        let prefix = namespace.map_or_else(|| ASSIGN.to_owned(), |name| format!("{ASSIGN}{name}/"));
-        let groups = catalog.shard_groups().into_iter();
-        let assigned = groups.flat_map(|group| catalog.read_all::<Assigned>(group, &prefix));
+        let own = namespace.map(|name| format!("{name}/")).unwrap_or_default();
+        let assigned = catalog
+            .read_all(&records::assignments().join(&own))
+            .into_iter();
         let copies = assigned.flat_map(|(_, record, _)| record.copies);
         copies
             .map(|copy| (copy.target.node, copy.target.site))
@@ -57,12 +58,14 @@ impl Sites {
         if kind == DependentKind::Claim {
             let prefix = records::object_key(volumes::PLURAL, namespace.unwrap_or_default(), "");
             let groups = catalog.shard_groups().into_iter();
-            let kept = groups.flat_map(|group| volumes::under(catalog, group, &prefix));
+            let kept = groups.flat_map(|group| {
+                volumes::under(catalog, &Prefix::new(Some(Home::Group(group)), &prefix))
+            });
             let shown = kept.filter(|one| is_shown_as_claim(&one.spec.volume));
             // These sites were silent when their application was deleted, and have its claims.
             let groups = catalog.shard_groups().into_iter();
             let silent = groups
-                .flat_map(|group| catalog.read_all::<Tombstone>(group, TOMBS))
+                .flat_map(|group| catalog.read_all(&records::tombstones().within(group)))
                 .filter(|(_, tomb, _)| namespace.is_none_or(|name| tomb.app.namespace == name))
                 .flat_map(|(_, tomb, _)| tomb.targets);
             let members = catalog.members();

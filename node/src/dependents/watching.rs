@@ -88,8 +88,8 @@ impl Mirror {
                             && derived::changes(change).iter().any(is_shown))
                 })
         };
-        let host = &self.sites.federation.catalog.host;
-        let mut rounds = host.watch(&[records::OBJECTS, "applications/"]);
+        let catalog = &self.sites.federation.catalog;
+        let mut rounds = catalog.watch(&[records::OBJECTS, "applications/"]);
         loop {
             // This look covers the changes that have waited.
             rounds = rounds.resubscribe();

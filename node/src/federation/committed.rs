@@ -6,11 +6,10 @@ use std::sync::Arc;
 use krake_access::identity::NodeApi;
 use krake_model::{GroupId, NodeId, Revision};
 use krake_spec::definitions::Definitions;
-use serde_json::Value;
 
 use super::sites::{CommittedSite, committed_site};
 use super::{Federation, metrics};
-use crate::kinds::{METRICS, PLACEMENT_DEFAULTS};
+use crate::kinds::{METRICS, PLACEMENT_DEFAULTS, views};
 use crate::{formats, level, records, restart};
 
 /// The beginnings of all keys that [`Committed`] is read from.
@@ -57,12 +56,12 @@ impl Committed {
 
 impl Federation {
     /// The Node objects, with the formats that members read which have never started.
-    pub(super) fn node_objects(&self) -> Vec<Value> {
-        let (level, own) = (level::of(&self.catalog), self.own.to_string());
-        let nodes = self.catalog.read_all::<Value>(GroupId::META, "nodes/");
-        let complete = |(_, mut node, _): (_, Value, _)| {
+    pub(super) fn node_objects(&self) -> Vec<views::Node> {
+        let (level, own) = (level::of(&self.catalog), Some(self.own));
+        let nodes = self.catalog.read_all(&records::objects("nodes", "").view());
+        let complete = |(_, mut node, _): (_, views::Node, _)| {
             // This node runs, and is about to write its formats.
-            if node["spec"]["node"] != own {
+            if node.spec.node != own {
                 formats::assume(&mut node, level);
             }
             node
@@ -71,29 +70,27 @@ impl Federation {
     }
 
     pub(super) fn committed(&self) -> Arc<Committed> {
-        let revision = self.catalog.host.revision(GroupId::META);
+        let revision = self.catalog.revision(GroupId::META);
         let mut known = self.sites.lock();
         if std::mem::replace(&mut known.0, revision) == revision {
             return Arc::clone(&known.1);
         }
         // The records may be newer than `sources`. Then they are read once more than needed.
-        let list = |prefix| self.catalog.host.list(GroupId::META, prefix).0;
+        let list = |prefix| self.catalog.list(GroupId::META, prefix);
         let sources = SOURCES.into_iter().flat_map(list);
         let sources = Vec::from_iter(sources.map(|(_, entry)| entry.modified));
         if sources.is_empty() || sources != known.1.sources {
             let sites = self
                 .catalog
-                .read_all::<Value>(GroupId::META, "sites/")
+                .read_all(&records::objects("sites", ""))
                 .into_iter()
                 .filter_map(|(_, object, _)| committed_site(&object))
                 .map(|site| site.with_gateways(&self.catalog))
                 .collect();
             let members = self.catalog.members();
             let nodes = self.node_objects();
-            let api_of = |node: &Value| {
-                let api = serde_json::from_value(node["spec"]["api"].clone()).ok()?;
-                Some((node["spec"]["site"].as_str()?.to_owned(), api))
-            };
+            let api_of =
+                |node: &views::Node| Some((node.spec.site.clone(), node.spec.api.clone()?));
             let committed = Committed {
                 sources,
                 apis: nodes.iter().filter_map(api_of).collect(),

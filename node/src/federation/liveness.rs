@@ -34,7 +34,7 @@ impl Federation {
             return opinions;
         }
         let committed = self.committed();
-        let status = self.catalog.host.status();
+        let status = self.catalog.status();
         let groups = status.borrow();
         let all = Catalog::all_groups(self.catalog.shards);
         let voters = all.iter().map(|group| Some(&groups.get(group)?.voters));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use krake_gossip::{Seen, View};
 use krake_model::metric::{MetricSpec, PlacementDefaultsSpec, built_in};
 use krake_model::report::{Reading, SiteReport, of_backend};
-use krake_model::{Genesis, GroupId, NodeId};
+use krake_model::{Genesis, NodeId};
 use krake_spec::definitions::{Definitions, Values};
 use krake_spec::outlook::Outlook;
 use serde::de::DeserializeOwned;
@@ -20,7 +20,7 @@ use crate::records;
 
 /// The defaults for applications of a federation whose operators have not changed them.
 pub fn founded_defaults(catalog: &Catalog, genesis: &Genesis) -> PlacementDefaultsSpec {
-    match catalog.read(GroupId::META, records::FOUNDING_DEFAULTS) {
+    match catalog.read(&records::founding_defaults()) {
         Some((defaults, _)) => defaults,
         None => PlacementDefaultsSpec::without_forecasts(genesis.weights.clone()),
     }
@@ -29,15 +29,15 @@ pub fn founded_defaults(catalog: &Catalog, genesis: &Genesis) -> PlacementDefaul
 /// Reads the metrics from the catalog. The founding record has those that no object defines.
 pub(super) fn definitions(catalog: &Catalog, genesis: &Genesis) -> Definitions {
     let mut specs = built_in(&genesis.metrics);
-    let objects = catalog.read_all::<Value>(GroupId::META, &format!("{METRICS}/"));
+    let objects = catalog.read_all(&records::objects(METRICS, ""));
     for (_, object, _) in objects {
         let name = object.pointer("/metadata/name").and_then(Value::as_str);
         if let (Some(name), Some(spec)) = (name, spec_of::<MetricSpec>(&object)) {
             specs.insert(name.to_owned(), spec);
         }
     }
-    let key = records::object_key(PLACEMENT_DEFAULTS, "", DEFAULTS_NAME);
-    let object = catalog.read::<Value>(GroupId::META, &key);
+    let key = records::object(PLACEMENT_DEFAULTS, "", DEFAULTS_NAME);
+    let object = catalog.read(&key);
     let defaults = object.and_then(|(object, _)| spec_of(&object));
     let defaults = defaults.unwrap_or_else(|| founded_defaults(catalog, genesis));
     Definitions::new(specs, defaults)

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use krake_gossip::{Seen, View};
+use krake_model::NodeId;
 use krake_model::decision::Target;
 use krake_model::real_names::RealNames;
-use krake_model::{GroupId, NodeId};
 use krake_placement::decide::SiteState;
 use krake_spec::place::Position;
 use krake_spec::site::{labels_of, position_of};
@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::metrics::Measured;
 use super::{NOT_ASKED, traffic};
 use crate::catalog::Catalog;
-use crate::kinds::{is_cordoned, is_draining};
+use crate::kinds::views;
 use crate::records::{self, GatewayRecord};
 
 /// The parts of a committed site that decisions use.
@@ -58,8 +58,7 @@ impl CommittedSite {
 
     pub(super) fn with_gateways(self, catalog: &Catalog) -> Self {
         let gateways = self.kinds.keys().filter_map(|backend| {
-            let (record, _) =
-                catalog.read(GroupId::META, &records::gateway_key(&self.node, backend))?;
+            let (record, _) = catalog.read(&records::gateway_key(&self.node, backend))?;
             Some((backend.clone(), record))
         });
         Self {
@@ -70,56 +69,37 @@ impl CommittedSite {
 }
 
 pub(super) fn committed_site(object: &Value) -> Option<CommittedSite> {
-    let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str);
-    let name = text("/metadata/name")?.to_owned();
-    let backends = object.pointer("/spec/backends").and_then(Value::as_object);
-    let backend_labels = backends.into_iter().flatten();
-    let backend_labels = backend_labels.filter_map(|(backend, record)| {
-        let labels = record.get("labels")?;
-        Some((
-            backend.clone(),
-            serde_json::from_value(labels.clone()).ok()?,
-        ))
-    });
-    let backend_labels = backend_labels.collect();
-    let patience = |(backend, record): (&String, &Value)| {
-        let time = humantime::parse_duration(record.get("lostAfter")?.as_str()?);
-        Some((backend.clone(), time.ok()?))
-    };
-    let lost_after = backends.into_iter().flatten().filter_map(patience);
-    let lost_after = lost_after.collect();
-    let kinds = backends
-        .into_iter()
-        .flatten()
-        .map(|(backend, record)| (backend.clone(), Arc::new(texts(record.get("kinds")))))
-        .collect();
-    let real_names = backends.into_iter().flatten();
-    let real_names = real_names.filter_map(|(backend, record)| {
-        let names = serde_json::from_value(record.get("realNames")?.clone());
-        Some((backend.clone(), Arc::new(names.ok()?)))
-    });
+    let views::Site { metadata, spec } = views::of(object);
     // All backends of a site have the same namespaces.
-    let home_for = backends.and_then(|backends| backends.values().next()?.get("homeFor"));
+    let home_for = spec
+        .backends
+        .values()
+        .next()
+        .and_then(|one| one.home_for.clone());
     Some(CommittedSite {
-        kinds,
-        real_names: real_names.collect(),
-        backend_labels,
-        lost_after,
-        home_for: home_for.map(|namespaces| Arc::new(texts(Some(namespaces)))),
+        kinds: of_each(&spec, |one| Some(Arc::new(one.kinds.clone()))),
+        real_names: of_each(&spec, |one| one.real_names.clone().map(Arc::new)),
+        backend_labels: of_each(&spec, |one| Some(one.labels.clone())),
+        lost_after: of_each(&spec, |one| humantime::parse_duration(&one.lost_after).ok()),
+        home_for: home_for.map(Arc::new),
         position: position_of(object),
         gateways: BTreeMap::new(),
-        name,
-        node: text("/spec/node")?.parse().ok()?,
+        node: spec.node?,
         labels: labels_of(object),
-        cordoned: is_cordoned(object),
-        draining: is_draining(object),
-        leaving: object.pointer("/metadata/deletionTimestamp").is_some(),
+        cordoned: spec.is_cordoned(),
+        draining: spec.draining,
+        leaving: metadata.is_deleted(),
+        name: metadata.name,
     })
 }
 
-fn texts(list: Option<&Value>) -> BTreeSet<String> {
-    let list = list.and_then(Value::as_array).into_iter().flatten();
-    list.filter_map(|text| text.as_str().map(ToOwned::to_owned))
+/// A value for each backend that has one.
+fn of_each<T>(
+    spec: &views::SiteSpec,
+    value: impl Fn(&views::Backend) -> Option<T>,
+) -> BTreeMap<String, T> {
+    let all = spec.backends.iter();
+    all.filter_map(|(name, one)| Some((name.clone(), value(one)?)))
         .collect()
 }
 

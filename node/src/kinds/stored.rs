@@ -39,12 +39,6 @@ pub fn keeps_volumes(application: &Value) -> bool {
     application["metadata"]["annotations"][KEEP_VOLUMES] == "true"
 }
 
-/// The Jobs that the user of an application wants to start at once.
-pub fn start_now(application: &Value) -> String {
-    let asked = application["metadata"]["annotations"][krake_model::jobs::START_NOW].as_str();
-    asked.unwrap_or_default().to_owned()
-}
-
 /// Reads the spec of a stored application. A node of another version may have accepted fields or
 /// values that this one does not know: these are left out, and the first of them is returned.
 pub fn spec_of(application: &Value) -> (ApplicationSpec, Option<FieldError>) {

@@ -14,10 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use itertools::Itertools as _;
-use krake_consensus::{Command, Entry, Expect, Operation, ProposeError};
+use krake_consensus::{Entry, Expect, Operation, ProposeError};
 use krake_model::application::CopyRole;
 use krake_model::decision::Target;
 use krake_model::{AppKey, GroupId, Member, NodeId, Revision};
+use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::{Fate, fate_at};
 use serde_json::Value;
 use tracing::{debug, info, warn};
@@ -27,10 +28,9 @@ use crate::clock::now;
 use crate::federation::Federation;
 use crate::kinds::{FORCED, MEMBER_FINALIZER};
 use crate::level::Feature;
-use crate::records::{self, Assigned, Departure, Leaving, Tombstone};
+use crate::records::{self, Assigned, Departure, Leaving};
 use crate::rpc::client::ask;
 use crate::rpc::{Reply, Request};
-use krake_owner::world::{Liveness, World as _};
 
 /// How often the leaving sites are checked.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -143,7 +143,7 @@ pub async fn let_go(federation: Federation) {
         tokio::time::sleep(pause).await;
         pause = INTERVAL;
         let mut leaving = federation.leaving();
-        if !federation.catalog.host.leads(GroupId::META) {
+        if !federation.catalog.leads(GroupId::META) {
             leaving.clear();
         }
         let begun = Instant::now();
@@ -170,8 +170,8 @@ struct Leaver {
 
 impl Leaver {
     fn read(catalog: &Catalog, member: Member) -> Option<Self> {
-        let key = records::object_key("sites", "", &member.site.name);
-        let (site, entry) = catalog.read(GroupId::META, &key)?;
+        let key = records::object("sites", "", &member.site.name);
+        let (site, entry) = catalog.read(&key)?;
         Some(Self {
             member,
             site,
@@ -193,7 +193,7 @@ async fn look(federation: &Federation, since: &BTreeMap<NodeId, Instant>) -> any
     }
     // This barrier comes after the question who knows of it: a leader that knew has given the
     // member no vote since.
-    let fresh = catalog.host.read_barrier(&groups, PATIENCE).await;
+    let fresh = catalog.catch_up(&groups).await;
     let leaving = federation.leaving();
     let members = catalog.members();
     let count = members.len();
@@ -277,19 +277,13 @@ fn called_off(leaver: &Leaver) -> Vec<Operation> {
             records::write(&site),
             Expect::Revision(leaver.entry.modified),
         ),
-        Operation::Delete {
-            key: records::leaving_key(&leaver.member.node),
-            expect: Expect::Any,
-        },
+        records::leaving_key(&leaver.member.node).delete(Expect::Any),
     ]
 }
 
 async fn call_off(catalog: &Catalog, leaver: &Leaver) -> anyhow::Result<()> {
-    let command = Command::new(called_off(leaver));
-    catalog
-        .host
-        .propose(GroupId::META, command, PATIENCE)
-        .await?;
+    let command = called_off(leaver);
+    catalog.propose(GroupId::META, command).await?;
     warn!(
         site = leaver.member.site.name,
         "every site was to leave: this one stays, for the federation would be lost with it"
@@ -303,9 +297,8 @@ async fn call_off(catalog: &Catalog, leaver: &Leaver) -> anyhow::Result<()> {
 /// # Errors
 /// When the meta group has no majority.
 pub async fn keep(catalog: &Catalog, name: &str) -> anyhow::Result<Option<Revision>> {
-    let host = &catalog.host;
     loop {
-        host.read_barrier(&[GroupId::META], PATIENCE).await?;
+        catalog.catch_up(&[GroupId::META]).await?;
         let mut members = catalog.members().into_iter();
         let member = members.find(|member| member.site.name == name);
         let Some(leaver) = member.and_then(|member| Leaver::read(catalog, member)) else {
@@ -315,7 +308,7 @@ pub async fn keep(catalog: &Catalog, name: &str) -> anyhow::Result<Option<Revisi
             return Ok(Some(leaver.entry.modified));
         }
         let command = crate::audit::command(called_off(&leaver), name);
-        match host.propose(GroupId::META, command, PATIENCE).await {
+        match catalog.propose(GroupId::META, command).await {
             // The site was changed or removed meanwhile: read it again.
             Err(ProposeError::Conflict { .. }) => {}
             committed => {
@@ -334,7 +327,7 @@ pub async fn keep(catalog: &Catalog, name: &str) -> anyhow::Result<Option<Revisi
 async fn unaware_of(federation: &Federation, node: &NodeId) -> Vec<String> {
     let moment = federation.moment();
     let (members, read_only) = (federation.catalog.members(), federation.read_only());
-    let groups = federation.catalog.host.status().borrow().clone();
+    let groups = federation.catalog.status().borrow().clone();
     let votes = |replica| groups.values().any(|group| group.voters.contains(&replica));
     let asked = members.iter().filter(|member| {
         let is_lost = || moment.liveness(&member.node, federation.lost_after) == Liveness::Lost;
@@ -364,7 +357,7 @@ async fn rest(federation: &Federation, leaver: &Leaver) -> anyhow::Result<Rest> 
     let looking = tokio::task::spawn_blocking(move || copies_at(&own, &node, &silent));
     let copies = looking.await?;
     let replica = leaver.member.replica;
-    let status = federation.catalog.host.status().borrow().clone();
+    let status = federation.catalog.status().borrow().clone();
     let groups = Catalog::all_groups(federation.catalog.shards);
     if let Some(missing) = groups.iter().find(|group| !status.contains_key(group)) {
         anyhow::bail!("this node does not know the voters of {missing} yet");
@@ -392,7 +385,7 @@ async fn rest(federation: &Federation, leaver: &Leaver) -> anyhow::Result<Rest> 
 /// Whether an application stays behind with its data when a site leaves. One that its user is
 /// moving away or deleting does not.
 fn stays_with_data(catalog: &Catalog, app: &AppKey, site: &str) -> bool {
-    let object = catalog.read::<Value>(catalog.group_of(app), &records::app_key(app));
+    let object = catalog.read(&records::app_key(app));
     object.is_some_and(|(app, _)| {
         let pin = &app["spec"]["placement"]["pin"];
         let is_sent_away = pin["volumes"].is_string() && pin["site"] != site;
@@ -419,7 +412,7 @@ fn copies_at(federation: &Federation, node: &NodeId, silent: &[Target]) -> Copie
         }
     };
     for group in catalog.shard_groups() {
-        for (_, assign, _) in catalog.read_all::<Assigned>(group, records::ASSIGN) {
+        for (_, assign, _) in catalog.read_all(&records::assignments().within(group)) {
             for copy in &assign.copies {
                 let is_own = copy.target.node == *node && copy.role == CopyRole::Active;
                 if is_own && !hands_over && stays_with_data(catalog, &assign.app, &copy.target.site)
@@ -452,7 +445,7 @@ fn copies_at(federation: &Federation, node: &NodeId, silent: &[Target]) -> Copie
                 take(&assign.app, target, false);
             }
         }
-        for (_, tomb, _) in catalog.read_all::<Tombstone>(group, records::TOMBS) {
+        for (_, tomb, _) in catalog.read_all(&records::tombstones().within(group)) {
             for target in &tomb.targets {
                 take(&tomb.app, target, true);
             }
@@ -471,7 +464,7 @@ async fn tell(
 ) -> anyhow::Result<()> {
     let key = records::leaving_key(&leaver.member.node);
     let news = Leaving { waits, gives_votes };
-    let known = catalog.read::<Leaving>(GroupId::META, &key);
+    let known = catalog.read(&key);
     if known.is_some_and(|(known, _)| known == news) {
         return Ok(());
     }
@@ -485,13 +478,9 @@ async fn tell(
             key: records::object_key("sites", "", &leaver.member.site.name),
             expect: Expect::Revision(leaver.entry.modified),
         },
-        put(key, records::write(&news), Expect::Any),
+        key.put(&news, Expect::Any),
     ];
-    let command = Command::new(operations);
-    catalog
-        .host
-        .propose(GroupId::META, command, PATIENCE)
-        .await?;
+    catalog.propose(GroupId::META, operations).await?;
     Ok(())
 }
 
@@ -503,24 +492,15 @@ async fn remove(catalog: &Catalog, leaver: &Leaver) -> anyhow::Result<()> {
         left_at: now(),
         forced: leaver.forced(),
     };
-    let delete = |key: String, expect| Operation::Delete { key, expect };
     let unchanged = Expect::Revision(leaver.entry.modified);
     let operations = vec![
-        delete(records::object_key("sites", "", name), unchanged),
-        delete(records::object_key("nodes", "", name), Expect::Any),
-        delete(records::member_key(&member.node), Expect::Any),
-        delete(records::leaving_key(&member.node), Expect::Any),
-        put(
-            records::departed_key(&member.node),
-            records::write(&departure),
-            Expect::Any,
-        ),
+        records::object("sites", "", name).delete(unchanged),
+        records::object("nodes", "", name).delete(Expect::Any),
+        records::member_key(&member.node).delete(Expect::Any),
+        records::leaving_key(&member.node).delete(Expect::Any),
+        records::departed_key(&member.node).put(&departure, Expect::Any),
     ];
-    let command = Command::new(operations);
-    catalog
-        .host
-        .propose(GroupId::META, command, PATIENCE)
-        .await?;
+    catalog.propose(GroupId::META, operations).await?;
     info!(site = name, node = %member.node, forced = departure.forced, "a site left the federation");
     Ok(())
 }
@@ -630,11 +610,11 @@ mod tests {
                 records::assign_key(&assign.app),
                 catalog.group_of(&assign.app),
             );
-            let record = put(key, records::write(&assign), Expect::Absent);
-            let command = Command::new(vec![record]);
-            let written = catalog.host.propose(group, command, PATIENCE).await;
+            let record = key.put(&assign, Expect::Absent);
+            let command = vec![record];
+            let written = catalog.propose(group, command).await;
             written.unwrap();
-            catalog.host.read_barrier(&[group], PATIENCE).await.unwrap();
+            catalog.catch_up(&[group]).await.unwrap();
         }
         for (silent, is_silent) in [(own, true), (other, false)] {
             let expected = Copies {
@@ -740,6 +720,6 @@ mod tests {
             .remove("annotations");
         assert_eq!(annotations, Some(json!({"example.org/rack": "7"})));
         assert_eq!(after, before);
-        assert_eq!(*noted, records::leaving_key(&leaver.member.node));
+        assert_eq!(**noted, *records::leaving_key(&leaver.member.node));
     }
 }

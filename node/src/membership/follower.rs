@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use krake_consensus::{Batch, MemberInfo};
+use krake_consensus::{Batch, Host, MemberInfo};
 use krake_model::{GroupId, Member, NodeId};
-use serde_json::Value;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
@@ -17,7 +16,7 @@ use super::voters::{Presence, infos};
 use super::{located, peers};
 use crate::datadir::{DataDir, Membership};
 use crate::federation::Federation;
-use crate::kinds::is_cordoned;
+use crate::kinds::views;
 use crate::records::{self, Departure};
 use crate::rpc::client::ask;
 use crate::rpc::{Reply, Request};
@@ -58,6 +57,7 @@ fn news(known: &[Member], mut told: Vec<Member>) -> Vec<Member> {
 #[derive(Debug)]
 pub struct Follower {
     federation: Federation,
+    host: Host,
     data: Arc<DataDir>,
     membership: Membership,
     /// Addresses by site name from the configuration (`peers.contacts`).
@@ -74,12 +74,14 @@ impl Follower {
     /// Makes a follower. It begins with the members that were known when the node stopped.
     pub async fn start(
         federation: Federation,
+        host: Host,
         data: Arc<DataDir>,
         membership: Membership,
         contacts: BTreeMap<String, String>,
     ) -> Self {
         let mut follower = Self {
             federation,
+            host,
             data,
             membership,
             contacts,
@@ -141,15 +143,15 @@ impl Follower {
                 ..member
             }
         });
-        federation.catalog.host.set_members(infos).await;
+        self.host.set_members(infos).await;
         *federation.giving_votes.lock() = giving;
     }
 
     /// Follows until this node has left or the program ends. The members are stored in the data
     /// directory for the next start.
     pub async fn run(mut self) {
-        let host = self.federation.catalog.host.clone();
-        let mut batches = host.watch(&[
+        let catalog = self.federation.catalog.clone();
+        let mut batches = catalog.watch(&[
             "sites/",
             records::MEMBERS,
             records::LEAVING,
@@ -220,11 +222,11 @@ impl Follower {
     /// Hands over leadership while this site is cordoned, drained or leaving: its node may stop
     /// soon.
     async fn follow_site(&mut self) {
-        let key = format!("sites/{}", self.federation.site);
-        let site = self.federation.catalog.read::<Value>(GroupId::META, &key);
-        let Some((site, _)) = site else { return };
-        let leaves = site.pointer("/metadata/deletionTimestamp").is_some();
-        let cordoned = is_cordoned(&site);
+        let key = records::object("sites", "", &self.federation.site).view::<views::Site>();
+        let Some((site, _)) = self.federation.catalog.read(&key) else {
+            return;
+        };
+        let (leaves, cordoned) = (site.metadata.is_deleted(), site.spec.is_cordoned());
         let reluctant = cordoned || leaves;
         if reluctant != self.reluctant {
             self.reluctant = reluctant;
@@ -232,7 +234,7 @@ impl Follower {
                 cordoned,
                 leaves, "a site that is cordoned or leaves leads nothing that another one can lead"
             );
-            self.federation.catalog.host.set_reluctant(reluctant).await;
+            self.host.set_reluctant(reluctant).await;
         }
     }
 
@@ -278,7 +280,7 @@ impl Follower {
     /// that this node knows is missing in it.
     fn has_meta(&self) -> bool {
         let catalog = &self.federation.catalog;
-        let status = catalog.host.status();
+        let status = catalog.status();
         let led = status
             .borrow()
             .get(&GroupId::META)
@@ -293,11 +295,11 @@ impl Follower {
     /// A node that missed a restore comes back with old replica ids, and with promises to others
     /// that the restored catalog does not have. The two must not work together.
     fn shares_history(&self, asked: NodeId, told: Option<u32>) -> bool {
-        let host = &self.federation.catalog.host;
-        let Some(told) = told.filter(|_| host.check_here(&[GroupId::META]).is_ok()) else {
+        let catalog = &self.federation.catalog;
+        let Some(told) = told.filter(|_| catalog.check_here(&[GroupId::META]).is_ok()) else {
             return true;
         };
-        let own = host.incarnation(GroupId::META);
+        let own = catalog.incarnation(GroupId::META);
         if told == own {
             return true;
         }
@@ -309,7 +311,8 @@ impl Follower {
                 site,
                 "a site runs with a catalog from before the federation was restored: stop its node, and run `krake-node rejoin` there"
             );
-        } else if host
+        } else if self
+            .host
             .vacant_for(GroupId::META)
             .is_none_or(|time| time < OUTDATED_AFTER)
         {

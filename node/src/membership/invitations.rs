@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use krake_consensus::{Command, Expect, Operation, ProposeError};
+use krake_consensus::{Expect, Operation, ProposeError};
+use krake_model::ids::is_dns_label;
 use krake_model::member::{SignedInvitation, join_proof_bytes};
 use krake_model::{GroupId, Invitation, Member, NodeId, Revision, Timestamp};
 use tracing::info;
 
 use super::objects;
 use super::replacement::replace_replica;
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, put};
 use crate::clock::now;
 use crate::datadir::Identity;
 use crate::federation::Federation;
 use crate::level;
 use crate::records::{self, TokenRecord, TokenState};
 use crate::rpc::{JoinReply, JoinRequest, Reply, accepted_until};
-use krake_model::ids::is_dns_label;
 
 /// Attempts to write one admission. An attempt fails when another node is admitted at that moment.
 const ATTEMPTS_MAX: usize = 20;
@@ -87,8 +87,7 @@ async fn try_admit(
     }
     check_site(request, None)?;
     catalog
-        .host
-        .read_barrier(&[GroupId::META], PATIENCE)
+        .catch_up(&[GroupId::META])
         .await
         .map_err(|error| ("krake::unavailable", error.to_string()))?;
     for _ in 0..ATTEMPTS_MAX {
@@ -108,7 +107,7 @@ fn check_new(
     request: &JoinRequest,
     site_key: &str,
 ) -> Result<(), JoinError> {
-    let is_there = |key: &str| federation.catalog.host.get(GroupId::META, key).is_some();
+    let is_there = |key: &str| federation.catalog.get(GroupId::META, key).is_some();
     if is_there(&records::departed_key(&request.node)) {
         return Err((
             "krake::left",
@@ -131,7 +130,7 @@ fn check_new(
 /// Refuses a program that does not know the level. Returns the check that the level has not
 /// changed.
 fn check_level(catalog: &Catalog, knows: u32) -> Result<Operation, JoinError> {
-    let found = catalog.read::<u32>(GroupId::META, level::KEY);
+    let found = catalog.read(&level::key());
     if let Some((level, _)) = found.as_ref().filter(|(level, _)| *level > knows) {
         let message = format!(
             "the federation has level {level}, and this krake-node is too old for it; install the version that its members run"
@@ -158,7 +157,7 @@ async fn admit_once(
     let meta = GroupId::META;
     let same_level = check_level(catalog, knows)?;
     let key = records::token_key(&invitation.id);
-    let Some((token, token_entry)) = catalog.read::<TokenRecord>(meta, &key) else {
+    let Some((token, token_entry)) = catalog.read(&key) else {
         return Err((
             "krake::token-unknown",
             "the token is not known here; ask for a new one (krakectl token create)".to_owned(),
@@ -170,7 +169,7 @@ async fn admit_once(
     if !is_users {
         check_token(&token)?;
     }
-    let known = catalog.read::<Member>(meta, &records::member_key(&request.node));
+    let known = catalog.read(&records::member_key(&request.node));
     if let Some((member, _)) = known {
         check_same(&member, request)?;
         // The node did not get the answer, or lost its files afterwards. Only a node without files
@@ -184,7 +183,7 @@ async fn admit_once(
     }
     let site_key = records::object_key("sites", "", &request.site.name);
     check_new(federation, request, &site_key)?;
-    let Some((replica, replica_entry)) = catalog.read::<u64>(meta, records::NEXT_REPLICA) else {
+    let Some((replica, replica_entry)) = catalog.read(&records::next_replica()) else {
         return Err((
             "krake::internal",
             "the replica counter is missing".to_owned(),
@@ -205,21 +204,9 @@ async fn admit_once(
     let (site, node) = objects(&member);
     let operations = vec![
         same_level,
-        put(
-            key,
-            records::write(&used),
-            Expect::Revision(token_entry.modified),
-        ),
-        put(
-            records::NEXT_REPLICA,
-            records::write(&(replica + 1)),
-            Expect::Revision(replica_entry.modified),
-        ),
-        put(
-            records::member_key(&request.node),
-            records::write(&member),
-            Expect::Absent,
-        ),
+        key.put(&used, Expect::Revision(token_entry.modified)),
+        records::next_replica().put(&(replica + 1), Expect::Revision(replica_entry.modified)),
+        records::member_key(&request.node).put(&member, Expect::Absent),
         put(site_key, records::write(&site), Expect::Absent),
         put(
             format!("nodes/{}", member.site.name),
@@ -227,19 +214,15 @@ async fn admit_once(
             Expect::Absent,
         ),
     ];
-    match catalog
-        .host
-        .propose(meta, Command::new(operations), PATIENCE)
-        .await
-    {
+    match catalog.propose(meta, operations).await {
         Ok(_) => {
             info!(site = member.site.name, node = %member.node, "a node was admitted");
             // After this barrier, this node's own replica has the new member, too.
-            let _ = catalog.host.read_barrier(&[meta], PATIENCE).await;
+            let _ = catalog.catch_up(&[meta]).await;
             Ok(Some(admitted(federation, replica)?))
         }
         Err(ProposeError::Conflict { .. }) => {
-            let _ = catalog.host.read_barrier(&[meta], PATIENCE).await;
+            let _ = catalog.catch_up(&[meta]).await;
             Ok(None)
         }
         Err(error) => Err(("krake::unavailable", error.to_string())),
@@ -279,7 +262,7 @@ pub(super) fn require_open(
     signed: &SignedInvitation,
 ) -> Result<(), String> {
     let key = records::token_key(&signed.open().map_err(|error| error.to_string())?.id);
-    let token = federation.catalog.read(GroupId::META, &key);
+    let token = federation.catalog.read(&key);
     check_token(&token.ok_or("the token is not known here")?.0).map_err(|(_, why)| why)
 }
 
@@ -353,8 +336,8 @@ pub async fn invite(
     let expires_at = now().plus_millis(i64::try_from(lifetime.as_millis()).unwrap_or(i64::MAX));
     // A node that has just started may not have the members yet, and a token without their
     // addresses is of no use.
-    let host = &federation.catalog.host;
-    host.read_barrier(&[GroupId::META], PATIENCE).await?;
+    let catalog = &federation.catalog;
+    catalog.catch_up(&[GroupId::META]).await?;
     let mut members = federation.catalog.members();
     // If this node can only dial out, those that it reaches directly can be dialled.
     let network = &federation.network;
@@ -392,13 +375,9 @@ pub async fn invite(
         state: TokenState::Open,
         used_by: None,
     };
-    let operations = vec![put(
-        records::token_key(&id),
-        records::write(&record),
-        Expect::Absent,
-    )];
+    let operations = vec![records::token_key(&id).put(&record, Expect::Absent)];
     let command = crate::audit::command(operations, &hex::encode(id));
-    let committed = host.propose(GroupId::META, command, PATIENCE).await?;
+    let committed = catalog.propose(GroupId::META, command).await?;
     let (token, id) = (signed.to_string(), hex::encode(id));
     Ok((token, id, expires_at, committed.revision))
 }

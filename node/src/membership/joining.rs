@@ -122,18 +122,10 @@ pub async fn init(config: &Config) -> anyhow::Result<Founded> {
             records::write(&json!(hex::encode(&encoded))),
             Expect::Absent,
         ),
-        put(
-            records::NEXT_REPLICA,
-            records::write(&2_u64),
-            Expect::Absent,
-        ),
+        records::next_replica().put(&2_u64, Expect::Absent),
         token_record,
-        put(level::KEY, records::write(&level::NEWEST), Expect::Absent),
-        put(
-            records::member_key(&own.node),
-            records::write(&own),
-            Expect::Absent,
-        ),
+        level::key().put(&level::NEWEST, Expect::Absent),
+        records::member_key(&own.node).put(&own, Expect::Absent),
         put(
             format!("sites/{}", own.site.name),
             records::write(&site),

@@ -7,16 +7,15 @@ use anyhow::{Context, bail};
 use krake_access::identity::NodeApi;
 use krake_config::drivers::Driver;
 use krake_config::{BackendConfig, Config};
-use krake_consensus::{Command, Expect};
+use krake_consensus::Expect;
 use krake_driver::Inventory;
+use krake_model::GroupId;
 use krake_model::real_names::RealNames;
-use krake_model::{GroupId, Member};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::objects;
-use crate::catalog::{PATIENCE, put};
 use crate::federation::Federation;
 use crate::formats::READS;
 use crate::kinds::DECIDED;
@@ -40,12 +39,7 @@ pub async fn publish(
     loop {
         changes.mark_unchanged();
         let served = agent.served();
-        if catalog
-            .host
-            .read_barrier(&[GroupId::META], PATIENCE)
-            .await
-            .is_ok()
-        {
+        if catalog.catch_up(&[GroupId::META]).await.is_ok() {
             let marked = *level.borrow_and_update();
             match try_publish(&federation, &config, &served, &api, marked).await {
                 Ok(()) => tokio::select! {
@@ -73,7 +67,7 @@ async fn try_publish(
     let catalog = &federation.catalog;
     let key = records::member_key(&federation.own);
     let (mut own, entry) = catalog
-        .read::<Member>(meta, &key)
+        .read(&key)
         .context("this node is not in the list of members")?;
     let site = config.site_record();
     if own.site.name != site.name {
@@ -89,12 +83,12 @@ async fn try_publish(
         own.site = site;
         own.addresses = addresses;
         let expect = Expect::Revision(entry.modified);
-        operations.push(put(key, records::write(&own), expect));
+        operations.push(key.put(&own, expect));
     }
     let (new_site, new_node) = objects(&own);
     for (plural, new) in [("sites", new_site), ("nodes", new_node)] {
-        let key = format!("{plural}/{}", own.site.name);
-        let Some((mut object, entry)) = catalog.read::<Value>(meta, &key) else {
+        let key = records::object(plural, "", &own.site.name);
+        let Some((mut object, entry)) = catalog.read(&key) else {
             continue;
         };
         let mut spec = new["spec"].clone();
@@ -117,15 +111,12 @@ async fn try_publish(
         let generation = object["metadata"]["generation"].as_u64().unwrap_or(0);
         object["metadata"]["generation"] = json!(generation + 1);
         let expect = Expect::Revision(entry.modified);
-        operations.push(put(key, records::write(&object), expect));
+        operations.push(key.put(&object, expect));
     }
     if operations.is_empty() {
         return Ok(());
     }
-    catalog
-        .host
-        .propose(meta, Command::new(operations), PATIENCE)
-        .await?;
+    catalog.propose(meta, operations).await?;
     info!("the federation knows this site's new configuration");
     Ok(())
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use krake_consensus::{Command, Expect, ProposeError};
 use krake_model::{GroupId, Member, NodeId};
-use serde_json::{Value, json};
+use serde_json::json;
 use tracing::info;
 
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, PATIENCE};
 use crate::records::{self, NO_REPLICA};
 use crate::rpc::Reply;
 
@@ -38,13 +38,13 @@ pub(super) async fn replace_replica(
 ) -> Result<Reply, String> {
     let meta = GroupId::META;
     let fresh = || async {
-        let barrier = catalog.host.read_barrier(&[meta], PATIENCE).await;
+        let barrier = catalog.catch_up(&[meta]).await;
         barrier.map_err(|error| error.to_string())
     };
     fresh().await?;
     for _ in 0..ATTEMPTS_MAX {
         let key = records::member_key(&node);
-        let Some((member, entry)) = catalog.read::<Member>(meta, &key) else {
+        let Some((member, entry)) = catalog.read(&key) else {
             return Err("this node is not a member; join with a token".to_owned());
         };
         let known = member.replica;
@@ -61,33 +61,20 @@ pub(super) async fn replace_replica(
                 "{group}, and maybe others, cannot decide without the replica that this node lost. If another site has just rejoined, try again when it votes everywhere (krakectl consensus status). Otherwise put its files back; if they are lost or damaged, stop the node that says this, save its catalog with krake-node backup, restore that with krake-node restore, and then run krake-node rejoin on the others"
             ));
         }
-        let Some((replica, counter)) = catalog.read::<u64>(meta, records::NEXT_REPLICA) else {
+        let Some((replica, counter)) = catalog.read(&records::next_replica()) else {
             return Err("the replica counter is missing".to_owned());
         };
         let member = Member { replica, ..member };
         let mut operations = vec![
-            put(
-                records::NEXT_REPLICA,
-                records::write(&(replica + 1)),
-                Expect::Revision(counter.modified),
-            ),
-            put(
-                key,
-                records::write(&member),
-                Expect::Revision(entry.modified),
-            ),
+            records::next_replica().put(&(replica + 1), Expect::Revision(counter.modified)),
+            key.put(&member, Expect::Revision(entry.modified)),
         ];
-        let node_key = format!("nodes/{}", member.site.name);
-        if let Some((mut object, entry)) = catalog.read::<Value>(meta, &node_key) {
+        let node_key = records::object("nodes", "", &member.site.name);
+        if let Some((mut object, entry)) = catalog.read(&node_key) {
             object["spec"]["replica"] = json!(replica);
-            operations.push(put(
-                node_key,
-                records::write(&object),
-                Expect::Revision(entry.modified),
-            ));
+            operations.push(node_key.put(&object, Expect::Revision(entry.modified)));
         }
-        let command = Command::new(operations);
-        match catalog.host.propose(meta, command, PATIENCE).await {
+        match catalog.propose(meta, operations).await {
             Ok(_) => {
                 info!(site = member.site.name, %node, replica, "a member that lost its catalog was admitted again");
                 fresh().await?;
@@ -103,7 +90,7 @@ pub(super) async fn replace_replica(
 
 /// A group whose voters this node does not know yet.
 fn unknown_here(catalog: &Catalog) -> Option<GroupId> {
-    let status = catalog.host.status();
+    let status = catalog.status();
     let groups = status.borrow();
     let mut all = Catalog::all_groups(catalog.shards).into_iter();
     all.find(|group| {
@@ -120,7 +107,7 @@ async fn in_need_of(catalog: &Catalog, replica: u64) -> Option<GroupId> {
     // problem: this node then knows the newest voters, or nearly so.
     let fresh = groups.iter().map(|group| {
         let group = std::slice::from_ref(group);
-        catalog.host.read_barrier(group, FRESH_WITHIN)
+        catalog.catch_up_within(group, FRESH_WITHIN)
     });
     futures::future::join_all(fresh).await;
     needy(catalog, replica)
@@ -129,7 +116,7 @@ async fn in_need_of(catalog: &Catalog, replica: u64) -> Option<GroupId> {
 fn needy(catalog: &Catalog, replica: u64) -> Option<GroupId> {
     let members = catalog.members();
     let members: BTreeSet<u64> = members.iter().map(|member| member.replica).collect();
-    let status = catalog.host.status();
+    let status = catalog.status();
     let groups = status.borrow();
     let needy = groups.values().find(|group| {
         let others = group.voters.iter().filter(|id| **id != replica);
@@ -175,15 +162,15 @@ mod tests {
         host.bootstrap(vec![GroupId::META]).await.unwrap();
         let record = |member: &Member| {
             let key = records::member_key(&member.node);
-            put(key, records::write(member), Expect::Absent)
+            key.put(member, Expect::Absent)
         };
-        let counter = put(records::NEXT_REPLICA, records::write(&next), Expect::Absent);
+        let counter = records::next_replica().put(&next, Expect::Absent);
         let operations = members.iter().map(record).chain([counter]).collect();
         let command = Command::new(operations);
         host.propose(GroupId::META, command, PATIENCE)
             .await
             .unwrap();
-        Catalog { host, shards: 0 }
+        Catalog::new(host, 0)
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -213,6 +200,6 @@ mod tests {
         assert_eq!(replicas, [1, 5, 6]);
         // Without this replica the group would have no majority.
         assert!(ask(0, Some(1)).await.unwrap_err().contains("backup"));
-        catalog.host.stop().await;
+        catalog.stop().await;
     }
 }

@@ -22,10 +22,10 @@ const WITNESSES: usize = 2;
 /// Answers a node that asks whether it left.
 pub fn reply(catalog: &Catalog, from: NodeId) -> JoinReply {
     let key = records::departed_key(&from);
-    if let Some((departure, _)) = catalog.read::<Departure>(GroupId::META, &key) {
+    if let Some((departure, _)) = catalog.read(&key) {
         return JoinReply::Left(departure);
     }
-    let member = catalog.host.get(GroupId::META, &records::member_key(&from));
+    let member = catalog.get(GroupId::META, &records::member_key(&from));
     match member {
         Some(_) => JoinReply::NotLeft,
         None => JoinReply::Unknown,

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_consensus::{Command, Expect, Operation};
+use krake_consensus::{Expect, Operation};
 use krake_model::{GroupId, Member};
-use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, PATIENCE};
 use crate::datadir::DataDir;
 use crate::federation::Federation;
-use crate::level::{Feature, KEY, NEWEST, of};
+use crate::kinds::views;
+use crate::level::{self, Feature, NEWEST, of};
 use crate::rpc::client::ask;
 use crate::rpc::{Reply, Request};
 use crate::{formats, records};
@@ -58,12 +58,11 @@ pub async fn finish(federation: &Federation) -> Result<u32, Unfinished> {
     let (catalog, meta) = (&federation.catalog, GroupId::META);
     let unavailable = |error: &dyn std::error::Error| Unfinished::Unavailable(error.to_string());
     catalog
-        .host
-        .read_barrier(&[meta], PATIENCE)
+        .catch_up(&[meta])
         .await
         .map_err(|error| unavailable(&error))?;
     // Read before the members: a node that joins meanwhile changes this record.
-    let joined = catalog.host.get(meta, records::NEXT_REPLICA);
+    let joined = catalog.get(meta, records::NEXT_REPLICA);
     let before = of(catalog);
     if before < NEWEST {
         check_members(federation, before).await?;
@@ -72,19 +71,19 @@ pub async fn finish(federation: &Federation) -> Result<u32, Unfinished> {
             key: records::NEXT_REPLICA.to_owned(),
             expect,
         };
-        let command = Command::new(vec![check, put(KEY, records::write(&NEWEST), Expect::Any)]);
+        let command = vec![check, level::key().put(&NEWEST, Expect::Any)];
         catalog
-            .host
-            .propose(meta, command, PATIENCE)
+            .propose(meta, command)
             .await
             .map_err(|error| unavailable(&error))?;
         info!(level = NEWEST, "the level of the federation was raised");
     }
     let deadline = Instant::now() + PATIENCE;
     loop {
-        let nodes = catalog.read_all::<Value>(meta, "nodes/").into_iter();
-        let behind =
-            nodes.filter(|(_, node, _)| node["spec"]["level"].as_u64() < Some(NEWEST.into()));
+        let nodes = catalog
+            .read_all(&records::objects("nodes", "").view::<views::Node>())
+            .into_iter();
+        let behind = nodes.filter(|(_, node, _)| node.spec.level < NEWEST);
         let behind: Vec<String> = behind
             .map(|(key, ..)| records::object_names(&key).1)
             .collect();

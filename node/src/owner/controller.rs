@@ -23,7 +23,7 @@ use super::news::{News, Silence};
 use super::writes::write_tombstone;
 use crate::clock::steady_now;
 use crate::federation::Federation;
-use crate::records::{self, CopyReport, ReportedState, Tombstone, app_of_key};
+use crate::records::{self, CopyReport, ReportedState, app_of_key};
 use crate::tasks::Tasks;
 use crate::{volumes, work_queue};
 
@@ -111,7 +111,7 @@ impl Owner {
     /// Whether this node owns an application.
     pub fn owns(&self, app: &AppKey) -> bool {
         let catalog = &self.inner.federation.catalog;
-        catalog.host.leads(catalog.group_of(app))
+        catalog.leads(catalog.group_of(app))
     }
 
     /// The number of applications that this node owns.
@@ -139,7 +139,7 @@ impl Owner {
     }
 
     async fn follow_catalog(self) {
-        let host = &self.inner.federation.catalog.host;
+        let catalog = &self.inner.federation.catalog;
         let others = [
             SITES,
             "applications/",
@@ -149,7 +149,7 @@ impl Owner {
             records::GATEWAYS,
             records::SEALS,
         ];
-        let mut batches = host.watch(&[&others[..], &DEFINITIONS].concat());
+        let mut batches = catalog.watch(&[&others[..], &DEFINITIONS].concat());
         loop {
             match batches.recv().await {
                 Ok(round) => round.iter().for_each(|batch| self.take(batch)),
@@ -216,12 +216,7 @@ impl Owner {
     }
 
     fn apps_of(&self, group: GroupId) -> Vec<AppKey> {
-        let (entries, _) = self
-            .inner
-            .federation
-            .catalog
-            .host
-            .list(group, "applications/");
+        let entries = self.inner.federation.catalog.list(group, "applications/");
         entries
             .iter()
             .filter_map(|(key, _)| app_of_key(key))
@@ -229,7 +224,7 @@ impl Owner {
     }
 
     async fn follow_leadership(self) {
-        let mut status = self.inner.federation.catalog.host.status();
+        let mut status = self.inner.federation.catalog.status();
         loop {
             let catalog = &self.inner.federation.catalog;
             let new = self.change(|owned| {
@@ -325,9 +320,8 @@ impl Owner {
     /// Removes a site from a tombstone, because it has removed its copy of a deleted application.
     async fn clear_tombstone(self, report: CopyReport) {
         let catalog = &self.inner.federation.catalog;
-        let group = catalog.group_of(&report.app);
-        let key = records::tomb_key(&report.uid);
-        let Some((mut tomb, entry)) = catalog.read::<Tombstone>(group, &key) else {
+        let key = records::tomb_key(&report.app, &report.uid);
+        let Some((mut tomb, entry)) = catalog.read(&key) else {
             return;
         };
         tomb.targets.retain(|target| target.node != report.node);
@@ -349,8 +343,8 @@ impl Owner {
         let departed = catalog.departures();
         let waits = |target: &Target| !departed.contains_key(&target.node);
         for group in groups {
-            while !departed.is_empty() && catalog.host.leads(group) {
-                let tombs = catalog.read_all::<Tombstone>(group, records::TOMBS);
+            while !departed.is_empty() && catalog.leads(group) {
+                let tombs = catalog.read_all(&records::tombstones().within(group));
                 let (mut all_done, mut failed) = (true, false);
                 for (_, mut tomb, entry) in tombs {
                     if tomb.targets.iter().all(waits) {
@@ -364,7 +358,10 @@ impl Owner {
                         info!(app = %tomb.app, %error, "a tombstone stays for now");
                     }
                 }
-                let kept = volumes::under(catalog, group, records::VOLUMES);
+                let kept = volumes::under(
+                    catalog,
+                    &records::objects(volumes::PLURAL, "").within(group),
+                );
                 for volume in kept.iter().filter(|volume| !waits(&volume.spec.target)) {
                     all_done = false;
                     failed |= volumes::withdraw(catalog, &volume.spec).await.is_err();
@@ -449,7 +446,8 @@ fn concerns_owner(change: &Change) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use krake_consensus::{Command, Expect};
+    use krake_config::Config;
+    use krake_consensus::Expect;
     use krake_owner::{Memory, Next, coordinate};
     use serde_json::json;
 
@@ -458,8 +456,7 @@ mod tests {
     use crate::kinds::FINALIZER;
     use crate::owner::loaded::{Loaded, load};
     use crate::run;
-    use crate::testing::{LIMIT, alone};
-    use krake_config::Config;
+    use crate::testing::alone;
 
     fn app() -> Value {
         let manifest = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
@@ -552,8 +549,8 @@ mod tests {
         let shop = AppKey::new("default", "shop");
         let key = "applications/default/shop";
         let written = put(key, records::write(object), Expect::Any);
-        let (group, command) = (catalog.group_of(&shop), Command::new(vec![written]));
-        catalog.host.propose(group, command, LIMIT).await.unwrap();
+        let (group, command) = (catalog.group_of(&shop), vec![written]);
+        catalog.propose(group, command).await.unwrap();
         let defaults = run::defaults(&Config::default());
         load(federation, &defaults, &shop, None).unwrap()
     }

@@ -238,11 +238,11 @@ impl Owner {
         let catalog = &self.inner.federation.catalog;
         let group = catalog.group_of(app);
         let leader = {
-            let status = catalog.host.status();
+            let status = catalog.status();
             let status = status.borrow();
             status.get(&group).and_then(|status| status.leader)
         };
-        let owner = leader.and_then(|leader| catalog.host.node_of(leader));
+        let owner = leader.and_then(|leader| catalog.node_of(leader));
         let owner = owner.ok_or("no owner is known")?;
         if owner == self.inner.federation.own {
             return Ok(self.exchange(request).await);

@@ -9,7 +9,6 @@ use krake_owner::{RevisionSummary, StoredApp};
 use krake_spec::constraint::Constraint;
 use krake_spec::definitions::Definitions;
 use krake_spec::{Defaults, resolve};
-use krake_workload::history::History;
 use krake_workload::shipped::has_ended;
 use krake_workload::title;
 use serde::Deserialize;
@@ -19,21 +18,13 @@ use tracing::warn;
 use super::slots;
 use crate::catalog::{self, Catalog};
 use crate::federation::Federation;
-use crate::kinds::{FINALIZER, has_finalizer, keeps_volumes, spec_of, start_now, unsupported};
+use crate::kinds::views::{self, Placement};
+use crate::kinds::{FINALIZER, has_finalizer, spec_of, unsupported};
 use crate::level::Feature;
-use crate::records::{self, Assigned, PlacementStatus};
-use crate::volumes;
+use crate::{records, volumes};
 
 /// The usual size of the records of a slot.
 const SLOT_BYTES: usize = 8 * 1024;
-
-/// A Placement object.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Placement {
-    pub(super) metadata: Value,
-    pub(super) status: PlacementStatus,
-}
 
 /// An application with the catalog entries that it was read from. A parsed object takes many times
 /// the memory of its text, so the entries are parsed again for each write.
@@ -81,17 +72,14 @@ impl Loaded {
         self.app.may_use_kept = Feature::KeptStandby.is_allowed(catalog);
         self.app.may_wait = Feature::WaitingJobs.is_allowed(catalog);
         let assign_key = records::assign_key(app);
-        let placement = catalog.host.get(
-            group,
-            &records::object_key("placements", &app.namespace, &app.name),
-        );
+        let placement = catalog.entry(&records::placement_key(app));
         let revision = |entry: Option<&Entry>| entry.map(|entry| entry.modified);
-        if revision(catalog.host.get(group, &assign_key).as_ref()) == revision(self.assign.as_ref())
+        if revision(catalog.get(group, &assign_key).as_ref()) == revision(self.assign.as_ref())
             && revision(placement.as_ref()) == revision(self.placement.as_ref())
         {
             return Some(self);
         }
-        let assign = catalog.find::<Assigned>(group, &assign_key);
+        let assign = catalog.find(&assign_key);
         let assign = assign
             .inspect_err(|error| warn!(%app, error, "the application stays as it is"))
             .ok()?;
@@ -138,9 +126,7 @@ impl Loaded {
     /// Whether the application was not written since it was read.
     pub(super) fn is_current(&self, catalog: &Catalog) -> bool {
         let app = &self.app.app;
-        let newest = catalog
-            .host
-            .get(catalog.group_of(app), &records::app_key(app));
+        let newest = catalog.entry(&records::app_key(app));
         newest.is_some_and(|newest| newest.modified == self.entry.modified)
     }
 
@@ -159,18 +145,13 @@ fn read(
     spec: &ApplicationSpec,
     resolved: Resolved,
 ) -> Option<StoredApp> {
-    let metadata = &object["metadata"];
-    let mut stored = StoredApp::new(
-        app.clone(),
-        metadata["uid"].as_str()?.parse().ok()?,
-        spec,
-        resolved,
-    );
-    stored.generation = metadata["generation"].as_i64().unwrap_or(1);
-    stored.deleting = metadata.get("deletionTimestamp").is_some();
-    stored.created = Deserialize::deserialize(&metadata["creationTimestamp"]).unwrap_or_default();
-    stored.start_now = start_now(object);
-    stored.keeps_volumes = keeps_volumes(object);
+    let metadata: views::Metadata = views::of(&object["metadata"]);
+    let mut stored = StoredApp::new(app.clone(), metadata.uid?, spec, resolved);
+    stored.generation = metadata.generation.unwrap_or(1);
+    stored.deleting = metadata.is_deleted();
+    stored.created = metadata.creation_timestamp;
+    stored.keeps_volumes = metadata.keeps_volumes();
+    stored.start_now = metadata.annotations.start_now;
     stored.confirmed = krake_model::loss::confirmed(object);
     stored.status = Deserialize::deserialize(&object["status"]).unwrap_or_default();
     if spec.standby.is_some() {
@@ -198,8 +179,8 @@ fn shown_running(catalog: &Catalog, app: &StoredApp) -> Vec<String> {
     let is_moving = app.app.name == plain::APP && app.status.transfer.is_some();
     let plurals = ["jobs", "pods"].into_iter().filter(|_| is_moving);
     let all = plurals.flat_map(|plural| {
-        let prefix = records::object_key(plural, &app.app.namespace, "");
-        catalog.read_all::<Value>(catalog.group_of(&app.app), &prefix)
+        let prefix = records::objects(plural, &app.app.namespace);
+        catalog.read_all(&prefix)
     });
     all.filter(|(_, one, _)| !has_ended(one))
         .map(|(_, one, _)| title(&one))
@@ -212,11 +193,9 @@ fn revision_times(
     app: &AppKey,
     spec: &ApplicationSpec,
 ) -> Vec<(String, Timestamp)> {
-    let (group, time) = (catalog.group_of(app), |at: &Value| {
-        Timestamp::deserialize(at).ok()
-    });
+    let time = |at: &Value| Timestamp::deserialize(at).ok();
     if spec.source.namespace.is_none() {
-        let history = catalog.read::<History>(group, &records::history_key(app));
+        let history = catalog.read(&records::history_key(app));
         let all = history
             .into_iter()
             .flat_map(|(history, _)| history.revisions);
@@ -228,10 +207,10 @@ fn revision_times(
         };
         return all.filter_map(named).collect();
     }
-    let prefix = records::object_key("secrets", &app.namespace, "sh.helm.release.v1.");
-    let secrets = catalog.read_all::<Value>(group, &prefix).into_iter();
+    let prefix = records::objects("secrets", &app.namespace).join("sh.helm.release.v1.");
+    let secrets = catalog.read_all(&prefix).into_iter();
     let releases = secrets.filter_map(|(key, secret, _)| {
-        let (release, number) = key.strip_prefix(&prefix)?.rsplit_once(".v")?;
+        let (release, number) = key.strip_prefix(&prefix.text)?.rsplit_once(".v")?;
         let name = format!("revision {number} of the release {release}");
         Some((name, time(&secret["metadata"]["creationTimestamp"])?))
     });
@@ -250,7 +229,7 @@ pub(super) fn load(
 ) -> Option<Loaded> {
     let catalog = &federation.catalog;
     let (group, key) = (catalog.group_of(app), records::app_key(app));
-    let entry = catalog.host.get(group, &key)?;
+    let entry = catalog.get(group, &key)?;
     let definitions = federation.definitions();
     let holders = federation.seals.sites(catalog, &app.namespace);
     let is_unchanged = |before: &Loaded| {
@@ -266,9 +245,8 @@ pub(super) fn load(
     // No site is chosen for the plain objects of a namespace before the composer knows their pods.
     let is_empty = spec.source.namespace.is_some() && spec.source.manifests.is_empty();
     let is_placed = || {
-        let keys = [records::assign_key(app), records::coordination_key(app)];
-        keys.iter()
-            .any(|key| catalog.host.get(group, key).is_some())
+        catalog.entry(&records::assign_key(app)).is_some()
+            || catalog.entry(&records::coordination_key(app)).is_some()
     };
     if is_empty && !krake_plain::is_deleted(&object) && !is_placed() {
         return None;

@@ -68,7 +68,7 @@ impl Question {
         if let Some(variant) = &room.variant {
             manifests = render(&manifests, &overrides, variant, &target.site);
         }
-        let status = catalog.host.status();
+        let status = catalog.status();
         let term = status
             .borrow()
             .get(&catalog.group_of(&app.app))

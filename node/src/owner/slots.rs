@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use krake_consensus::Entry;
-use krake_model::several::{Bundle, Coordination};
+use krake_model::several::Bundle;
 use krake_model::{AppKey, ApplicationSpec};
 use krake_owner::slots::{Slots, StoredSlot};
 use krake_owner::wishes::nodes_of;
 use krake_owner::{RevisionSummary, StoredApp};
 use krake_placement::wishes::Neighbours;
 use krake_spec::several::bundle_of;
-use krake_workload::history::{History, digest_of, digests_in, is_same, name_of_ready};
+use krake_workload::history::{digest_of, digests_in, is_same, name_of_ready};
 use krake_workload::variant::bundle_digest;
 
 use crate::catalog::Catalog;
@@ -32,10 +32,7 @@ pub(crate) fn is_coordinated(catalog: &Catalog, app: &StoredApp) -> bool {
         .several
         .as_ref()
         .is_some_and(|several| several.is_many())
-        || catalog
-            .host
-            .get(catalog.group_of(&app.app), &key())
-            .is_some()
+        || catalog.get(catalog.group_of(&app.app), &key()).is_some()
 }
 
 /// Where the applications run that `app` wishes to be with, or apart from.
@@ -65,7 +62,7 @@ pub(super) fn last_ready(
     let name = app.status.last_ready.as_ref().map(name_of_ready);
     let name = &name.filter(|name| !is_same(name, &app.revision()))?;
     let key = records::history_key(&app.app);
-    let (history, _) = catalog.read::<History>(catalog.group_of(&app.app), &key)?;
+    let (history, _) = catalog.read(&key)?;
     let (digest, overrides) = digests_in(name);
     let exact = overrides.and_then(|_| history.earlier(name));
     let is_other = || digest != digest_of(&spec.source.manifests);
@@ -85,11 +82,11 @@ pub(super) fn bundle(
     spec: &ApplicationSpec,
     digest: &str,
 ) -> Option<Bundle> {
-    let key = records::bundles_prefix(&app.app) + digest;
+    let key = records::bundle_key(&app.app, digest);
     let is_it = |bundle: &Bundle| bundle_digest(bundle) == digest;
     let newest = Some(bundle_of(spec)).filter(is_it);
     newest
-        .or_else(|| Some(catalog.read(catalog.group_of(&app.app), &key)?.0))
+        .or_else(|| Some(catalog.read(&key)?.0))
         .or_else(|| Some(last_ready(catalog, app, spec)?.1).filter(is_it))
 }
 
@@ -104,9 +101,8 @@ pub(crate) fn read(
     before: Option<Read>,
 ) -> Result<Read, String> {
     let (catalog, definitions) = (&federation.catalog, federation.definitions());
-    let group = catalog.group_of(&app.app);
     // Read first, so that a commit in between makes the next write fail.
-    let record = catalog.find::<Coordination>(group, &records::coordination_key(&app.app))?;
+    let record = catalog.find(&records::coordination_key(&app.app))?;
     let (record, entry): (_, Option<Entry>) = record.unzip();
     let summary = |bundle: &Bundle| Arc::new(RevisionSummary::of(bundle, &definitions));
     let modified = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.modified);
@@ -121,7 +117,7 @@ pub(crate) fn read(
     for (number, assign, entry) in catalog.assignments(&app.app)? {
         all.entry(number).or_default().assign = Some((assign, entry.epoch()));
     }
-    for (number, stored, _) in catalog.find_slots(group, &records::slots_prefix(&app.app))? {
+    for (number, stored, _) in catalog.find_slots(&records::slot_key(&app.app, "").as_prefix())? {
         all.entry(number).or_default().record = stored;
     }
     let mut slots = Slots::new(app, record, all, newest);
@@ -131,10 +127,10 @@ pub(crate) fn read(
         let revision = match known.remove(&digest) {
             Some(revision) => revision,
             None => {
-                let key = records::bundles_prefix(&app.app) + &digest;
+                let key = records::bundle_key(&app.app, &digest);
                 let (bundle, _) = catalog
-                    .find(group, &key)?
-                    .ok_or(format!("`{key}` is missing"))?;
+                    .find(&key)?
+                    .ok_or(format!("`{}` is missing", &*key))?;
                 summary(&bundle)
             }
         };

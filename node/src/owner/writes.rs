@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_consensus::command::OPERATIONS_MAX;
-use krake_consensus::{Command, Entry, Expect, Operation, Part, ProposeError};
+use krake_consensus::{Entry, Expect, Operation, Part, ProposeError};
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::decision::Outcome;
 use krake_model::several::{Coordination, SlotNumber, SlotRecord};
@@ -20,10 +20,11 @@ use serde_json::{Value, json};
 use tracing::info;
 
 use super::controller::Owner;
-use super::loaded::{Loaded, Placement};
+use super::loaded::Loaded;
 use super::slots::{self, Read};
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, as_read, put};
 use crate::clock::now;
+use crate::kinds::views::Placement;
 use crate::kinds::{FINALIZER, event};
 use crate::level::Feature;
 use crate::records::{self, Assigned, DecisionSummary, HISTORY_MAX, PlacementStatus, Tombstone};
@@ -44,8 +45,8 @@ pub(super) type Later = String;
 
 impl Owner {
     async fn propose(&self, app: &AppKey, operations: Vec<Operation>) -> Result<Revision, Later> {
-        let (group, command) = (self.catalog().group_of(app), Command::new(operations));
-        match self.catalog().host.propose(group, command, PATIENCE).await {
+        let (group, command) = (self.catalog().group_of(app), operations);
+        match self.catalog().propose(group, command).await {
             Ok(committed) => Ok(committed.revision),
             Err(ProposeError::Conflict { key, .. }) => Err(format!("{key} changed meanwhile")),
             Err(error) => Err(error.to_string()),
@@ -120,12 +121,12 @@ impl Owner {
             Some(read) => read.slots.bundles(),
             None => bundle_in(loaded.app.assigned()),
         };
-        let key = |digest: &String| records::bundles_prefix(&loaded.app.app) + digest;
+        let key = |digest: &String| records::bundle_key(&loaded.app.app, digest);
         let mut operations = Vec::from_iter(before.difference(used).map(key).map(delete));
         for digest in used.difference(&before) {
             let bundle = slots::bundle(self.catalog(), &loaded.app, &loaded.spec(), digest);
             let bundle = bundle.ok_or_else(|| format!("bundle {digest} cannot be read"))?;
-            operations.push(put(key(digest), records::write(&bundle), Expect::Any));
+            operations.push(key(digest).put(&bundle, Expect::Any));
         }
         Ok(operations)
     }
@@ -165,11 +166,7 @@ impl Owner {
         }
         let mut object = loaded.object();
         object["status"] = json!(after);
-        let mut operations = vec![put(
-            records::app_key(app),
-            records::write(&object),
-            expect(Some(&loaded.entry)),
-        )];
+        let mut operations = vec![records::app_key(app).put(&object, as_read(Some(&loaded.entry)))];
         if loaded.placement.is_some() || decision.is_some() {
             operations.push(put_placement(loaded, placement));
         }
@@ -216,17 +213,17 @@ impl Owner {
             return self.bundle_operations(loaded, &BTreeSet::new());
         };
         let prefixes = [
-            records::assign_key(app) + "/",
-            records::slots_prefix(app),
-            records::bundles_prefix(app),
+            String::from(records::assign_key(app)) + "/",
+            records::slot_key(app, "").into(),
+            records::bundle_key(app, "").into(),
         ];
         let entries = prefixes
             .iter()
-            .flat_map(|prefix| catalog.host.list(catalog.group_of(app), prefix).0);
-        let record = read.entry.iter().map(|entry| Operation::Delete {
-            key: records::coordination_key(app),
-            expect: Expect::Revision(entry.modified),
-        });
+            .flat_map(|prefix| catalog.list(catalog.group_of(app), prefix));
+        let record = read
+            .entry
+            .iter()
+            .map(|entry| records::coordination_key(app).delete(Expect::Revision(entry.modified)));
         Ok(entries.map(|(key, _)| delete(key)).chain(record).collect())
     }
 
@@ -234,7 +231,7 @@ impl Owner {
         let app = &loaded.app.app;
         let group = self.catalog().group_of(app);
         let prefix = records::prefix_of("events", app);
-        let (known, _) = self.catalog().host.list(group, &prefix);
+        let known = self.catalog().list(group, &prefix);
         let mut operations = Vec::new();
         let surplus = (known.len() + drafts.len()).saturating_sub(EVENTS_MAX);
         let mut oldest: Vec<_> = known.iter().collect();
@@ -262,9 +259,8 @@ impl Owner {
         metadata["annotations"][KEEP_VOLUMES] = "true".into();
         metadata["deletionTimestamp"] = now().to_seconds_string().into();
         metadata["deletionGracePeriodSeconds"] = 0.into();
-        let (key, unchanged) = (records::app_key(app), expect(Some(&loaded.entry)));
-        self.propose(app, vec![put(key, records::write(&object), unchanged)])
-            .await?;
+        let (key, unchanged) = (records::app_key(app), as_read(Some(&loaded.entry)));
+        self.propose(app, vec![key.put(&object, unchanged)]).await?;
         info!(%app, "its ttlAfterFinished is over, so it is deleted");
         Ok(())
     }
@@ -291,40 +287,27 @@ impl Owner {
         let unchanged = Expect::Revision(loaded.entry.modified);
         let mut operations = Vec::new();
         if others.is_empty() {
-            operations.push(Operation::Delete {
-                key,
-                expect: unchanged,
-            });
+            operations.push(key.delete(unchanged));
         } else {
             // Other programs' finalizers keep the object.
             object["metadata"]["finalizers"] = others.into();
-            operations.push(Operation::Put {
-                key,
-                value: records::write(&object),
-                expect: unchanged,
-            });
+            operations.push(key.put(&object, unchanged));
         }
-        let placement = records::object_key("placements", &app.namespace, &app.name);
-        let keys = [
-            records::assign_key(app),
-            placement,
-            records::history_key(app),
-        ];
-        operations.extend(keys.map(delete));
+        operations.extend([
+            delete(records::assign_key(app)),
+            delete(records::placement_key(app)),
+            delete(records::history_key(app)),
+        ]);
         operations.extend(self.removal(loaded)?);
         let prefix = records::prefix_of("events", app);
         let events = Part {
             most: OPERATIONS_MAX - 1 - operations.len(),
             ..Part::all(&prefix)
         };
-        let (events, _) = self.catalog().host.list_part(group, events);
+        let (events, _) = self.catalog().list_part(group, events);
         operations.extend(events.entries.into_iter().map(|(key, _)| delete(key)));
         if let Some(tombstone) = &tombstone {
-            operations.push(Operation::Put {
-                key: records::tomb_key(&tombstone.uid),
-                value: records::write(tombstone),
-                expect: Expect::Any,
-            });
+            operations.push(records::tomb_key(app, &tombstone.uid).put(tombstone, Expect::Any));
         }
         self.propose(app, operations).await?;
         if tombstone.is_some() {
@@ -336,9 +319,9 @@ impl Owner {
     }
 }
 
-fn delete(key: String) -> Operation {
+fn delete(key: impl Into<String>) -> Operation {
     Operation::Delete {
-        key,
+        key: key.into(),
         expect: Expect::Any,
     }
 }
@@ -346,7 +329,7 @@ fn delete(key: String) -> Operation {
 /// Makes a command fail if the Application was written since it was read.
 fn unchanged(loaded: &Loaded) -> Operation {
     Operation::Check {
-        key: records::app_key(&loaded.app.app),
+        key: records::app_key(&loaded.app.app).into(),
         expect: Expect::Revision(loaded.entry.modified),
     }
 }
@@ -359,29 +342,25 @@ fn put_assignment(loaded: &Loaded, slot: SlotNumber, next: &Assigned) -> Operati
     // The coordinator's record guards the other slots. An owner that decides for one site does not
     // write it.
     let expect = match slot {
-        0 => expect(loaded.assign.as_ref()),
+        0 => as_read(loaded.assign.as_ref()),
         _ => Expect::Any,
     };
     let key = records::slot_assign_key(&loaded.app.app, slot);
-    put(key, records::write(next), expect)
+    key.put(next, expect)
 }
 
 fn put_coordination(app: &AppKey, read: &Read, record: Option<&Coordination>) -> Operation {
     let key = records::coordination_key(app);
-    put(key, records::write(&record), expect(read.entry.as_ref()))
+    put(key, records::write(&record), as_read(read.entry.as_ref()))
 }
 
 /// Writes the record of a slot, or deletes it.
 fn write_slot(app: &AppKey, number: SlotNumber, record: Option<&SlotRecord>) -> Operation {
-    let key = format!("{}{number}", records::slots_prefix(app));
+    let key = records::slot_key(app, number);
     match record {
-        Some(record) => put(key, records::write(record), Expect::Any),
+        Some(record) => key.put(record, Expect::Any),
         None => delete(key),
     }
-}
-
-fn expect(entry: Option<&Entry>) -> Expect {
-    entry.map_or(Expect::Absent, |entry| Expect::Revision(entry.modified))
 }
 
 fn push_decision(placement: &mut PlacementStatus, decision: DecisionRecord) {
@@ -417,16 +396,15 @@ fn put_placement(loaded: &Loaded, placement: Placement) -> Operation {
         },
         |_| placement.metadata,
     );
-    Operation::Put {
-        key: records::object_key("placements", &app.namespace, &app.name),
-        value: records::write(&json!({
+    records::placement_key(app).put(
+        &json!({
             "apiVersion": "krake.dev/v1",
             "kind": "Placement",
             "metadata": metadata,
             "status": placement.status,
-        })),
-        expect: expect(loaded.placement.as_ref()),
-    }
+        }),
+        as_read(loaded.placement.as_ref()),
+    )
 }
 
 /// Writes a changed tombstone, or removes it when it names no site any more.
@@ -435,19 +413,15 @@ pub(super) async fn write_tombstone(
     tomb: &Tombstone,
     entry: &Entry,
 ) -> Result<(), ProposeError> {
-    let key = records::tomb_key(&tomb.uid);
+    let key = records::tomb_key(&tomb.app, &tomb.uid);
     let expect = Expect::Revision(entry.modified);
     let operation = if tomb.targets.is_empty() {
-        Operation::Delete { key, expect }
+        key.delete(expect)
     } else {
-        Operation::Put {
-            key,
-            value: records::write(tomb),
-            expect,
-        }
+        key.put(tomb, expect)
     };
     let group = catalog.group_of(&tomb.app);
-    let command = Command::new(vec![operation]);
-    catalog.host.propose(group, command, PATIENCE).await?;
+    let command = vec![operation];
+    catalog.propose(group, command).await?;
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
-use krake_consensus::{Batch, Change, Command, Entry, Expect, Operation};
+use krake_consensus::{Batch, Change, Entry, Expect, Operation};
 use krake_kube_api::store::revision_of;
 use krake_kube_api::{ApiError, Kind, marked};
 use krake_model::plain::{APP, app_of};
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::{sealed, stored};
-use crate::catalog::{self, Catalog, PATIENCE, put};
+use crate::catalog::{self, Catalog, put};
 use crate::clock::now;
 use crate::federation::Federation;
 use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
@@ -95,7 +95,7 @@ fn is_held_back(error: &ApiError) -> bool {
 impl Composer {
     fn leads(&self, namespace: &str) -> bool {
         let group = self.catalog.group_of(&app_of(namespace));
-        self.catalog.host.leads(group)
+        self.catalog.leads(group)
     }
 
     /// The holding of a sealed namespace, if this node can sign for it.
@@ -121,7 +121,7 @@ impl Composer {
         let others = self.catalog.namespaces_under(group, APPLICATIONS);
         found.extend(others.into_iter().filter(|namespace| {
             let key = records::app_key(&app_of(namespace));
-            self.catalog.host.get(group, &key).is_some()
+            self.catalog.get(group, &key).is_some()
         }));
         for namespace in found {
             self.look_after(namespace, QUIET);
@@ -139,7 +139,7 @@ impl Composer {
     }
 
     fn take(&self, batch: &Batch) {
-        let is_led = batch.group == GroupId::META || self.catalog.host.leads(batch.group);
+        let is_led = batch.group == GroupId::META || self.catalog.leads(batch.group);
         if !is_led && self.seals.is_empty() {
             return;
         }
@@ -164,8 +164,8 @@ impl Composer {
     }
 
     async fn follow(self: Arc<Self>) {
-        let host = &self.catalog.host;
-        let mut batches = host.watch(&[
+        let catalog = &self.catalog;
+        let mut batches = catalog.watch(&[
             OBJECTS,
             APPLICATIONS,
             NAMESPACES,
@@ -174,7 +174,7 @@ impl Composer {
             custom::PREFIX,
             records::WHOLES,
         ]);
-        let (mut status, mut led) = (host.status(), BTreeSet::new());
+        let (mut status, mut led) = (catalog.status(), BTreeSet::new());
         let mut seals = self.seals.changes();
         status.mark_changed();
         seals.mark_changed();
@@ -249,13 +249,16 @@ impl Composer {
         // A frozen namespace may have only some of its objects.
         let is_frozen = || frozen::stage_of_objects(catalog, namespace).is_some();
         anyhow::ensure!(!is_frozen(), "the namespace is frozen");
-        let application = stored::application(catalog, namespace);
+        let app = app_of(namespace);
+        let application = self.seals.read(catalog, &app, |one| {
+            one.application().map(Option::<&_>::cloned)
+        });
         let entries = stored::written(catalog, namespace);
         anyhow::ensure!(!is_frozen(), "the namespace is frozen");
         let mut is_ending = stored::is_ending(catalog, namespace);
         if is_ending {
             // This replica may not know yet that the namespace has gone and was created again.
-            let read = catalog.host.read_barrier(&[GroupId::META], PATIENCE);
+            let read = catalog.catch_up(&[GroupId::META]);
             read.await?;
             is_ending = stored::is_ending(catalog, namespace);
         }
@@ -268,7 +271,11 @@ impl Composer {
         let mut contents = Contents {
             objects: stored::parse(&entries)?,
             rights: stored::rights(catalog, namespace)?,
-            application,
+            application: if is_ending {
+                stored::application(catalog, namespace)
+            } else {
+                application?
+            },
             is_deleted: is_ending,
         };
         if contents.is_deleted {
@@ -287,7 +294,7 @@ impl Composer {
 
     async fn look_at_sealed(&self, namespace: &str) -> anyhow::Result<()> {
         if let Some(holding) = self.holding(namespace)
-            && let Some(contents) = sealed::contents(&self.catalog, &holding).await?
+            && let Some(contents) = sealed::contents(&self.seals, &self.catalog, &holding).await?
         {
             self.compose(namespace, &contents, Some(&holding)).await?;
         }
@@ -364,15 +371,13 @@ impl Composer {
     /// Says in an event why the sites do not get the newest objects.
     async fn tell(&self, namespace: &str, application: &Value, why: &str) -> anyhow::Result<()> {
         let (app, name) = (app_of(namespace), format!("{APP}.held-back"));
-        let key = records::object_key("events", namespace, &name);
+        let key = records::object("events", namespace, &name);
         let draft = EventDraft {
             kind: "Warning",
             reason: "HeldBack",
             message: format!("the sites do not get the newest plain objects: {why}"),
         };
-        let told = self
-            .catalog
-            .read::<Value>(self.catalog.group_of(&app), &key);
+        let told = self.catalog.read(&key);
         if told.is_some_and(|(event, _)| event["message"] == draft.message) {
             return Ok(());
         }
@@ -386,8 +391,8 @@ impl Composer {
     async fn propose(&self, namespace: &str, operations: &[Operation]) -> anyhow::Result<()> {
         let group = self.catalog.group_of(&app_of(namespace));
         for some in operations.chunks(DELETED_MAX) {
-            let command = Command::new(some.to_vec());
-            self.catalog.host.propose(group, command, PATIENCE).await?;
+            let command = some.to_vec();
+            self.catalog.propose(group, command).await?;
         }
         Ok(())
     }

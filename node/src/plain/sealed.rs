@@ -7,7 +7,7 @@ use super::stored;
 use crate::catalog::Catalog;
 use crate::kinds::access::{ROLE_BINDINGS, ROLES};
 use crate::records;
-use crate::sealed::{Found, Holding, View};
+use crate::sealed::{Found, Holding, Seals, View};
 
 /// The contents, unless an object is missing, and the keys under which the catalog differs.
 fn read(catalog: &Catalog, view: &View<'_>) -> (Option<Contents>, Vec<String>) {
@@ -40,11 +40,16 @@ fn read(catalog: &Catalog, view: &View<'_>) -> (Option<Contents>, Vec<String>) {
 /// The signed contents of a namespace. `None` while the catalog lacks a part of them: the sites
 /// keep what they have.
 pub(super) async fn contents(
+    seals: &Seals,
     catalog: &Catalog,
     holding: &Holding,
 ) -> anyhow::Result<Option<Contents>> {
     let app = app_of(&holding.namespace);
-    let read = || holding.view(catalog, &app, |view| read(catalog, view));
+    let read = || {
+        seals
+            .read(catalog, &app, |one| Some(read(catalog, one.seal?)))
+            .unwrap_or_default()
+    };
     let (mut contents, mut wrong) = read();
     if !wrong.is_empty() {
         holding.catch_up(catalog, &app).await?;
@@ -59,6 +64,6 @@ pub(super) fn rights(catalog: &Catalog, namespace: &str) -> Vec<(String, krake_c
     let group = catalog.group_of(&app_of(namespace));
     let prefixes = [ROLES, ROLE_BINDINGS].map(|plural| records::object_key(plural, namespace, ""));
     (prefixes.iter())
-        .flat_map(|prefix| catalog.host.list(group, prefix).0)
+        .flat_map(|prefix| catalog.list(group, prefix))
         .collect()
 }

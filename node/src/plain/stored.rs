@@ -25,7 +25,7 @@ pub(crate) fn entries(
     let kinds = KINDS.iter().filter(|kind| is_chosen(kind));
     let prefixes = kinds.map(|kind| records::object_key(kind.plural, namespace, ""));
     prefixes
-        .flat_map(|prefix| catalog.host.list(group, &prefix).0)
+        .flat_map(|prefix| catalog.list(group, &prefix))
         .collect()
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn written(catalog: &Catalog, namespace: &str) -> Vec<(String, Entry)
     let mut found = entries(catalog, namespace, |kind| kind.is_written);
     for kind in custom::kinds_in(catalog, group) {
         let prefix = records::object_key(&kind, namespace, "");
-        found.extend(catalog.host.list(group, &prefix).0);
+        found.extend(catalog.list(group, &prefix));
     }
     found
 }
@@ -50,7 +50,7 @@ pub(crate) fn parse(entries: &[(String, Entry)]) -> Result<Vec<Value>, RecordErr
 pub(crate) fn rights(catalog: &Catalog, namespace: &str) -> Result<Vec<Value>, RecordError> {
     let [roles, bindings] = [ROLES, ROLE_BINDINGS].map(|plural| {
         let prefix = records::object_key(plural, namespace, "");
-        parse(&catalog.host.list(GroupId::META, &prefix).0)
+        parse(&catalog.list(GroupId::META, &prefix))
     });
     Ok(krake_plain::rights::manifests(&roles?, &bindings?))
 }
@@ -58,7 +58,7 @@ pub(crate) fn rights(catalog: &Catalog, namespace: &str) -> Result<Vec<Value>, R
 /// The Application with the name of the one that runs the plain objects.
 pub(crate) fn application(catalog: &Catalog, namespace: &str) -> Option<Value> {
     let app = app_of(namespace);
-    let (mut object, entry) = catalog.read(catalog.group_of(&app), &records::app_key(&app))?;
+    let (mut object, entry) = catalog.read(&records::app_key(&app))?;
     set_revision(&mut object, entry.modified.number());
     Some(object)
 }
@@ -82,7 +82,7 @@ pub(crate) fn outline(catalog: &Catalog, namespace: &str) -> Option<Value> {
         namespace: Option<Value>,
     }
     let app = app_of(namespace);
-    let (outline, _) = catalog.read::<Outline>(catalog.group_of(&app), &records::app_key(&app))?;
+    let (outline, _) = catalog.read(&records::app_key(&app).view::<Outline>())?;
     serde_json::to_value(outline).ok()
 }
 
@@ -96,8 +96,8 @@ pub(crate) fn settings(catalog: &Catalog, namespace: &str) -> ApplicationSpec {
 
 /// Whether the namespace is being deleted.
 pub(crate) fn is_ending(catalog: &Catalog, namespace: &str) -> bool {
-    let key = records::object_key("namespaces", "", namespace);
-    let object = catalog.read::<Value>(GroupId::META, &key);
+    let key = records::object("namespaces", "", namespace);
+    let object = catalog.read(&key);
     object.is_some_and(|(object, _)| is_deleted(&object))
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn example(catalog: &Catalog, namespace: &str) -> Option<String> {
     let group = catalog.group_of(&app_of(namespace));
     let first = |plural: &str, shown: &str| {
         let prefix = records::object_key(plural, namespace, "");
-        let key = catalog.host.next_key(group, &prefix, None)?;
+        let key = catalog.next_key(group, &prefix, None)?;
         Some(format!("{shown}/{}", records::object_names(&key).1))
     };
     let mut built_in = KINDS.iter().filter(|kind| kind.is_written);

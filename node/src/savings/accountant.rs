@@ -12,7 +12,6 @@ use tokio::time::MissedTickBehavior;
 use super::outbox::Outbox;
 use super::residents::{Surroundings, stamp_of};
 use super::stored::{day_key, group_of, run_key, runs, watts_key, watts_of};
-use crate::catalog::PATIENCE;
 use crate::clock::now;
 use crate::federation::Federation;
 use crate::records;
@@ -53,7 +52,7 @@ impl Accountant {
         let (catalog, site) = (&self.federation.catalog, &self.federation.site);
         // The books continue from the stored records, so these must be the newest.
         let groups = catalog.shard_groups();
-        while catalog.host.read_barrier(&groups, PATIENCE).await.is_err() {
+        while catalog.catch_up(&groups).await.is_err() {
             tokio::time::sleep(RETRY).await;
         }
         let backends = self.agent.backends().iter();
@@ -72,7 +71,7 @@ impl Accountant {
             if let Some(watts) = watts.take() {
                 outbox.send([(
                     group_of(catalog, site),
-                    watts_key(site),
+                    watts_key(site).into(),
                     records::write(&watts),
                 )]);
             }
@@ -91,7 +90,7 @@ impl Accountant {
         };
         let place = target.to_string();
         let today = day_key(&place, self.hour.day_of(now().as_millis()));
-        let today = catalog.read(group_of(catalog, &place), &today);
+        let today = catalog.read(&today);
         let mut open = runs(catalog, |_, _, at| at == place);
         open.retain(|run| run.to.is_none());
         Account {
@@ -152,7 +151,7 @@ impl Accountant {
         for account in accounts {
             let changes = account.book.take_changes();
             let days = changes.days.iter().map(|day| {
-                let key = day_key(&day.place, day.start);
+                let key = day_key(&day.place, day.start).into();
                 (group_of(catalog, &day.place), key, records::write(day))
             });
             let runs = changes.runs.iter();

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use krake_consensus::{Command, Expect};
+use krake_consensus::Expect;
 use krake_model::GroupId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{debug, warn};
 
-use crate::catalog::{PATIENCE, put};
+use crate::catalog::put;
 use crate::federation::Federation;
 use crate::formats;
 
@@ -63,17 +63,17 @@ impl Outbox {
     }
 
     async fn deliver_to(&self, federation: &Federation, group: GroupId) {
-        let host = &federation.catalog.host;
+        let catalog = &federation.catalog;
         let records = self.waiting.lock().get(&group).cloned();
         let records: Vec<(String, Bytes)> = records.into_iter().flatten().collect();
         for some in records.chunks(AT_ONCE) {
-            if host.size(group).1 > GROUP_BYTES_MAX {
+            if catalog.size(group).1 > GROUP_BYTES_MAX {
                 return;
             }
             let puts = some.iter();
             let puts = puts.map(|(key, value)| put(key, value.clone(), Expect::Any));
-            let command = Command::new(puts.collect());
-            if let Err(error) = host.propose(group, command, PATIENCE).await {
+            let command = puts.collect();
+            if let Err(error) = catalog.propose(group, command).await {
                 debug!(%group, %error, "the site's accounts were not written");
                 return;
             }

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::stored::runs_prefix;
 use crate::federation::Federation;
-use crate::kinds::spec_of;
+use crate::kinds::{spec_of, views};
 use crate::records;
 
 /// How far the clocks of two sites may differ, in milliseconds.
@@ -45,15 +45,18 @@ impl Surroundings<'_> {
         let all = catalog.assignments(&app).ok()?;
         let (slot, copy) = (all.iter().filter(|(_, assigned, _)| assigned.uid == *uid))
             .find_map(|(slot, assigned, _)| Some((*slot, assigned.copy_at(own)?)))?;
-        let (object, _) = catalog.read::<Value>(group, &records::app_key(&app))?;
+        let object = self
+            .federation
+            .application(&app, |one| one.application().ok()?.cloned())?;
         // Only an application at several sites has records of its slots.
-        let read = |key: String| catalog.read::<Value>(group, &key).map(|(record, _)| record);
-        let placement = records::object_key("placements", &app.namespace, &app.name);
-        let record = read(format!("{}{slot}", records::slots_prefix(&app)))
-            .or_else(|| Some(read(placement)?["status"].take()));
-        let trigger =
-            serde_json::from_value(record.unwrap_or_default()["decision"]["trigger"].clone());
-        let (earlier, _) = catalog.host.list(group, &runs_prefix(&app));
+        let decision = match catalog.read(&records::slot_key(&app, slot)) {
+            Some((record, _)) => record.decision,
+            None => catalog
+                .read(&records::placement_key(&app).view::<views::Placement>())
+                .and_then(|(one, _)| one.status.decision),
+        };
+        let trigger = decision.map(|one| one.trigger);
+        let earlier = catalog.list(group, &runs_prefix(&app));
         let created = Timestamp::deserialize(&object["metadata"]["creationTimestamp"]);
         let created = created.map_or(0, |created| created.as_millis() - CLOCKS_DIFFER_MS);
         let newest = (earlier.iter().rev())
@@ -64,7 +67,7 @@ impl Surroundings<'_> {
         Some(Resident {
             allowed: self.allowed(&object, &app, &copy.target.to_string()),
             first: newest.map(|run| run.first),
-            failover: matches!(trigger, Ok(Trigger::SiteLost | Trigger::SiteFailed)),
+            failover: matches!(trigger, Some(Trigger::SiteLost | Trigger::SiteFailed)),
             waited: 0,
             slot,
             app,

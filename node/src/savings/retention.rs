@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use krake_consensus::{Command, Entry, Expect, Operation};
+use krake_consensus::{Entry, Expect, Operation};
 use krake_model::GroupId;
-use krake_savings::{Day, HOURS_KEPT, Hour, Run, site_of};
+use krake_savings::{HOURS_KEPT, Hour, Run, site_of};
 use tracing::debug;
 
-use crate::catalog::{PATIENCE, parse, put};
+use crate::catalog::{parse, put};
 use crate::clock;
 use crate::federation::Federation;
-use crate::records::{self, SAVINGS_DAYS, SAVINGS_RUNS};
+use crate::records::{self, SAVINGS_RUNS};
 
 /// The bytes of history in all shards together.
 const BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -68,14 +68,14 @@ fn operations(federation: &Federation, group: GroupId, hour: Hour) -> Vec<Operat
         key,
     };
     let (mut all, mut operations) = (Vec::new(), Vec::new());
-    for (key, day, entry) in catalog.read_all::<Day>(group, SAVINGS_DAYS) {
+    for (key, day, entry) in catalog.read_all(&records::savings_days().within(group)) {
         all.push(stored(
             Some(day.start + 24 * day.hour.millis()),
             key,
             &entry,
         ));
     }
-    for (key, entry) in catalog.host.list(group, SAVINGS_RUNS).0 {
+    for (key, entry) in catalog.list(group, SAVINGS_RUNS) {
         let Some(mut run) = parse::<Run>(&key, &entry) else {
             continue;
         };
@@ -98,17 +98,17 @@ fn operations(federation: &Federation, group: GroupId, hour: Hour) -> Vec<Operat
 
 /// Looks at the shards that this node leads once an hour, until the program ends.
 pub async fn keep(federation: Federation, hour: Hour) {
-    let host = &federation.catalog.host;
+    let catalog = &federation.catalog;
     loop {
         let pause = Duration::from_millis(hour.millis().unsigned_abs());
         tokio::time::sleep(pause.max(PAUSE_MIN)).await;
         for group in federation.catalog.shard_groups() {
-            if !host.leads(group) {
+            if !catalog.leads(group) {
                 continue;
             }
             for some in operations(&federation, group, hour).chunks(AT_ONCE) {
-                let command = Command::new(some.to_vec());
-                if let Err(error) = host.propose(group, command, PATIENCE).await {
+                let command = some.to_vec();
+                if let Err(error) = catalog.propose(group, command).await {
                     debug!(%group, %error, "old accounts could not be removed");
                     break;
                 }

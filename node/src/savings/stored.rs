@@ -7,19 +7,24 @@ use krake_model::{AppKey, GroupId};
 use krake_savings::{Day, Run, Watts, site_of};
 
 use crate::catalog::{Catalog, parse};
-use crate::records::{SAVINGS_DAYS, SAVINGS_RUNS, SAVINGS_WATTS};
+use crate::records::{self, Home, Key, SAVINGS_RUNS, SAVINGS_WATTS};
 
 /// The group with the days and the watts of a place.
 pub(super) fn group_of(catalog: &Catalog, place: &str) -> GroupId {
     catalog.group_of_site(site_of(place))
 }
 
-pub(super) fn watts_key(site: &str) -> String {
-    format!("{SAVINGS_WATTS}{site}")
+/// The same for a key.
+fn home_of(place: &str) -> Home {
+    Home::App(AppKey::new("", site_of(place)))
 }
 
-pub(super) fn day_key(place: &str, start: i64) -> String {
-    format!("{SAVINGS_DAYS}{place}/{start:013}")
+pub(super) fn watts_key(site: &str) -> Key<Watts> {
+    Key::new(home_of(site), format!("{SAVINGS_WATTS}{site}"))
+}
+
+pub(super) fn day_key(place: &str, start: i64) -> Key<Day> {
+    records::savings_days().key(home_of(place), &format!("{place}/{start:013}"))
 }
 
 pub(super) fn runs_prefix(app: &AppKey) -> String {
@@ -32,21 +37,20 @@ pub(super) fn run_key(run: &Run) -> String {
 
 /// The watts of any site, from this node's replica.
 pub fn watts_of(catalog: &Catalog, site: &str) -> Watts {
-    let stored = catalog.read(group_of(catalog, site), &watts_key(site));
+    let stored = catalog.read(&watts_key(site));
     stored.map(|(watts, _)| watts).unwrap_or_default()
 }
 
 /// The days of all places.
 pub fn days(catalog: &Catalog) -> Vec<Day> {
-    let groups = catalog.shard_groups().into_iter();
-    let days = groups.flat_map(|group| catalog.read_all(group, SAVINGS_DAYS));
+    let days = catalog.read_all(&records::savings_days()).into_iter();
     days.map(|(_, day, _)| day).collect()
 }
 
 /// The runs that `selects` accepts by the namespace and name of their application, and their place.
 pub fn runs(catalog: &Catalog, mut selects: impl FnMut(&str, &str, &str) -> bool) -> Vec<Run> {
     let groups = catalog.shard_groups().into_iter();
-    let entries = groups.flat_map(|group| catalog.host.list(group, SAVINGS_RUNS).0);
+    let entries = groups.flat_map(|group| catalog.list(group, SAVINGS_RUNS));
     let runs = entries.filter_map(|(key, entry)| {
         let mut parts = key.strip_prefix(SAVINGS_RUNS)?.splitn(4, '/');
         selects(parts.next()?, parts.next()?, parts.nth(1)?).then(|| parse(&key, &entry))?

@@ -21,7 +21,7 @@ use tracing::{info, warn};
 
 use super::files::{self, AppFile, SealFile};
 use super::{Own, recorded};
-use crate::catalog::{Catalog, PATIENCE};
+use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::records;
 use crate::turns::Turns;
@@ -96,9 +96,11 @@ pub(crate) enum Found {
 }
 
 /// The whole of an application at one moment.
-pub(crate) struct View<'a> {
+pub struct View<'a> {
     pub(crate) whole: Arc<Whole>,
     pub(crate) held: Arc<Held>,
+    /// Its namespace.
+    pub(crate) holding: &'a Holding,
     catalog: &'a Catalog,
 }
 
@@ -106,7 +108,7 @@ impl View<'_> {
     /// Reads an object of the whole.
     pub(crate) fn find(&self, key: &str) -> Found {
         let group = self.catalog.group_of(&self.whole.app);
-        let Some(entry) = self.catalog.host.get(group, key) else {
+        let Some(entry) = self.catalog.get(group, key) else {
             return match self.whole.objects.get(key) {
                 Some(listed) if listed.is_needed => Found::Unsigned(None),
                 _ => Found::Absent,
@@ -284,7 +286,7 @@ impl Holding {
 
     /// The highest whole of an application, and the entry that the replica has for it.
     pub(super) fn known(&self, catalog: &Catalog, app: &AppKey) -> (Option<Known>, Option<Entry>) {
-        let entry = (catalog.host).get(catalog.group_of(app), &records::whole_key(app));
+        let entry = catalog.entry(&records::whole_key(app));
         if let Some(entry) = &entry {
             let held = self.held();
             self.learn(&app.name, &entry.value, |signer| held.seal.has(signer));
@@ -308,9 +310,10 @@ impl Holding {
             let found = read(&View {
                 whole,
                 held,
+                holding: self,
                 catalog,
             });
-            let after = (catalog.host).get(catalog.group_of(app), &records::whole_key(app));
+            let after = catalog.entry(&records::whole_key(app));
             if record(before) == record(after) {
                 return found;
             }
@@ -321,7 +324,7 @@ impl Holding {
     pub(crate) async fn catch_up(&self, catalog: &Catalog, app: &AppKey) -> Result<(), ReadError> {
         let ahead = (self.apps.lock().get(&app.name)).and_then(|app| app.ahead.clone());
         let groups = [GroupId::META, catalog.group_of(app)];
-        catalog.host.read_barrier(&groups, PATIENCE).await?;
+        catalog.catch_up(&groups).await?;
         self.follow(catalog).await;
         self.known(catalog, app);
         if let (Some((written, at)), Some(app)) = (ahead, self.apps.lock().get_mut(&app.name)) {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_consensus::{Batch, Command, Expect};
+use krake_consensus::{Batch, Expect};
 use krake_model::{AppKey, GroupId};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ impl Holding {
         for kind in [WHOLES, APPLICATIONS] {
             let prefix = format!("{kind}{}/", self.namespace);
             let groups = catalog.shard_groups().into_iter();
-            let all = groups.flat_map(|group| catalog.host.list(group, &prefix).0);
+            let all = groups.flat_map(|group| catalog.list(group, &prefix));
             names.extend(all.map(|(key, _)| records::object_names(&key).1));
         }
         names
@@ -38,7 +38,7 @@ impl Holding {
     /// holder is removed, nothing new counts that it has signed.
     pub(crate) async fn gather(&self, catalog: &Catalog) -> anyhow::Result<()> {
         let groups = catalog.shard_groups();
-        catalog.host.read_barrier(&groups, PATIENCE).await?;
+        catalog.catch_up(&groups).await?;
         let replaced = self.held().seal.replaced();
         for name in self.names(catalog) {
             let app = AppKey::new(&self.namespace, &name);
@@ -61,12 +61,12 @@ impl Holding {
 
     /// Writes this node's seal to the catalog.
     pub(crate) async fn publish(&self, catalog: &Catalog) -> anyhow::Result<()> {
-        let (host, key) = (&catalog.host, records::seal_key(&self.namespace));
-        let seen = host.get(GroupId::META, &key).map(|entry| entry.modified);
+        let key = records::seal_key(&self.namespace);
+        let seen = catalog.get(GroupId::META, &key).map(|entry| entry.modified);
         if !self.follow(catalog).await {
             let record = records::write(self.held().seal.signed());
             let write = put(key, record, seen.map_or(Expect::Absent, Expect::Revision));
-            (host.propose(GroupId::META, Command::new(vec![write]), PATIENCE)).await?;
+            (catalog.propose(GroupId::META, vec![write])).await?;
         }
         Ok(())
     }
@@ -77,7 +77,7 @@ impl Holding {
         if self.follow(catalog).await || self.held().keys.is_none() {
             return Ok(());
         }
-        (catalog.host.read_barrier(&[GroupId::META], PATIENCE)).await?;
+        (catalog.catch_up(&[GroupId::META])).await?;
         if !self.follow(catalog).await && !self.is_just_changed(catalog) {
             self.report("the catalog's record of the seal, which is missing or differs");
         }
@@ -135,8 +135,8 @@ impl Holding {
             ));
         }
         let (_, write) = self.sign(self.next(catalog, app)?);
-        let (group, command) = (catalog.group_of(app), Command::new(vec![write]));
-        catalog.host.propose(group, command, PATIENCE).await?;
+        let (group, command) = (catalog.group_of(app), vec![write]);
+        catalog.propose(group, command).await?;
         Ok(())
     }
 }
@@ -181,7 +181,7 @@ async fn look(seals: &Seals, catalog: &Catalog, mut changed: Changed) {
 
 /// Runs until the program ends.
 pub(crate) async fn keep(seals: Arc<Seals>, catalog: Catalog) {
-    let mut rounds = catalog.host.watch(&[SEALS, WHOLES, APPLICATIONS]);
+    let mut rounds = catalog.watch(&[SEALS, WHOLES, APPLICATIONS]);
     let (mut own, mut resync) = (seals.changes(), tokio::time::interval(INTERVAL));
     let (mut changed, mut due) = (Changed::default(), Instant::now());
     loop {

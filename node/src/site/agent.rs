@@ -312,8 +312,8 @@ impl Agent {
     /// node was down. Without contact to the federation, the site continues with what it knows
     /// (I6).
     async fn hear_news_of(&self, group: GroupId) {
-        let host = &self.inner.federation.catalog.host;
-        if let Err(error) = host.read_barrier(&[group], NEWS_TIME).await {
+        let catalog = &self.inner.federation.catalog;
+        if let Err(error) = catalog.catch_up_within(&[group], NEWS_TIME).await {
             debug!(%group, %error, "the newest state is not known: this site continues with what it knows");
         }
         let waiting = self.inner.work.lock().unheard.remove(&group);
@@ -336,12 +336,12 @@ impl Agent {
         let mut apps = self.inner.ledger.apps();
         apps.extend(self.inner.work.lock().orphans.keys().cloned());
         for group in catalog.shard_groups() {
-            for (_, assign, _) in catalog.read_all::<Assigned>(group, records::ASSIGN) {
+            for (_, assign, _) in catalog.read_all(&records::assignments().within(group)) {
                 if listed_in(&assign, own) {
                     apps.push(assign.app);
                 }
             }
-            for (_, tomb, _) in catalog.read_all::<Tombstone>(group, records::TOMBS) {
+            for (_, tomb, _) in catalog.read_all(&records::tombstones().within(group)) {
                 if tomb.targets.iter().any(|target| target.node == own) {
                     apps.push(tomb.app);
                 }
@@ -351,8 +351,8 @@ impl Agent {
     }
 
     async fn follow_catalog(self) {
-        let host = &self.inner.federation.catalog.host;
-        let mut batches = host.watch(&[records::ASSIGN, records::TOMBS]);
+        let catalog = &self.inner.federation.catalog;
+        let mut batches = catalog.watch(&[records::ASSIGN, records::TOMBS]);
         let mut resync = tokio::time::interval(RESYNC_INTERVAL);
         loop {
             tokio::select! {
@@ -411,7 +411,7 @@ impl Agent {
     /// The applications are also queued: the report that a copy is gone is dropped once it is sent,
     /// and the last owner may not have stored it.
     async fn follow_leaders(self) {
-        let mut status = self.inner.federation.catalog.host.status();
+        let mut status = self.inner.federation.catalog.status();
         let mut leaders = BTreeMap::new();
         while status.changed().await.is_ok() {
             let now: BTreeMap<_, _> = status

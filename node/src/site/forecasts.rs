@@ -10,7 +10,7 @@ use krake_model::report::FORECASTS_MAX;
 use krake_savings::{Day, Hour};
 
 use crate::federation::Federation;
-use crate::records::SAVINGS_DAYS;
+use crate::records;
 
 /// Makes the forecasts of the site.
 #[derive(Debug)]
@@ -83,8 +83,10 @@ fn split(name: &str) -> (Option<&str>, &str) {
 fn stored_days(federation: &Federation) -> Vec<Day> {
     let (catalog, site) = (&federation.catalog, federation.site.to_string());
     let days = catalog.read_all(
-        catalog.group_of_site(&site),
-        &format!("{SAVINGS_DAYS}{site}/"),
+        &records::savings_days()
+            .within(catalog.group_of_site(&site))
+            .join(&site)
+            .join("/"),
     );
     days.into_iter().map(|(_, day, _)| day).collect()
 }

@@ -1,12 +1,12 @@
 //! Whether the rights in a workload are those of an application that has run.
 
 use krake_driver::Workload;
-use krake_workload::history::{History, digest_of};
-use krake_workload::list;
+use krake_workload::history::digest_of;
 use serde_json::Value;
 
-use crate::catalog::Catalog;
-use crate::records;
+use crate::federation::Federation;
+use crate::kinds::manifests_of;
+use crate::sealed::Verified;
 
 /// What a manifest grants, if it is a role or a binding.
 fn grant(manifest: &Value) -> Option<[&Value; 4]> {
@@ -17,14 +17,17 @@ fn grant(manifest: &Value) -> Option<[&Value; 4]> {
 
 /// Whether an application has been ready with the Roles and bindings of `workload`, which is of
 /// this `generation`. A site that refuses them still takes it when it has to leave its own.
-pub fn has_run_with_its_rights(catalog: &Catalog, workload: &Workload, generation: i64) -> bool {
-    let (app, group) = (&workload.app, catalog.group_of(&workload.app));
+pub fn has_run_with_its_rights(
+    federation: &Federation,
+    workload: &Workload,
+    generation: i64,
+) -> bool {
+    let (app, catalog) = (&workload.app, &federation.catalog);
     let grants: Vec<_> = workload.components.iter().filter_map(grant).collect();
-    let has_run = || {
-        let (object, _) = catalog.read::<Value>(group, &records::app_key(app))?;
-        let ready = object["status"]["lastReady"]["revision"].as_str()?;
-        let newest = list(&object["spec"]["source"], "manifests");
-        let manifests = if digest_of(newest) == ready {
+    let has_run = |stored: &Verified<'_>| {
+        let ready = &stored.outline()?.0.status.last_ready?.revision;
+        let newest = manifests_of(stored.application().ok()??);
+        let manifests = if digest_of(newest) == *ready {
             // The digest leaves out the overrides. Those of an assigned spec are not new.
             let mut assigned = catalog.assignments(app).ok()?.into_iter();
             if assigned.any(|(_, one, _)| one.generation == generation) {
@@ -32,11 +35,11 @@ pub fn has_run_with_its_rights(catalog: &Catalog, workload: &Workload, generatio
             }
             newest.to_vec()
         } else {
-            let (history, _) = catalog.read::<History>(group, &records::history_key(app))?;
+            let history = stored.history().ok()??;
             history.manifests(history.find(ready)?, newest)?
         };
         let had: Vec<_> = manifests.iter().filter_map(grant).collect();
         Some(grants.iter().all(|grant| had.contains(grant)))
     };
-    !grants.is_empty() && has_run() == Some(true)
+    !grants.is_empty() && federation.application(app, has_run) == Some(true)
 }

@@ -164,9 +164,9 @@ impl Reporter {
     /// Publishes reports until the program ends.
     pub async fn run(self: Arc<Self>) {
         let (mut boot, mut sequence) = (self.boot, 0);
-        let host = &self.federation.catalog.host;
+        let catalog = &self.federation.catalog;
         let mut unheard = self.federation.network.unheard();
-        let mut read_only = host.is_read_only();
+        let mut read_only = catalog.is_read_only();
         let mut neighbours = 0;
         let mut look = tokio::time::interval(LOOK);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -189,8 +189,8 @@ impl Reporter {
                         let now = self.federation.usual_rtts().len();
                         changed |= std::mem::replace(&mut neighbours, now) != now;
                     }
-                    changed |= read_only != host.is_read_only();
-                    read_only = host.is_read_only();
+                    changed |= read_only != catalog.is_read_only();
+                    read_only = catalog.is_read_only();
                 }
             }
             let members = self.federation.network.member_count();
@@ -321,7 +321,7 @@ impl Reporter {
                 .map(|(node, silence)| (node, silence.as_millis() as u64))
                 .collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            read_only: self.federation.catalog.host.is_read_only(),
+            read_only: self.federation.catalog.is_read_only(),
             rooms,
             prices,
             readings,

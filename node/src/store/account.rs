@@ -30,8 +30,8 @@ pub(super) fn entry(catalog: &Catalog, namespace: &str) -> (String, Entry) {
     let key = records::object_key(PLURAL, namespace, DEFAULT_ACCOUNT);
     let mut account = json!({"apiVersion": "v1", "kind": "ServiceAccount",
         "metadata": {"name": DEFAULT_ACCOUNT, "namespace": namespace, "uid": derived::uid(&key)}});
-    let own = records::object_key("namespaces", "", namespace);
-    if let Some((own, _)) = catalog.read::<Value>(GroupId::META, &own) {
+    let own = records::object("namespaces", "", namespace);
+    if let Some((own, _)) = catalog.read(&own) {
         account["metadata"]["creationTimestamp"] = own["metadata"]["creationTimestamp"].clone();
     }
     let entry = Entry {
@@ -55,7 +55,7 @@ pub(super) fn implied(catalog: &Catalog, kind: &Kind, scope: Scope<'_>) -> Vec<(
         return Vec::from_iter(is_dns_label(namespace).then(|| entry(catalog, namespace)));
     }
     let prefix = records::kind_prefix("namespaces");
-    let all = catalog.host.list(GroupId::META, &prefix).0.into_iter();
+    let all = catalog.list(GroupId::META, &prefix).into_iter();
     all.map(|(key, _)| entry(catalog, &records::object_names(&key).1))
         .collect()
 }

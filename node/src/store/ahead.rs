@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use krake_consensus::Host;
 use krake_model::{GroupId, Revision};
 use parking_lot::Mutex;
 use serde_json::Value;
+
+use crate::catalog::Catalog;
 
 /// The largest number of objects that are kept.
 const KEPT_MAX: usize = 256;
@@ -27,8 +28,8 @@ struct Written {
 }
 
 impl Written {
-    fn is_ahead(&self, host: &Host) -> bool {
-        self.revision > host.revision(self.group)
+    fn is_ahead(&self, catalog: &Catalog) -> bool {
+        self.revision > catalog.revision(self.group)
     }
 }
 
@@ -36,7 +37,7 @@ impl Ahead {
     /// Notes an object of `bytes` bytes that was committed as `key`.
     pub(super) fn written(
         &self,
-        host: &Host,
+        catalog: &Catalog,
         key: String,
         bytes: usize,
         group: GroupId,
@@ -44,21 +45,21 @@ impl Ahead {
         object: &Arc<Value>,
     ) {
         let mut kept = self.0.lock();
-        kept.retain(|_, written| written.is_ahead(host));
+        kept.retain(|_, written| written.is_ahead(catalog));
         let written = Written {
             group,
             revision,
             object: Arc::clone(object),
         };
-        if kept.len() < KEPT_MAX && bytes <= BYTES_MAX && written.is_ahead(host) {
+        if kept.len() < KEPT_MAX && bytes <= BYTES_MAX && written.is_ahead(catalog) {
             kept.insert(key, written);
         }
     }
 
     /// The object that was written as `key`, if the replica does not have it yet.
-    pub(super) fn get(&self, host: &Host, key: &str) -> Option<Arc<Value>> {
+    pub(super) fn get(&self, catalog: &Catalog, key: &str) -> Option<Arc<Value>> {
         let kept = self.0.lock();
-        let written = kept.get(key).filter(|written| written.is_ahead(host))?;
+        let written = kept.get(key).filter(|written| written.is_ahead(catalog))?;
         Some(Arc::clone(&written.object))
     }
 }

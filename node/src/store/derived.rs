@@ -121,7 +121,7 @@ fn mentioning(catalog: &Catalog, namespace: Option<&str>, words: &[&str]) -> Vec
     let prefix = records::object_key("applications", namespace.unwrap_or_default(), "");
     let words: Vec<String> = words.iter().map(|word| format!(":\"{word}\"")).collect();
     let groups = catalog.shard_groups().into_iter();
-    let all = groups.flat_map(|group| catalog.host.list(group, &prefix).0);
+    let all = groups.flat_map(|group| catalog.list(group, &prefix));
     let mentions = |entry: &Entry| {
         str::from_utf8(&entry.value).is_ok_and(|text| words.iter().all(|word| text.contains(word)))
     };
@@ -130,7 +130,7 @@ fn mentioning(catalog: &Catalog, namespace: Option<&str>, words: &[&str]) -> Vec
 
 fn is_stored(catalog: &Catalog, key: &str) -> bool {
     let group = catalog.group_of(&plain::app_of(&records::object_names(key).0));
-    catalog.host.get(group, key).is_some()
+    catalog.get(group, key).is_some()
 }
 
 /// The objects of a kind that the Applications in this node's replica have, and the implied ones.
@@ -168,8 +168,8 @@ pub fn origin(catalog: &Catalog, kind: &Kind, namespace: &str, name: &str) -> Op
 
 /// A Service as its user has written it: as a plain object, or in an Application.
 pub fn stored_service(catalog: &Catalog, namespace: &str, name: &str) -> Option<Value> {
-    let key = records::object_key("services", namespace, name);
-    let stored = catalog.read(catalog.group_of(&plain::app_of(namespace)), &key);
+    let key = records::object("services", namespace, name);
+    let stored = catalog.read(&key);
     stored.map(|(object, _)| object).or_else(|| {
         let candidates = mentioning(catalog, Some(namespace), &["Service", name]);
         candidates.iter().find_map(|entry| {

@@ -39,7 +39,7 @@ impl CatalogStore {
     /// Makes watches of these groups start again, because changes were missed.
     fn lose(&self, groups: &[GroupId]) {
         for group in groups {
-            let revision = self.catalog.host.revision(*group).number();
+            let revision = self.catalog.revision(*group).number();
             if let Some(events) = self.group_events.get(group) {
                 events.reset(revision);
             }
@@ -105,10 +105,10 @@ impl CatalogStore {
     /// Tells watches at this node that its site has left. A removed member gets nothing more from
     /// the catalog, so the watches would wait forever.
     pub fn tell_departed(self: &Arc<Self>, site: &str) {
-        let host = &self.catalog.host;
+        let catalog = &self.catalog;
         let gone = ["sites", "nodes"].map(|plural| {
             let key = format!("{plural}/{site}");
-            let previous = host.get(GroupId::META, &key)?;
+            let previous = catalog.get(GroupId::META, &key)?;
             Some(Change {
                 key,
                 entry: None,
@@ -116,7 +116,7 @@ impl CatalogStore {
             })
         });
         let gone: Vec<Change> = gone.into_iter().flatten().collect();
-        let revision = Revision::from_number(host.revision(GroupId::META).number() + 1);
+        let revision = Revision::from_number(catalog.revision(GroupId::META).number() + 1);
         self.take_changes(GroupId::META, revision, &gone);
     }
 
@@ -188,7 +188,7 @@ impl CatalogStore {
             if !events.is_watched() && !unheard.contains_key(group) {
                 continue;
             }
-            let age = self.catalog.host.staleness(*group).age;
+            let age = self.catalog.staleness(*group).age;
             if age.is_some_and(|age| age < PATIENCE) {
                 if unheard.remove(group).is_some() {
                     events.stall(None);
@@ -276,7 +276,7 @@ impl CatalogStore {
     fn pace(&self, stalled: bool) -> Option<Duration> {
         let waits = self.merge.lock().wanted().is_some();
         // Every node asks the leaders of all shards.
-        let asked = self.catalog.host.member_count() * self.known.len();
+        let asked = self.catalog.member_count() * self.known.len();
         let times = (asked / ASKED_MAX).max(1) as u32;
         if waits && !stalled && self.events.is_watched() {
             Some(CLOSE_INTERVAL * times)
@@ -298,7 +298,7 @@ impl CatalogStore {
         let told = self.events.known_at(self.events.end());
         // When a leader is silent, closing fails, and that tells the clients that watch.
         let is_unheard = || {
-            let staleness = |shard: &GroupId| self.catalog.host.staleness(*shard);
+            let staleness = |shard: &GroupId| self.catalog.staleness(*shard);
             let mut ages = shards.iter().map(|shard| staleness(shard).age);
             ages.any(|age| age.is_none_or(|age| age >= PATIENCE))
         };
@@ -310,19 +310,19 @@ impl CatalogStore {
 /// order, it makes the leaders close their stamps: often while clients watch, less often for lists
 /// of this node's state, and not at all while nothing happens.
 pub(super) async fn follow(store: Weak<CatalogStore>, mut batches: Receiver<Arc<[Batch]>>) {
-    let Some((host, shards, wanted, first)) = store.upgrade().map(|store| {
+    let Some((catalog, shards, wanted, first)) = store.upgrade().map(|store| {
         let shards = store.catalog.shard_groups();
         let first = newest(&store.catalog, &shards);
-        let host = store.catalog.host.clone();
-        (host, shards, Arc::clone(&store.wanted), first)
+        let catalog = store.catalog.clone();
+        (catalog, shards, Arc::clone(&store.wanted), first)
     }) else {
         return;
     };
     let close = |at: u64| {
-        let (host, shards) = (host.clone(), shards.clone());
+        let (catalog, shards) = (catalog.clone(), shards.clone());
         async move {
             let stamp = Revision::from_number(at);
-            (at, host.close(&shards, stamp, PATIENCE).await)
+            (at, catalog.close(&shards, stamp, PATIENCE).await)
         }
     };
     // A list of this node's state needs a revision to continue from, even before anything happens.

@@ -8,11 +8,10 @@ use krake_workload::list;
 use serde_json::Value;
 
 use super::{CatalogStore, read_error};
-use crate::catalog::{Catalog, PATIENCE};
+use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::kinds::{CHANGED_BY, manifests_of, spec_of};
-use crate::level;
-use crate::records;
+use crate::{level, records};
 
 /// The annotation in which users of Kubernetes note why they changed an object.
 const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
@@ -33,7 +32,7 @@ fn origin(application: &Value, created_at: String) -> Origin {
 
 /// The history of a stored application. Without a stored one, it has only its present manifests.
 pub fn history_of(catalog: &Catalog, app: &AppKey, application: &Value) -> History {
-    let stored = catalog.read(catalog.group_of(app), &records::history_key(app));
+    let stored = catalog.read(&records::history_key(app));
     stored.map_or_else(
         || {
             let created = application["metadata"]["creationTimestamp"]
@@ -63,8 +62,8 @@ impl CatalogStore {
         {
             return Ok(None);
         }
-        let (host, group, key) = (
-            &self.catalog.host,
+        let (catalog, group, key) = (
+            &self.catalog,
             self.catalog.group_of(app),
             records::app_key(app),
         );
@@ -72,17 +71,18 @@ impl CatalogStore {
             manifests_of(old) == manifests_of(object)
                 && list(&old["spec"], "overrides") == list(&object["spec"], "overrides")
         };
-        let ahead = self.ahead.get(host, &key);
+        let ahead = self.ahead.get(catalog, &key);
         if ahead.is_some_and(|old| revision_of(&old) == replaces.number() && is_same(&old)) {
             return Ok(None);
         }
-        if host.revision(group) < replaces {
-            host.read_barrier(&[group], PATIENCE)
+        if catalog.revision(group) < replaces {
+            catalog
+                .catch_up(&[group])
                 .await
                 .map_err(|error| read_error(&error))?;
         }
         // If the application has changed since, the write fails anyway.
-        let old = self.catalog.read::<Value>(group, &key);
+        let old = self.catalog.read(&key);
         let Some((old, _)) = old.filter(|(old, entry)| entry.modified == replaces && !is_same(old))
         else {
             return Ok(None);

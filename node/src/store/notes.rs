@@ -10,6 +10,7 @@ use krake_workload::shipped::ASSIGNED;
 use serde_json::Value;
 
 use super::CatalogStore;
+use crate::records::{Home, Key};
 
 /// The kinds whose objects can have the note.
 const NOTED: [&str; 3] = ["jobs", "persistentvolumeclaims", "services"];
@@ -42,9 +43,10 @@ impl CatalogStore {
             return;
         }
         let note = |stored: &Value| stored["metadata"]["annotations"].get(ASSIGNED).cloned();
-        let found = match self.ahead.get(&self.catalog.host, key) {
+        let found = match self.ahead.get(&self.catalog, key) {
             Some(written) => note(&written),
-            None => (self.catalog.read(group, key)).and_then(|(stored, _)| note(&stored)),
+            None => (self.catalog.read(&Key::new(Home::Group(group), key)))
+                .and_then(|(stored, _)| note(&stored)),
         };
         if let Some(found) = found {
             object["metadata"]["annotations"][ASSIGNED] = found;

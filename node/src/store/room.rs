@@ -9,9 +9,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{CatalogStore, names, read_error};
-use crate::catalog::{PATIENCE, put};
+use crate::catalog::put;
 use crate::kinds::resource;
-use crate::records;
+use crate::records::{self, Home, Key};
 use crate::shares::{self, CROWDED};
 use crate::turns::Turn;
 
@@ -72,7 +72,7 @@ impl CatalogStore {
         replaces: Option<Revision>,
         deadline: Instant,
     ) -> Result<Fit, ApiError> {
-        let (catalog, host) = (&self.catalog, &self.catalog.host);
+        let catalog = &self.catalog;
         let key = records::object_key(&resource(kind), &app.namespace, &app.name);
         let mut history = match replaces.filter(|_| resource(kind) == "applications") {
             Some(replaces) => self.history(app, object, replaces).await?,
@@ -80,7 +80,7 @@ impl CatalogStore {
         };
         let mut stored_history = history.as_ref().map(records::write::<History>);
         let written = value.len() + stored_history.as_ref().map_or(0, Bytes::len);
-        let replaced = host.get(group, &key).map_or(0, |old| old.value.len());
+        let replaced = catalog.get(group, &key).map_or(0, |old| old.value.len());
         let is_large = written > replaced + LARGE_BYTES;
         let mut turn = None;
         if is_large {
@@ -91,8 +91,8 @@ impl CatalogStore {
         }
         // This replica may lack the namespace's last write.
         let is_near = group == GroupId::META || shares::size(catalog, group) > CROWDED / 2;
-        if is_near && (is_large || replaces.is_some_and(|old| host.revision(group) < old)) {
-            let read = host.read_barrier(&[group], PATIENCE).await;
+        if is_near && (is_large || replaces.is_some_and(|old| catalog.revision(group) < old)) {
+            let read = catalog.catch_up(&[group]).await;
             read.map_err(|error| read_error(&error))?;
         }
         let size = shares::size(catalog, group);
@@ -100,7 +100,7 @@ impl CatalogStore {
         let refusal = refusal.filter(|_| writer == Writer::Client);
         let mut uses_reserve = krake_plain::is_deleted(object);
         if refusal.is_some() || size + written + MARGIN > SUBMITTED_BYTES_MAX {
-            let old = catalog.read::<Value>(group, &key);
+            let old = catalog.read(&Key::<Value>::new(Home::Group(group), &key));
             uses_reserve = match (writer, &old) {
                 (Writer::Composer, _) => value.len() <= replaced + COMPOSED_BYTES,
                 (Writer::Client, old) => !shares::grows(old.as_ref().map(|old| &old.0), object),

@@ -7,13 +7,12 @@ use async_trait::async_trait;
 use krake_consensus::{Expect, Operation, ProposeError};
 use krake_kube_api::store::{modified, revision_of, set_revision};
 use krake_kube_api::{ApiError, EventLog, Freshness, Kind, Listing, Scope, Staleness, Store};
-use krake_model::several::{Bundle, Override};
+use krake_model::several::Override;
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, GroupId, Revision, plain};
 use krake_plain::{DEFAULT_ACCOUNT, bundle};
 use krake_seal::keys::Keys;
 use krake_seal::whole::{self, Whole};
-use krake_workload::history::History;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -58,12 +57,11 @@ fn no_holder() -> ApiError {
 
 /// The manifests and overrides that the history and the bundles of an application have.
 fn kept_revisions(catalog: &Catalog, app: &AppKey) -> Vec<(Vec<Value>, Vec<Override>)> {
-    let group = catalog.group_of(app);
-    let bundles = catalog.read_all::<Bundle>(group, &records::bundles_prefix(app));
+    let bundles = catalog.read_all(&records::bundle_key(app, "").as_prefix());
     let mut all =
         Vec::from_iter((bundles.into_iter()).map(|(_, one, _)| (one.manifests, one.overrides)));
-    if let Some((history, _)) = catalog.read::<History>(group, &records::history_key(app))
-        && let Some((newest, _)) = catalog.read::<Value>(group, &records::app_key(app))
+    if let Some((history, _)) = catalog.read(&records::history_key(app))
+        && let Some((newest, _)) = catalog.read(&records::app_key(app))
     {
         all.extend(history.revisions.iter().filter_map(|one| {
             let manifests = history.manifests(one, manifests_of(&newest))?;
@@ -158,8 +156,8 @@ impl CatalogStore {
             if !is_signed(&kind.plural) {
                 return Ok(object);
             }
-            if catalog.host.revision(group) >= holding.last_written(app) {
-                let is_stored = |key: &str| catalog.host.get(group, key).is_some();
+            if catalog.revision(group) >= holding.last_written(app) {
+                let is_stored = |key: &str| catalog.get(group, key).is_some();
                 (whole.objects)
                     .retain(|one, listed| listed.is_needed || one == key || is_stored(one));
             }

@@ -68,10 +68,7 @@ async fn empty() -> Node {
         far: false,
     }])
     .await;
-    let catalog = Catalog {
-        host: host.clone(),
-        shards: SHARDS,
-    };
+    let catalog = Catalog::new(host.clone(), SHARDS);
     Node {
         host,
         store: CatalogStore::new(catalog, Arc::new(Plain)),
@@ -293,7 +290,7 @@ async fn a_second_write_starts_from_the_first_before_the_replica_has_it() {
     for (revision, expected) in [(revision_of(&created), 1), (u64::MAX, 2)] {
         let revision = Revision::from_number(revision);
         let ahead = &node.store.ahead;
-        ahead.written(&node.host, key(), 100, group, revision, &newer);
+        ahead.written(&node.store.catalog, key(), 100, group, revision, &newer);
         assert_eq!(size(Freshness::Any).await, expected);
         assert_eq!(size(Freshness::Latest).await, 1);
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use krake_consensus::{Command, Expect, Operation};
+use krake_consensus::{Expect, Operation};
 use krake_model::GroupId;
 use krake_traffic::Directory;
 use tracing::debug;
@@ -40,7 +40,6 @@ fn changes(catalog: &Catalog, directory: &Directory, waiting: &mut Waiting) -> V
             *since = Some(Instant::now());
             let key = format!("{CLAIMS}{key}");
             let expect = catalog
-                .host
                 .get(GroupId::META, &key)
                 .map(|entry| Expect::Revision(entry.modified));
             operations.extend(expect.map(|expect| Operation::Delete { key, expect }));
@@ -67,17 +66,14 @@ pub(super) async fn keep(federation: Federation) {
         let _ = tokio::time::timeout(INTERVAL, directories.changed()).await;
         // A replica that is behind may lack the application that uses a claim (I11).
         let decides =
-            catalog.host.leads(GroupId::META) && catalog.age().is_some_and(|age| age < PATIENCE);
+            catalog.leads(GroupId::META) && catalog.age().is_some_and(|age| age < PATIENCE);
         let Some(directory) = federation.traffic.directory().filter(|_| decides) else {
             waiting.clear();
             continue;
         };
         let operations = changes(catalog, &directory, &mut waiting);
         if !operations.is_empty()
-            && let Err(error) = catalog
-                .host
-                .propose(GroupId::META, Command::new(operations), PATIENCE)
-                .await
+            && let Err(error) = catalog.propose(GroupId::META, operations).await
         {
             debug!(%error, "the claims to host names and ports could not be written");
         }

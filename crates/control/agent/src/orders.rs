@@ -135,7 +135,8 @@ pub struct Removal {
 }
 
 impl Records {
-    fn own_copy(&self) -> Option<(&Assigned, Epoch, &AssignedCopy)> {
+    /// The copy that is assigned to the site, with its assignment.
+    pub fn own_copy(&self) -> Option<(&Assigned, Epoch, &AssignedCopy)> {
         let (assign, epoch) = self.assign.as_ref()?;
         Some((assign, *epoch, assign.copy_at(self.own)?))
     }

@@ -8,7 +8,6 @@ use krake_consensus::Entry;
 use krake_gossip::Seen;
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
 use krake_owner::world::World as _;
-use serde_json::Value;
 
 use super::findings::Examinations;
 use crate::access::Caller;
@@ -126,15 +125,15 @@ impl Feed {
         let mut has_lost_some = false;
         for group in catalog.shard_groups() {
             let (read_at, known) = self.read.remove(&group).unwrap_or_default();
-            let revision = Some(catalog.host.revision(group));
-            if revision == read_at || catalog.host.check_here(&[group]).is_err() {
+            let revision = Some(catalog.revision(group));
+            if revision == read_at || catalog.check_here(&[group]).is_err() {
                 self.read.insert(group, (read_at, known));
                 continue;
             }
             let mut found = HashMap::with_capacity(known.len());
-            for (key, entry) in catalog.host.list(group, "applications/").0 {
+            for (key, entry) in catalog.list(group, "applications/") {
                 let placement = key.replacen("applications/", "placements/", 1);
-                let placement = catalog.host.get(group, &placement);
+                let placement = catalog.get(group, &placement);
                 let revisions = (entry.modified, placement.as_ref().map(|one| one.modified));
                 if known.get(&key) != Some(&revisions)
                     && let Some(app) = stored_app(group, &key, &entry, placement.as_ref())
@@ -149,7 +148,7 @@ impl Feed {
         if has_lost_some {
             self.model.retain_applications(|group, key| {
                 let read = self.read.get(&group);
-                read.is_some_and(|(_, found)| found.contains_key(&records::app_key(key)))
+                read.is_some_and(|(_, found)| found.contains_key(&*records::app_key(key)))
             });
         }
     }
@@ -166,13 +165,13 @@ impl Feed {
 
     fn read_sites(&mut self, federation: &Federation) {
         let catalog = &federation.catalog;
-        if catalog.host.check_here(&[GroupId::META]).is_err() {
+        if catalog.check_here(&[GroupId::META]).is_err() {
             return;
         }
         let view = federation.network.view().borrow().clone();
         let (mut names, mut sites) = (BTreeMap::new(), Vec::new());
         let mut gateways = gateways(federation);
-        for (_, mut object, _) in catalog.read_all::<Value>(GroupId::META, "sites/") {
+        for (_, mut object, _) in catalog.read_all(&records::objects("sites", "")) {
             let node = object["spec"]["node"].as_str();
             let node = node.and_then(|node| node.parse().ok());
             let name = object["metadata"]["name"].as_str().map(str::to_owned);

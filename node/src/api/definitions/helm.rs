@@ -129,7 +129,7 @@ impl Runs {
             let begin = format!("sh.helm.release.v1.{name}.v");
             let prefix = records::object_key("secrets", namespace, &begin);
             let group = self.catalog.group_of(&app_of(namespace));
-            let all = self.catalog.host.list(group, &prefix).0.into_iter();
+            let all = self.catalog.list(group, &prefix).into_iter();
             let (key, entry) = all.max_by_key(|(_, entry)| entry.created)?;
             catalog::parse::<Value>(&key, &entry)
         };

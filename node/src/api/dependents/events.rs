@@ -32,7 +32,7 @@ fn kind_of<'a>(shared: &Shared, asked: &'a Asked, app: &AppKey) -> Option<&'a st
     let selected = |field: &str| asked.fields.required(&format!("involvedObject.{field}"));
     selected("kind").or_else(|| {
         let catalog = &shared.parts.federation.catalog;
-        let app = catalog.read::<Value>(catalog.group_of(app), &crate::records::app_key(app));
+        let app = catalog.read(&crate::records::app_key(app));
         let is_other = |uid: &str| {
             app.as_ref()
                 .is_some_and(|(app, _)| app["metadata"]["uid"] != uid)

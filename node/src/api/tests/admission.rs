@@ -123,11 +123,7 @@ impl Node {
             put("frozen/own", records::write(&freeze), Expect::Any),
         );
         let group = crate::frozen::group(catalog, "own");
-        catalog
-            .host
-            .propose(group, Command::new(vec![record]), LIMIT)
-            .await
-            .unwrap();
+        catalog.propose(group, vec![record]).await.unwrap();
     }
 
     async fn set_quota(&self, hard: Value) {

@@ -383,8 +383,8 @@ async fn a_paused_rollout_holds_the_quota_of_the_revision_that_runs() {
     let (mut stored, _) = node.record(group, &key).await;
     let revision = krake_workload::history::digest_of(&large);
     stored["status"] = json!({"lastReady": {"revision": revision, "site": "oslo"}});
-    let command = Command::new(vec![put(key, records::write(&stored), Expect::Any)]);
-    catalog.host.propose(group, command, LIMIT).await.unwrap();
+    let command = vec![key.put(&stored, Expect::Any)];
+    catalog.propose(group, command).await.unwrap();
     let mut small = app("a", &[deployment("a", 1)]);
     small["spec"]["rollout"] = json!({"paused": true});
     assert_eq!(node.write(&apps("own"), &small).await.status, 200);
@@ -399,6 +399,6 @@ async fn the_most_hosts_of_an_application_are_all_claimed() {
     let hosts = |entry| Vec::from_iter((0..20).map(|at| format!("s{entry}h{at}.example.net")));
     let entries = Vec::from_iter((0..20).map(hosts));
     node.create(&apps("own"), &exposing("many", &entries)).await;
-    let host = &node.shared.parts.federation.catalog.host;
-    assert_eq!(host.list(GroupId::META, records::CLAIMS).0.len(), 400);
+    let host = &node.shared.parts.federation.catalog;
+    assert_eq!(host.list(GroupId::META, records::CLAIMS).len(), 400);
 }

@@ -94,20 +94,13 @@ impl Node {
             Some(site) => {
                 let object = json!({"metadata": {"namespace": namespace, "name": name},
                     "status": {"copies": [{"site": site, "role": "active"}]}});
-                put(key, records::write(&object), Expect::Any)
+                key.put(&object, Expect::Any)
             }
-            None => krake_consensus::Operation::Delete {
-                key,
-                expect: Expect::Any,
-            },
+            None => key.delete(Expect::Any),
         };
         let group = catalog.group_of(&app);
-        catalog
-            .host
-            .propose(group, Command::new(vec![write]), LIMIT)
-            .await
-            .unwrap();
-        catalog.host.read_barrier(&[group], LIMIT).await.unwrap();
+        catalog.propose(group, vec![write]).await.unwrap();
+        catalog.catch_up(&[group]).await.unwrap();
     }
 }
 
@@ -262,11 +255,9 @@ async fn the_operator_of_a_site_sees_the_applications_while_they_are_there() {
         records::write(&site),
         Expect::Any,
     );
-    let host = &node.shared.parts.federation.catalog.host;
-    host.propose(GroupId::META, Command::new(vec![site]), LIMIT)
-        .await
-        .unwrap();
-    host.read_barrier(&[GroupId::META], LIMIT).await.unwrap();
+    let catalog = &node.shared.parts.federation.catalog;
+    catalog.propose(GroupId::META, vec![site]).await.unwrap();
+    catalog.catch_up(&[GroupId::META]).await.unwrap();
     node.store("other", "here", Some("own")).await;
     node.store("other", "elsewhere", Some("oslo")).await;
     let mut events = node.events(&node.token_of('s'), "").await;
@@ -294,11 +285,11 @@ async fn the_stream_says_which_data_is_there_is_lost_or_stays_at_a_drained_site(
     );
     for (group, key, object) in [
         (GroupId::META, records::object_key("sites", "", "own"), site),
-        (catalog.group_of(&app), records::app_key(&app), db),
+        (catalog.group_of(&app), records::app_key(&app).into(), db),
     ] {
-        let write = Command::new(vec![put(key, records::write(&object), Expect::Any)]);
-        catalog.host.propose(group, write, LIMIT).await.unwrap();
-        catalog.host.read_barrier(&[group], LIMIT).await.unwrap();
+        let write = vec![put(key, records::write(&object), Expect::Any)];
+        catalog.propose(group, write).await.unwrap();
+        catalog.catch_up(&[group]).await.unwrap();
     }
     let mut events = node.events(&node.token_of('s'), "").await;
     let first = events.next().await.unwrap();
@@ -334,10 +325,10 @@ async fn of_ten_thousand_applications_only_the_changed_one_is_sent_again() {
     }
     for (group, writes) in writes {
         for part in writes.chunks(100) {
-            let command = Command::new(part.to_vec());
-            catalog.host.propose(group, command, LIMIT).await.unwrap();
+            let command = part.to_vec();
+            catalog.propose(group, command).await.unwrap();
         }
-        catalog.host.read_barrier(&[group], LIMIT).await.unwrap();
+        catalog.catch_up(&[group]).await.unwrap();
     }
     let mut events = node.events(node.token.trim(), "").await;
     assert_eq!(

@@ -22,9 +22,9 @@ pub(super) fn deployment(name: &str, replicas: u32) -> Value {
 
 impl Node {
     pub(super) async fn set_level(&self, level: u32) {
-        let command = Command::new(vec![put(level::KEY, records::write(&level), Expect::Any)]);
-        let host = &self.shared.parts.federation.catalog.host;
-        host.propose(GroupId::META, command, LIMIT).await.unwrap();
+        let command = vec![level::key().put(&level, Expect::Any)];
+        let catalog = &self.shared.parts.federation.catalog;
+        catalog.propose(GroupId::META, command).await.unwrap();
     }
 
     pub(super) async fn with_plain_objects() -> Self {

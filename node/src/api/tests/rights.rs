@@ -164,11 +164,7 @@ impl Node {
             record.into(),
             Expect::Any,
         );
-        let written =
-            federation
-                .catalog
-                .host
-                .propose(GroupId::META, Command::new(vec![record]), LIMIT);
+        let written = federation.catalog.propose(GroupId::META, vec![record]);
         written.await.unwrap();
         until("all read it", async || {
             federation.all_read(formats::ACCESS).then_some(())
@@ -397,8 +393,8 @@ async fn a_report_has_only_the_namespaces_that_its_user_may_list() {
     let day = (format!("{}oslo/0", records::SAVINGS_DAYS), day);
     let writes = [day, run("own", 1), run("other", 2)];
     let writes = writes.map(|(key, value)| put(key, records::write(&value), Expect::Any));
-    let host = &node.shared.parts.federation.catalog.host;
-    let written = host.propose(GroupId::of_shard(0), Command::new(writes.into()), LIMIT);
+    let catalog = &node.shared.parts.federation.catalog;
+    let written = catalog.propose(GroupId::of_shard(0), writes.into());
     written.await.unwrap();
     for (user, sees) in [('n', [false; 2]), ('v', [true, false]), ('f', [true; 2])] {
         for path in ["/v1/report", "/v1/report?format=csv"] {
@@ -499,11 +495,7 @@ async fn a_member_that_knows_no_users_keeps_no_right_from_being_taken_away() {
         ("clusterroles/view", json!({"rules": []})),
     ];
     let writes = writes.map(|(key, object)| put(key, object.to_string().into(), Expect::Any));
-    let written =
-        federation
-            .catalog
-            .host
-            .propose(GroupId::META, Command::new(writes.into()), LIMIT);
+    let written = federation.catalog.propose(GroupId::META, writes.into());
     written.await.unwrap();
     until("it is too old", async || {
         (!federation.all_read(formats::ACCESS)).then_some(())

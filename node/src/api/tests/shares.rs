@@ -28,9 +28,9 @@ impl Node {
         let catalog = &self.shared.parts.federation.catalog;
         while let lack @ 1.. = bytes.saturating_sub(shares::size(catalog, group)) {
             let value = vec![0; lack.min(1_000_000)].into();
-            let command = Command::new(vec![put(format!("kv/{lack}-{bytes}"), value, Expect::Any)]);
-            catalog.host.propose(group, command, LIMIT).await.unwrap();
-            catalog.host.read_barrier(&[group], LIMIT).await.unwrap();
+            let command = vec![put(format!("kv/{lack}-{bytes}"), value, Expect::Any)];
+            catalog.propose(group, command).await.unwrap();
+            catalog.catch_up(&[group]).await.unwrap();
         }
     }
 

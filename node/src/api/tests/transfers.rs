@@ -110,9 +110,9 @@ async fn the_handover_is_shown_only_at_the_socket_and_has_the_reason() {
     let (group, key) = (catalog.group_of(&app), records::app_key(&app));
     let (mut db, _) = node.record(group, &key).await;
     db["status"]["copies"] = json!([{"site": "oslo", "role": "active"}]);
-    let command = Command::new(vec![put(key, records::write(&db), Expect::Present)]);
-    catalog.host.propose(group, command, LIMIT).await.unwrap();
-    catalog.host.read_barrier(&[group], LIMIT).await.unwrap();
+    let command = vec![key.put(&db, Expect::Present)];
+    catalog.propose(group, command).await.unwrap();
+    catalog.catch_up(&[group]).await.unwrap();
     assert_eq!(
         node.get("/v1/handover").await.json(),
         json!({"default/db": {"Err": "`spec.migration.data: never` forbids copying its volumes"}})
@@ -141,8 +141,8 @@ async fn a_plan_refuses_the_change_that_a_write_refuses() {
     let (group, key) = (catalog.group_of(&app), records::app_key(&app));
     let (mut stored, _) = node.record(group, &key).await;
     stored["status"] = json!({"claims": ["box-0"]});
-    let command = Command::new(vec![put(key, records::write(&stored), Expect::Present)]);
-    catalog.host.propose(group, command, LIMIT).await.unwrap();
+    let command = vec![key.put(&stored, Expect::Present)];
+    catalog.propose(group, command).await.unwrap();
     let path = format!("{APPS}/db");
     stored = node.get(&path).await.json();
     stored["spec"] = with("second")["spec"].take();

@@ -88,12 +88,12 @@ impl Agent {
     async fn send(&self, unsent: Vec<(CopyKey, CopyReport)>) {
         let catalog = &self.inner.federation.catalog;
         let mut by_leader: BTreeMap<NodeId, Vec<Sent>> = BTreeMap::new();
-        let status = catalog.host.status().borrow().clone();
+        let status = catalog.status().borrow().clone();
         for (key, report) in unsent {
             let Some(group) = status.get(&catalog.group_of(&report.app)) else {
                 continue;
             };
-            let node = group.leader.and_then(|id| catalog.host.node_of(id));
+            let node = group.leader.and_then(|id| catalog.node_of(id));
             if let Some(node) = node {
                 let sent = (key, report, group.term);
                 by_leader.entry(node).or_default().push(sent);
@@ -134,7 +134,7 @@ impl Agent {
                     }
                 }
             };
-            let groups = catalog.host.status().borrow().clone();
+            let groups = catalog.status().borrow().clone();
             let mut work = self.inner.work.lock();
             for ((key, sent, term), taken) in chunk.iter().zip(taken) {
                 // A leader of a newer term has not received the report.

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use krake_consensus::{Command, Expect, Operation};
+use krake_consensus::Expect;
 use krake_model::traffic::Mirrors;
 use krake_model::{AppKey, GroupId};
 use krake_seal::signed::Purpose;
@@ -20,8 +20,7 @@ use tracing::{debug, info};
 
 use super::callees::Callees;
 use super::{Agent, SiteBackend};
-use crate::catalog::{PATIENCE, put};
-use crate::records::{self, GatewayRecord};
+use crate::records::{self, GatewayRecord, Key};
 use crate::{clock, level};
 
 /// How long a poll waits for new routes.
@@ -109,10 +108,10 @@ impl Agent {
             && self.awaits_mirrors(backend)
     }
 
-    fn gateway_record(&self, backend: &SiteBackend) -> (String, Option<GatewayRecord>) {
+    fn gateway_record(&self, backend: &SiteBackend) -> (Key<GatewayRecord>, Option<GatewayRecord>) {
         let federation = &self.inner.federation;
         let key = records::gateway_key(&federation.own, &backend.name);
-        let record = federation.catalog.read(GroupId::META, &key);
+        let record = federation.catalog.read(&key);
         (key, record.map(|(record, _)| record))
     }
 
@@ -180,13 +179,9 @@ impl Agent {
     /// When the catalog cannot be written.
     pub async fn remove_gateway(&self, backend: &SiteBackend) -> anyhow::Result<()> {
         backend.gateway.heard.lock().take();
-        let removal = Operation::Delete {
-            key: self.gateway_record(backend).0,
-            expect: Expect::Any,
-        };
-        let host = &self.inner.federation.catalog.host;
-        host.propose(GroupId::META, Command::new(vec![removal]), PATIENCE)
-            .await?;
+        let removal = self.gateway_record(backend).0.delete(Expect::Any);
+        let catalog = &self.inner.federation.catalog;
+        catalog.propose(GroupId::META, vec![removal]).await?;
         Ok(())
     }
 
@@ -220,13 +215,12 @@ impl Agent {
             let Some(record) = record.filter(|record| Some(record) != known.as_ref()) else {
                 continue;
             };
-            let command = Command::new(vec![put(key, records::write(&record), Expect::Any)]);
+            let command = vec![key.put(&record, Expect::Any)];
             match self
                 .inner
                 .federation
                 .catalog
-                .host
-                .propose(GroupId::META, command, PATIENCE)
+                .propose(GroupId::META, command)
                 .await
             {
                 Ok(_) => info!(
@@ -268,8 +262,7 @@ impl Agent {
         let groups = crate::catalog::Catalog::all_groups(federation.catalog.shards);
         while federation
             .catalog
-            .host
-            .read_barrier(&groups, HEARD_TIME)
+            .catch_up_within(&groups, HEARD_TIME)
             .await
             .is_err()
             && self.gateway_record(&backend).1.is_none()

@@ -16,7 +16,6 @@ use tracing::info;
 
 use super::released::IDLE_PAUSE;
 use super::{Agent, SiteBackend};
-use crate::catalog::PATIENCE;
 use crate::namespaces::may_seal;
 use crate::rpc::client::ask_within;
 use crate::rpc::{Reply, Request};
@@ -153,10 +152,7 @@ impl Agent {
             holding
         } else {
             // A later holder joins a namespace that the catalog has as sealed.
-            catalog
-                .host
-                .read_barrier(&[GroupId::META], PATIENCE)
-                .await?;
+            catalog.catch_up(&[GroupId::META]).await?;
             if recorded(catalog, &namespace).is_none() {
                 may_seal(catalog, &namespace).map_err(anyhow::Error::msg)?;
             }

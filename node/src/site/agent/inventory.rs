@@ -151,14 +151,14 @@ impl Agent {
     /// Why this site takes no new copy of the application now.
     fn closed(&self, app: &AppKey, uid: AppUid) -> Option<&'static str> {
         let federation = &self.inner.federation;
-        let host = &federation.catalog.host;
+        let catalog = &federation.catalog;
         if federation.is_leaving() {
             Some("this site is leaving the federation")
         } else if federation.is_draining() {
             Some("this site is being drained")
-        } else if host.is_read_only() {
+        } else if catalog.is_read_only() {
             Some("the disk of this site's node is full or does not answer")
-        } else if host.has_failed(federation.catalog.group_of(app)) {
+        } else if catalog.has_failed(federation.catalog.group_of(app)) {
             Some("a replica failed at this site's node, so the node would not see the assignment")
         } else if self.has_leftover(app, uid) {
             Some("this site is still removing an earlier copy")
@@ -206,8 +206,8 @@ impl Agent {
         if workload.exclusive.is_some() && !driver.capabilities().leases {
             return Err(driver.lacks("leases, which `failover.mode: exclusive` needs"));
         }
-        let catalog = &self.inner.federation.catalog;
-        if !terms.is_voluntary && has_run_with_its_rights(catalog, workload, generation) {
+        let federation = &self.inner.federation;
+        if !terms.is_voluntary && has_run_with_its_rights(federation, workload, generation) {
             driver.admit_failover(workload).await
         } else {
             driver.admit(workload).await
@@ -370,7 +370,7 @@ impl Agent {
     pub(super) fn is_overtaken(&self, workload: &Workload, term: u64) -> bool {
         let federation = &self.inner.federation;
         let group = federation.catalog.group_of(&workload.app);
-        let status = federation.catalog.host.status();
+        let status = federation.catalog.status();
         let newest = status.borrow().get(&group).map_or(0, |group| group.term);
         if newest <= term {
             return false;

@@ -13,13 +13,12 @@ use krake_lease::{GUARD_MARGIN, RENEWAL_MAX, Tenant};
 use krake_model::application::{Assignment, CopyRole};
 use krake_model::{AppKey, AppUid, GroupId};
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::Notify;
 use tracing::{debug, info, warn};
 
 use super::{Agent, PAUSE_MIN};
 use crate::clock::steady;
-use crate::records::{self, CopyReport, Lease, ReportedState};
+use crate::records::{CopyReport, Lease, ReportedState};
 
 /// How often the leases are checked.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
@@ -122,11 +121,10 @@ impl Leases {
 impl Agent {
     /// Whether an application never runs at two sites, by its newest spec.
     pub(super) fn is_exclusive(&self, app: &AppKey) -> bool {
-        let catalog = &self.inner.federation.catalog;
-        let key = records::object_key("applications", &app.namespace, &app.name);
-        let object = catalog.read::<Value>(catalog.group_of(app), &key);
-        let mode = object.map(|(object, _)| object["spec"]["failover"]["mode"].clone());
-        mode.is_some_and(|mode| mode == "exclusive")
+        self.inner.federation.application(app, |stored| {
+            let object = stored.application().ok().flatten();
+            object.is_some_and(|object| object["spec"]["failover"]["mode"] == "exclusive")
+        })
     }
 
     /// Makes sure that this site may run a copy. Returns for how long, or `None` if it needs no
@@ -205,7 +203,7 @@ impl Agent {
         // The lease counts from here: another site may take over that long after the read began.
         let begun = steady();
         let catalog = &self.inner.federation.catalog;
-        if let Err(error) = catalog.host.read_barrier(&[group], patience).await {
+        if let Err(error) = catalog.catch_up_within(&[group], patience).await {
             debug!(%group, %error, "the leases could not be renewed");
             return;
         }

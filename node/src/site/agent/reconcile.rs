@@ -9,20 +9,19 @@ use krake_agent::transfers::Duty;
 use krake_agent::volumes::Disposal;
 use krake_driver::{BackendError, Code, Observed, Workload};
 use krake_model::application::Assignment;
+use krake_model::several::Bundle;
 use krake_model::volume::KeptReason;
-use krake_model::{AppKey, AppUid, Epoch};
+use krake_model::{AppKey, AppUid, ApplicationSpec, Epoch, NodeId};
 use krake_workload::needs::needs_of;
-use serde::Deserialize as _;
-use serde_json::Value;
 use tracing::{debug, info, warn};
 
 use super::removal::bare;
 use super::{Agent, SiteBackend};
-use crate::catalog::PATIENCE;
 use crate::clock::{now, steady_now};
-use crate::kinds::{keeps_volumes, spec_of, start_now, unsupported};
+use crate::kinds::{spec_of, unsupported, views};
 use crate::level::Feature;
-use crate::records::{self, CopyReport, Tombstone};
+use crate::records::{self, Assigned, CopyReport};
+use crate::sealed::{Refusal, Verified};
 use crate::site::ledger::Offer;
 
 /// How long after an apply its reservation lasts at most. By then its pods exist and count as used
@@ -113,27 +112,26 @@ impl Agent {
         held.contains_key(&uid)
             && self
                 .records(app)
-                .is_ok_and(|records| records.has_leftover(uid, &held))
+                .is_ok_and(|read| read.records.has_leftover(uid, &held))
     }
 
     /// What to do about each application that has, or had, this name.
     async fn orders(&self, app: &AppKey) -> Result<(Vec<(AppUid, Order)>, Vec<Duty>), String> {
         let (ledger, catalog) = (&self.inner.ledger, &self.inner.federation.catalog);
         let held = self.held(app);
-        let mut records = self.records(app)?;
-        let holding = self.inner.federation.seals.get(&app.namespace);
-        let is_unread = records.application.iter().any(|one| one.unread.is_some());
-        if !records.unassigned(&held).is_empty() || is_unread && holding.is_some() {
-            let read = match &holding {
-                Some(holding) => holding.catch_up(catalog, app).await,
-                None => (catalog
-                    .host
-                    .read_barrier(&[catalog.group_of(app)], PATIENCE)
-                    .await)
-                    .map(drop),
-            };
-            read.map_err(|error| error.to_string())?;
-            records = self.records(app)?;
+        let mut read = self.records(app)?;
+        if !read.records.unassigned(&held).is_empty() || read.refusal.is_some() {
+            let caught_up = self.inner.federation.seals.catch_up(catalog, app).await;
+            caught_up.map_err(|error| error.to_string())?;
+            read = self.records(app)?;
+        }
+        let records = &read.records;
+        if let Some(application) = records
+            .application
+            .as_ref()
+            .filter(|_| records.own_copy().is_some())
+        {
+            self.note_apart_of(app, &application.spec);
         }
         let (mut orders, mut duties) = (
             records.orders(&held, |uid| ledger.get(uid)),
@@ -141,23 +139,23 @@ impl Agent {
         );
         orders.retain(|(uid, _)| !self.is_impostor(app, *uid));
         duties.retain(|duty| !self.is_impostor(app, duty.assignment.uid));
-        self.unseal(app, &records, &mut orders, &mut duties).await?;
+        self.unseal(app, &read, &mut orders, &mut duties).await?;
         Ok((orders, duties))
     }
 
-    /// Reads the records of an application, as far as this site believes them.
-    pub(super) fn records(&self, app: &AppKey) -> Result<Records, String> {
-        let federation = &self.inner.federation;
-        let Some(holding) = federation.seals.get(&app.namespace) else {
-            return self.stored_records(app);
-        };
-        holding.view(&federation.catalog, app, |view| {
-            Ok(self.believe((&holding, view), self.stored_records(app)?))
+    /// Reads the records of an application, as far as this site can verify them.
+    pub(super) fn records(&self, app: &AppKey) -> Result<Read, String> {
+        self.inner.federation.application(app, |stored| {
+            let mut read = self.read_records(app, stored)?;
+            if let Some(seal) = stored.seal {
+                self.restrict(seal, &mut read.records);
+            }
+            Ok(read)
         })
     }
 
     /// The tombstone is read last, because the owner writes it when it deletes the others.
-    fn stored_records(&self, app: &AppKey) -> Result<Records, String> {
+    fn read_records(&self, app: &AppKey, stored: &Verified<'_>) -> Result<Read, String> {
         let federation = &self.inner.federation;
         let (catalog, group) = (&federation.catalog, federation.catalog.group_of(app));
         // Read first, so that the assignment that ends the waiting is not missed.
@@ -171,40 +169,23 @@ impl Agent {
             }
             return Err(format!("its assignment names {}", other.app));
         }
-        let object = catalog.find::<Value>(group, &records::app_key(app))?;
-        let mut application = object.and_then(|(object, _)| application_of(&object));
-        let falls_back = assign
-            .as_ref()
-            .is_some_and(|(assign, _)| assign.carry_over.fallback.is_some());
-        if let Some(application) = application.as_mut().filter(|_| falls_back) {
-            application.history = catalog
-                .find(group, &records::history_key(app))?
-                .map(|(history, _)| history);
-        }
-        let own = assign
-            .as_ref()
-            .filter(|(assign, _)| assign.copy_at(federation.own).is_some());
-        if let Some((application, (assign, _))) = application.as_mut().zip(own) {
-            self.note_apart_of(app, &application.spec);
-            if let Some(digest) = assign.variant.as_ref().and_then(|one| one.bundle.as_ref()) {
-                let bundle = catalog.find(group, &(records::bundles_prefix(app) + digest))?;
-                application.bundle = bundle.map(|(bundle, _)| bundle);
-            }
-        }
+        let assigned = assign.as_ref().map(|(assign, _)| assign);
+        let (application, refusal) = application_of(stored, assigned, federation.own)?;
         let tombstones = catalog
-            .read_all::<Tombstone>(group, records::TOMBS)
+            .read_all(&records::tombstones().within(group))
             .into_iter();
-        Ok(Records {
+        let records = Records {
             is_awaited,
             own: federation.own,
-            incarnation: catalog.host.incarnation(group),
+            incarnation: catalog.incarnation(group),
             application,
             assign: assign.map(|(assign, entry)| (assign, entry.epoch())),
             tombstones: tombstones
                 .map(|(_, one, _)| one)
                 .filter(|one| one.app == *app)
                 .collect(),
-        })
+        };
+        Ok(Read { records, refusal })
     }
 
     fn leave(&self, app: &AppKey, uid: AppUid) {
@@ -303,7 +284,7 @@ impl Agent {
     async fn refuse(&self, assignment: &Assignment, newest: Epoch) {
         let catalog = &self.inner.federation.catalog;
         let group = catalog.group_of(&assignment.app);
-        let read = catalog.host.read_barrier(&[group], PATIENCE).await;
+        let read = catalog.catch_up(&[group]).await;
         if read.is_err() || !self.is_newest(assignment) {
             return;
         }
@@ -502,23 +483,72 @@ async fn look(backend: &SiteBackend, uid: AppUid) -> Answer {
     Ok((identity, backend.driver.observe_one(uid).await?))
 }
 
-pub(super) fn application_of(object: &Value) -> Option<Application> {
-    let (metadata, (spec, unread)) = (&object["metadata"], spec_of(object));
-    let disposal = match keeps_volumes(object) {
+/// The records of an application, and why its spec is not among them.
+pub(super) struct Read {
+    pub(super) records: Records,
+    pub(super) refusal: Option<Refusal>,
+}
+
+/// An application with the revisions that its assignment names. If its seal refuses any of that, it
+/// has no spec, like one that this version cannot read.
+fn application_of(
+    stored: &Verified<'_>,
+    assign: Option<&Assigned>,
+    own: NodeId,
+) -> Result<(Option<Application>, Option<Refusal>), String> {
+    let here = assign.filter(|assign| assign.copy_at(own).is_some());
+    let digest = here.and_then(|assign| assign.variant.as_ref()?.bundle.as_ref());
+    let read = || {
+        let Some(object) = stored.application()? else {
+            return Ok(None);
+        };
+        let (spec, unread) = spec_of(object);
+        let falls_back = assign.is_some_and(|assign| assign.carry_over.fallback.is_some());
+        let history = if falls_back { stored.history()? } else { None };
+        let bundle = digest.map_or(Ok(None), |digest| stored.bundle(digest))?;
+        let unread = unread.as_ref().map(unsupported);
+        Ok(without_spec(views::of(object)).map(|one| Application {
+            spec,
+            unread,
+            history,
+            bundle,
+            ..one
+        }))
+    };
+    match read() {
+        Ok(application) => Ok((application, None)),
+        Err(Refusal::Unreadable(why)) => Err(why),
+        Err(refusal) => {
+            let claimed = stored.outline().and_then(|(one, _)| without_spec(one));
+            let application = claimed.map(|one| Application {
+                unread: Some(refusal.to_string()),
+                // Without a bundle, the copy would wait for one instead of reporting the refusal.
+                bundle: digest.map(|_| Bundle::default()),
+                ..one
+            });
+            Ok((application, Some(refusal)))
+        }
+    }
+}
+
+fn without_spec(
+    views::Application { metadata, status }: views::Application,
+) -> Option<Application> {
+    let disposal = match metadata.keeps_volumes() {
         true => Disposal::Keep(KeptReason::Deleted),
         false => Disposal::Delete,
     };
     Some(Application {
-        uid: metadata["uid"].as_str()?.parse().ok()?,
-        generation: metadata["generation"].as_i64()?,
-        spec,
-        unread: unread.as_ref().map(unsupported),
-        deletion: metadata.get("deletionTimestamp").map(|_| disposal),
-        has_claims: object["status"].get("claims").is_some(),
+        uid: metadata.uid?,
+        generation: metadata.generation?,
+        spec: ApplicationSpec::default(),
+        unread: None,
+        deletion: metadata.is_deleted().then_some(disposal),
+        has_claims: status.claims.is_some(),
         history: None,
         bundle: None,
-        jobs: Vec::deserialize(&object["status"]["jobs"]).unwrap_or_default(),
-        start_now: start_now(object),
+        jobs: status.jobs,
+        start_now: metadata.annotations.start_now,
     })
 }
 

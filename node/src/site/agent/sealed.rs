@@ -11,7 +11,7 @@ use krake_driver::{BackendError, Code};
 use krake_model::assignment::Assigned;
 use krake_model::several::{JobsAt, Variant};
 use krake_model::volume::KeptReason;
-use krake_model::{AppKey, AppUid, ApplicationSpec, loss};
+use krake_model::{AppKey, AppUid, loss};
 use krake_owner::transfers::loss_id;
 use krake_seal::values::has_secrets;
 use krake_seal::whole::of_application;
@@ -25,13 +25,10 @@ use krake_workload::variant::source_digest;
 use serde_json::{Value, json};
 
 use super::Agent;
-use super::reconcile::application_of;
+use super::reconcile::Read;
 use crate::kinds::manifests_of;
-use crate::sealed::{Holding, View, recorded};
+use crate::sealed::{Refusal, View, recorded};
 
-/// Why a site that is no holder runs nothing of a sealed namespace.
-const NO_HOLDER: &str = "the namespace is sealed, and this site is no holder";
-const UNSIGNED: &str = "no user of the sealed namespace has signed this version";
 /// The label of the namespaces that a driver has created or adopted.
 const NAMESPACE_LABEL: &str = "krake.dev/namespace";
 
@@ -104,7 +101,7 @@ impl Agent {
     }
 
     /// Keeps of an assignment what an owner may decide.
-    fn believe_assignment(&self, application: &Application, assign: &mut Assigned) {
+    fn restrict_assignment(&self, application: &Application, assign: &mut Assigned) {
         let (own, site) = (self.inner.federation.own, &self.inner.federation.site);
         let all = candidates(application);
         let jobs = all.iter().filter(|one| has_end(one));
@@ -125,42 +122,17 @@ impl Agent {
         }
     }
 
-    /// The records of an application, as far as its whole bears them out. If it does not bear out
-    /// the Application, that is one which this site cannot read.
-    pub(super) fn believe(
-        &self,
-        (holding, view): (&Holding, &View<'_>),
-        mut records: Records,
-    ) -> Records {
-        let (whole, claimed) = (&view.whole, records.application.take());
-        let has_word = |uid| whole.deletes(&of_application(uid));
+    /// Removes from the owner's records what only a user may decide.
+    pub(super) fn restrict(&self, view: &View<'_>, records: &mut Records) {
+        let (whole, holding) = (&view.whole, view.holding);
+        let is_confirmed = |uid| whole.deletes(&of_application(uid));
         for tombstone in &mut records.tombstones {
-            tombstone.deletes_volumes &= has_word(tombstone.uid);
+            tombstone.deletes_volumes &= is_confirmed(tombstone.uid);
         }
-        let Some(mut claimed) = claimed else {
-            return records;
+        let Some(application) = &mut records.application else {
+            return;
         };
-        let signed = view.application().as_ref().and_then(application_of);
-        let bundle = claimed.bundle.take();
-        let is_signed =
-            (bundle.iter()).all(|one| whole.has_revision(&one.manifests, &one.overrides));
-        let mut application = match signed.filter(|_| is_signed) {
-            Some(signed) => signed,
-            None => Application {
-                spec: ApplicationSpec::default(),
-                unread: Some(
-                    view.held
-                        .keys
-                        .as_ref()
-                        .map_or(NO_HOLDER, |_| UNSIGNED)
-                        .to_owned(),
-                ),
-                history: None,
-                ..claimed.clone()
-            },
-        };
-        application.bundle = bundle;
-        if application.deletion == Some(Disposal::Delete) && !has_word(application.uid) {
+        if application.deletion == Some(Disposal::Delete) && !is_confirmed(application.uid) {
             application.deletion = Some(Disposal::Keep(KeptReason::Deleted));
             if whole.has_data_since.is_some() {
                 let name = &whole.app.name;
@@ -170,16 +142,14 @@ impl Agent {
             }
         }
         // With overrides, an earlier revision comes as a bundle.
-        let history = claimed
+        application
             .history
-            .filter(|_| application.spec.overrides.is_empty());
-        application.history = history.map(|history| {
-            let mut history = whole.believe_history(history, &application.spec.source.manifests);
+            .take_if(|_| !application.spec.overrides.is_empty());
+        if let Some(history) = &mut application.history {
             history.revisions.retain(|one| one.overrides.is_empty());
-            history
-        });
+        }
         if let Some((assign, _)) = &mut records.assign {
-            self.believe_assignment(&application, assign);
+            self.restrict_assignment(application, assign);
             for transfer in &mut assign.transfers {
                 if let Some(alarm) = &mut transfer.alarm {
                     let confirmed = loss::confirmed(&view.application().unwrap_or_default());
@@ -187,8 +157,6 @@ impl Agent {
                 }
             }
         }
-        records.application = Some(application);
-        records
     }
 
     /// Whether another application has this identity here. Backends know copies only by it.
@@ -212,7 +180,7 @@ impl Agent {
     pub(super) async fn unseal(
         &self,
         app: &AppKey,
-        records: &Records,
+        read: &Read,
         orders: &mut [(AppUid, Order)],
         duties: &mut Vec<Duty>,
     ) -> Result<(), String> {
@@ -225,7 +193,8 @@ impl Agent {
         } else if recorded(&federation.catalog, &app.namespace).is_none() {
             return Ok(());
         }
-        let unread = records
+        let unread = read
+            .records
             .application
             .as_ref()
             .and_then(|one| one.unread.as_deref());
@@ -234,11 +203,11 @@ impl Agent {
             duties.clear();
             for (_, order) in orders {
                 if let Order::Run(run) = order {
-                    let why = unread.unwrap_or(NO_HOLDER).to_owned();
+                    let why = unread.map_or_else(|| Refusal::NoHolder.to_string(), str::to_owned);
                     *order = Order::Refuse(Box::new(run.assignment.clone()), why);
                 }
-                if let (Order::Refuse(..), Some(UNSIGNED), Some(holding)) =
-                    (order, unread, &holding)
+                if let (Order::Refuse(..), Some(Refusal::Unsigned), Some(holding)) =
+                    (order, &read.refusal, &holding)
                 {
                     holding.report(format_args!(
                         "a version of {} that no user has signed",
@@ -280,7 +249,8 @@ impl Agent {
         };
         let holding = federation.seals.get(&app.namespace);
         let holding = holding.filter(|_| holders.values().any(|node| *node == federation.own));
-        let holding = holding.ok_or_else(|| BackendError::new(Code::Forbidden, NO_HOLDER))?;
+        let holding = holding
+            .ok_or_else(|| BackendError::new(Code::Forbidden, Refusal::NoHolder.to_string()))?;
         let (signed, held) = holding.view(&federation.catalog, app, |view| {
             (
                 view.application().unwrap_or_default(),

@@ -7,14 +7,14 @@ mod probes;
 
 use std::path::Path;
 
-use krake_consensus::{Backup, Command, Expect, Operation};
+use krake_consensus::{Backup, Expect, Operation};
 use krake_driver::{Code, Observed, Phase};
 use krake_model::application::{Assignment, CopyRole};
 use krake_model::decision::Target;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::catalog::{Catalog, PATIENCE, put};
+use crate::catalog::{Catalog, put};
 use crate::clock::now;
 use crate::datadir::DataDir;
 use crate::membership::{catalog_path, owner_of};
@@ -70,7 +70,7 @@ fn probe(federation: &Federation) -> Probe {
 }
 
 fn known(catalog: &Catalog) -> u64 {
-    catalog.host.staleness(catalog.group_of(&app())).index
+    catalog.staleness(catalog.group_of(&app())).index
 }
 
 fn app() -> AppKey {
@@ -97,11 +97,7 @@ async fn assigned(directory: &Path, other: Option<NodeId>) -> Federation {
     };
     let written = [
         object(&json!({"source": {"manifests": []}})),
-        put(
-            records::assign_key(&app()),
-            records::write(&assign),
-            Expect::Any,
-        ),
+        records::assign_key(&app()).put(&assign, Expect::Any),
         // A second write, so that the commit of the first one is on disk.
         put("kv/default/shop", records::write(&json!(1)), Expect::Any),
     ];
@@ -120,9 +116,9 @@ fn object(spec: &serde_json::Value) -> Operation {
 
 async fn write(federation: &Federation, operation: Operation) {
     let group = federation.catalog.group_of(&app());
-    let command = Command::new(vec![operation]);
-    let host = &federation.catalog.host;
-    host.propose(group, command, PATIENCE).await.unwrap();
+    let command = vec![operation];
+    let catalog = &federation.catalog;
+    catalog.propose(group, command).await.unwrap();
 }
 
 /// Starts an agent. Returns its reports to the application's owner.
@@ -220,11 +216,10 @@ fn obey_with(
 async fn a_site_that_was_away_hears_what_is_newest_before_it_applies() {
     let directory = tempfile::tempdir().unwrap();
     let before = assigned(directory.path(), None).await.catalog;
-    before.host.stop().await;
+    before.stop().await;
     let federation = open(directory.path(), 3).await;
-    let group = before.group_of(&app());
     let key = records::assign_key(&app());
-    let old = federation.catalog.read::<Assigned>(group, &key);
+    let old = federation.catalog.read(&key);
     assert!(
         old.is_some(),
         "it knows nothing that it could apply at once"
@@ -232,7 +227,7 @@ async fn a_site_that_was_away_hears_what_is_newest_before_it_applies() {
     // A new leader begins its term with an entry.
     let then = known_at_apply(&federation, directory.path()).await;
     assert!(then > known(&before), "{then}");
-    federation.catalog.host.stop().await;
+    federation.catalog.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -254,7 +249,7 @@ async fn the_first_report_can_wait_for_the_answer_of_the_cluster() {
 async fn without_contact_a_site_goes_on_with_what_it_knows() {
     let directory = tempfile::tempdir().unwrap();
     let federation = assigned(directory.path(), None).await;
-    federation.catalog.host.stop().await;
+    federation.catalog.stop().await;
     let then = known_at_apply(&federation, directory.path()).await;
     assert_eq!(then, known(&federation.catalog));
 }
@@ -263,7 +258,7 @@ async fn without_contact_a_site_goes_on_with_what_it_knows() {
 async fn what_came_here_after_the_backup_runs_on_and_its_owner_hears_of_it() {
     let directory = tempfile::tempdir().unwrap();
     let before = assigned(directory.path(), Some(node(9))).await.catalog;
-    before.host.stop().await;
+    before.stop().await;
     restore(directory.path());
     let epoch = Epoch {
         incarnation: 0,
@@ -272,9 +267,9 @@ async fn what_came_here_after_the_backup_runs_on_and_its_owner_hears_of_it() {
     };
     obey(directory.path(), epoch, None);
     let federation = open(directory.path(), 3).await;
-    let host = &federation.catalog.host;
+    let catalog = &federation.catalog;
     let group = federation.catalog.group_of(&app());
-    host.read_barrier(&[group], PATIENCE).await.unwrap();
+    catalog.catch_up(&[group]).await.unwrap();
     let probe = Probe {
         observed: Some(ready(epoch)),
         ..probe(&federation)
@@ -283,7 +278,7 @@ async fn what_came_here_after_the_backup_runs_on_and_its_owner_hears_of_it() {
     let told = first(reports).await;
     // If the agent had removed it, the report would say that it is gone.
     assert_eq!((told.state, told.epoch), (ReportedState::Ready, epoch));
-    host.stop().await;
+    catalog.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -301,7 +296,7 @@ async fn the_removal_of_an_unassigned_copy_outdates_no_later_report() {
     };
     let told = first(start(&federation, directory.path(), probe)).await;
     assert_eq!((told.state, told.epoch), (ReportedState::Deleting, epoch));
-    federation.catalog.host.stop().await;
+    federation.catalog.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -309,12 +304,11 @@ async fn a_copy_stays_when_its_assignment_cannot_be_read() {
     let directory = tempfile::tempdir().unwrap();
     let federation = assigned(directory.path(), None).await;
     let (catalog, key) = (&federation.catalog, records::assign_key(&app()));
-    let (mut newer, entry) = catalog
-        .read::<Value>(catalog.group_of(&app()), &key)
-        .unwrap();
+    let key = key.view::<Value>();
+    let (mut newer, entry) = catalog.read(&key).unwrap();
     obey(directory.path(), entry.epoch(), None);
     newer["copies"][0]["role"] = "standby".into();
-    write(&federation, put(key, records::write(&newer), Expect::Any)).await;
+    write(&federation, key.put(&newer, Expect::Any)).await;
     let probe = Probe {
         observed: Some(ready(entry.epoch())),
         ..probe(&federation)
@@ -322,7 +316,7 @@ async fn a_copy_stays_when_its_assignment_cannot_be_read() {
     let told = first(start(&federation, directory.path(), probe)).await;
     // If the agent had removed it, the report would say that it is gone.
     assert_eq!(told.state, ReportedState::Ready);
-    catalog.host.stop().await;
+    catalog.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -340,7 +334,7 @@ async fn an_assignment_that_is_older_than_what_was_obeyed_is_refused_with_a_word
     assert_eq!(told.state, ReportedState::Failed);
     let why = told.message.unwrap();
     assert!(why.contains("has obeyed assignment 8.1.1"), "{why}");
-    federation.catalog.host.stop().await;
+    federation.catalog.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -359,7 +353,7 @@ async fn what_a_cluster_refuses_may_go_elsewhere_and_what_is_wrong_stays() {
         let told = first(start(&federation, directory.path(), probe)).await;
         let said = (told.state, told.retry_elsewhere);
         assert_eq!(said, (ReportedState::Failed, elsewhere), "{code:?}");
-        federation.catalog.host.stop().await;
+        federation.catalog.stop().await;
     }
 }
 
@@ -378,7 +372,7 @@ async fn a_refused_version_says_whether_the_old_one_keeps_running() {
         let message = told.message.unwrap();
         let says = message.ends_with("; what was applied before keeps running");
         assert_eq!(says, has_run, "{message}");
-        federation.catalog.host.stop().await;
+        federation.catalog.stop().await;
     }
 }
 
@@ -410,7 +404,7 @@ async fn a_spec_that_a_site_cannot_read_runs_on_where_it_ran_and_is_refused_wher
             assert!(why.starts_with("spec.hooks is not valid"), "{why}");
             assert!(applied.try_recv().is_err());
         }
-        federation.catalog.host.stop().await;
+        federation.catalog.stop().await;
     }
 }
 
@@ -449,7 +443,7 @@ async fn what_waits_for_its_site_does_not_begin_in_another_cluster() {
             let begun = tokio::time::timeout(LIMIT, applied.recv()).await;
             assert!(begun.unwrap().is_some(), "{spec}");
         }
-        federation.catalog.host.stop().await;
+        federation.catalog.stop().await;
     }
 }
 
@@ -477,7 +471,7 @@ async fn what_waits_for_its_cluster_does_so_until_it_is_known_which_one_its_site
             (ReportedState::Progressing, waits),
             "{mode} {cluster:?}"
         );
-        federation.catalog.host.stop().await;
+        federation.catalog.stop().await;
     }
 }
 
@@ -510,7 +504,7 @@ async fn what_never_came_up_in_a_cluster_does_not_wait_for_it() {
         let noted = agent.inner.ledger.get(&UID.parse().unwrap()).unwrap();
         let case = (looks, ready_pods, has_data);
         assert_eq!(noted.cluster.as_deref(), cluster, "{case:?}");
-        federation.catalog.host.stop().await;
+        federation.catalog.stop().await;
     }
 }
 
@@ -523,10 +517,10 @@ async fn a_new_copy_starts_once_with_the_pods_that_ran_at_the_old_site() {
     let spec = json!({"source": {"manifests": [web]}});
     write(&federation, object(&spec)).await;
     let (catalog, key) = (&federation.catalog, records::assign_key(&app()));
-    let stored = catalog.read::<Assigned>(catalog.group_of(&app()), &key);
+    let stored = catalog.read(&key);
     let (mut assign, _) = stored.unwrap();
     assign.replicas = BTreeMap::from([("Deployment/web".to_owned(), 8)]);
-    let moved = put(key, records::write(&assign), Expect::Any);
+    let moved = key.put(&assign, Expect::Any);
     write(&federation, moved).await;
     let probe = probe(&federation);
     let applied = Arc::clone(&probe.applied);
@@ -555,6 +549,6 @@ async fn what_is_removed_in_another_cluster_than_it_is_in_is_told() {
         assert_eq!(first(reports).await.state, ReportedState::Gone);
         let told = agent.inner.work.lock().unknown.len();
         assert_eq!(told, usize::from(is_left), "{cluster}");
-        federation.catalog.host.stop().await;
+        federation.catalog.stop().await;
     }
 }

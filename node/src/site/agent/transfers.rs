@@ -19,7 +19,6 @@ use tracing::{debug, info};
 use super::custody::note_grant;
 use super::reconcile::workload_of;
 use super::{Agent, SiteBackend};
-use crate::catalog::PATIENCE;
 use crate::clock::now;
 use crate::level::Feature;
 use crate::records::{CopyReport, ReportedState};
@@ -259,12 +258,9 @@ impl Agent {
 
     async fn end_transfer(&self, backend: &SiteBackend, held: &HeldTransfer) -> Result<(), String> {
         let catalog = &self.inner.federation.catalog;
-        let read = catalog
-            .host
-            .read_barrier(&[catalog.group_of(&held.app)], PATIENCE)
-            .await;
+        let read = catalog.catch_up(&[catalog.group_of(&held.app)]).await;
         read.map_err(|error| error.to_string())?;
-        let records = self.records(&held.app)?;
+        let records = self.records(&held.app)?.records;
         let is_duty = records
             .duties()
             .iter()

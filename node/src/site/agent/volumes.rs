@@ -14,7 +14,6 @@ use krake_model::{AppKey, plain};
 use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::{CLAIM, Claims};
 use krake_workload::shipped::is_protected;
-use serde_json::Value;
 use tracing::{debug, info};
 
 use super::custody::note_grant;
@@ -124,12 +123,11 @@ impl Agent {
         if app.name != plain::APP || claim.source != format!("{CLAIM}/{}", claim.name) {
             return false;
         }
-        let catalog = &self.inner.federation.catalog;
-        let key = records::object_key("persistentvolumeclaims", &app.namespace, &claim.name);
-        let stored = match self.inner.federation.seals.get(&app.namespace) {
-            Some(holding) => holding.view(catalog, app, |view| view.signed(&key)),
-            None => (catalog.read::<Value>(catalog.group_of(app), &key)).map(|(claim, _)| claim),
-        };
+        let key = records::object("persistentvolumeclaims", &app.namespace, &claim.name);
+        let stored = self
+            .inner
+            .federation
+            .application(app, |one| one.object(&key).ok()?);
         stored.is_some_and(|claim| krake_plain::is_deleted(&claim) && !is_protected(&claim))
     }
 
@@ -305,8 +303,7 @@ impl Agent {
 
     fn mark_copied(&self, volume: &KeptVolume) -> Option<Chore> {
         let (federation, app) = (&self.inner.federation, &volume.keeping.app);
-        let group = federation.catalog.group_of(app);
-        let (assign, _) = federation.catalog.read(group, &records::assign_key(app))?;
+        let (assign, _) = federation.catalog.read(&records::assign_key(app))?;
         mark_copied(federation.own, volume, &assign)
     }
 
@@ -366,7 +363,7 @@ impl Agent {
     /// Keeps volumes and their objects in line, until the program ends.
     pub(super) async fn tend_volumes(self) {
         let federation = &self.inner.federation;
-        let mut changes = federation.catalog.host.watch(&[records::VOLUMES]);
+        let mut changes = federation.catalog.watch(&[records::VOLUMES]);
         loop {
             let mut all = volumes::all(&federation.catalog);
             all.retain(|one| *one.spec.target.site == *federation.site);

@@ -144,7 +144,7 @@ async fn a_version_beyond_the_limit_is_refused_and_the_old_one_keeps_running() {
             assert!(why.contains("leaves the new one only 4000m CPU"), "{why}");
             assert_eq!(site.inner.ledger.at("default")[0].epoch, old);
         }
-        federation.catalog.host.stop().await;
+        federation.catalog.stop().await;
     }
 }
 
@@ -155,7 +155,7 @@ async fn a_promise_ends_when_a_later_owner_has_placed_the_application_elsewhere(
         let federation = assigned(directory.path(), other).await;
         let (site, _reports) = agent(&federation, directory.path(), probe(&federation), UNLIMITED);
         let (catalog, key) = (&federation.catalog, records::assign_key(&app()));
-        let assign = catalog.read::<Assigned>(catalog.group_of(&app()), &key);
+        let assign = catalog.read(&key);
         let term = assign.unwrap().1.epoch().term;
         let workload = Workload {
             uid: UID.parse().unwrap(),

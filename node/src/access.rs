@@ -22,15 +22,15 @@ use krake_model::{GroupId, Timestamp};
 use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{mpsc, oneshot, watch};
 
-pub use self::directory::Directory;
 use self::providers::Providers;
 use crate::catalog::Catalog;
 use crate::clock::now;
 use crate::records;
 use crate::sealed::{Holding, Seals};
+
+pub use self::directory::Directory;
 
 /// How long a watch waits for the newest rights. Without a majority, the known ones count.
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(2);
@@ -118,16 +118,12 @@ impl Access {
             work: Handle::current(),
         };
         let mut tokens = seals.changes();
-        tokio::spawn(async move {
+        access.catalog.tasks.spawn("access", async move {
             loop {
                 tokio::select! {
                     biased;
-                    change = changes.recv() => {
-                        if matches!(change, Err(RecvError::Closed)) {
-                            return;
-                        }
-                        // One look covers all changes so far.
-                        changes = changes.resubscribe();
+                    _ = changes.next() => {
+                        changes.skip();
                         sender.send_replace(Arc::new(Directory::read(&catalog)));
                     }
                     // Long requests check their tokens again.

@@ -174,7 +174,7 @@ impl Shared {
                 Handle::current(),
                 stop.clone(),
             ),
-            definitions: Definitions::start(&parts, stop),
+            definitions: Definitions::start(&parts),
             empty: Arc::new(Service {
                 registry: Arc::clone(&parts.service.registry),
                 // Argo CD cannot start a watch from the revision 0.

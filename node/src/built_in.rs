@@ -4,6 +4,7 @@
 //! when they are deleted. The objects of roles only show the rules that are in the program.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use krake_access::rbac::{self, Role};
@@ -13,52 +14,65 @@ use krake_model::metric::{PlacementDefaultsSpec, built_in};
 use krake_model::{Genesis, GroupId};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::sync::broadcast::error::RecvError;
-use tracing::debug;
 
 use crate::catalog::put;
 use crate::clock::now;
+use crate::controller::{self, ALL, Queue, Reconciler, Requeue};
 use crate::federation::Federation;
 use crate::federation::metrics::founded_defaults;
 use crate::kinds::access::CLUSTER_ROLES;
 use crate::kinds::{DEFAULTS_NAME, GROUP, METRICS, PLACEMENT_DEFAULTS, VERSION};
 use crate::{formats, records};
 
-/// The pause after a failed attempt, and between two checks for what went unnoticed.
+/// The time between two checks without a cause.
 const PAUSE: Duration = Duration::from_secs(10);
 /// The most objects of one command.
 const OBJECTS_MAX: usize = 100;
 
-/// Writes the objects that are missing whenever this node leads the meta group. Runs until the
-/// program ends. Members that do not read such objects have none.
-pub async fn keep(federation: Federation) {
-    let catalog = &federation.catalog;
-    let prefixes =
-        [METRICS, PLACEMENT_DEFAULTS, CLUSTER_ROLES, "nodes"].map(|plural| format!("{plural}/"));
-    let prefixes: Vec<&str> = prefixes.iter().map(String::as_str).collect();
-    let mut changes = catalog.watch(&prefixes);
-    let mut status = catalog.status();
-    loop {
+struct BuiltIn {
+    federation: Federation,
+    queue: Queue<&'static str>,
+}
+
+/// Writes the objects that are missing whenever this node leads the meta group. Members that do not
+/// read such objects have none.
+pub fn start(federation: &Federation) {
+    let built_in = BuiltIn {
+        federation: federation.clone(),
+        queue: Queue::default(),
+    };
+    controller::start(&federation.catalog, &Arc::new(built_in));
+}
+
+impl Reconciler for BuiltIn {
+    type Key = &'static str;
+    const NAME: &str = "built-in";
+    const PREFIXES: &[&str] = &[METRICS, PLACEMENT_DEFAULTS, CLUSTER_ROLES, "nodes/"];
+    const RESYNC: Option<Duration> = Some(PAUSE);
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    fn resync(&self, _: &[GroupId]) {
+        self.queue.add(ALL);
+    }
+
+    fn elected(&self, groups: &[GroupId]) {
+        self.resync(groups);
+    }
+
+    async fn reconcile(&self, _: &Self::Key) -> anyhow::Result<Requeue> {
+        let (federation, catalog) = (&self.federation, &self.federation.catalog);
         let is_due = |format| catalog.leads(GroupId::META) && federation.all_read(format);
-        let metrics = is_due(formats::METRICS).then(|| missing(&federation));
-        let roles = is_due(formats::ACCESS).then(|| roles(&federation));
+        let metrics = is_due(formats::METRICS).then(|| missing(federation));
+        let roles = is_due(formats::ACCESS).then(|| roles(federation));
         let missing = metrics.into_iter().chain(roles).flatten();
         let missing: Vec<Operation> = missing.take(OBJECTS_MAX).collect();
         if !missing.is_empty() {
-            let written = catalog.propose(GroupId::META, missing);
-            if let Err(error) = written.await {
-                debug!(%error, "built-in objects are not in the catalog yet");
-            }
+            catalog.propose(GroupId::META, missing).await?;
         }
-        tokio::select! {
-            changed = changes.recv() => {
-                if matches!(changed, Err(RecvError::Closed)) {
-                    return;
-                }
-            }
-            Ok(()) = status.changed() => {}
-            () = tokio::time::sleep(PAUSE) => {}
-        }
+        Ok(Requeue::default())
     }
 }
 

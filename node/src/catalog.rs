@@ -1,19 +1,24 @@
 //! The catalog as the node uses it: which group holds what, and reading records.
 
+mod watch;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use krake_consensus::{
-    Batch, Command, Committed, Compacted, Counters, Details, Entry, Expect, GroupStatus, Host,
+    Command, Committed, Compacted, Counters, Details, Entry, Expect, GroupStatus, Host,
     KeptChanges, Listed, Operation, Part, ProposeError, ReadError, Staleness,
 };
 use krake_model::several::SlotNumber;
 use krake_model::{AppKey, GroupId, Member, NodeId, Revision};
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
+use tokio::sync::watch::Receiver;
 use tracing::error;
 
 use crate::records::{self, Assigned, Departure, Gap, Home, Key, Leaving, Prefix};
+use crate::tasks::Tasks;
+
+pub use self::watch::Watch;
 
 /// How long a request waits for a group's leader.
 pub const PATIENCE: Duration = Duration::from_secs(10);
@@ -27,6 +32,8 @@ pub struct Catalog {
     host: Host,
     /// The number of shards.
     pub shards: u16,
+    /// The loops that follow it.
+    pub tasks: Tasks,
 }
 
 /// Passes calls on to the methods of [`Host`] with the same names.
@@ -56,10 +63,15 @@ impl Catalog {
         fn is_full() -> bool;
         fn is_read_only() -> bool;
         fn leads(group: GroupId) -> bool;
-        fn status() -> watch::Receiver<BTreeMap<GroupId, GroupStatus>>;
+        fn status() -> Receiver<BTreeMap<GroupId, GroupStatus>>;
         fn node_of(replica: u64) -> Option<NodeId>;
         fn member_count() -> usize;
-        fn watch(prefixes: &[&str]) -> tokio::sync::broadcast::Receiver<std::sync::Arc<[Batch]>>;
+    }
+
+    /// Watches keys from now on. Most parts want a [controller](crate::controller) instead.
+    pub fn watch(&self, prefixes: &[&str]) -> Watch {
+        let (rounds, shards) = (self.host.watch(prefixes), self.shards);
+        Watch { rounds, shards }
     }
 
     /// The entries under a prefix.
@@ -139,8 +151,12 @@ type Proposed = Result<Committed, ProposeError>;
 /// Groups and records.
 impl Catalog {
     /// Wraps a host for a federation with so many shards.
-    pub const fn new(host: Host, shards: u16) -> Self {
-        Self { host, shards }
+    pub fn new(host: Host, shards: u16) -> Self {
+        Self {
+            host,
+            shards,
+            tasks: Tasks::default(),
+        }
     }
 
     /// All shards' groups.

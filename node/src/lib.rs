@@ -12,6 +12,7 @@ pub mod catalog;
 pub mod cli;
 pub mod clock;
 pub mod commands;
+pub mod controller;
 mod custom;
 pub mod datadir;
 pub mod dependents;
@@ -47,6 +48,5 @@ mod testing;
 mod traffic;
 mod turns;
 pub mod volumes;
-mod work_queue;
 
 pub use krake_config as config;

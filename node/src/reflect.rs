@@ -1,7 +1,7 @@
 //! Writes what sites report into the plain objects of the shards that this node leads.
 //! [`krake_plain::reflect`] decides what.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use krake_consensus::{Batch, Expect, Operation, ProposeError};
 use krake_model::application::CopyState;
 use krake_model::decision::Outcome;
 use krake_model::phase::Phase;
-use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp, plain};
+use krake_model::{AppKey, GroupId, NodeId, Revision, plain};
 use krake_owner::status::EventDraft;
 use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
 use krake_workload::custom::group_of;
@@ -18,27 +18,21 @@ use krake_workload::shipped::is_refused;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
-use tracing::debug;
+use tokio::sync::mpsc;
 
 use crate::catalog::{Catalog, put};
 use crate::clock::now;
+use crate::controller::{self, Queue, Reconciler, Requeue};
 use crate::custom;
 use crate::frozen::{self, Stage};
 use crate::kinds::event;
 use crate::kinds::views::{self, Placement};
-use crate::records::{self, CopyReport, ReportedState};
-use crate::tasks::Tasks;
-use crate::work_queue::{self, WorkQueue};
+use crate::records::{self, APPLICATIONS, CopyReport, ReportedState};
 
-/// Namespaces that are worked on at once.
-const AT_ONCE: usize = 16;
 /// The pause after a namespace was written, so that the changes of a rollout share writes.
 const WRITE_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a look that has written nothing.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+/// The pause after a reconciliation that has written nothing.
+const IDLE_PAUSE: Duration = Duration::from_millis(100);
 /// The most operations in one command.
 const OPERATIONS_MAX: usize = 100;
 /// A command takes no further object once it has this many bytes.
@@ -63,25 +57,23 @@ struct Application {
 struct Reflector {
     catalog: Catalog,
     reports: Mutex<BTreeMap<String, Reports>>,
-    queue: Mutex<WorkQueue<String>>,
-    wake: Notify,
+    queue: Queue<String>,
 }
 
 /// Starts the reflector. It reads the reports of sites on their way to the owner, which gets them
 /// from the returned receiver.
 pub(crate) fn start(
-    tasks: &Tasks,
     catalog: Catalog,
     mut reports: mpsc::Receiver<CopyReport>,
 ) -> mpsc::Receiver<CopyReport> {
     let reflector = Arc::new(Reflector {
         catalog,
         reports: Mutex::default(),
-        queue: Mutex::default(),
-        wake: Notify::new(),
+        queue: Queue::default(),
     });
     let (owner, passed) = mpsc::channel(REPORTS_MAX);
     let reader = Arc::clone(&reflector);
+    let tasks = &reflector.catalog.tasks;
     tasks.spawn("reflect::follow_reports", async move {
         while let Some(mut report) = reports.recv().await {
             reader.take_report(&mut report);
@@ -90,8 +82,7 @@ pub(crate) fn start(
             }
         }
     });
-    tasks.spawn("reflect::follow_catalog", Arc::clone(&reflector).follow());
-    tasks.spawn("reflect::dispatch", reflector.dispatch());
+    controller::start(&reflector.catalog, &reflector);
     passed
 }
 
@@ -102,11 +93,6 @@ impl Reflector {
 
     fn leads(&self, namespace: &str) -> bool {
         self.catalog.leads(self.group(namespace))
-    }
-
-    fn look_at(&self, namespace: String) {
-        self.queue.lock().add(namespace);
-        self.wake.notify_one();
     }
 
     /// Takes the objects out of a report. The owner does not need them.
@@ -127,96 +113,52 @@ impl Reflector {
             own.insert(place, Arc::new(CopyReport { objects, ..report }));
         }
         drop(all);
-        self.look_at(namespace);
+        self.queue.add(namespace);
+    }
+}
+
+impl Reconciler for Reflector {
+    type Key = String;
+    const NAME: &str = "reflector";
+    const PREFIXES: &[&str] = &[records::OBJECTS, APPLICATIONS];
+    const AT_ONCE: usize = 16;
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
     }
 
-    fn look_at_group(&self, group: GroupId) {
-        let entries = self.catalog.list(group, records::OBJECTS);
-        for (key, _) in entries {
-            self.look_at(records::object_names(&key).0);
+    fn resync(&self, groups: &[GroupId]) {
+        for group in groups.iter().filter(|group| self.catalog.leads(**group)) {
+            for (key, _) in self.catalog.list(*group, records::OBJECTS) {
+                self.queue.add(records::object_names(&key).0);
+            }
         }
     }
 
-    fn take_batch(&self, batch: &Batch) {
-        if batch.reset {
-            return self.look_at_group(batch.group);
-        }
-        for change in &*batch.changes {
+    fn elected(&self, groups: &[GroupId]) {
+        self.reports
+            .lock()
+            .retain(|namespace, _| self.leads(namespace));
+        self.resync(groups);
+    }
+
+    fn changed(&self, batch: &Batch) {
+        let is_led = self.catalog.leads(batch.group);
+        for change in batch.changes.iter().filter(|_| is_led) {
             let is_plain = change.key.starts_with(records::OBJECTS);
-            if is_plain || change.key.starts_with("applications/") {
+            if is_plain || change.key.starts_with(APPLICATIONS) {
                 let (namespace, name) = records::object_names(&change.key);
                 if is_plain || name == plain::APP {
-                    self.look_at(namespace);
+                    self.queue.add(namespace);
                 }
             }
         }
     }
 
-    async fn follow(self: Arc<Self>) {
-        let catalog = &self.catalog;
-        let mut batches = catalog.watch(&[records::OBJECTS, "applications/"]);
-        let (mut status, mut led) = (catalog.status(), BTreeSet::new());
-        status.mark_changed();
-        loop {
-            tokio::select! {
-                round = batches.recv() => match round {
-                    Ok(round) => {
-                        let own = round.iter().filter(|batch| led.contains(&batch.group));
-                        own.for_each(|batch| self.take_batch(batch));
-                    }
-                    Err(RecvError::Lagged(_)) => {
-                        for group in &led {
-                            self.look_at_group(*group);
-                        }
-                    }
-                    Err(RecvError::Closed) => return,
-                },
-                changed = status.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                    let now: BTreeSet<GroupId> = (status.borrow_and_update().values())
-                        .filter_map(|group| group.leads.then_some(group.group))
-                        .collect();
-                    if !led.is_subset(&now) {
-                        self.reports.lock().retain(|namespace, _| self.leads(namespace));
-                    }
-                    now.difference(&led).for_each(|group| self.look_at_group(*group));
-                    led = now;
-                }
-            }
-        }
-    }
-
-    async fn dispatch(self: Arc<Self>) {
-        let next = || self.queue.lock().next(Instant::now());
-        let work = |namespace: String| {
-            let reflector = Arc::clone(&self);
-            async move {
-                let (pause, due) = reflector.work_on(&namespace).await.unwrap_or_else(|error| {
-                    debug!(
-                        namespace,
-                        error, "the status of plain objects is written later"
-                    );
-                    (WRITE_PAUSE / 4, Some(now()))
-                });
-                tokio::spawn(async move {
-                    tokio::time::sleep(pause).await;
-                    let wait = due.map(|due| Duration::from_millis(due.millis_since(now())));
-                    let again = wait.and_then(|wait| Instant::now().checked_add(wait));
-                    reflector.queue.lock().done(&namespace, again);
-                    reflector.wake.notify_one();
-                });
-            }
-        };
-        work_queue::dispatch(AT_ONCE, &self.wake, next, work).await;
-    }
-
-    /// Returns the pause before the next look, and when one is due without a change.
-    async fn work_on(&self, namespace: &str) -> Result<(Duration, Option<Timestamp>), String> {
+    async fn reconcile(&self, namespace: &String) -> anyhow::Result<Requeue> {
         let stage = frozen::stage_of_objects(&self.catalog, namespace);
         if !self.leads(namespace) || stage.is_some_and(|stage| stage != Stage::TakingOver) {
-            return Ok((Duration::ZERO, None));
+            return Ok(Requeue::default());
         }
         let (app, group) = (plain::app_of(namespace), self.group(namespace));
         let (mut objects, mut revisions) = (Vec::new(), BTreeMap::new());
@@ -229,11 +171,11 @@ impl Reflector {
                 objects.push(object);
             }
         }
-        let changes = self.changes(&app, &objects)?;
+        let changes = self.changes(&app, &objects).map_err(anyhow::Error::msg)?;
         let again = changes.again;
         let operations = self.operations(&app, changes, &revisions, &plurals);
-        let pause = match operations.is_empty() {
-            true => LOOK_PAUSE,
+        let rest = match operations.is_empty() {
+            true => IDLE_PAUSE,
             false => WRITE_PAUSE,
         };
         let (catalog, mut failed) = (&self.catalog, None);
@@ -249,13 +191,16 @@ impl Reflector {
             };
             match written {
                 Ok(_) | Err(ProposeError::Full { .. }) => {}
-                Err(error @ ProposeError::Conflict { .. }) => failed = Some(error.to_string()),
-                Err(error) => return Err(error.to_string()),
+                Err(error @ ProposeError::Conflict { .. }) => failed = Some(error.into()),
+                Err(error) => return Err(error.into()),
             }
         }
-        failed.map_or(Ok((pause, again)), Err)
+        let after = again.map(|due| Duration::from_millis(due.millis_since(now())));
+        failed.map_or(Ok(Requeue { after, rest }), Err)
     }
+}
 
+impl Reflector {
     fn changes(&self, app: &AppKey, objects: &[Value]) -> Result<Changes, String> {
         let found = self.catalog.find(&records::app_key(app).view())?;
         if found.is_none() {

@@ -140,7 +140,7 @@ pub enum Reply {
     Findings(Vec<(String, String)>),
     /// The highest level that the program of the node knows.
     NewestLevel(u32),
-    /// JSON of a [`crate::site::agent::gateway_usage::Counted`] for each gateway, by its name.
+    /// JSON of a [`crate::site::agent::gateways::usage::Counted`] for each gateway, by its name.
     Traffic(Vec<u8>),
     /// The JSON of a holder's answer.
     Sealed(Vec<u8>),

@@ -74,16 +74,22 @@ impl Services {
             }
             Request::Reserve(request) => {
                 self.agent
+                    .capacity
                     .bid_apart(request, Default::default(), Vec::new())
                     .await
             }
-            Request::AskRoom(request) => self.agent.ask_room(request).await,
-            Request::Bid(request, terms) => self.agent.bid_apart(request, terms, Vec::new()).await,
+            Request::AskRoom(request) => self.agent.capacity.ask_room(request).await,
+            Request::Bid(request, terms) => {
+                self.agent
+                    .capacity
+                    .bid_apart(request, terms, Vec::new())
+                    .await
+            }
             Request::BidApart(request, terms, names) => {
-                self.agent.bid_apart(request, terms, names).await
+                self.agent.capacity.bid_apart(request, terms, names).await
             }
             Request::FindClaims(app, names) => {
-                Reply::Backends(self.agent.backends_with(&app, &names).await)
+                Reply::Backends(self.agent.storage.backends_with(&app, &names).await)
             }
             Request::Relayed => Reply::Relayed(self.federation.network.relayed()),
             Request::NewestLevel => Reply::NewestLevel(level::NEWEST),
@@ -93,14 +99,14 @@ impl Services {
                 findings.extend(crate::operators::finding(catalog, site, file));
                 Reply::Findings(findings)
             }
-            Request::CheckGateways => Reply::Findings(self.agent.gateway_findings()),
-            Request::AskTraffic(app) => {
-                Reply::Traffic(serde_json::to_vec(&self.agent.traffic_of(&app)).unwrap_or_default())
-            }
-            Request::Sealed(question) => self.agent.answer_holder(from, &question).await,
-            Request::Stakes(stakes) => Reply::Noted(self.agent.note_stakes(stakes)),
+            Request::CheckGateways => Reply::Findings(self.agent.gateways.gateway_findings()),
+            Request::AskTraffic(app) => Reply::Traffic(
+                serde_json::to_vec(&self.agent.gateways.traffic_of(&app)).unwrap_or_default(),
+            ),
+            Request::Sealed(question) => self.agent.holder.answer_holder(from, &question).await,
+            Request::Stakes(stakes) => Reply::Noted(self.agent.capacity.note_stakes(stakes)),
             Request::Release(release) => {
-                self.agent.release(&release);
+                self.agent.capacity.release(&release);
                 Reply::Noted(Vec::new())
             }
             Request::Displace(_) | Request::Leave(..) | Request::Stay(..) => {

@@ -347,7 +347,7 @@ pub(crate) fn checks(
         defaults: defaults.clone(),
         find_claims: Box::new(move |app, claims| {
             let agent = agent.clone();
-            Box::pin(async move { agent.find_claims(&app, &claims).await })
+            Box::pin(async move { agent.storage.find_claims(&app, &claims).await })
         }),
     })
 }
@@ -379,9 +379,8 @@ fn start_upkeep(tasks: &Tasks, federation: &Federation) {
     tasks.spawn("departure", departure::let_go(federation.clone()));
     tasks.spawn("namespaces", namespaces::keep(federation.catalog.clone()));
     tasks.spawn("health_log", health_log::keep(federation.clone()));
-    let (seals, catalog) = (Arc::clone(&federation.seals), federation.catalog.clone());
-    tasks.spawn("seals", sealed::keep(seals, catalog));
-    tokio::spawn(built_in::keep(federation.clone()));
+    sealed::start(&federation.seals, &federation.catalog);
+    built_in::start(federation);
 }
 
 #[allow(clippy::too_many_arguments, reason = "the parts of a node, once")]
@@ -471,28 +470,31 @@ async fn compose(
     )
     .await;
     let (left, outdated) = (follower.left(), follower.outdated());
-    let tasks = Tasks::default();
+    let tasks = federation.catalog.tasks.clone();
     tasks.spawn("follower", follower.run());
     start_upkeep(&tasks, &federation);
     let (marked, level) = watch::channel(level::FIRST);
     let marking = upgrade::follow(federation.catalog.clone(), Arc::clone(data), marked);
     tasks.spawn("level", marking);
-    tokio::spawn(own_record::publish(
-        federation.clone(),
-        config.clone(),
-        agent.clone(),
-        api.published.clone(),
-        level,
-    ));
+    tasks.spawn(
+        "own_record",
+        own_record::publish(
+            federation.clone(),
+            config.clone(),
+            agent.clone(),
+            api.published.clone(),
+            level,
+        ),
+    );
     tasks.spawn("access", access.keep_keys());
     tasks.spawn("audit", trail.keep());
     tasks.spawn("dependents", dependents.forget());
     tasks.spawn("adoptions", adoptions.keep());
-    agent.start(&tasks);
-    crate::plain::composer::start(&tasks, &federation, &store);
-    let reports = crate::reflect::start(&tasks, federation.catalog.clone(), owner_reports);
-    owner.start(&tasks, reports);
-    traffic::start(&tasks, &federation, &owner);
+    agent.start();
+    crate::plain::composer::start(&federation, &store);
+    let reports = crate::reflect::start(federation.catalog.clone(), owner_reports);
+    owner.start(reports);
+    traffic::start(&federation, &owner);
     savings::start(&tasks, &federation, &agent, self::defaults(config), config);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));

@@ -24,7 +24,7 @@ use crate::catalog::Catalog;
 use crate::records;
 
 pub(crate) use self::holding::{Found, Holding, View};
-pub(crate) use self::upkeep::keep;
+pub(crate) use self::upkeep::start;
 pub use self::verified::{Refusal, Verified};
 
 /// The most namespaces that a node holds. Any member can bring it one.
@@ -94,6 +94,15 @@ impl Seals {
     /// Notifies about new and changed seals.
     pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.own.changed.subscribe()
+    }
+
+    /// Calls `changed` now, and after each such change. Never returns.
+    pub(crate) async fn on_changes(&self, changed: impl Fn()) {
+        let mut changes = self.changes();
+        changes.mark_changed();
+        while changes.changed().await.is_ok() {
+            changed();
+        }
     }
 
     /// Stores the seal of a namespace that this node does not hold yet.

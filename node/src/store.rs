@@ -199,7 +199,10 @@ impl CatalogStore {
                 store.take_changes(group, change.revision, &change.changes);
             }
         }
-        tokio::spawn(follow(Arc::downgrade(&store), batches));
+        store
+            .catalog
+            .tasks
+            .spawn("store", follow(Arc::downgrade(&store), batches));
         store
     }
 

@@ -8,29 +8,45 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use krake_consensus::Batch;
+use krake_consensus::{Batch, Change};
 use krake_model::{AppKey, GroupId};
 use krake_seal::signed::Purpose;
 use krake_traffic::routes::Sealed;
 use krake_traffic::{Directory, Gateway};
-use tokio::sync::broadcast::error::RecvError;
+use parking_lot::Mutex;
 
 use self::reading::read;
+use crate::controller::{self, ALL, Queue, Reconciler, Requeue};
 use crate::federation::Federation;
 use crate::owner::controller::Owner;
-use crate::records;
+use crate::records::{self, APPLICATIONS, ASSIGN, WHOLES};
 use crate::sealed::Holding;
-use crate::tasks::Tasks;
 
 /// The shortest pause between two updates, in which further changes gather.
 const PAUSE: Duration = Duration::from_millis(20);
 /// The pause is at least this many times as long as the update took.
 const DUTY: u32 = 5;
-const APPLICATIONS: &str = "applications/";
 
-/// Starts the tasks, which run until the program ends.
-pub(crate) fn start(tasks: &Tasks, federation: &Federation, owner: &Owner) {
-    tasks.spawn("traffic", follow(federation.clone(), owner.clone()));
+struct Router {
+    federation: Federation,
+    owner: Owner,
+    queue: Queue<&'static str>,
+    changed: Mutex<Changed>,
+    /// `None` before the first update, and after one has panicked. Everything is read again then.
+    directory: Mutex<Option<Directory>>,
+}
+
+/// Starts the tasks, which run until the process ends.
+pub(crate) fn start(federation: &Federation, owner: &Owner) {
+    let router = Router {
+        federation: federation.clone(),
+        owner: owner.clone(),
+        queue: Queue::default(),
+        changed: Mutex::default(),
+        directory: Mutex::default(),
+    };
+    controller::start(&federation.catalog, &Arc::new(router));
+    let tasks = &federation.catalog.tasks;
     tasks.spawn("traffic::claims", claims::keep(federation.clone()));
 }
 
@@ -40,23 +56,6 @@ struct Changed {
     all: bool,
     meta: bool,
     apps: BTreeSet<AppKey>,
-}
-
-impl Changed {
-    fn add(&mut self, round: &[Batch]) {
-        for batch in round {
-            self.all |= batch.reset;
-            self.meta |= batch.group == GroupId::META;
-            let keys = batch.changes.iter().map(|change| &change.key);
-            let keys = keys.filter(|key| {
-                [APPLICATIONS, records::ASSIGN, records::WHOLES]
-                    .iter()
-                    .any(|one| key.starts_with(one))
-            });
-            self.apps
-                .extend(keys.filter_map(|key| records::app_of_key(key)));
-        }
-    }
 }
 
 /// The gateways that the holders of each sealed namespace have signed for it.
@@ -172,51 +171,63 @@ fn appraise(federation: &Federation, directory: &Directory, namespace: &str) -> 
     changed
 }
 
-async fn follow(federation: Federation, owner: Owner) {
-    let prefixes = [
+impl Reconciler for Router {
+    type Key = &'static str;
+    const NAME: &str = "traffic";
+    const PREFIXES: &[&str] = &[
         APPLICATIONS,
-        records::ASSIGN,
-        records::WHOLES,
+        ASSIGN,
+        WHOLES,
         records::GATEWAYS,
         records::CLAIMS,
         "sites/",
     ];
-    let mut rounds = federation.catalog.watch(&prefixes);
-    let mut seals = federation.seals.changes();
-    let (mut directory, mut changed) = (
-        Directory::default(),
-        Changed {
-            all: true,
-            ..Changed::default()
-        },
-    );
-    loop {
-        let begun = Instant::now();
-        if let Some(namespaces) = update(&federation, &mut directory, std::mem::take(&mut changed))
-        {
-            federation
-                .traffic
-                .directory
-                .send_replace(Some(directory.clone()));
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    fn resync(&self, _: &[GroupId]) {
+        self.changed.lock().all = true;
+        self.queue.add(ALL);
+    }
+
+    fn changed(&self, batch: &Batch) {
+        let mut changed = self.changed.lock();
+        changed.meta |= batch.group == GroupId::META;
+        for Change { key, .. } in &*batch.changes {
+            if [APPLICATIONS, ASSIGN, WHOLES]
+                .iter()
+                .any(|one| key.starts_with(one))
+            {
+                changed.apps.extend(records::app_of_key(key));
+            }
+        }
+        self.queue.add(ALL);
+    }
+
+    async fn triggers(&self) {
+        self.federation.seals.on_changes(|| self.resync(&[])).await;
+    }
+
+    async fn reconcile(&self, _: &Self::Key) -> anyhow::Result<Requeue> {
+        let (federation, begun) = (&self.federation, Instant::now());
+        let mut changed = std::mem::take(&mut *self.changed.lock());
+        let known = self.directory.lock().take();
+        changed.all |= known.is_none();
+        let mut directory = known.unwrap_or_default();
+        if let Some(namespaces) = update(federation, &mut directory, changed) {
+            let shared = &federation.traffic.directory;
+            shared.send_replace(Some(directory.clone()));
             let apps = namespaces
                 .iter()
-                .flat_map(|namespace| appraise(&federation, &directory, namespace));
-            owner.look_at(apps.filter(|app| owner.owns(app)).collect::<Vec<_>>());
+                .flat_map(|namespace| appraise(federation, &directory, namespace));
+            self.owner.enqueue(apps.filter(|app| self.owner.owns(app)));
         }
-        let mut pause = std::pin::pin!(tokio::time::sleep(PAUSE.max(begun.elapsed() * DUTY)));
-        let mut has_news = false;
-        loop {
-            tokio::select! {
-                biased;
-                () = &mut pause, if has_news => break,
-                Ok(()) = seals.changed() => changed.all = true,
-                round = rounds.recv() => match round {
-                    Ok(round) => changed.add(&round),
-                    Err(RecvError::Lagged(_)) => changed.all = true,
-                    Err(RecvError::Closed) => return,
-                },
-            }
-            has_news = true;
-        }
+        *self.directory.lock() = Some(directory);
+        Ok(Requeue {
+            after: None,
+            rest: PAUSE.max(begun.elapsed() * DUTY),
+        })
     }
 }

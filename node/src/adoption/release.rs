@@ -179,7 +179,7 @@ impl Adoptions {
             let target = app.targets().find(|target| target.site != site)?;
             Some((&app.key.name, target))
         });
-        let has_left = apps.is_empty() && self.agent.has_released(namespace);
+        let has_left = apps.is_empty() && self.agent.copies.has_released(namespace);
         match elsewhere.next() {
             _ if has_left => Plan::ending(Outcome::Done),
             Some((name, target)) => Plan::refused(format!(
@@ -355,7 +355,7 @@ impl Adoptions {
         self.catch_up(&shards).await?;
         if let Some(backend) = backend {
             for (app, _) in &apps {
-                self.agent.until_idle(app).await;
+                self.agent.copies.until_idle(app).await;
             }
             let release = self.for_backend(namespace, freeze)?;
             adoption_of(backend)?.release(&release).await?;
@@ -369,7 +369,7 @@ impl Adoptions {
             let group = catalog.group_of(app);
             self.propose(group, self.removal(group, app)).await?;
             if let Some(backend) = backend {
-                self.agent.forget_released(backend, app, *uid).await;
+                self.agent.copies.forget_released(backend, app, *uid).await;
             }
         }
         self.thaw_shards(namespace).await?;

@@ -15,17 +15,16 @@ use krake_kube_api::service::asked::Asked;
 use krake_kube_api::service::body::{parse, read_bytes};
 use krake_kube_api::service::{respond, with_warnings};
 use krake_kube_api::{ApiError, Cause, Freshness, Registry};
-use krake_model::Revision;
 use krake_model::kinds::{CRDS, EXTENSIONS};
+use krake_model::{GroupId, Revision};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::broadcast::error::RecvError;
-use tokio_util::sync::CancellationToken;
 
 use self::helm::{RELEASE_NAME, Runs, is_helm};
 use super::guard::{Admitted, refusal};
 use super::{ApiParts, Shared};
 use crate::catalog::{self, Catalog};
+use crate::controller::{self, ALL, Queue, Reconciler, Requeue};
 use crate::custom;
 use crate::kinds::custom::served;
 use crate::kinds::plain::{OF_CLUSTER, OF_DEFINITION};
@@ -37,26 +36,41 @@ pub(super) struct Definitions {
     /// The revision of each definition whose kinds the registry has.
     served: Mutex<BTreeMap<String, Revision>>,
     runs: Runs,
+    queue: Queue<&'static str>,
+}
+
+impl Reconciler for Definitions {
+    type Key = &'static str;
+    const NAME: &str = "definitions";
+    const PREFIXES: &[&str] = &[custom::PREFIX];
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    fn resync(&self, _: &[GroupId]) {
+        self.queue.add(ALL);
+    }
+
+    async fn reconcile(&self, _: &Self::Key) -> anyhow::Result<Requeue> {
+        self.refresh();
+        Ok(Requeue::default())
+    }
 }
 
 impl Definitions {
-    /// Serves the kinds in this node's replica, and follows their changes until `stop`.
-    pub(super) fn start(parts: &ApiParts, stop: &CancellationToken) -> Arc<Self> {
+    /// Serves the kinds in this node's replica, and follows their changes.
+    pub(super) fn start(parts: &ApiParts) -> Arc<Self> {
         let catalog = parts.federation.catalog.clone();
-        let mut changes = catalog.watch(&[custom::PREFIX]);
         let definitions = Arc::new(Self {
             runs: Runs::new(catalog.clone()),
             catalog,
             registry: Arc::clone(&parts.service.registry),
             served: Mutex::default(),
+            queue: Queue::default(),
         });
         definitions.refresh();
-        let followed = Arc::clone(&definitions);
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-            while !matches!(changes.recv().await, Err(RecvError::Closed)) {
-                followed.refresh();
-            }
-        }));
+        controller::start(&definitions.catalog, &definitions);
         definitions
     }
 

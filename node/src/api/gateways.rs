@@ -59,6 +59,7 @@ pub(super) async fn poll(
         match shared
             .parts
             .agent
+            .gateways
             .poll_gateway(backend, poll, is_local)
             .await
             .map_err(refused)?
@@ -79,6 +80,7 @@ pub(super) async fn remove(State(shared): State<ApiState>, Path(name): Path<Stri
     shared
         .parts
         .agent
+        .gateways
         .remove_gateway(backend)
         .await
         .map_err(unwritten)?;
@@ -133,7 +135,7 @@ pub(super) async fn findings(parts: &ApiParts) -> Vec<(String, String)> {
     let server = server.map(|(name, (_, gateway))| (&**name, &gateway.announcement.dns[..]));
     let delegations = zones.iter().map(|zone| delegation(zone, server));
     let (theirs, delegations) = tokio::join!(join_all(asked), join_all(delegations));
-    let mut findings = [parts.agent.gateway_findings(), theirs.concat()].concat();
+    let mut findings = [parts.agent.gateways.gateway_findings(), theirs.concat()].concat();
     findings.extend(delegations.into_iter().flatten());
     if zones.len() > 1 {
         let zones = Vec::from_iter(zones).join(", ");

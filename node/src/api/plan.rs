@@ -162,7 +162,7 @@ async fn refusal_of(
         request.manifests = serde_json::to_vec(&manifests).unwrap_or_default();
     }
     let reply = if target.node == federation.own {
-        parts.agent.ask_room(request).await
+        parts.agent.capacity.ask_room(request).await
     } else if federation.all_read(formats::ASK_ROOM) {
         let request = rpc::Request::AskRoom(request);
         match ask(&federation.network, target.node, &request).await {
@@ -270,6 +270,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     let (federation, app) = (&parts.federation, &question.app.app.clone());
     let found = parts
         .agent
+        .storage
         .find_claims(app, &question.app.outline.claims)
         .await;
     let mut warnings = moves::warnings(

@@ -160,6 +160,7 @@ async fn offer<'a>(
         let taken = shared
             .parts
             .agent
+            .holder
             .offer_seal(*seal.holders().get(site)?, seal);
         Some(format!("{site}: {}", taken.await.err()?))
     });

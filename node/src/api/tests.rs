@@ -308,10 +308,7 @@ async fn who_writes_an_invitation_is_told_since_which_revision_it_is_so() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn that_no_site_fits_is_written_with_the_decision() {
     let node = Node::start(Limits::default()).await;
-    node.shared
-        .parts
-        .owner
-        .start(&crate::tasks::Tasks::default(), mpsc::channel(1).1);
+    node.shared.parts.owner.start(mpsc::channel(1).1);
     let manifest =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "settings"}});
     let app = json!({

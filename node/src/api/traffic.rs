@@ -17,7 +17,7 @@ use super::{ApiParts, ApiState};
 use crate::records;
 use crate::rpc::client::ask_within;
 use crate::rpc::{Reply, Request};
-use crate::site::agent::gateway_usage::Counted;
+use crate::site::agent::gateways::usage::Counted;
 
 /// How long another node may take. It answers from memory, and `krakectl describe` waits for it.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ async fn gather(parts: &ApiParts, app: &AppKey) -> Traffic {
         asked.push(ask_within(&federation.network, node, &request, ANSWER_TIME));
     }
     let replies = join_all(asked).await;
-    let mut counted = parts.agent.traffic_of(app);
+    let mut counted = parts.agent.gateways.traffic_of(app);
     for reply in replies {
         if let Ok(Reply::Traffic(json)) = reply {
             let theirs = serde_json::from_slice::<BTreeMap<String, Counted>>(&json);

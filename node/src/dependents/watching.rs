@@ -7,7 +7,6 @@ use futures::future::join_all;
 use krake_consensus::{Batch, Change};
 use krake_driver::DependentKind;
 use serde_json::{Value, json};
-use tokio::sync::broadcast::error::RecvError;
 
 use super::mirror::Mirror;
 use crate::records;
@@ -91,18 +90,11 @@ impl Mirror {
         let catalog = &self.sites.federation.catalog;
         let mut rounds = catalog.watch(&[records::OBJECTS, "applications/"]);
         loop {
-            // This look covers the changes that have waited.
-            rounds = rounds.resubscribe();
+            rounds.skip();
             let begun = Instant::now();
             self.show(namespace).await;
             tokio::time::sleep(CATALOG_INTERVAL.max(begun.elapsed() * DUTY)).await;
-            loop {
-                match rounds.recv().await {
-                    Ok(round) if !round.iter().any(matters) => {}
-                    Ok(_) | Err(RecvError::Lagged(_)) => break,
-                    Err(RecvError::Closed) => return,
-                }
-            }
+            while !rounds.next().await.iter().any(matters) {}
         }
     }
 }

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use krake_consensus::{Batch, Host, MemberInfo};
+use krake_consensus::{Host, MemberInfo};
 use krake_model::{GroupId, Member, NodeId};
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, info, warn};
@@ -164,18 +163,9 @@ impl Follower {
         self.take(self.federation.catalog.members()).await;
         while self.left.borrow().is_none() {
             tokio::select! {
-                round = batches.recv() => {
-                    let round = match round {
-                        Ok(round) => Some(round),
-                        Err(RecvError::Lagged(_)) => None,
-                        Err(RecvError::Closed) => return,
-                    };
-                    let touched = |prefix| {
-                        let touches = |batch: &Batch| {
-                            batch.group == GroupId::META && batch.touches(prefix)
-                        };
-                        round.as_ref().is_none_or(|round| round.iter().any(touches))
-                    };
+                round = batches.next() => {
+                    let meta = round.iter().filter(|batch| batch.group == GroupId::META);
+                    let touched = |prefix| meta.clone().any(|batch| batch.touches(prefix));
                     if touched("sites/") {
                         self.follow_site().await;
                     }

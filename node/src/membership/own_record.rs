@@ -35,10 +35,10 @@ pub async fn publish(
     mut level: watch::Receiver<u32>,
 ) {
     let catalog = &federation.catalog;
-    let mut changes = agent.changes();
+    let mut changes = agent.capacity.changes();
     loop {
         changes.mark_unchanged();
-        let served = agent.served();
+        let served = agent.capacity.served();
         if catalog.catch_up(&[GroupId::META]).await.is_ok() {
             let marked = *level.borrow_and_update();
             match try_publish(&federation, &config, &served, &api, marked).await {

@@ -8,9 +8,8 @@ use krake_model::decision::Target;
 use krake_model::{AppKey, GroupId, NodeId, Revision, Steady};
 use krake_owner::Memory;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
-use crate::work_queue::{IDLE_WAIT, WorkQueue};
+use crate::controller::{IDLE_WAIT, Queue};
 
 /// The longest time between two looks at an application.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
@@ -26,14 +25,11 @@ pub(super) enum Looked {
     NotOurs,
 }
 
-/// An application, and what the owner remembers of it.
-type Look = (AppKey, Arc<Mutex<Memory>>);
-
 /// The applications of the groups that this node leads.
 #[derive(Default)]
 pub(super) struct OwnedApps {
     memories: BTreeMap<AppKey, Arc<Mutex<Memory>>>,
-    queue: WorkQueue<AppKey>,
+    pub(super) queue: Arc<Queue<AppKey>>,
     led: BTreeSet<GroupId>,
     /// The newest change of each application that the owner has seen.
     known: BTreeMap<AppKey, Revision>,
@@ -91,11 +87,6 @@ impl OwnedApps {
     pub(super) fn is_news(&self, group: GroupId, app: &AppKey, revision: Revision) -> bool {
         let known = self.known.get(app);
         self.led.contains(&group) && known.is_none_or(|known| *known < revision)
-    }
-
-    /// Queues a look at an application.
-    pub(super) fn look_at(&mut self, app: AppKey) {
-        self.queue.add(app);
     }
 
     /// Queues a look at the applications whose memory `is_meant`.
@@ -163,24 +154,14 @@ impl OwnedApps {
         self.look_where(|memory| memory.ask_again(&is_meant));
     }
 
-    /// Takes the next application, which no other task gets before [`Self::done`]. When there is
-    /// none, returns how long to wait before asking again.
-    pub(super) fn next(&mut self, now: Instant) -> Result<Look, Duration> {
-        let app = self.queue.next(now)?;
-        let memory = self.memory(&app);
-        Ok((app, memory))
-    }
-
-    /// Ends a look at an application of this group. `clock` and `now` are the same moment, on the
-    /// clocks of decisions and of timers.
+    /// Ends a reconciliation of an application of this group. Returns the time until the next one.
     pub(super) fn done(
         &mut self,
         app: &AppKey,
         group: GroupId,
         looked: Looked,
         clock: Steady,
-        now: Instant,
-    ) {
+    ) -> Option<Duration> {
         let wait = match looked {
             Looked::Again(at) => Some((at - clock).min(WAIT_MAX)),
             // Another node led the group for a moment, which this node has not noticed.
@@ -195,13 +176,16 @@ impl OwnedApps {
                 !followers.is_empty()
             });
         }
-        self.queue.done(app, wait.map(|wait| now + wait));
+        wait
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
+    use crate::controller::IDLE_WAIT;
 
     const GROUP: GroupId = GroupId::from_number(1);
     const OTHER: GroupId = GroupId::from_number(2);
@@ -224,26 +208,37 @@ mod tests {
     fn apps(names: &[&str]) -> OwnedApps {
         let mut apps = OwnedApps::default();
         assert_eq!(apps.lead([GROUP].into(), group_of), [GROUP]);
-        names.iter().for_each(|name| apps.look_at(app(name)));
+        names.iter().for_each(|name| apps.queue.add(app(name)));
         apps
     }
 
+    impl OwnedApps {
+        fn end(&mut self, app: &AppKey, group: GroupId, looked: Looked, now: Instant) {
+            let wait = self.done(app, group, looked, CLOCK);
+            self.queue.done(app, wait.map(|wait| now + wait));
+        }
+    }
+
     fn next(apps: &mut OwnedApps, now: Instant) -> Option<String> {
-        apps.next(now).ok().map(|(app, _)| app.name)
+        apps.queue
+            .next(now)
+            .ok()
+            .inspect(|app| drop(apps.memory(app)))
+            .map(|app| app.name)
     }
 
     #[test]
     fn an_app_is_looked_at_by_one_and_again_when_something_came_meanwhile() {
         let (mut apps, now) = (apps(&["a", "b"]), Instant::now());
         assert_eq!(next(&mut apps, now).as_deref(), Some("a"));
-        apps.look_at(app("a"));
-        apps.look_at(app("a"));
+        apps.queue.add(app("a"));
+        apps.queue.add(app("a"));
         assert_eq!(next(&mut apps, now).as_deref(), Some("b"));
         assert_eq!(next(&mut apps, now), None);
         let later = Looked::Again(CLOCK.plus_millis(60_000));
-        apps.done(&app("a"), GROUP, later, CLOCK, now);
+        apps.end(&app("a"), GROUP, later, now);
         assert_eq!(next(&mut apps, now).as_deref(), Some("a"));
-        apps.done(&app("a"), GROUP, later, CLOCK, now);
+        apps.end(&app("a"), GROUP, later, now);
         assert_eq!(next(&mut apps, now), None);
     }
 
@@ -253,16 +248,16 @@ mod tests {
         let look = |apps: &mut OwnedApps, at: Instant, wait: i64| {
             assert_eq!(next(apps, at).as_deref(), Some("a"));
             let again = Looked::Again(CLOCK.plus_millis(wait));
-            apps.done(&app("a"), GROUP, again, CLOCK, at);
+            apps.end(&app("a"), GROUP, again, at);
         };
         look(&mut apps, now, 300);
         let millis = Duration::from_millis;
-        assert_eq!(apps.next(now).err(), Some(millis(300)));
-        assert_eq!(apps.next(now + millis(299)).err(), Some(millis(1)));
+        assert_eq!(apps.queue.next(now).err(), Some(millis(300)));
+        assert_eq!(apps.queue.next(now + millis(299)).err(), Some(millis(1)));
         look(&mut apps, now + millis(300), 60_000);
         // The wait is limited, however long nothing is due.
-        assert_eq!(apps.next(now + millis(300)).err(), Some(IDLE_WAIT));
-        apps.look_at(app("a"));
+        assert_eq!(apps.queue.next(now + millis(300)).err(), Some(IDLE_WAIT));
+        apps.queue.add(app("a"));
         // A time that has passed is due at once.
         look(&mut apps, now + millis(300), -5);
         look(&mut apps, now + millis(300), 0);
@@ -278,7 +273,7 @@ mod tests {
         ] {
             assert_eq!(next(&mut apps, now).as_deref(), Some(name));
             apps.has_seen(&app(name), Revision::from_number(1));
-            apps.done(&app(name), group_of(&app(name)), looked, CLOCK, now);
+            apps.end(&app(name), group_of(&app(name)), looked, now);
         }
         // This node still leads the group of `b`, so it looks again.
         assert_eq!(apps.len(), 1);
@@ -292,7 +287,7 @@ mod tests {
         let (mut apps, now) = (apps(&["a"]), Instant::now());
         assert_eq!(next(&mut apps, now).as_deref(), Some("a"));
         let again = Looked::Again(CLOCK.plus_millis(10));
-        apps.done(&app("a"), GROUP, again, CLOCK, now);
+        apps.end(&app("a"), GROUP, again, now);
         assert_eq!(apps.lead([GROUP, OTHER].into(), group_of), [OTHER]);
         assert_eq!(apps.len(), 1);
         assert!(apps.lead([OTHER].into(), group_of).is_empty());

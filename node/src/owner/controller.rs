@@ -11,7 +11,6 @@ use krake_spec::Defaults;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -22,14 +21,11 @@ use super::kept::Kept;
 use super::news::{News, Silence};
 use super::writes::write_tombstone;
 use crate::clock::steady_now;
+use crate::controller::{self, Queue, Reconciler, Requeue};
 use crate::federation::Federation;
-use crate::records::{self, CopyReport, ReportedState, app_of_key};
-use crate::tasks::Tasks;
-use crate::{volumes, work_queue};
+use crate::records::{self, APPLICATIONS, CopyReport, ReportedState, app_of_key};
+use crate::volumes;
 
-/// Applications that are worked on at once. Each mostly waits for a site or for the catalog, so
-/// there may be many more than processors.
-const AT_ONCE: usize = 64;
 /// The pause after tombstones could not be written.
 const RELEASE_PAUSE: Duration = Duration::from_secs(1);
 /// Prefix of the sites' records.
@@ -54,7 +50,7 @@ pub(super) struct Inner {
     pub(super) apps: Mutex<OwnedApps>,
     pub(super) trades: Mutex<Trades>,
     pub(super) kept: Mutex<Kept>,
-    wake: Notify,
+    queue: Arc<Queue<AppKey>>,
 }
 
 impl std::fmt::Debug for Owner {
@@ -70,23 +66,24 @@ impl Owner {
         defaults: Defaults,
         agent: crate::site::agent::Agent,
     ) -> Self {
+        let apps = OwnedApps::default();
         Self {
             inner: Arc::new(Inner {
                 federation,
                 defaults,
                 agent,
-                apps: Mutex::default(),
+                queue: Arc::clone(&apps.queue),
+                apps: Mutex::new(apps),
                 trades: Mutex::default(),
                 kept: Mutex::default(),
-                wake: Notify::new(),
             }),
         }
     }
 
     /// Starts the tasks, which run until the program ends. `reports` has the copy reports of sites.
-    pub fn start(&self, tasks: &Tasks, reports: mpsc::Receiver<CopyReport>) {
-        tasks.spawn("owner::follow_catalog", self.clone().follow_catalog());
-        tasks.spawn("owner::follow_leadership", self.clone().follow_leadership());
+    pub fn start(&self, reports: mpsc::Receiver<CopyReport>) {
+        controller::start(self.catalog(), &Arc::new(self.clone()));
+        let tasks = &self.catalog().tasks;
         let stirred = Arc::new(Notify::new());
         tasks.spawn(
             "owner::wake_when",
@@ -105,7 +102,6 @@ impl Owner {
             self.clone().follow_silence(stirred),
         );
         tasks.spawn("owner::follow_trades", self.clone().follow_trades());
-        tasks.spawn("owner::dispatch", self.clone().dispatch());
     }
 
     /// Whether this node owns an application.
@@ -124,132 +120,22 @@ impl Owner {
         self.inner.apps.lock().has_seen(app, revision);
     }
 
-    /// Changes the queue, and wakes the task that works through it.
     fn change<T>(&self, change: impl FnOnce(&mut OwnedApps) -> T) -> T {
-        let done = change(&mut self.inner.apps.lock());
-        self.inner.wake.notify_one();
-        done
+        change(&mut self.inner.apps.lock())
     }
 
-    pub(crate) fn look_at(&self, apps: impl IntoIterator<Item = AppKey>) {
-        let mut apps = apps.into_iter().peekable();
-        if apps.peek().is_some() {
-            self.change(|owned| apps.for_each(|app| owned.look_at(app)));
-        }
+    /// Queues these applications.
+    pub(crate) fn enqueue(&self, apps: impl IntoIterator<Item = AppKey>) {
+        self.inner.queue.extend(apps);
     }
 
-    async fn follow_catalog(self) {
-        let catalog = &self.inner.federation.catalog;
-        let others = [
-            SITES,
-            "applications/",
-            records::ASSIGN,
-            records::VOLUMES,
-            records::DEPARTED,
-            records::GATEWAYS,
-            records::SEALS,
-        ];
-        let mut batches = catalog.watch(&[&others[..], &DEFINITIONS].concat());
-        loop {
-            match batches.recv().await {
-                Ok(round) => round.iter().for_each(|batch| self.take(batch)),
-                Err(RecvError::Lagged(_)) => {
-                    // A site's record may be among what was missed.
-                    self.change(|owned| owned.decide_all(true));
-                    let led = self.inner.apps.lock().led().clone();
-                    for group in &led {
-                        self.look_at(self.apps_of(*group));
-                    }
-                    self.spawn_release(led.into_iter().collect());
-                }
-                Err(RecvError::Closed) => return,
-            }
+    /// Queues all applications of these groups, and tidies up after the sites that have left.
+    fn take_over(&self, groups: Vec<GroupId>) {
+        for group in &groups {
+            let entries = self.catalog().list(*group, APPLICATIONS);
+            self.enqueue(entries.iter().filter_map(|(key, _)| app_of_key(key)));
         }
-    }
-
-    fn take(&self, batch: &Batch) {
-        if batch.group == GroupId::META {
-            if batch.touches(SITES) {
-                let keys = batch.changes.iter().map(|change| change.key.as_str());
-                let names = keys.filter_map(|key| key.strip_prefix(SITES));
-                let names = names.map(ToOwned::to_owned).collect();
-                self.change(|owned| {
-                    owned.forget(&names);
-                    owned.decide_all(true);
-                });
-            }
-            if DEFINITIONS
-                .iter()
-                .chain([&records::GATEWAYS, &records::SEALS])
-                .any(|prefix| batch.touches(prefix))
-            {
-                self.change(|owned| owned.decide_all(true));
-            }
-            if batch.reset || batch.touches(records::DEPARTED) {
-                let led = self.inner.apps.lock().led().iter().copied().collect();
-                self.spawn_release(led);
-            }
-            return;
-        }
-        if batch.reset {
-            return self.look_at(self.apps_of(batch.group));
-        }
-        let kept = batch
-            .changes
-            .iter()
-            .filter(|change| change.key.starts_with(records::VOLUMES));
-        for app in kept.filter_map(|change| app_of_key(&change.key)) {
-            self.change(|owned| owned.decide(&app));
-        }
-        let assigned = batch
-            .changes
-            .iter()
-            .filter(|change| change.key.starts_with(records::ASSIGN));
-        for app in assigned.filter_map(|change| app_of_key(&change.key)) {
-            self.change(|owned| owned.decide_followers(&app));
-        }
-        let is_news = |app: &AppKey| {
-            let owned = self.inner.apps.lock();
-            owned.is_news(batch.group, app, batch.revision)
-        };
-        self.look_at(touched(batch, is_news));
-    }
-
-    fn apps_of(&self, group: GroupId) -> Vec<AppKey> {
-        let entries = self.inner.federation.catalog.list(group, "applications/");
-        entries
-            .iter()
-            .filter_map(|(key, _)| app_of_key(key))
-            .collect()
-    }
-
-    async fn follow_leadership(self) {
-        let mut status = self.inner.federation.catalog.status();
-        loop {
-            let catalog = &self.inner.federation.catalog;
-            let new = self.change(|owned| {
-                // Read under the lock. Otherwise reports for a new group could arrive first, and
-                // would be forgotten with the groups that this node does not lead.
-                let led = status
-                    .borrow_and_update()
-                    .values()
-                    .filter(|group| group.leads && group.group != GroupId::META)
-                    .map(|group| group.group)
-                    .collect();
-                owned.lead(led, |app| catalog.group_of(app))
-            });
-            if !new.is_empty() {
-                self.inner.kept.lock().clear();
-            }
-            for group in &new {
-                debug!(%group, "this node owns the applications of the group");
-                self.look_at(self.apps_of(*group));
-            }
-            self.spawn_release(new);
-            if status.changed().await.is_err() {
-                return;
-            }
-        }
+        self.spawn_release(groups);
     }
 
     async fn follow_view(self, stirred: Arc<Notify>) {
@@ -313,7 +199,7 @@ impl Owner {
             }
             let memory = self.inner.apps.lock().memory(&app);
             memory.lock().report(report);
-            self.look_at([app]);
+            self.enqueue([app]);
         }
     }
 
@@ -332,7 +218,8 @@ impl Owner {
 
     pub(super) fn spawn_release(&self, groups: Vec<GroupId>) {
         if !groups.is_empty() {
-            tokio::spawn(self.clone().release_departed(groups));
+            let release = self.clone().release_departed(groups);
+            self.catalog().tasks.spawn_once("owner::release", release);
         }
     }
 
@@ -375,18 +262,105 @@ impl Owner {
             }
         }
     }
+}
 
-    async fn dispatch(self) {
-        let next = || self.inner.apps.lock().next(Instant::now());
-        let work = |(app, memory)| {
-            let owner = self.clone();
-            async move {
-                let looked = owner.work_on(&app, &memory).await;
-                let group = owner.inner.federation.catalog.group_of(&app);
-                owner.change(|owned| owned.done(&app, group, looked, steady_now(), Instant::now()));
+impl Reconciler for Owner {
+    type Key = AppKey;
+    const NAME: &str = "owner";
+    const PREFIXES: &[&str] = &[
+        SITES,
+        APPLICATIONS,
+        records::ASSIGN,
+        records::VOLUMES,
+        records::DEPARTED,
+        records::GATEWAYS,
+        records::SEALS,
+        DEFINITIONS[0],
+        DEFINITIONS[1],
+    ];
+    /// Each application mostly waits for a site or for the catalog.
+    const AT_ONCE: usize = 64;
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.inner.queue
+    }
+
+    fn resync(&self, groups: &[GroupId]) {
+        let mut led = Vec::from_iter(self.inner.apps.lock().led().clone());
+        match groups.contains(&GroupId::META) {
+            true => self.change(|owned| owned.decide_all(true)),
+            false => led.retain(|group| groups.contains(group)),
+        }
+        self.take_over(led);
+    }
+
+    fn elected(&self, _: &[GroupId]) {
+        let catalog = self.catalog();
+        let new = self.change(|owned| {
+            // Read under the lock. Otherwise reports for a new group could arrive first, and would be
+            // forgotten with the groups that this node does not lead.
+            let shards = catalog.shard_groups().into_iter();
+            let led = shards.filter(|group| catalog.leads(*group)).collect();
+            owned.lead(led, |app| catalog.group_of(app))
+        });
+        if !new.is_empty() {
+            debug!(groups = ?new, "this node owns the applications of these groups");
+            self.inner.kept.lock().clear();
+        }
+        self.take_over(new);
+    }
+
+    fn changed(&self, batch: &Batch) {
+        if batch.group == GroupId::META {
+            if batch.touches(SITES) {
+                let keys = batch.changes.iter().map(|change| change.key.as_str());
+                let names = keys.filter_map(|key| key.strip_prefix(SITES));
+                let names = names.map(ToOwned::to_owned).collect();
+                self.change(|owned| {
+                    owned.forget(&names);
+                    owned.decide_all(true);
+                });
             }
+            if DEFINITIONS
+                .iter()
+                .chain([&records::GATEWAYS, &records::SEALS])
+                .any(|prefix| batch.touches(prefix))
+            {
+                self.change(|owned| owned.decide_all(true));
+            }
+            if batch.touches(records::DEPARTED) {
+                let led = self.inner.apps.lock().led().iter().copied().collect();
+                self.spawn_release(led);
+            }
+            return;
+        }
+        let kept = batch
+            .changes
+            .iter()
+            .filter(|change| change.key.starts_with(records::VOLUMES));
+        for app in kept.filter_map(|change| app_of_key(&change.key)) {
+            self.change(|owned| owned.decide(&app));
+        }
+        let assigned = batch
+            .changes
+            .iter()
+            .filter(|change| change.key.starts_with(records::ASSIGN));
+        for app in assigned.filter_map(|change| app_of_key(&change.key)) {
+            self.change(|owned| owned.decide_followers(&app));
+        }
+        let is_news = |app: &AppKey| {
+            let owned = self.inner.apps.lock();
+            owned.is_news(batch.group, app, batch.revision)
         };
-        work_queue::dispatch(AT_ONCE, &self.inner.wake, next, work).await;
+        self.enqueue(touched(batch, is_news));
+    }
+
+    async fn reconcile(&self, app: &AppKey) -> anyhow::Result<Requeue> {
+        let memory = self.change(|owned| owned.memory(app));
+        let looked = self.work_on(app, &memory).await;
+        let group = self.catalog().group_of(app);
+        let wait = self.change(|owned| owned.done(app, group, looked, steady_now()));
+        Ok(wait.into())
     }
 }
 

@@ -138,10 +138,10 @@ impl Owner {
             Ask::Hold(..) => Memory::of_slot,
         };
         let (owner, app, asked) = (self.clone(), loaded.app.app.clone(), self.ask(loaded, ask));
-        tokio::spawn(async move {
+        self.catalog().tasks.spawn_once("owner::ask", async move {
             let note = asked.await;
             memory_of(&mut memory.lock(), slot).map(note);
-            owner.look_at([app]);
+            owner.enqueue([app]);
         });
     }
 }

@@ -80,7 +80,7 @@ impl Owner {
         };
         self.carry_out(app, &memory);
         if is_ready {
-            self.look_at([app.clone()]);
+            self.enqueue([app.clone()]);
         }
     }
 
@@ -225,7 +225,7 @@ impl Owner {
             stuck,
         };
         if site.node == self.inner.federation.own {
-            self.inner.agent.release(&release);
+            self.inner.agent.capacity.release(&release);
         } else {
             let network = &self.inner.federation.network;
             let request = Request::Release(release);
@@ -303,7 +303,7 @@ impl Owner {
             let stakes = chunk.iter().map(|(uid, (_, told))| (*uid, told.stake));
             let stakes = stakes.collect();
             let noted = if node == self.inner.federation.own {
-                self.inner.agent.note_stakes(stakes)
+                self.inner.agent.capacity.note_stakes(stakes)
             } else {
                 let network = &self.inner.federation.network;
                 let request = Request::Stakes(stakes);

@@ -42,7 +42,7 @@ impl Owner {
                 let (claims, generation) =
                     (loaded.app.outline.claims.clone(), loaded.app.generation);
                 Box::pin(async move {
-                    let found = owner.inner.agent.find_claims(&app, &claims).await;
+                    let found = owner.inner.agent.storage.find_claims(&app, &claims).await;
                     Box::new(move |memory: &mut Memory| {
                         memory.found_claims(generation, found, steady_now())
                     }) as Note
@@ -108,6 +108,7 @@ impl Question {
         if self.target.node == inner.federation.own {
             return Ok(inner
                 .agent
+                .capacity
                 .bid_apart(request, terms.unwrap_or_default(), apart)
                 .await);
         }

@@ -19,38 +19,29 @@ use krake_spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
 use krake_workload::custom::OPTIONAL;
 use krake_workload::possible::Content;
 use krake_workload::shipped::manifest_of;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::Notify;
-use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::{sealed, stored};
 use crate::catalog::{self, Catalog, put};
 use crate::clock::now;
+use crate::controller::{self, Queue, Reconciler, Requeue};
 use crate::federation::Federation;
 use crate::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
-use crate::records::{self, OBJECTS};
+use crate::records::{self, APPLICATIONS, OBJECTS};
 use crate::sealed::{Holding, Seals};
 use crate::store::{CatalogStore, Writer};
-use crate::tasks::Tasks;
 use crate::{custom, frozen};
 
 /// How long no object must have changed. Clients write the objects of one version one by one.
 const QUIET: Duration = Duration::from_millis(500);
 /// The longest time that a change waits for others.
 const WAIT_MAX: Duration = Duration::from_secs(2);
-/// The pause after a write has failed.
-const RETRY: Duration = Duration::from_secs(1);
-/// Namespaces that are worked on at once.
-const AT_ONCE: usize = 32;
 /// Objects that one command deletes.
 const DELETED_MAX: usize = 20;
 /// The user in the history of the Application.
 const USER: &str = "krake:composer";
 
-const APPLICATIONS: &str = "applications/";
 const NAMESPACES: &str = "namespaces/";
 const RIGHTS: [&str; 2] = ["roles/", "rolebindings/"];
 
@@ -59,27 +50,23 @@ struct Composer {
     seals: Arc<Seals>,
     store: Arc<CatalogStore>,
     applications: Kind,
-    /// For each namespace that needs a look: since when, and when it is due.
-    waiting: Mutex<BTreeMap<String, (Instant, Instant)>>,
-    wake: Notify,
+    queue: Queue<String>,
 }
 
-/// Starts the tasks, which run until the program ends.
-pub(crate) fn start(tasks: &Tasks, federation: &Federation, store: &Arc<CatalogStore>) {
+/// Starts the controller.
+pub(crate) fn start(federation: &Federation, store: &Arc<CatalogStore>) {
     let composer = Arc::new(Composer {
         catalog: federation.catalog.clone(),
         seals: Arc::clone(&federation.seals),
         store: Arc::clone(store),
         applications: kinds::application(),
-        waiting: Mutex::default(),
-        wake: Notify::new(),
+        queue: Queue::default(),
     });
-    tasks.spawn("composer::follow", Arc::clone(&composer).follow());
-    tasks.spawn("composer::work", composer.work());
+    controller::start(&federation.catalog, &composer);
 }
 
 /// Whether a change of a plain object is more than a new status.
-fn is_news(change: &Change) -> bool {
+fn affects_sites(change: &Change) -> bool {
     let sent = |entry: &Entry| {
         let object: Value = catalog::parse(&change.key, entry)?;
         Some(bundle::is_sent(&object).then(|| manifest_of(&object)))
@@ -90,6 +77,75 @@ fn is_news(change: &Change) -> bool {
 /// Whether a write has failed because of a quota, a limit or a full shard.
 fn is_held_back(error: &ApiError) -> bool {
     matches!(error.code, 403 | 413)
+}
+
+impl Reconciler for Composer {
+    type Key = String;
+    const NAME: &str = "composer";
+    const PREFIXES: &[&str] = &[
+        OBJECTS,
+        APPLICATIONS,
+        NAMESPACES,
+        RIGHTS[0],
+        RIGHTS[1],
+        custom::PREFIX,
+        records::WHOLES,
+    ];
+    const AT_ONCE: usize = 32;
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    /// A change in the meta group may affect any namespace.
+    fn resync(&self, _: &[GroupId]) {
+        self.elected(&self.catalog.shard_groups());
+        for holding in self.seals.all() {
+            self.enqueue(holding.namespace.clone(), QUIET);
+        }
+    }
+
+    fn elected(&self, groups: &[GroupId]) {
+        for group in groups.iter().filter(|group| self.catalog.leads(**group)) {
+            self.enqueue_group(*group);
+        }
+    }
+
+    fn changed(&self, batch: &Batch) {
+        let is_led = batch.group == GroupId::META || self.catalog.leads(batch.group);
+        if !is_led && self.seals.is_empty() {
+            return;
+        }
+        for change in batch.changes.iter() {
+            let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
+            if !is_led && self.holding(&namespace).is_none() {
+                continue;
+            }
+            if key.starts_with(APPLICATIONS) && name == APP {
+                self.enqueue(namespace, Duration::ZERO);
+            } else if key.starts_with(NAMESPACES) {
+                self.enqueue(name, Duration::ZERO);
+            } else if key.starts_with(custom::PREFIX) {
+                self.enqueue_kind(&name);
+            } else if RIGHTS.iter().any(|prefix| key.starts_with(prefix))
+                || (key.starts_with(records::WHOLES) && name == APP)
+                || (records::is_written(key) && affects_sites(change))
+            {
+                self.enqueue(namespace, QUIET);
+            }
+        }
+    }
+
+    async fn triggers(&self) {
+        self.seals.on_changes(|| self.resync(&[])).await;
+    }
+
+    async fn reconcile(&self, namespace: &String) -> anyhow::Result<Requeue> {
+        if self.leads(namespace) || self.holding(namespace).is_some() {
+            self.sync(namespace).await?;
+        }
+        Ok(Requeue::default())
+    }
 }
 
 impl Composer {
@@ -103,16 +159,14 @@ impl Composer {
         (self.seals.get(namespace)).filter(|holding| holding.held().keys.is_some())
     }
 
-    /// Plans a look at a namespace. A look that is planned already waits, too.
-    fn look_after(&self, namespace: String, pause: Duration) {
-        let (mut waiting, now) = (self.waiting.lock(), Instant::now());
-        let (since, due) = waiting.entry(namespace).or_insert((now, now));
-        *due = (now + pause).max(*due).min(*since + WAIT_MAX);
-        self.wake.notify_one();
+    /// Queues a namespace after a pause. If it is queued already, that waits too.
+    fn enqueue(&self, namespace: String, pause: Duration) {
+        self.queue
+            .debounce(namespace, Instant::now(), pause, WAIT_MAX);
     }
 
-    /// Plans a look at all namespaces that have plain objects or their Application in a shard.
-    fn look_at_all(&self, group: GroupId) {
+    /// Queues all namespaces that have plain objects or their Application in a shard.
+    fn enqueue_group(&self, group: GroupId) {
         let mut found = BTreeSet::new();
         for plural in custom::plain_plurals(&self.catalog, group) {
             let prefix = records::kind_prefix(&plural);
@@ -124,127 +178,21 @@ impl Composer {
             self.catalog.get(group, &key).is_some()
         }));
         for namespace in found {
-            self.look_after(namespace, QUIET);
+            self.enqueue(namespace, QUIET);
         }
     }
 
-    /// Plans a look at the namespaces with objects of a custom kind, which may be optional now.
-    fn look_at_kind(&self, kind: &str) {
+    /// Queues the namespaces with objects of a custom kind, which may be optional now.
+    fn enqueue_kind(&self, kind: &str) {
         let prefix = records::kind_prefix(kind);
         for group in self.catalog.shard_groups() {
             for namespace in self.catalog.namespaces_under(group, &prefix) {
-                self.look_after(namespace, QUIET);
+                self.enqueue(namespace, QUIET);
             }
         }
     }
 
-    fn take(&self, batch: &Batch) {
-        let is_led = batch.group == GroupId::META || self.catalog.leads(batch.group);
-        if !is_led && self.seals.is_empty() {
-            return;
-        }
-        for change in batch.changes.iter() {
-            let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
-            if !is_led && self.holding(&namespace).is_none() {
-                continue;
-            }
-            if key.starts_with(APPLICATIONS) && name == APP {
-                self.look_after(namespace, Duration::ZERO);
-            } else if key.starts_with(NAMESPACES) {
-                self.look_after(name, Duration::ZERO);
-            } else if key.starts_with(custom::PREFIX) {
-                self.look_at_kind(&name);
-            } else if RIGHTS.iter().any(|prefix| key.starts_with(prefix))
-                || (key.starts_with(records::WHOLES) && name == APP)
-                || (records::is_written(key) && is_news(change))
-            {
-                self.look_after(namespace, QUIET);
-            }
-        }
-    }
-
-    async fn follow(self: Arc<Self>) {
-        let catalog = &self.catalog;
-        let mut batches = catalog.watch(&[
-            OBJECTS,
-            APPLICATIONS,
-            NAMESPACES,
-            RIGHTS[0],
-            RIGHTS[1],
-            custom::PREFIX,
-            records::WHOLES,
-        ]);
-        let (mut status, mut led) = (catalog.status(), BTreeSet::new());
-        let mut seals = self.seals.changes();
-        status.mark_changed();
-        seals.mark_changed();
-        loop {
-            let has_missed = tokio::select! {
-                _ = seals.changed() => !self.seals.is_empty(),
-                round = batches.recv() => match round {
-                    Ok(round) => {
-                        round.iter().for_each(|batch| self.take(batch));
-                        round.iter().any(|batch| batch.reset)
-                    }
-                    Err(RecvError::Lagged(_)) => true,
-                    Err(RecvError::Closed) => return,
-                },
-                changed = status.changed() => {
-                    if changed.is_err() {
-                        return;
-                    }
-                    let before = std::mem::take(&mut led);
-                    let groups = status.borrow_and_update().clone().into_values();
-                    led.extend(groups.filter(|one| one.leads).map(|one| one.group));
-                    led.difference(&before).for_each(|group| self.look_at_all(*group));
-                    false
-                }
-            };
-            for group in led.iter().filter(|_| has_missed) {
-                self.look_at_all(*group);
-            }
-            for holding in if has_missed {
-                self.seals.all()
-            } else {
-                Vec::new()
-            } {
-                self.look_after(holding.namespace.clone(), QUIET);
-            }
-        }
-    }
-
-    async fn work(self: Arc<Self>) {
-        loop {
-            let (due, next) = {
-                let (mut waiting, now) = (self.waiting.lock(), Instant::now());
-                let due = waiting.extract_if(.., |_, (_, due)| *due <= now);
-                let due: Vec<String> = due.map(|(namespace, _)| namespace).collect();
-                (due, waiting.values().map(|(_, due)| *due).min())
-            };
-            let looks = futures::stream::iter(due);
-            looks
-                .for_each_concurrent(AT_ONCE, |namespace| self.look_or_retry(namespace))
-                .await;
-            match next {
-                Some(next) => drop(tokio::time::timeout_at(next, self.wake.notified()).await),
-                None => self.wake.notified().await,
-            }
-        }
-    }
-
-    async fn look_or_retry(&self, namespace: String) {
-        if (self.leads(&namespace) || self.holding(&namespace).is_some())
-            && let Err(error) = self.look(&namespace).await
-        {
-            debug!(namespace, %error, "the plain objects are composed later");
-            // A conflict has planned an earlier look already.
-            if !self.waiting.lock().contains_key(&namespace) {
-                self.look_after(namespace, RETRY);
-            }
-        }
-    }
-
-    async fn look(&self, namespace: &str) -> anyhow::Result<()> {
+    async fn sync(&self, namespace: &str) -> anyhow::Result<()> {
         let catalog = &self.catalog;
         // A frozen namespace may have only some of its objects.
         let is_frozen = || frozen::stage_of_objects(catalog, namespace).is_some();
@@ -264,7 +212,7 @@ impl Composer {
         }
         // A deletion needs no signature: it stops the copies, and they keep their volumes.
         if !is_ending && self.seals.holders(catalog, namespace).is_some() {
-            return self.look_at_sealed(namespace).await;
+            return self.sync_sealed(namespace).await;
         } else if !self.leads(namespace) {
             return Ok(());
         }
@@ -292,7 +240,7 @@ impl Composer {
         self.compose(namespace, &contents, None).await
     }
 
-    async fn look_at_sealed(&self, namespace: &str) -> anyhow::Result<()> {
+    async fn sync_sealed(&self, namespace: &str) -> anyhow::Result<()> {
         if let Some(holding) = self.holding(namespace)
             && let Some(contents) = sealed::contents(&self.seals, &self.catalog, &holding).await?
         {

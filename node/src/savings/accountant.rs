@@ -130,16 +130,16 @@ impl Accountant {
             };
             let mut metrics = state.metrics.clone();
             metrics.entry("pue".to_owned()).or_insert(pue);
-            let mut stamps = self.agent.running(&backend.name, stamp);
-            let jobs = self.agent.running_jobs(&backend.name);
+            let mut stamps = self.agent.capacity.running(&backend.name, stamp);
+            let jobs = self.agent.jobs.running_jobs(&backend.name);
             stamps.extend(jobs.keys().map(|uid| (*uid, stamp)));
             book.sample(now, &metrics, &stamps, |uid| match jobs.get(uid) {
                 Some(job) => {
-                    let (app, size) = self.agent.size_of_job(job)?;
+                    let (app, size) = self.agent.jobs.size_of_job(job)?;
                     surroundings.describe_job(&job.of, app, size, job.waited)
                 }
                 None => {
-                    let (app, size) = self.agent.size_of(uid)?;
+                    let (app, size) = self.agent.capacity.size_of(uid)?;
                     surroundings.describe(uid, app, size)
                 }
             });

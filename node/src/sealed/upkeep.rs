@@ -5,20 +5,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use krake_consensus::{Batch, Expect};
+use krake_consensus::{Batch, Change, Expect};
+use krake_model::backoff::Backoff;
 use krake_model::{AppKey, GroupId};
-use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
-use tracing::debug;
 
 use super::{Found, Holding, Seals};
 use crate::catalog::{Catalog, PATIENCE, put};
-use crate::records::{self, SEALS, WHOLES};
+use crate::controller::{self, Queue, Reconciler, Requeue};
+use crate::records::{self, APPLICATIONS, SEALS, WHOLES};
 
-const APPLICATIONS: &str = "applications/";
-/// The shortest pause between two looks. It bounds the work that a member can cause.
+/// The shortest pause between two checks of a key. It bounds the work that a member can cause.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How often everything is looked at.
+/// How often everything is checked.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 impl Holding {
@@ -141,62 +140,73 @@ impl Holding {
     }
 }
 
-/// What has changed in the namespaces that this node holds.
-#[derive(Default)]
-struct Changed {
-    all: bool,
-    apps: BTreeSet<AppKey>,
+/// Its keys are applications. One without a name stands for the seal of its namespace.
+struct Upkeep {
+    seals: Arc<Seals>,
+    catalog: Catalog,
+    queue: Queue<AppKey>,
 }
 
-impl Changed {
-    fn add(&mut self, seals: &Seals, round: &[Batch]) {
-        for batch in round.iter().filter(|_| !seals.is_empty()) {
-            self.all |= batch.reset || batch.touches(SEALS);
-            let keys = batch.changes.iter().map(|change| &change.key);
-            let keys = keys.filter(|key| key.starts_with(WHOLES) || key.starts_with(APPLICATIONS));
-            let apps = keys.filter_map(|key| records::app_of_key(key));
-            self.apps
-                .extend(apps.filter(|app| seals.get(&app.namespace).is_some()));
-        }
-    }
+/// Starts the controller.
+pub(crate) fn start(seals: &Arc<Seals>, catalog: &Catalog) {
+    let upkeep = Upkeep {
+        seals: Arc::clone(seals),
+        catalog: catalog.clone(),
+        queue: Queue::new(Backoff::new(PAUSE, INTERVAL)),
+    };
+    controller::start(catalog, &Arc::new(upkeep));
 }
 
-async fn look(seals: &Seals, catalog: &Catalog, mut changed: Changed) {
-    for holding in seals.all().into_iter().filter(|_| changed.all) {
-        if let Err(error) = holding.check_seal(catalog).await {
-            debug!(namespace = holding.namespace, %error, "the seal is checked later");
-        }
-        let names = holding.names(catalog).into_iter();
-        (changed.apps).extend(names.map(|name| AppKey::new(&holding.namespace, name)));
-    }
-    for app in changed.apps {
-        if let Some(holding) = seals.get(&app.namespace)
-            && holding.held().keys.is_some()
-            && let Err(error) = holding.check(catalog, &app).await
-        {
-            debug!(%app, %error, "the whole is checked later");
-        }
-    }
-}
+impl Reconciler for Upkeep {
+    type Key = AppKey;
+    const NAME: &str = "seals";
+    const PREFIXES: &[&str] = &[SEALS, WHOLES, APPLICATIONS];
+    const RESYNC: Option<Duration> = Some(INTERVAL);
 
-/// Runs until the program ends.
-pub(crate) async fn keep(seals: Arc<Seals>, catalog: Catalog) {
-    let mut rounds = catalog.watch(&[SEALS, WHOLES, APPLICATIONS]);
-    let (mut own, mut resync) = (seals.changes(), tokio::time::interval(INTERVAL));
-    let (mut changed, mut due) = (Changed::default(), Instant::now());
-    loop {
-        tokio::select! {
-            round = rounds.recv() => match round {
-                Ok(round) => changed.add(&seals, &round),
-                Err(RecvError::Lagged(_)) => changed.all = true,
-                Err(RecvError::Closed) => return,
-            },
-            _ = own.changed() => changed.all = true,
-            _ = resync.tick() => changed.all = true,
-            () = tokio::time::sleep_until(due), if changed.all || !changed.apps.is_empty() => {
-                look(&seals, &catalog, std::mem::take(&mut changed)).await;
-                due = Instant::now() + PAUSE;
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    fn resync(&self, _: &[GroupId]) {
+        for holding in self.seals.all() {
+            self.queue.add(AppKey::new(&holding.namespace, ""));
+        }
+    }
+
+    fn changed(&self, batch: &Batch) {
+        for Change { key, .. } in batch.changes.iter().filter(|_| !self.seals.is_empty()) {
+            let is_of_app = key.starts_with(WHOLES) || key.starts_with(APPLICATIONS);
+            let seal = key.strip_prefix(SEALS).map(|name| AppKey::new(name, ""));
+            let app = seal.or_else(|| records::app_of_key(key).filter(|_| is_of_app));
+            self.queue
+                .extend(app.filter(|app| self.seals.get(&app.namespace).is_some()));
+        }
+    }
+
+    async fn triggers(&self) {
+        self.seals.on_changes(|| self.resync(&[])).await;
+    }
+
+    async fn reconcile(&self, app: &AppKey) -> anyhow::Result<Requeue> {
+        match self.seals.get(&app.namespace) {
+            Some(holding) if app.name.is_empty() => {
+                for name in holding
+                    .names(&self.catalog)
+                    .into_iter()
+                    .filter(|name| !name.is_empty())
+                {
+                    self.queue.add(AppKey::new(&app.namespace, name));
+                }
+                holding.check_seal(&self.catalog).await?;
             }
+            Some(holding) if holding.held().keys.is_some() => {
+                holding.check(&self.catalog, app).await?
+            }
+            _ => {}
         }
+        Ok(Requeue {
+            after: None,
+            rest: PAUSE,
+        })
     }
 }

@@ -173,8 +173,8 @@ impl Reporter {
         let mut last = tokio::time::Instant::now();
         let mut first = true;
         let mut changed = false;
-        let mut site = self.agent.changes();
-        let clusters = self.agent.has_asked(FIRST_ANSWER);
+        let mut site = self.agent.capacity.changes();
+        let clusters = self.agent.capacity.has_asked(FIRST_ANSWER);
         let sources = tokio::time::timeout(FIRST_ANSWER, self.sources_answered());
         let _ = tokio::join!(clusters, sources);
         loop {
@@ -262,7 +262,7 @@ impl Reporter {
         let tells_prices = self.federation.exchanges();
         let (mut total_cpu, mut free_cpu) = (0, 0);
         for backend in self.agent.backends() {
-            let report = match self.agent.offer(backend) {
+            let report = match self.agent.capacity.offer(backend) {
                 Ok((total, free, reserved)) => {
                     total_cpu += total.cpu_millis;
                     free_cpu += free.cpu_millis;

@@ -13,13 +13,11 @@ use krake_kube_api::store::set_revision;
 use krake_kube_api::{Event, EventKind, EventLog, LazyObject};
 use krake_model::kinds::{CRDS, EXTENSIONS};
 use krake_model::{GroupId, Revision};
-use tokio::sync::broadcast::Receiver;
-use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
 use super::{CatalogStore, WATCHED, derived, newest, object};
-use crate::catalog::{Catalog, PATIENCE};
+use crate::catalog::{PATIENCE, Watch};
 use crate::kinds::GROUP;
 use crate::records;
 
@@ -49,17 +47,9 @@ impl CatalogStore {
         }
     }
 
-    fn lose_all(&self) {
-        self.lose(&Catalog::all_groups(self.catalog.shards));
-    }
-
-    fn take_all(self: &Arc<Self>, batches: &mut Receiver<Arc<[Batch]>>) {
-        loop {
-            match batches.try_recv() {
-                Ok(round) => self.take(&round),
-                Err(TryRecvError::Lagged(_)) => self.lose_all(),
-                Err(TryRecvError::Empty | TryRecvError::Closed) => return,
-            }
+    fn take_all(self: &Arc<Self>, batches: &mut Watch) {
+        while let Some(round) = batches.try_next() {
+            self.take(&round);
         }
     }
 
@@ -256,7 +246,7 @@ impl CatalogStore {
         self: &Arc<Self>,
         at: u64,
         closed: Result<(), ReadError>,
-        batches: &mut Receiver<Arc<[Batch]>>,
+        batches: &mut Watch,
         stalled: &mut bool,
     ) {
         match closed {
@@ -309,7 +299,7 @@ impl CatalogStore {
 /// Turns applied changes into events until the store is dropped. To put the events of all shards in
 /// order, it makes the leaders close their stamps: often while clients watch, less often for lists
 /// of this node's state, and not at all while nothing happens.
-pub(super) async fn follow(store: Weak<CatalogStore>, mut batches: Receiver<Arc<[Batch]>>) {
+pub(super) async fn follow(store: Weak<CatalogStore>, mut batches: Watch) {
     let Some((catalog, shards, wanted, first)) = store.upgrade().map(|store| {
         let shards = store.catalog.shard_groups();
         let first = newest(&store.catalog, &shards);
@@ -334,7 +324,7 @@ pub(super) async fn follow(store: Weak<CatalogStore>, mut batches: Receiver<Arc<
     loop {
         let (mut received, mut concluded) = (None, None);
         tokio::select! {
-            batch = batches.recv() => received = Some(batch),
+            batch = batches.next() => received = Some(batch),
             Some(closed) = OptionFuture::from(closing.as_mut()) => concluded = Some(closed),
             Some(()) = OptionFuture::from(next.map(tokio::time::sleep_until)) => {}
             () = wanted.notified() => {}
@@ -348,14 +338,9 @@ pub(super) async fn follow(store: Weak<CatalogStore>, mut batches: Receiver<Arc<
             }
         }
         let Some(store) = store.upgrade() else { return };
-        match received {
-            Some(Ok(round)) => {
-                store.take(&round);
-                store.take_all(&mut batches);
-            }
-            Some(Err(RecvError::Lagged(_))) => store.lose_all(),
-            Some(Err(RecvError::Closed)) => return,
-            None => {}
+        if let Some(round) = received {
+            store.take(&round);
+            store.take_all(&mut batches);
         }
         if let Some((at, closed)) = concluded {
             closing = None;

@@ -165,8 +165,7 @@ impl Node {
 
     pub(super) fn start_composer(&self) {
         let parts = &self.shared.parts;
-        let tasks = crate::tasks::Tasks::default();
-        crate::plain::composer::start(&tasks, &parts.federation, &parts.store);
+        crate::plain::composer::start(&parts.federation, &parts.store);
     }
 }
 

@@ -5,10 +5,11 @@
 //! says why this keeps an application from running twice.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use krake_agent::orders::Run;
+use krake_agent::machine::{Machine, PAUSE_MIN};
 use krake_lease::{GUARD_MARGIN, RENEWAL_MAX, Tenant};
 use krake_model::application::{Assignment, CopyRole};
 use krake_model::{AppKey, AppUid, GroupId};
@@ -16,7 +17,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tracing::{debug, info, warn};
 
-use super::{Agent, PAUSE_MIN};
+use super::context::{Context, part};
+use super::outbox::Outbox;
 use crate::clock::steady;
 use crate::records::{CopyReport, Lease, ReportedState};
 
@@ -40,13 +42,17 @@ struct Held {
     stop_at: Option<Duration>,
 }
 
-/// All exclusive copies of this site.
-#[derive(Debug, Default)]
-pub(super) struct Leases {
-    held: Mutex<BTreeMap<AppUid, Held>>,
-    /// Groups that are being read.
-    reading: Mutex<BTreeSet<GroupId>>,
-    added: Notify,
+part! {
+    /// The leases of all exclusive copies of this site.
+    pub(super) struct Leases {
+        uses { context: Context, outbox: Outbox }
+        state {
+            held: Mutex<BTreeMap<AppUid, Held>>,
+            /// Groups that are being read.
+            reading: Mutex<BTreeSet<GroupId>>,
+            added: Notify,
+        }
+    }
 }
 
 impl Leases {
@@ -116,83 +122,62 @@ impl Leases {
             .filter(|held| held.tenant.next_renewal() <= now);
         due.map(|held| group_of(&held.app)).collect()
     }
-}
-
-impl Agent {
-    /// Whether an application never runs at two sites, by its newest spec.
-    pub(super) fn is_exclusive(&self, app: &AppKey) -> bool {
-        self.inner.federation.application(app, |stored| {
-            let object = stored.application().ok().flatten();
-            object.is_some_and(|object| object["spec"]["failover"]["mode"] == "exclusive")
-        })
-    }
 
     /// Makes sure that this site may run a copy. Returns for how long, or `None` if it needs no
     /// lease.
     ///
     /// # Errors
     /// When the lease cannot be confirmed, with the pause before the next attempt.
-    async fn take_lease(
+    pub(super) async fn take_lease(
         &self,
         assignment: &Assignment,
         lease: Option<Lease>,
     ) -> Result<Option<Duration>, Duration> {
-        let (leases, uid) = (&self.inner.leases, &assignment.uid);
-        leases.note(assignment, lease);
+        let uid = &assignment.uid;
+        self.note(assignment, lease);
         if lease.is_none() {
             return Ok(None);
         }
-        if leases.left(uid).is_none() {
-            let catalog = &self.inner.federation.catalog;
+        if self.left(uid).is_none() {
+            let catalog = &self.context.federation.catalog;
             self.renew(catalog.group_of(&assignment.app), RENEWAL_MAX)
                 .await;
         }
-        if let Some(left) = leases.left(uid) {
+        if let Some(left) = self.left(uid) {
             return Ok(Some(left));
         }
         let message = "this site cannot confirm its lease (failover.mode: exclusive): it does not reach a majority, or its disk is full";
         let report = self
+            .context
             .reports(assignment)
             .state(ReportedState::Progressing, Some(message.to_owned()));
-        self.note(CopyReport {
+        self.outbox.note(CopyReport {
             retry_elsewhere: true,
             ..report
         });
-        Err(self.pause(&assignment.app).max(PAUSE_MIN))
-    }
-
-    /// Works on a copy while this site may run it. What is not done when its lease ends is
-    /// cancelled.
-    pub(super) async fn run_with_lease(&self, run: Run) -> Option<Duration> {
-        match self.take_lease(&run.assignment, run.lease).await {
-            Err(pause) => Some(pause),
-            Ok(None) => self.run(run).await,
-            Ok(Some(left)) => {
-                let done = tokio::time::timeout(left, self.run(run)).await;
-                done.unwrap_or(Some(PAUSE_MIN))
-            }
-        }
+        Err(self.context.queue.backoff(&assignment.app).max(PAUSE_MIN))
     }
 
     /// Renews leases, and stops copies without one.
-    pub(super) async fn keep_leases(self) {
-        let leases = &self.inner.leases;
+    pub(super) async fn keep_leases(self: Arc<Self>) {
         loop {
-            if leases.held.lock().is_empty() {
-                leases.added.notified().await;
+            if self.held.lock().is_empty() {
+                self.added.notified().await;
             }
-            let catalog = &self.inner.federation.catalog;
-            for group in leases.due(|app| catalog.group_of(app)) {
-                if leases.reading.lock().insert(group) {
-                    let agent = self.clone();
-                    tokio::spawn(async move {
-                        agent.renew(group, RENEWAL_PATIENCE).await;
-                        agent.inner.leases.reading.lock().remove(&group);
+            let catalog = &self.context.federation.catalog;
+            for group in self.due(|app| catalog.group_of(app)) {
+                if self.reading.lock().insert(group) {
+                    let leases = self.clone();
+                    catalog.tasks.spawn_once("leases", async move {
+                        leases.renew(group, RENEWAL_PATIENCE).await;
+                        leases.reading.lock().remove(&group);
                     });
                 }
             }
-            for (uid, backend) in leases.ended() {
-                tokio::spawn(self.clone().stop(uid, backend));
+            for (uid, backend) in self.ended() {
+                catalog
+                    .tasks
+                    .spawn_once("leases", self.clone().stop(uid, backend));
             }
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
@@ -202,14 +187,14 @@ impl Agent {
     async fn renew(&self, group: GroupId, patience: Duration) {
         // The lease counts from here: another site may take over that long after the read began.
         let begun = steady();
-        let catalog = &self.inner.federation.catalog;
+        let catalog = &self.context.federation.catalog;
         if let Err(error) = catalog.catch_up_within(&[group], patience).await {
             debug!(%group, %error, "the leases could not be renewed");
             return;
         }
-        let own = self.inner.federation.own;
+        let own = self.context.federation.own;
         let (mut renewed, mut restarted) = (Vec::new(), Vec::new());
-        for (uid, held) in self.inner.leases.held.lock().iter_mut() {
+        for (uid, held) in self.held.lock().iter_mut() {
             if catalog.group_of(&held.app) != group {
                 continue;
             }
@@ -238,14 +223,14 @@ impl Agent {
         }
         for (uid, backend, app) in restarted {
             info!(%app, "this site has its lease again, and starts its copy");
-            if let Some(machine) = self.inner.work.lock().machines.get_mut(&(uid, backend)) {
-                machine.restart();
+            if let Some(backend) = self.context.backend(&backend) {
+                backend.machine(uid, Machine::restart);
             }
-            self.look_at([app]);
+            self.context.queue.extend([app]);
         }
         // The guard gives the node more time than a call may take.
         join_all(renewed.into_iter().map(|(uid, backend, time)| async move {
-            let Some(backend) = self.backend(&backend) else {
+            let Some(backend) = self.context.backend(&backend) else {
                 return;
             };
             if let Err(error) = backend.driver.renew_lease(uid, time).await {
@@ -255,8 +240,8 @@ impl Agent {
         .await;
     }
 
-    async fn stop(self, uid: AppUid, backend: String) {
-        let Some(backend) = self.backend(&backend) else {
+    async fn stop(self: Arc<Self>, uid: AppUid, backend: String) {
+        let Some(backend) = self.context.backend(&backend) else {
             return;
         };
         if let Err(error) = backend.driver.fence(uid).await {

@@ -124,7 +124,7 @@ async fn write(federation: &Federation, operation: Operation) {
 /// Starts an agent. Returns its reports to the application's owner.
 fn start(federation: &Federation, directory: &Path, driver: Probe) -> mpsc::Receiver<CopyReport> {
     let (agent, reports) = agent(federation, directory, driver, Resources::ZERO);
-    agent.start(&Tasks::default());
+    agent.start();
     reports
 }
 
@@ -238,10 +238,10 @@ async fn the_first_report_can_wait_for_the_answer_of_the_cluster() {
     let (agent, _reports) = agent(&federation, directory.path(), driver, Resources::ZERO);
     let has_answered = || agent.backends()[0].inventory.lock().is_ok();
     // It has not been asked, and nothing waits forever.
-    agent.has_asked(Duration::from_millis(10)).await;
+    agent.capacity.has_asked(Duration::from_millis(10)).await;
     assert!(!has_answered());
-    agent.start(&Tasks::default());
-    agent.has_asked(LIMIT).await;
+    agent.start();
+    agent.capacity.has_asked(LIMIT).await;
     assert!(has_answered());
 }
 
@@ -499,9 +499,9 @@ async fn what_never_came_up_in_a_cluster_does_not_wait_for_it() {
         };
         let (agent, _reports) = agent(&federation, directory.path(), probe, Resources::ZERO);
         for _ in 0..looks {
-            agent.reconcile(&app()).await;
+            agent.copies.sync(&app()).await;
         }
-        let noted = agent.inner.ledger.get(&UID.parse().unwrap()).unwrap();
+        let noted = agent.context.ledger.get(&UID.parse().unwrap()).unwrap();
         let case = (looks, ready_pods, has_data);
         assert_eq!(noted.cluster.as_deref(), cluster, "{case:?}");
         federation.catalog.stop().await;
@@ -526,7 +526,7 @@ async fn a_new_copy_starts_once_with_the_pods_that_ran_at_the_old_site() {
     let applied = Arc::clone(&probe.applied);
     let (agent, _reports) = agent(&federation, directory.path(), probe, Resources::ZERO);
     for _ in 0..2 {
-        agent.reconcile(&app()).await;
+        agent.copies.sync(&app()).await;
     }
     let replicas = |components: &Vec<Value>| components[0]["spec"]["replicas"].clone();
     let replicas: Vec<Value> = applied.lock().iter().map(replicas).collect();
@@ -545,9 +545,9 @@ async fn what_is_removed_in_another_cluster_than_it_is_in_is_told() {
             probe(&federation),
             Resources::ZERO,
         );
-        agent.start(&Tasks::default());
+        agent.start();
         assert_eq!(first(reports).await.state, ReportedState::Gone);
-        let told = agent.inner.work.lock().unknown.len();
+        let told = agent.copies.unknown.lock().len();
         assert_eq!(told, usize::from(is_left), "{cluster}");
         federation.catalog.stop().await;
     }

@@ -38,13 +38,13 @@ async fn two_requests_at_once_do_not_get_the_same_room() {
     };
     let (site, _reports) = agent(&federation, directory.path(), with_room(Some(1)), UNLIMITED);
     *site.backends()[0].inventory.lock() = Ok(Inventory::default());
-    let ask = |number| site.bid(request(number, 0), Default::default());
+    let ask = |number| site.capacity.bid(request(number, 0), Default::default());
     let (one, two) = tokio::join!(ask(1), ask(2));
     assert_eq!(one, Reply::Reserved);
     assert_eq!(two, refused("no machine has 1 CPU free"));
     // A question without a reservation has the same answer, and takes no room.
-    assert_eq!(site.ask_room(request(2, 0)).await, two);
-    assert_eq!(site.ask_room(request(1, 0)).await, Reply::Reserved);
+    assert_eq!(site.capacity.ask_room(request(2, 0)).await, two);
+    assert_eq!(site.capacity.ask_room(request(1, 0)).await, Reply::Reserved);
     // It does not compete with itself.
     assert_eq!(ask(1).await, Reply::Reserved);
 }
@@ -55,7 +55,7 @@ async fn for_a_backend_that_cannot_tell_the_sums_count() {
     let federation = assigned(directory.path(), None).await;
     let driver = probe(&federation);
     let (site, _reports) = agent(&federation, directory.path(), driver, UNLIMITED);
-    let ask = |number, cpu| site.bid(request(number, cpu), Default::default());
+    let ask = |number, cpu| site.capacity.bid(request(number, cpu), Default::default());
     let silent = refused("its cluster does not answer: it has not been asked yet");
     assert_eq!(ask(1, 0).await, silent);
     let free = request(1, 1000).needs;
@@ -81,7 +81,7 @@ async fn an_application_that_waits_for_its_turn_costs_the_cluster_nothing() {
         is_voluntary: true,
         ..Terms::default()
     };
-    let ask = |number| site.bid(request(number, 0), voluntary);
+    let ask = |number| site.capacity.bid(request(number, 0), voluntary);
     // Of those that ask at once, only three come.
     let replies = futures::future::join_all((1..=5).map(ask)).await;
     assert_eq!(replies[..3], [const { Reply::Reserved }; 3]);
@@ -90,7 +90,7 @@ async fn an_application_that_waits_for_its_turn_costs_the_cluster_nothing() {
     assert_eq!(ask(6).await, Reply::Later);
     // One that has its turn already, and one that must move, do not wait.
     assert_eq!(ask(1).await, Reply::Reserved);
-    let urgent = site.bid(request(7, 0), Terms::default());
+    let urgent = site.capacity.bid(request(7, 0), Terms::default());
     assert_eq!(urgent.await, Reply::Reserved);
     assert_eq!(*admitted.lock(), ["app-1", "app-7"]);
     let agreed = Terms {
@@ -98,7 +98,7 @@ async fn an_application_that_waits_for_its_turn_costs_the_cluster_nothing() {
         ..voluntary
     };
     let ended = refused("the promise of room has ended");
-    assert_eq!(site.bid(request(8, 0), agreed).await, ended);
+    assert_eq!(site.capacity.bid(request(8, 0), agreed).await, ended);
 }
 
 /// An application with one pod that requests so much.
@@ -135,14 +135,14 @@ async fn a_version_beyond_the_limit_is_refused_and_the_old_one_keeps_running() {
             ..UNLIMITED
         };
         let (site, reports) = agent(&federation, directory.path(), driver, limit);
-        site.start(&Tasks::default());
+        site.start();
         let report = first(reports).await;
         assert_eq!(report.state, state, "{report:?}");
         assert_eq!(report.ready, 1);
         if state == ReportedState::Failed {
             let why = report.message.unwrap();
             assert!(why.contains("leaves the new one only 4000m CPU"), "{why}");
-            assert_eq!(site.inner.ledger.at("default")[0].epoch, old);
+            assert_eq!(site.context.ledger.at("default")[0].epoch, old);
         }
         federation.catalog.stop().await;
     }
@@ -169,9 +169,12 @@ async fn a_promise_ends_when_a_later_owner_has_placed_the_application_elsewhere(
             holds_jobs: false,
             holds_runs: false,
         };
-        assert_eq!(site.is_overtaken(&workload, term - 1), is_elsewhere);
+        assert_eq!(
+            site.capacity.is_overtaken(&workload, term - 1),
+            is_elsewhere
+        );
         // This owner may be about to move it here.
-        assert!(!site.is_overtaken(&workload, term));
+        assert!(!site.capacity.is_overtaken(&workload, term));
     }
 }
 
@@ -182,18 +185,20 @@ async fn a_ready_copy_keeps_its_promise_until_the_driver_knows_its_pods() {
     let (site, _reports) = agent(&federation, directory.path(), probe(&federation), UNLIMITED);
     let backend = &site.backends()[0];
     *backend.inventory.lock() = Ok(Inventory::default());
-    let keys = [1, 2].map(|number| (request(number, 0).uid, "default".to_owned()));
+    let keys = [1, 2].map(|number| request(number, 0).uid);
     for number in [1, 2] {
         assert_eq!(
-            site.bid(request(number, 0), Default::default()).await,
+            site.capacity
+                .bid(request(number, 0), Default::default())
+                .await,
             Reply::Reserved
         );
     }
     let ready_since = |since| {
-        site.inner.work.lock().settled = keys.clone().map(|key| (key, since)).into();
+        *backend.settled.lock() = keys.map(|key| (key, since)).into();
     };
     ready_since(Instant::now());
-    assert_eq!(site.counted(backend).await, [keys[0].clone()].into());
+    assert_eq!(site.capacity.counted(backend).await, [keys[0]].into());
     ready_since(Instant::now().checked_sub(Duration::from_secs(5)).unwrap());
-    assert_eq!(site.counted(backend).await, keys.clone().into());
+    assert_eq!(site.capacity.counted(backend).await, keys.into());
 }

@@ -3,7 +3,9 @@
 use tokio::time::Instant;
 
 use super::*;
-use crate::site::agent::probe::{INVENTORY_INTERVAL, PROBE_INTERVAL, until_inventory_is_due};
+use crate::site::agent::capacity::probe::{
+    INVENTORY_INTERVAL, PROBE_INTERVAL, until_inventory_is_due,
+};
 
 /// Returns how long it takes until the inventory is due, and how long the backend has been silent
 /// by then.

@@ -10,7 +10,8 @@ use krake_model::AppKey;
 use krake_model::traffic::Mirrors;
 use krake_traffic::gateway_name;
 
-use super::{Agent, SiteBackend};
+use super::Gateways;
+use crate::site::agent::SiteBackend;
 
 /// The longest that a copy waits. A Service that never comes must not stop a failover.
 const WAIT_TIME: Duration = Duration::from_secs(15);
@@ -19,20 +20,20 @@ const KEPT_TIME: Duration = Duration::from_secs(600);
 
 /// The mirrors for other namespaces that a backend has, and the copies that wait for more.
 #[derive(Debug, Default)]
-pub(super) struct Callees {
+pub(crate) struct Callees {
     written: BTreeSet<(String, String)>,
     waiting_since: BTreeMap<AppKey, Instant>,
 }
 
 impl Callees {
     /// The mirrors among these that will work once the backend has written them.
-    pub(super) fn among(mirrors: &Mirrors) -> BTreeSet<(String, String)> {
+    pub(crate) fn among(mirrors: &Mirrors) -> BTreeSet<(String, String)> {
         let all = mirrors.iter();
         let complete = all.filter(|(_, one)| one.has_other_callers && one.is_complete());
         complete.map(|(name, _)| name.clone()).collect()
     }
 
-    pub(super) fn note(&mut self, written: BTreeSet<(String, String)>) {
+    pub(crate) fn note(&mut self, written: BTreeSet<(String, String)>) {
         self.written = written;
     }
 
@@ -46,10 +47,10 @@ impl Callees {
     }
 }
 
-impl Agent {
+impl Gateways {
     /// Whether a copy that the backend does not have yet has to wait for a moment.
-    pub(super) fn awaits_callees(&self, backend: &SiteBackend, app: &AppKey) -> bool {
-        let (federation, state) = (&self.inner.federation, &backend.gateway);
+    pub(crate) fn awaits_callees(&self, backend: &SiteBackend, app: &AppKey) -> bool {
+        let (federation, state) = (&self.context.federation, &backend.gateway);
         let Some(directory) = state.running().and_then(|_| federation.traffic.directory()) else {
             return false;
         };

@@ -1,9 +1,16 @@
 //! The capacity of the backends, and its reservations for owners.
 
+mod apart;
+mod exchange;
+pub(super) mod probe;
+mod usage;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use krake_agent::machine::Machine;
+use krake_agent::reservations::{Room, UNLIMITED, shown};
 use krake_driver::{BackendError, Code, Inventory, Observed, Workload};
 use krake_model::application::Assignment;
 use krake_model::jobs::{JobState, JobStatus};
@@ -11,20 +18,28 @@ use krake_model::{AppKey, AppUid, Epoch, Resources};
 use krake_placement::trade::Terms;
 use krake_workload::jobs::JOB;
 use krake_workload::needs::{kind_of, needs_of};
+use parking_lot::Mutex;
 use serde_json::Value;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
-use super::exchange::Asking;
-use super::probe::until_inventory_is_due;
-use super::reconcile::{COUNTED_WITHIN_MS, workload_of};
-use super::{Agent, CopyKey, SiteBackend};
+use self::exchange::Asking;
+use self::probe::until_inventory_is_due;
+use super::SiteBackend;
+use super::assignments::Assignments;
+use super::context::{Context, part, workload_of};
+use super::holder::Holder;
+use super::outbox::Outbox;
 use crate::clock::now;
+use crate::federation::NOT_ASKED;
 use crate::records::ReportedState;
 use crate::rpc::{Reply, Reserve};
 use crate::site::proven::has_run_with_its_rights;
-use krake_agent::reservations::{Room, UNLIMITED, shown};
 
+/// How long after an apply its reservation lasts at most. By then its pods exist and count as used
+/// capacity, even if they never become ready.
+pub(super) const COUNTED_WITHIN_MS: i64 = 30_000;
 /// How long before its first failure a backend may have fallen silent. An inventory that fails
 /// after a longer time was held up in this node, for example by a pause of its machine.
 const UNNOTICED_MAX: Duration = Duration::from_secs(12);
@@ -34,10 +49,44 @@ const TIDY_PAUSE: Duration = Duration::from_secs(4);
 /// pods. An autoscaler may want fewer than the manifests describe.
 const UNSURE_MAX: Duration = Duration::from_secs(4);
 
-impl Agent {
+part! {
+    /// The capacity that this site offers and reserves.
+    pub struct Capacity {
+        uses { context: Context, outbox: Outbox, holder: Holder, assignments: Assignments }
+        settings {
+            limit: Resources,
+            reservation_ttl: Duration,
+        }
+        state {
+            apart: Mutex<apart::Apart>,
+            /// Counts changes of capacity, health or API kinds.
+            changed: watch::Sender<u64>,
+        }
+    }
+}
+
+impl Capacity {
+    /// Waits until every backend has answered or failed to. Returns after `patience` at the latest.
+    pub async fn has_asked(&self, patience: Duration) {
+        let mut changes = self.changes();
+        let is_asked = |backend: &Arc<SiteBackend>| match &*backend.inventory.lock() {
+            Ok(_) => true,
+            Err(why) => why != NOT_ASKED,
+        };
+        let all = async {
+            while !self.context.backends.iter().all(is_asked) && changes.changed().await.is_ok() {}
+        };
+        let _ = tokio::time::timeout(patience, all).await;
+    }
+
+    /// Notifies about changes of capacity, health or API kinds.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.changed.subscribe()
+    }
+
     /// The inventory of each backend that answers.
     pub fn served(&self) -> BTreeMap<String, Inventory> {
-        let backends = self.inner.backends.iter();
+        let backends = self.context.backends.iter();
         backends
             .filter_map(|one| Some((one.name.clone(), one.inventory.lock().clone().ok()?)))
             .collect()
@@ -63,14 +112,14 @@ impl Agent {
     pub(super) fn room(&self, backend: &SiteBackend, free: Resources) -> Room {
         Room {
             free,
-            limit: self.inner.limit,
+            limit: self.limit,
             taken: backend.own.lock().clone(),
         }
     }
 
     /// What each of the federation's applications needs in a backend.
     fn own_shares(&self, backend: &str) -> BTreeMap<AppUid, Resources> {
-        let assigned = self.inner.ledger.at(backend).into_iter();
+        let assigned = self.context.ledger.at(backend).into_iter();
         assigned
             .map(|assignment| (assignment.uid, self.share(&assignment)))
             .collect()
@@ -79,16 +128,10 @@ impl Agent {
     /// The manifests of an application without its Jobs, if these have ended.
     pub(super) fn running_manifests(&self, assignment: &Assignment) -> Vec<Value> {
         let key = (assignment.uid, assignment.backend.clone());
-        let state = self
-            .inner
-            .work
-            .lock()
-            .reports
-            .get(&key)
-            .map(|one| one.state);
+        let state = self.outbox.last(&key, |one| one.state);
         let has_ended = state == Some(ReportedState::Ready);
         // A copy is ready while a Job waits or runs that may wait.
-        let mut open = self.reported_jobs(&key);
+        let mut open = self.outbox.reported_jobs(&key);
         open.retain(|job| job.state != JobState::Ended);
         let runs = |manifest: &&Value| {
             let is_open = |job: &JobStatus| manifest["metadata"]["name"] == job.name;
@@ -100,13 +143,7 @@ impl Agent {
     /// What an application needs, by its manifests and reports. Jobs that have ended need nothing.
     pub(super) fn share(&self, assignment: &Assignment) -> Resources {
         let key = (assignment.uid, assignment.backend.clone());
-        let pods = self
-            .inner
-            .work
-            .lock()
-            .reports
-            .get(&key)
-            .map(|one| one.wanted);
+        let pods = self.outbox.last(&key, |one| one.wanted);
         let needs = needs_of(&self.running_manifests(assignment));
         needs.map_or(Resources::ZERO, |needs| {
             needs.with_pods(pods.map_or(0, u64::from))
@@ -115,12 +152,9 @@ impl Agent {
 
     /// The room that an application's own pods take now. They make way for a new version.
     fn room_of(&self, uid: AppUid, backend: &SiteBackend) -> Resources {
-        let is_ready = {
-            let work = self.inner.work.lock();
-            let report = work.reports.get(&(uid, backend.name.clone()));
-            report.is_some_and(|report| report.state == ReportedState::Ready)
-        };
-        let assigned = self.inner.ledger.get(&uid).filter(|_| is_ready);
+        let key = (uid, backend.name.clone());
+        let is_ready = self.outbox.last(&key, |one| one.state) == Some(ReportedState::Ready);
+        let assigned = self.context.ledger.get(&uid).filter(|_| is_ready);
         assigned.map_or(Resources::ZERO, |assigned| self.share(&assigned))
     }
 
@@ -150,7 +184,7 @@ impl Agent {
 
     /// Why this site takes no new copy of the application now.
     fn closed(&self, app: &AppKey, uid: AppUid) -> Option<&'static str> {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let catalog = &federation.catalog;
         if federation.is_leaving() {
             Some("this site is leaving the federation")
@@ -160,38 +194,19 @@ impl Agent {
             Some("the disk of this site's node is full or does not answer")
         } else if catalog.has_failed(federation.catalog.group_of(app)) {
             Some("a replica failed at this site's node, so the node would not see the assignment")
-        } else if self.has_leftover(app, uid) {
+        } else if self.assignments.has_leftover(app, uid) {
             Some("this site is still removing an earlier copy")
         } else {
             None
         }
     }
 
-    /// What this site has refused, and what is wrong at its backends, each with what to do.
-    pub async fn backend_findings(&self) -> Vec<(String, String)> {
-        let site = &self.inner.federation.site;
-        let (mut findings, mut rights) = (self.inner.federation.seals.findings(site), Vec::new());
-        let backends = self.inner.backends.iter();
-        for backend in backends.filter(|one| one.inventory.lock().is_ok()) {
-            let (name, driver) = (&backend.name, &backend.driver);
-            let missing = driver.missing_rights().await.into_iter();
-            rights.extend(missing.map(|right| format!("{right} at backend `{name}`")));
-            let help = format!(
-                "correct it at the backend, or under [[backends]] in the configuration of {site}"
-            );
-            let problems = driver.problems().await.into_iter();
-            findings.extend(problems.map(|why| (format!("{site}/{name}: {why}"), help.clone())));
-        }
-        if !rights.is_empty() {
-            findings.push((
-                format!("{site} cannot check all that an application needs before it accepts it"),
-                format!(
-                    "give its node the right to {}, as in examples/cluster-role.yaml",
-                    rights.join(", ")
-                ),
-            ));
-        }
-        findings
+    /// Whether an application never runs at two sites, by its newest spec.
+    fn is_exclusive(&self, app: &AppKey) -> bool {
+        self.context.federation.application(app, |stored| {
+            let object = stored.application().ok().flatten();
+            object.is_some_and(|object| object["spec"]["failover"]["mode"] == "exclusive")
+        })
     }
 
     /// Checks that a backend would take this generation of an application, if it had room.
@@ -206,7 +221,7 @@ impl Agent {
         if workload.exclusive.is_some() && !driver.capabilities().leases {
             return Err(driver.lacks("leases, which `failover.mode: exclusive` needs"));
         }
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         if !terms.is_voluntary && has_run_with_its_rights(federation, workload, generation) {
             driver.admit_failover(workload).await
         } else {
@@ -221,7 +236,7 @@ impl Agent {
         is_kept: bool,
     ) -> Result<Reply, BackendError> {
         let refused = |reason: String| BackendError::new(Code::Busy, reason);
-        let mut backends = self.inner.backends.iter();
+        let mut backends = self.context.backends.iter();
         let backend = backends.find(|backend| backend.name == request.backend);
         let backend = backend
             .ok_or_else(|| refused(format!("this site has no backend `{}`", request.backend)))?;
@@ -244,7 +259,7 @@ impl Agent {
         let workload = Arc::new(Workload {
             uid: request.uid,
             exclusive: self.is_exclusive(&app).then_some(0),
-            components: self.for_trial(&app, components)?,
+            components: self.holder.for_trial(&app, components)?,
             app,
             epoch: Epoch::default(),
             has_started: false,
@@ -312,7 +327,7 @@ impl Agent {
             inventory.free.saturating_add(&own)
         };
         let room = self.room(backend, free);
-        let deadline = now().plus_millis(self.inner.reservation_ttl.as_millis() as i64);
+        let deadline = now().plus_millis(self.reservation_ttl.as_millis() as i64);
         let mut table = backend.reservations.lock();
         let mut trial = (!is_kept).then(|| table.clone());
         let table = trial.as_mut().unwrap_or(&mut table);
@@ -332,10 +347,10 @@ impl Agent {
         next: &Assignment,
         observed: &Observed,
     ) -> Result<(), String> {
-        if self.inner.limit == UNLIMITED {
+        if self.limit == UNLIMITED {
             return Ok(());
         }
-        let before = self.inner.ledger.get(&next.uid);
+        let before = self.context.ledger.get(&next.uid);
         let before = before.filter(|before| {
             !before.delete && before.backend == next.backend && before.epoch < next.epoch
         });
@@ -368,7 +383,7 @@ impl Agent {
 
     /// Whether an owner after the one of `term` has placed the application at other sites.
     pub(super) fn is_overtaken(&self, workload: &Workload, term: u64) -> bool {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let group = federation.catalog.group_of(&workload.app);
         let status = federation.catalog.status();
         let newest = status.borrow().get(&group).map_or(0, |group| group.term);
@@ -385,24 +400,23 @@ impl Agent {
     }
 
     /// The ready copies whose pods the next inventory will count.
-    pub(super) async fn counted(&self, backend: &SiteBackend) -> BTreeSet<CopyKey> {
-        let mut settled = self.inner.work.lock().settled.clone();
-        settled.retain(|(_, name), _| *name == backend.name);
+    pub(super) async fn counted(&self, backend: &SiteBackend) -> BTreeSet<AppUid> {
+        let settled = backend.settled.lock().clone();
         let mut counted = BTreeSet::new();
-        for (key, since) in settled {
-            let workload = backend.reservations.lock().workload(&key.0);
+        for (uid, since) in settled {
+            let workload = backend.reservations.lock().workload(&uid);
             let is_counted = match workload.filter(|_| since.elapsed() < UNSURE_MAX) {
                 Some(workload) => backend.driver.is_accounted(&workload).await,
                 None => true,
             };
             if is_counted {
-                counted.insert(key);
+                counted.insert(uid);
             }
         }
         counted
     }
 
-    pub(super) async fn follow_inventory(self, backend: Arc<SiteBackend>) {
+    pub(super) async fn follow_inventory(self: Arc<Self>, backend: Arc<SiteBackend>) {
         let mut begun = None;
         let mut last = None;
         let mut tidied: Option<Instant> = None;
@@ -414,7 +428,7 @@ impl Agent {
             last = Some(Instant::now());
             let counted = self.counted(&backend).await;
             let read = backend.driver.inventory().await;
-            if self.inner.limit != UNLIMITED {
+            if self.limit != UNLIMITED {
                 *backend.own.lock() = self.own_shares(&backend.name);
             }
             let healthy = read.is_ok();
@@ -437,30 +451,30 @@ impl Agent {
             if healthy {
                 let mut table = backend.reservations.lock();
                 table.expire(now());
-                for (uid, _) in &counted {
+                for uid in &counted {
                     table.release(uid);
                 }
                 table.drop_overtaken(|workload, term| self.is_overtaken(workload, term));
                 drop(table);
-                let settled = &mut self.inner.work.lock().settled;
+                let settled = &mut backend.settled.lock();
                 settled.retain(|key, _| !counted.contains(key));
             }
             if news {
-                self.inner.changed.send_modify(|number| *number += 1);
+                self.changed.send_modify(|number| *number += 1);
             }
             if healthy && begun != now_begun {
                 let is_renewed = begun.is_some();
                 begun = now_begun;
                 if is_renewed {
-                    let machines = &mut self.inner.work.lock().machines;
-                    let own = machines
-                        .iter_mut()
-                        .filter(|((_, name), _)| *name == backend.name);
-                    own.for_each(|(_, machine)| machine.restart());
+                    backend
+                        .machines
+                        .lock()
+                        .values_mut()
+                        .for_each(Machine::restart);
                 }
-                self.find_orphans(&backend).await;
+                self.assignments.find_orphans(&backend).await;
                 if is_renewed {
-                    self.look_at(self.all_apps());
+                    self.context.queue.extend(self.assignments.all_apps());
                 }
             }
             if healthy && tidied.is_none_or(|at| at.elapsed() >= TIDY_PAUSE) {

@@ -16,9 +16,13 @@ use krake_traffic::doors;
 use parking_lot::Mutex;
 use tracing::{debug, info};
 
-use super::custody::note_grant;
-use super::reconcile::workload_of;
-use super::{Agent, SiteBackend};
+use super::SiteBackend;
+use super::assignments::Assignments;
+use super::context::{Context, part, workload_of};
+use super::holder::Holder;
+use super::holder::custody::note_grant;
+use super::outbox::Outbox;
+use super::storage::Storage;
 use crate::clock::now;
 use crate::level::Feature;
 use crate::records::{CopyReport, ReportedState};
@@ -101,10 +105,27 @@ fn doors_of(backend: &SiteBackend, duty: &Duty) -> Option<BTreeMap<String, Socke
     Some(open.collect())
 }
 
-impl Agent {
+part! {
+    /// This site's part in transfers.
+    pub(super) struct Movers {
+        uses {
+            context: Context,
+            outbox: Outbox,
+            holder: Holder,
+            assignments: Assignments,
+            storage: Storage,
+        }
+        settings {
+            /// The node's key, from which the secrets of transfers are derived.
+            key: SigningKey,
+        }
+    }
+}
+
+impl Movers {
     /// The token with which this site's movers pause the pods of an application.
     pub(super) fn pause_token(&self, uid: AppUid) -> String {
-        let material = [self.inner.key.as_bytes(), &uid.as_uuid().as_bytes()[..]].concat();
+        let material = [self.key.as_bytes(), &uid.as_uuid().as_bytes()[..]].concat();
         blake3::Hash::from(blake3::derive_key("krake pause 1", &material)).to_string()
     }
 
@@ -117,10 +138,11 @@ impl Agent {
         } = duty;
         let key = (assignment.uid, transfer.id.clone());
         let mut report = self.drive(duty).await.unwrap_or_else(|error| {
-            let work = self.inner.work.lock();
-            let last = work.reports.get(&key).and_then(|one| one.transfer.as_ref());
+            let last = self
+                .outbox
+                .last(&key, |one| Some(one.transfer.as_ref()?.progress));
             TransferReport {
-                progress: last.map(|last| last.progress).unwrap_or_default(),
+                progress: last.flatten().unwrap_or_default(),
                 problem: Some(Problem {
                     is_permanent: !error.code.is_temporary() && error.code != Code::Outdated,
                     message: error.message,
@@ -130,9 +152,10 @@ impl Agent {
         });
         report.id = key.1;
         let (is_done, has_problem) = (report.is_done, report.problem.is_some());
-        self.note(CopyReport {
+        self.outbox.note(CopyReport {
             transfer: Some(Box::new(report)),
             ..self
+                .context
                 .reports(assignment)
                 .state(ReportedState::Progressing, None)
         });
@@ -153,27 +176,35 @@ impl Agent {
             assignment,
         } = duty;
         let refused = |why: String| BackendError::new(Code::Forbidden, why);
-        let backend = self.backend(&assignment.backend);
+        let backend = self.context.backend(&assignment.backend);
         let backend = backend
             .ok_or_else(|| refused(format!("it has no backend `{}`", assignment.backend)))?;
         let driver = backend.driver.transfers();
         let driver = driver.ok_or_else(|| backend.driver.lacks("transfers"))?;
         let (id, state) = (&transfer.id, &backend.transfers);
-        let seals = &self.inner.federation.seals;
+        let seals = &self.context.federation.seals;
         if !seals.is_empty() {
             state.check_id(driver, duty).await?;
         }
         let known = state.held.lock().get(id).map(|held| held.epoch);
-        let obeyed = self.inner.ledger.get(&assignment.uid).map(|one| one.epoch);
-        if known.max(obeyed) > Some(assignment.epoch) || self.waits_for_news(&assignment.app) {
+        let obeyed = self
+            .context
+            .ledger
+            .get(&assignment.uid)
+            .map(|one| one.epoch);
+        if known.max(obeyed) > Some(assignment.epoch)
+            || self.assignments.is_catching_up(&assignment.app)
+        {
             return Err(BackendError::new(Code::Outdated, "its node is catching up"));
         }
         let holding = seals.get(&assignment.app.namespace);
         let (mut grant, mut may_connect) = (None, true);
         match &holding {
             Some(_) if state.kept.lock().contains(id) && duty.keeps() => {}
-            Some(holding) if duty.keeps() => grant = Some(self.may_keep(holding, duty).await?),
-            Some(holding) => may_connect = self.may_transfer(holding, backend, duty).await?,
+            Some(holding) if duty.keeps() => {
+                grant = Some(self.holder.may_keep(holding, duty).await?)
+            }
+            Some(holding) => may_connect = self.holder.may_transfer(holding, backend, duty).await?,
             None => {}
         }
         let mut workload = workload_of(assignment);
@@ -192,13 +223,13 @@ impl Agent {
             if !state.kept.lock().contains(id) {
                 let mut kept = backend.kept.lock().await;
                 *kept = None;
-                let time = self.keep_for(backend, &assignment.app);
+                let time = self.storage.keep_for(backend, &assignment.app);
                 driver.end(id, Some(&keeping(time, &workload))).await?;
                 if let Some((grant, holding)) = grant.zip(holding) {
                     note_grant(&holding, assignment, grant).await?;
                 }
                 state.kept.lock().insert(id.clone());
-                self.inner.volumes.notify_one();
+                self.storage.refresh();
                 info!(app = %assignment.app, from = %transfer.from, "its volumes have arrived");
             }
             return Ok(TransferReport {
@@ -213,9 +244,9 @@ impl Agent {
         let node = if may_connect {
             other.node
         } else {
-            self.inner.federation.own
+            self.context.federation.own
         };
-        let secret = shared_secret(&self.inner.key, &node, id);
+        let secret = shared_secret(&self.key, &node, id);
         workload.pause_token = transfer.refresh.map(|_| self.pause_token(assignment.uid));
         let order = TransferOrder {
             transfer: transfer.clone(),
@@ -226,7 +257,7 @@ impl Agent {
         };
         let report = driver.transfer(&order).await?;
         if let Some(holding) = &holding {
-            Self::note_transfer(holding, duty, &report).await?;
+            Holder::note_transfer(holding, duty, &report).await?;
         }
         Ok(report)
     }
@@ -234,7 +265,7 @@ impl Agent {
     /// Removes what is left of the transfers of an application that are not among `duties`.
     pub(super) async fn end_transfers(&self, app: &AppKey, duties: &[Duty]) -> Option<Duration> {
         let mut again = None;
-        for backend in &self.inner.backends {
+        for backend in &self.context.backends {
             let is_over = |held: &&HeldTransfer| {
                 held.app == *app && duties.iter().all(|duty| duty.transfer.id != held.id)
             };
@@ -257,10 +288,10 @@ impl Agent {
     }
 
     async fn end_transfer(&self, backend: &SiteBackend, held: &HeldTransfer) -> Result<(), String> {
-        let catalog = &self.inner.federation.catalog;
+        let catalog = &self.context.federation.catalog;
         let read = catalog.catch_up(&[catalog.group_of(&held.app)]).await;
         read.map_err(|error| error.to_string())?;
-        let records = self.records(&held.app)?.records;
+        let records = self.assignments.records(&held.app)?.records;
         let is_duty = records
             .duties()
             .iter()
@@ -272,8 +303,8 @@ impl Agent {
         else {
             return Ok(());
         };
-        if let Some(holding) = self.inner.federation.seals.get(&held.app.namespace) {
-            self.may_discard(&holding, held).await?;
+        if let Some(holding) = self.context.federation.seals.get(&held.app.namespace) {
+            self.holder.may_discard(&holding, held).await?;
         }
         driver
             .end(&held.id, None)
@@ -281,21 +312,19 @@ impl Agent {
             .map_err(|error| error.message)?;
         backend.transfers.held.lock().remove(&held.id);
         backend.transfers.kept.lock().remove(&held.id);
-        self.inner.volumes.notify_one();
-        let (mut work, key) = (self.inner.work.lock(), (held.uid, held.id.clone()));
-        work.reports.remove(&key);
-        work.unsent.remove(&key);
+        self.storage.refresh();
+        self.outbox.withdraw(&(held.uid, held.id.clone()));
         Ok(())
     }
 
     /// Learns whether a backend can take part in transfers, and what it has left of earlier ones.
-    pub(super) async fn follow_transfers(self, backend: Arc<SiteBackend>) {
+    pub(super) async fn follow_transfers(self: Arc<Self>, backend: Arc<SiteBackend>) {
         let (state, mut until_search) = (&backend.transfers, 0);
         let mut rounds = tokio::time::interval(ABILITY_INTERVAL);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             rounds.tick().await;
-            if !Feature::Transfers.is_allowed(&self.inner.federation.catalog) {
+            if !Feature::Transfers.is_allowed(&self.context.federation.catalog) {
                 continue;
             }
             let Some(driver) = backend.driver.transfers() else {
@@ -317,7 +346,7 @@ impl Agent {
                 for held in all {
                     let app = held.app.clone();
                     state.held.lock().entry(held.id.clone()).or_insert(held);
-                    self.look_at([app]);
+                    self.context.queue.extend([app]);
                 }
             }
         }

@@ -15,10 +15,11 @@ use krake_seal::custody::Custody;
 use krake_seal::whole::{of_application, of_volume};
 use krake_workload::data::Claims;
 
-use super::{Agent, SiteBackend};
+use super::Holder;
 use crate::clock::now;
 use crate::kinds::spec_of;
 use crate::sealed::Holding;
+use crate::site::agent::SiteBackend;
 
 fn busy(why: impl std::fmt::Display) -> BackendError {
     BackendError::new(Code::Busy, format!("{why:#}"))
@@ -31,7 +32,7 @@ fn refused(holding: &Holding, app: &AppKey, what: &str, why: &str) -> BackendErr
 }
 
 /// Stores a grant on the holder's disk.
-pub(super) async fn note_grant(
+pub(crate) async fn note_grant(
     holding: &Holding,
     assignment: &Assignment,
     grant: Grant,
@@ -43,9 +44,9 @@ pub(super) async fn note_grant(
         .map_err(busy)
 }
 
-impl Agent {
+impl Holder {
     fn signed(&self, holding: &Holding, app: &AppKey) -> Result<Signed, BackendError> {
-        let found = holding.view(&self.inner.federation.catalog, app, |view| {
+        let found = holding.view(&self.context.federation.catalog, app, |view| {
             let since = view.whole.has_data_since;
             Some(Signed {
                 spec: spec_of(&view.application()?).0,
@@ -57,7 +58,7 @@ impl Agent {
     }
 
     /// Makes each last pass from here worthless, because a copy is about to write again.
-    pub(super) async fn end_last_passes(
+    pub(crate) async fn end_last_passes(
         &self,
         holding: &Holding,
         backend: &SiteBackend,
@@ -78,7 +79,7 @@ impl Agent {
     }
 
     /// Decides which kept volumes a copy starts with.
-    pub(super) async fn may_start(
+    pub(crate) async fn may_start(
         &self,
         holding: &Holding,
         run: &Run,
@@ -87,7 +88,7 @@ impl Agent {
         let Assignment {
             app, uid, backend, ..
         } = &run.assignment;
-        let site = &self.inner.federation.site;
+        let site = &self.context.federation.site;
         let (signed, own) = (self.signed(holding, app)?, &holding.custody(&app.name));
         let starting = Starting {
             site,
@@ -112,13 +113,13 @@ impl Agent {
     }
 
     /// Checks that the volumes of a committed transfer are the newest, and takes them over.
-    pub(super) async fn may_keep(
+    pub(crate) async fn may_keep(
         &self,
         holding: &Holding,
         duty: &Duty,
     ) -> Result<Grant, BackendError> {
         let (site, app, id) = (
-            &self.inner.federation.site,
+            &self.context.federation.site,
             &duty.assignment.app,
             &duty.transfer.id,
         );
@@ -155,7 +156,7 @@ impl Agent {
 
     /// Checks this site's part in a transfer that is not committed. Returns whether the other side
     /// may connect: a standby also starts after its keeper was removed.
-    pub(super) async fn may_transfer(
+    pub(crate) async fn may_transfer(
         &self,
         holding: &Holding,
         backend: &SiteBackend,
@@ -223,7 +224,7 @@ impl Agent {
     }
 
     /// Notes what the backend has reported about a transfer, before the owner learns of it.
-    pub(super) async fn note_transfer(
+    pub(crate) async fn note_transfer(
         holding: &Holding,
         duty: &Duty,
         report: &TransferReport,
@@ -237,8 +238,8 @@ impl Agent {
     }
 
     /// Whether the deletion of a Volume object counts: in a sealed namespace, only with a word.
-    pub(super) fn may_delete(&self, target: &Target, volume: &KeptVolume) -> bool {
-        let (federation, app) = (&self.inner.federation, &volume.keeping.app);
+    pub(crate) fn may_delete(&self, target: &Target, volume: &KeptVolume) -> bool {
+        let (federation, app) = (&self.context.federation, &volume.keeping.app);
         let Some(holding) = federation.seals.get(&app.namespace) else {
             return true;
         };
@@ -259,13 +260,13 @@ impl Agent {
     }
 
     /// Checks that what is left of a transfer is no standby with the only data.
-    pub(super) async fn may_discard(
+    pub(crate) async fn may_discard(
         &self,
         holding: &Holding,
         held: &HeldTransfer,
     ) -> Result<(), String> {
         let (app, own) = (&held.app, holding.custody(&held.app.name));
-        let is_unwanted = holding.view(&self.inner.federation.catalog, app, |view| {
+        let is_unwanted = holding.view(&self.context.federation.catalog, app, |view| {
             let has_none = |object: serde_json::Value| object["spec"]["standby"].is_null();
             view.whole.deletes(&of_application(held.uid))
                 || view.application().is_some_and(has_none)

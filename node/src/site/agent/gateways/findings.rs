@@ -4,7 +4,7 @@ use krake_model::Timestamp;
 use krake_traffic::gateway_name;
 use krake_traffic::routes::Poll;
 
-use super::Agent;
+use super::Gateways;
 use crate::clock;
 
 /// The words for the certificates that a finding does not name.
@@ -51,13 +51,13 @@ fn https_findings(poll: &Poll, now: Timestamp) -> Vec<(String, &'static str)> {
     findings
 }
 
-impl Agent {
+impl Gateways {
     /// The problems of this site's gateways, each with what to do.
     pub fn gateway_findings(&self) -> Vec<(String, String)> {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let (gateways, unheard) = (federation.gateways(), federation.network.unheard());
         let (mut findings, relayed) = (Vec::new(), federation.network.relayed());
-        for backend in &self.inner.backends {
+        for backend in &self.context.backends {
             let name = gateway_name(&federation.site, &backend.name);
             let mut find = |problem: String, help: &str| {
                 findings.push((format!("the gateway of {name} {problem}"), help.to_owned()))

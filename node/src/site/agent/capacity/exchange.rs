@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use krake_agent::market::{Applicant, sizes};
+use krake_agent::reservations::UNLIMITED;
 use krake_driver::{BackendError, Code, Survey, Trial, Workload};
 use krake_model::report::Price;
 use krake_model::{AppKey, AppUid, Epoch, Resources, Timestamp};
@@ -12,12 +14,11 @@ use krake_placement::trade::Terms;
 use serde_json::json;
 use tracing::debug;
 
-use super::reconcile::workload_of;
-use super::{Agent, SiteBackend};
+use super::Capacity;
 use crate::clock::now;
 use crate::rpc::Release;
-use krake_agent::market::{Applicant, sizes};
-use krake_agent::reservations::UNLIMITED;
+use crate::site::agent::SiteBackend;
+use crate::site::agent::context::workload_of;
 
 /// How often the site checks whether its price list has to be made again.
 const LOOK: Duration = Duration::from_secs(2);
@@ -28,12 +29,12 @@ const REST: u32 = 10;
 const NOBODY: AppUid = AppUid::new(uuid::Uuid::nil());
 
 /// An application that asks a backend for room.
-pub(super) struct Asking<'a> {
-    pub(super) backend: &'a SiteBackend,
-    pub(super) workload: &'a Arc<Workload>,
-    pub(super) needs: Resources,
+pub(crate) struct Asking<'a> {
+    pub(crate) backend: &'a SiteBackend,
+    pub(crate) workload: &'a Arc<Workload>,
+    pub(crate) needs: Resources,
     /// The workloads to which room is promised.
-    pub(super) promised: &'a [Arc<Workload>],
+    pub(crate) promised: &'a [Arc<Workload>],
 }
 
 /// Calls `look` with the answers of a survey, on a thread for long computations.
@@ -54,9 +55,9 @@ async fn computed<T: Send + 'static>(
     found.ok_or_else(|| BackendError::new(Code::Busy, "the room could not be computed"))
 }
 
-impl Agent {
+impl Capacity {
     /// Finds room for an application. Returns the copies that have to leave first.
-    pub(super) async fn find_room(
+    pub(crate) async fn find_room(
         &self,
         asking: Asking<'_>,
         terms: Terms,
@@ -99,7 +100,7 @@ impl Agent {
         if others.len() > 1 {
             trials.push(trial(workload, &others));
         }
-        let has_left = |leaver: &Leaver| !self.inner.ledger.runs(&leaver.uid, &backend.name);
+        let has_left = |leaver: &Leaver| !self.context.ledger.runs(&leaver.uid, &backend.name);
         let applicant = Applicant {
             terms,
             have_left: leavers.iter().all(has_left),
@@ -132,7 +133,7 @@ impl Agent {
 
     /// The copy whose place an application asks for in a swap, if it runs on this backend.
     fn in_the_way(&self, backend: &SiteBackend, terms: Terms) -> Option<Leaver> {
-        let ledger = &self.inner.ledger;
+        let ledger = &self.context.ledger;
         let uid = terms.after.filter(|uid| ledger.runs(uid, &backend.name))?;
         Some(Leaver {
             app: ledger.get(&uid)?.app,
@@ -161,15 +162,17 @@ impl Agent {
     /// The workloads of those applications that run here.
     fn workloads(&self, uids: impl IntoIterator<Item = AppUid>) -> Vec<Arc<Workload>> {
         let uids = uids.into_iter();
-        let assigned = uids.filter_map(|uid| self.inner.ledger.get(&uid).filter(|one| !one.delete));
+        let assigned =
+            uids.filter_map(|uid| self.context.ledger.get(&uid).filter(|one| !one.delete));
         assigned.map(|one| Arc::new(workload_of(&one))).collect()
     }
 
     /// Notes what owners say of their copies here. Returns which of these copies the site has.
     pub fn note_stakes(&self, stakes: Vec<(AppUid, Stake)>) -> Vec<bool> {
         let note = |(uid, stake): (AppUid, Stake)| {
-            let assigned = self.inner.ledger.get(&uid).filter(|one| !one.delete);
-            let backend = assigned.and_then(|one| Some((self.backend(&one.backend)?, one.app)));
+            let assigned = self.context.ledger.get(&uid).filter(|one| !one.delete);
+            let backend =
+                assigned.and_then(|one| Some((self.context.backend(&one.backend)?, one.app)));
             let Some((backend, app)) = backend else {
                 return false;
             };
@@ -181,10 +184,10 @@ impl Agent {
 
     /// Gives up a reservation, unless the application has been assigned to this site.
     pub fn release(&self, release: &Release) {
-        let Some(backend) = self.backend(&release.backend) else {
+        let Some(backend) = self.context.backend(&release.backend) else {
             return;
         };
-        let assigned = self.inner.ledger.get(&release.uid);
+        let assigned = self.context.ledger.get(&release.uid);
         if assigned.is_none_or(|assigned| assigned.delete) {
             let leavers = backend.reservations.lock().leavers(&release.uid);
             backend.reservations.lock().release(&release.uid);
@@ -195,10 +198,10 @@ impl Agent {
     }
 
     /// Keeps the price list of a backend up to date.
-    pub(super) async fn follow_market(self, backend: Arc<SiteBackend>) {
+    pub(crate) async fn follow_market(self: Arc<Self>, backend: Arc<SiteBackend>) {
         loop {
             tokio::time::sleep(LOOK).await;
-            if !backend.driver.capabilities().exchanges || !self.inner.federation.exchanges() {
+            if !backend.driver.capabilities().exchanges || !self.context.federation.exchanges() {
                 continue;
             }
             let begun = Instant::now();
@@ -216,7 +219,7 @@ impl Agent {
         let held = backend.reservations.lock().held();
         let (basis, residents) = {
             let mut market = backend.market.lock();
-            market.retain(|uid| self.inner.ledger.runs(uid, &backend.name));
+            market.retain(|uid| self.context.ledger.runs(uid, &backend.name));
             let room = [inventory.free, inventory.largest, held];
             let Some(basis) = market.is_due(room, now()) else {
                 return Ok(());
@@ -258,20 +261,20 @@ impl Agent {
         });
         let prices: Vec<Price> = prices.await?;
         if backend.market.lock().list(prices, basis, begun) {
-            self.inner.changed.send_modify(|number| *number += 1);
+            self.changed.send_modify(|number| *number += 1);
         }
         Ok(())
     }
 
     /// Notes the promise of room that `leavers` still use.
-    pub(super) fn wait_for(
+    pub(crate) fn wait_for(
         &self,
         backend: &SiteBackend,
         leavers: &[Leaver],
         terms: Terms,
         now: Timestamp,
     ) -> Timestamp {
-        let ttl = self.inner.reservation_ttl.as_millis() as i64;
+        let ttl = self.reservation_ttl.as_millis() as i64;
         let until = now.plus_millis(if terms.is_agreed { 2 * ttl } else { ttl });
         backend.market.lock().occupy(leavers, until);
         until

@@ -8,15 +8,16 @@ use krake_model::application::Assignment;
 use krake_model::{AppKey, AppUid, Epoch};
 use tracing::{info, warn};
 
-use super::reconcile::workload_of;
-use super::{Agent, SiteBackend};
+use super::Copies;
 use crate::records::ReportedState;
+use crate::site::agent::SiteBackend;
+use crate::site::agent::context::workload_of;
 
 /// The shortest pause before a deletion is checked again.
 const DELETION_PAUSE: Duration = Duration::from_millis(300);
 
 /// The assignment that removes a copy.
-pub(super) fn bare(app: &AppKey, uid: AppUid, backend: &str, epoch: Epoch) -> Assignment {
+pub(crate) fn bare(app: &AppKey, uid: AppUid, backend: &str, epoch: Epoch) -> Assignment {
     Assignment {
         uid,
         app: app.clone(),
@@ -29,9 +30,9 @@ pub(super) fn bare(app: &AppKey, uid: AppUid, backend: &str, epoch: Epoch) -> As
     }
 }
 
-impl Agent {
+impl Copies {
     /// Removes a copy from all backends. Returns the pause before the next attempt.
-    pub(super) async fn remove(
+    pub(crate) async fn remove(
         &self,
         app: &AppKey,
         uid: AppUid,
@@ -39,13 +40,17 @@ impl Agent {
     ) -> Option<Duration> {
         // Read before the ledger forgets the assignment: an interrupted apply may have left objects
         // that the driver has to adopt.
-        let before = self.inner.ledger.get(&uid).filter(|before| !before.delete);
+        let before = self
+            .context
+            .ledger
+            .get(&uid)
+            .filter(|before| !before.delete);
         if let Some(before) = &before {
             self.tell_of_remains(app, uid, before.cluster.as_deref())
                 .await;
         }
         let (mut again, mut all_gone, mut removed) = (None, true, Vec::new());
-        for backend in &self.inner.backends {
+        for backend in &self.context.backends {
             let noted = bare(app, uid, &backend.name, removal.epoch);
             let before = before
                 .as_ref()
@@ -75,15 +80,18 @@ impl Agent {
                     (error.message, Duration::ZERO)
                 }
             };
-            self.note(
-                self.reports(&self.with_known_epoch(noted))
+            self.outbox.note(
+                self.context
+                    .reports(&self.with_known_epoch(noted))
                     .state(ReportedState::Deleting, Some(message)),
             );
-            (again, all_gone) = (Some(self.pause(app).max(least)), false);
+            (again, all_gone) = (Some(self.context.queue.backoff(app).max(least)), false);
         }
         if all_gone {
             // A backend that was renamed or removed never confirms anything.
-            let unknown = removal.backend.filter(|name| self.backend(name).is_none());
+            let unknown = removal
+                .backend
+                .filter(|name| self.context.backend(name).is_none());
             removed.extend(unknown.map(|name| bare(app, uid, &name, removal.epoch)));
             for noted in removed {
                 self.gone(noted).await;
@@ -108,8 +116,12 @@ impl Agent {
                 "the site has obeyed a newer assignment",
             ));
         }
-        self.keep_volumes(backend, noted, removal.disposal).await?;
-        if self.awaits_mirrors(backend) && backend.driver.observe_one(noted.uid).await?.is_some() {
+        self.storage
+            .keep_volumes(backend, noted, removal.disposal)
+            .await?;
+        if self.gateways.awaits_mirrors(backend)
+            && backend.driver.observe_one(noted.uid).await?.is_some()
+        {
             return Ok(Deletion::InProgress(vec![
                 "all of it, until the gateway has answered".to_owned(),
             ]));
@@ -117,7 +129,7 @@ impl Agent {
         let deletion = backend.driver.delete(noted.uid, noted.epoch).await?;
         if deletion == Deletion::Gone {
             // The owner has to know of them when it learns that the copy is gone.
-            self.publish_volumes(backend, &noted.app).await?;
+            self.storage.publish_volumes(backend, &noted.app).await?;
         }
         Ok(deletion)
     }
@@ -126,27 +138,26 @@ impl Agent {
     /// `LAST` would ignore every later report as outdated.
     fn with_known_epoch(&self, mut noted: Assignment) -> Assignment {
         if noted.epoch == LAST {
-            let obeyed = self.inner.ledger.get(&noted.uid);
+            let obeyed = self.context.ledger.get(&noted.uid);
             noted.epoch = obeyed.map(|obeyed| obeyed.epoch).unwrap_or_default();
         }
         noted
     }
 
-    pub(super) async fn gone(&self, noted: Assignment) {
-        self.inner.leases.forget(&noted.uid, &noted.backend);
-        {
-            let mut work = self.inner.work.lock();
-            work.machines.remove(&(noted.uid, noted.backend.clone()));
-            if let Some(orphans) = work.orphans.get_mut(&noted.app) {
-                orphans.remove(&noted.uid);
-                if orphans.is_empty() {
-                    work.orphans.remove(&noted.app);
-                }
-            }
+    pub(crate) async fn gone(&self, noted: Assignment) {
+        self.leases.forget(&noted.uid, &noted.backend);
+        if let Some(backend) = self.context.backend(&noted.backend) {
+            backend.machines.lock().remove(&noted.uid);
         }
-        let is_unnoted = noted.epoch == LAST && self.inner.ledger.get(&noted.uid).is_some();
+        self.assignments.forget_orphan(&noted.app, &noted.uid);
+        self.jobs.forget_jobs(&(noted.uid, noted.backend.clone()));
+        let is_unnoted = noted.epoch == LAST && self.context.ledger.get(&noted.uid).is_some();
         let noted = self.with_known_epoch(noted);
-        self.note(self.reports(&noted).state(ReportedState::Gone, None));
+        self.outbox.note(
+            self.context
+                .reports(&noted)
+                .state(ReportedState::Gone, None),
+        );
         if is_unnoted && let Err(error) = self.offer_to_ledger(&noted).await {
             warn!(app = %noted.app, %error, "the removal could not be noted");
         }

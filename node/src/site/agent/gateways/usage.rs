@@ -8,7 +8,7 @@ use krake_traffic::routes::Poll;
 use krake_traffic::usage::{LastError, OTHERS, Recent};
 use serde::{Deserialize, Serialize};
 
-use super::Agent;
+use super::Gateways;
 
 /// What one gateway has counted for an application. Nodes send it to each other as JSON.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,11 +39,11 @@ impl Counted {
     }
 }
 
-impl Agent {
+impl Gateways {
     /// The numbers of an application at each running gateway of this site, by the gateway's name.
     pub fn traffic_of(&self, app: &AppKey) -> BTreeMap<String, Counted> {
-        let site = &self.inner.federation.site;
-        let all = self.inner.backends.iter().filter_map(|backend| {
+        let site = &self.context.federation.site;
+        let all = self.context.backends.iter().filter_map(|backend| {
             let poll = backend.gateway.running()?;
             Some((gateway_name(site, &backend.name), Counted::of(&poll, app)?))
         });

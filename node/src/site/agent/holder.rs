@@ -1,7 +1,11 @@
 //! Takes from the records of a sealed application all that its users have not signed, before the
 //! agent decides. An owner still chooses the sites, the times and one of the signed revisions.
 
+pub(super) mod custody;
+mod questions;
+
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 
 use krake_agent::custody::is_at_several;
 use krake_agent::orders::{Application, Order, Records};
@@ -22,10 +26,11 @@ use krake_workload::scalers::scalers_of;
 use krake_workload::shipped::{self, is_shipped};
 use krake_workload::title;
 use krake_workload::variant::source_digest;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::Agent;
-use super::reconcile::Read;
+use super::assignments::Read;
+use super::context::{Context, part};
 use crate::kinds::manifests_of;
 use crate::sealed::{Refusal, View, recorded};
 
@@ -67,7 +72,18 @@ fn candidates(application: &Application) -> Vec<Value> {
     all
 }
 
-impl Agent {
+part! {
+    /// This site's part in sealed namespaces.
+    pub struct Holder {
+        uses { context: Context }
+        state {
+            /// The namespace that is being sealed. Nothing may start in it meanwhile.
+            sealing: Mutex<Weak<String>>,
+        }
+    }
+}
+
+impl Holder {
     /// The variant that the spec gives a backend of this site. `told` is the owner's.
     fn variant(
         &self,
@@ -75,7 +91,7 @@ impl Agent {
         backend: &str,
         told: Option<Variant>,
     ) -> Option<Variant> {
-        let (federation, spec) = (&self.inner.federation, &application.spec);
+        let (federation, spec) = (&self.context.federation, &application.spec);
         let bundle = application.bundle.as_ref();
         let overrides = bundle.map_or(&spec.overrides, |one| &one.overrides);
         let mut variant = told.or_else(|| (!overrides.is_empty()).then(Variant::default))?;
@@ -102,7 +118,7 @@ impl Agent {
 
     /// Keeps of an assignment what an owner may decide.
     fn restrict_assignment(&self, application: &Application, assign: &mut Assigned) {
-        let (own, site) = (self.inner.federation.own, &self.inner.federation.site);
+        let (own, site) = (self.context.federation.own, &self.context.federation.site);
         let all = candidates(application);
         let jobs = all.iter().filter(|one| has_end(one));
         let jobs = Vec::from_iter(jobs.map(source_digest));
@@ -161,11 +177,11 @@ impl Agent {
 
     /// Whether another application has this identity here. Backends know copies only by it.
     pub(super) fn is_impostor(&self, app: &AppKey, uid: AppUid) -> bool {
-        let seals = &self.inner.federation.seals;
+        let seals = &self.context.federation.seals;
         if seals.is_empty() {
             return false;
         }
-        let owners = [seals.app_of(uid), self.inner.ledger.app_of(&uid)];
+        let owners = [seals.app_of(uid), self.context.ledger.app_of(&uid)];
         let other = owners.into_iter().flatten().find(|other| other != app);
         if let Some(holding) = other.as_ref().and_then(|other| seals.get(&other.namespace)) {
             holding.report(format_args!(
@@ -184,7 +200,7 @@ impl Agent {
         orders: &mut [(AppUid, Order)],
         duties: &mut Vec<Duty>,
     ) -> Result<(), String> {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let holding = federation.seals.get(&app.namespace);
         if let Some(holding) = &holding {
             // No earlier whole counts after a restart either.
@@ -240,7 +256,7 @@ impl Agent {
         app: &AppKey,
         mut manifests: Vec<Value>,
     ) -> Result<Vec<Value>, BackendError> {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let Some(holders) = federation
             .seals
             .holders(&federation.catalog, &app.namespace)

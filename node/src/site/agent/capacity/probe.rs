@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::SiteBackend;
+use crate::site::agent::SiteBackend;
 
 /// The time from one inventory to the next.
-pub(super) const INVENTORY_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const INVENTORY_INTERVAL: Duration = Duration::from_secs(5);
 /// The same after a copy has become ready. Until the next inventory, the site's report counts both
 /// its pods and its reservation, and so shows too little room.
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a backend is asked in between whether it answers.
-pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(1700);
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(1700);
 /// If the answer takes longer, the inventory is read. Only that says whether the backend is silent.
 const PROBE_TIME: Duration = Duration::from_secs(1);
 
 /// Waits until the inventory that was begun at `last` has to be read again. Returns when the oldest
 /// question without an answer was asked, or the present time.
-pub(super) async fn until_inventory_is_due(backend: &SiteBackend, last: Instant) -> Instant {
+pub(crate) async fn until_inventory_is_due(backend: &SiteBackend, last: Instant) -> Instant {
     let has_settled = async {
         sleep_until(last + BUSY_INTERVAL).await;
         backend.has_settled.notified().await;

@@ -1,6 +1,10 @@
 //! Serves the gateway of a backend: announces it to the federation, computes its routes, and has
 //! the backend mirror the Services that lead to it.
 
+mod callees;
+mod findings;
+pub mod usage;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -18,8 +22,10 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
-use super::callees::Callees;
-use super::{Agent, SiteBackend};
+use self::callees::Callees;
+use super::SiteBackend;
+use super::context::{Context, part};
+use super::holder::Holder;
 use crate::records::{self, GatewayRecord, Key};
 use crate::{clock, level};
 
@@ -89,7 +95,14 @@ async fn pause_after(begun: Instant) {
     sleep((begun.elapsed() * DUTY).clamp(PAUSE_MIN, RETRY_PAUSE)).await;
 }
 
-impl Agent {
+part! {
+    /// The gateways of this site. Each backend has the state of its own.
+    pub struct Gateways {
+        uses { context: Context, holder: Holder }
+    }
+}
+
+impl Gateways {
     /// Whether a copy has to stay for a moment, because the node has just started and the backend
     /// does not know yet which Services to leave behind.
     pub(super) fn awaits_mirrors(&self, backend: &SiteBackend) -> bool {
@@ -102,14 +115,14 @@ impl Agent {
     /// Whether an apply has to wait for a moment, because the node has just started and the backend
     /// does not know yet that older Services keep names of this application.
     pub(super) fn awaits_names(&self, backend: &SiteBackend, app: &AppKey) -> bool {
-        let directory = || self.inner.federation.traffic.directory();
+        let directory = || self.context.federation.traffic.directory();
         !backend.gateway.has_mirrored.load(Ordering::Relaxed)
             && directory().is_none_or(|directory| directory.has_second_service(app))
             && self.awaits_mirrors(backend)
     }
 
     fn gateway_record(&self, backend: &SiteBackend) -> (Key<GatewayRecord>, Option<GatewayRecord>) {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let key = records::gateway_key(&federation.own, &backend.name);
         let record = federation.catalog.read(&key);
         (key, record.map(|(record, _)| record))
@@ -126,10 +139,10 @@ impl Agent {
         mut poll: Poll,
         is_local: bool,
     ) -> Result<Option<Bytes>, String> {
-        if !level::Feature::Gateways.is_allowed(&self.inner.federation.catalog) {
+        if !level::Feature::Gateways.is_allowed(&self.context.federation.catalog) {
             return Err(format!("a gateway {}", level::Feature::Gateways.needs()));
         }
-        let (federation, own) = (&self.inner.federation, &mut poll.announcement);
+        let (federation, own) = (&self.context.federation, &mut poll.announcement);
         own.signature = (is_local && !own.sealed.is_empty()).then(|| {
             let statement = own.statement(&gateway_name(&federation.site, &backend.name));
             (federation.seals.own.signer).sign(Purpose::Gateway, &statement)
@@ -180,13 +193,13 @@ impl Agent {
     pub async fn remove_gateway(&self, backend: &SiteBackend) -> anyhow::Result<()> {
         backend.gateway.heard.lock().take();
         let removal = self.gateway_record(backend).0.delete(Expect::Any);
-        let catalog = &self.inner.federation.catalog;
+        let catalog = &self.context.federation.catalog;
         catalog.propose(GroupId::META, vec![removal]).await?;
         Ok(())
     }
 
     /// Keeps the gateway's record in line with its polls.
-    pub(super) async fn announce_gateway(self, backend: Arc<SiteBackend>) {
+    pub(super) async fn announce_gateway(self: Arc<Self>, backend: Arc<SiteBackend>) {
         let (state, begun) = (&backend.gateway, Instant::now());
         loop {
             let _ = timeout(HEARD_TIME, state.announced.notified()).await;
@@ -217,7 +230,7 @@ impl Agent {
             };
             let command = vec![key.put(&record, Expect::Any)];
             match self
-                .inner
+                .context
                 .federation
                 .catalog
                 .propose(GroupId::META, command)
@@ -240,7 +253,7 @@ impl Agent {
         }
         let impostors = directory
             .apps()
-            .filter(|(key, app)| self.is_impostor(key, app.uid));
+            .filter(|(key, app)| self.holder.is_impostor(key, app.uid));
         for key in Vec::from_iter(impostors.map(|(key, _)| key)) {
             directory.set(&key, None);
         }
@@ -256,8 +269,8 @@ impl Agent {
     }
 
     /// Computes routes and mirrors whenever the directory or the backend changes.
-    pub(super) async fn route_gateway(self, backend: Arc<SiteBackend>) {
-        let (federation, state) = (&self.inner.federation, &backend.gateway);
+    pub(super) async fn route_gateway(self: Arc<Self>, backend: Arc<SiteBackend>) {
+        let (federation, state) = (&self.context.federation, &backend.gateway);
         // The gateway's last routes are better than those from a replica that is catching up.
         let groups = crate::catalog::Catalog::all_groups(federation.catalog.shards);
         while federation
@@ -321,7 +334,7 @@ impl Agent {
     }
 
     /// Has the backend mirror Services. This may take long, and must not hold up the routes.
-    pub(super) async fn mirror_services(self, backend: Arc<SiteBackend>) {
+    pub(super) async fn mirror_services(self: Arc<Self>, backend: Arc<SiteBackend>) {
         let mut wishes = backend.gateway.mirrors.subscribe();
         let mut again = None;
         loop {

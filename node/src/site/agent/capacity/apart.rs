@@ -11,16 +11,16 @@ use krake_model::{AppKey, ApplicationSpec};
 use krake_placement::trade::Terms;
 use tokio::time::Instant;
 
-use super::Agent;
+use super::Capacity;
 use crate::rpc::{Reply, Reserve};
 
 /// How long a wish is kept for an application that has not arrived.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
 /// The applications at this site with `strict: [apart]`: those that they name, and since when.
-pub(super) type Apart = BTreeMap<AppKey, (Vec<String>, Instant)>;
+pub(crate) type Apart = BTreeMap<AppKey, (Vec<String>, Instant)>;
 
-impl Agent {
+impl Capacity {
     /// Answers an owner that asks for capacity at a site without these other applications.
     pub async fn bid_apart(&self, request: Reserve, terms: Terms, names: Vec<String>) -> Reply {
         self.note_apart(AppKey::new(&request.app.0, &request.app.1), names);
@@ -29,15 +29,15 @@ impl Agent {
 
     /// Notes the applications that `app` must not share this site with.
     fn note_apart(&self, app: AppKey, names: Vec<String>) {
-        let mut work = self.inner.work.lock();
+        let mut apart = self.apart.lock();
         match names.is_empty() {
-            true => work.apart.remove(&app),
-            false => work.apart.insert(app, (names, Instant::now())),
+            true => apart.remove(&app),
+            false => apart.insert(app, (names, Instant::now())),
         };
     }
 
     /// The same, by the spec of an application that is assigned to this site.
-    pub(super) fn note_apart_of(&self, app: &AppKey, spec: &ApplicationSpec) {
+    pub(crate) fn note_apart_of(&self, app: &AppKey, spec: &ApplicationSpec) {
         let placement = spec.placement.as_ref();
         let strict = placement.filter(|placement| placement.strict.contains(&Strict::Apart));
         self.note_apart(
@@ -48,8 +48,8 @@ impl Agent {
 
     /// Whether an application runs here, or has been promised room.
     fn has(&self, app: &AppKey) -> bool {
-        let mut backends = self.inner.backends.iter();
-        self.inner
+        let mut backends = self.context.backends.iter();
+        self.context
             .ledger
             .of(app)
             .iter()
@@ -58,8 +58,8 @@ impl Agent {
     }
 
     /// Checks that no application is here that `app` avoids, or that avoids `app`.
-    pub(super) fn keep_apart(&self, app: &AppKey) -> Result<(), String> {
-        let wishes = self.inner.work.lock().apart.clone();
+    pub(crate) fn keep_apart(&self, app: &AppKey) -> Result<(), String> {
+        let wishes = self.apart.lock().clone();
         for (wisher, (names, since)) in wishes {
             let others = if wisher == *app {
                 names

@@ -14,12 +14,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tracing::info;
 
-use super::released::IDLE_PAUSE;
-use super::{Agent, SiteBackend};
+use super::Holder;
 use crate::namespaces::may_seal;
 use crate::rpc::client::ask_within;
 use crate::rpc::{Reply, Request};
 use crate::sealed::{Holding, recorded};
+use crate::site::agent::SiteBackend;
 
 /// How long a holder may take to say what it has.
 const ANSWER_TIME: Duration = Duration::from_secs(5);
@@ -38,14 +38,14 @@ enum Question {
     HandOver(AppKey, String),
 }
 
-impl Agent {
+impl Holder {
     async fn ask_holder<T: DeserializeOwned>(
         &self,
         node: NodeId,
         question: Question,
         time: Duration,
     ) -> Result<T, String> {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let bytes = json!(question).to_string().into_bytes();
         let reply = match node == federation.own {
             true => self.answer_holder(node, &bytes).await,
@@ -61,7 +61,7 @@ impl Agent {
     /// Answers a [`Request::Sealed`].
     pub async fn answer_holder(&self, from: NodeId, question: &[u8]) -> Reply {
         let holding = |app: &AppKey| {
-            let holding = self.inner.federation.seals.get(&app.namespace);
+            let holding = self.context.federation.seals.get(&app.namespace);
             let holding = holding.ok_or("it does not hold the namespace")?;
             if holding.held().seal.has(&from) {
                 return Ok(holding);
@@ -107,17 +107,17 @@ impl Agent {
     }
 
     /// Whether the namespace of an application is being sealed.
-    pub(super) fn is_being_sealed(&self, app: &AppKey) -> bool {
-        let sealing = self.inner.work.lock().sealing.upgrade();
+    pub(crate) fn is_being_sealed(&self, app: &AppKey) -> bool {
+        let sealing = self.sealing.lock().upgrade();
         sealing.is_some_and(|namespace| *namespace == app.namespace)
     }
 
     /// An application that has left something in a namespace here. Any member may have written it.
     async fn left_in(&self, namespace: &str) -> Result<Option<AppKey>, BackendError> {
-        let mut apps = self.inner.ledger.apps();
+        let mut apps = self.context.ledger.apps();
         for SiteBackend {
             driver, transfers, ..
-        } in self.inner.backends.iter().map(|one| &**one)
+        } in self.context.backends.iter().map(|one| &**one)
         {
             apps.extend(transfers.held.lock().values().map(|one| one.app.clone()));
             apps.extend(driver.observe().await?.into_iter().map(|one| one.app));
@@ -131,7 +131,7 @@ impl Agent {
 
     /// Stores a seal. Any member may bring a new one: its user checks that the holders have it.
     async fn take_seal(&self, from: NodeId, signed: Signed) -> anyhow::Result<()> {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let (seals, catalog) = (&federation.seals, &federation.catalog);
         let seal = Seal::read(signed);
         let seal =
@@ -157,11 +157,9 @@ impl Agent {
                 may_seal(catalog, &namespace).map_err(anyhow::Error::msg)?;
             }
             let sealing = Arc::new(namespace.clone());
-            self.inner.work.lock().sealing = Arc::downgrade(&sealing);
+            *self.sealing.lock() = Arc::downgrade(&sealing);
             let is_in = |app: &AppKey| app.namespace == namespace;
-            while self.inner.work.lock().queue.busy().any(is_in) {
-                tokio::time::sleep(IDLE_PAUSE).await;
-            }
+            self.context.until_idle(is_in).await;
             if let Some(app) = self.left_in(&namespace).await? {
                 anyhow::bail!("it still has objects or volumes of {app}");
             }
@@ -177,7 +175,7 @@ impl Agent {
     }
 
     /// What this site has of an application, at all backends but `except`.
-    pub(super) async fn standing(
+    pub(crate) async fn standing(
         &self,
         holding: &Holding,
         app: &AppKey,
@@ -186,13 +184,13 @@ impl Agent {
     ) -> Result<Standing, BackendError> {
         let custody = holding.custody(&app.name);
         let mut has_data = false;
-        for backend in &self.inner.backends {
+        for backend in &self.context.backends {
             if Some(&*backend.name) == except {
                 continue;
             }
             // Volumes of a deleted application count only where they are the newest.
             let is_keeper = custody.keeps_at(&backend.name);
-            for copy in self.inner.ledger.of(app) {
+            for copy in self.context.ledger.of(app) {
                 let wanted = krake_workload::data::Claims::of(&copy.manifests);
                 has_data |= is_keeper && wanted.has_data();
                 has_data |= !backend.driver.claims(copy.uid).await?.is_empty();
@@ -212,7 +210,7 @@ impl Agent {
         })
     }
 
-    pub(super) async fn standing_at(
+    pub(crate) async fn standing_at(
         &self,
         node: NodeId,
         app: &AppKey,
@@ -223,14 +221,14 @@ impl Agent {
     }
 
     /// What the other holders have of an application, by the names of their sites.
-    pub(super) async fn standings(
+    pub(crate) async fn standings(
         &self,
         holding: &Holding,
         app: &AppKey,
         uid: AppUid,
     ) -> Vec<(String, Option<Standing>)> {
         let mut holders = holding.held().seal.holders().clone();
-        holders.retain(|_, node| *node != self.inner.federation.own);
+        holders.retain(|_, node| *node != self.context.federation.own);
         let asked = holders
             .into_iter()
             .map(|(site, node)| async move { (site, self.standing_at(node, app, uid).await.ok()) });
@@ -238,7 +236,7 @@ impl Agent {
     }
 
     /// Asks the keeper to hand over the data of a transfer. Returns its number.
-    pub(super) async fn take_over(
+    pub(crate) async fn take_over(
         &self,
         keeper: NodeId,
         app: &AppKey,

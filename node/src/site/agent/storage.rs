@@ -1,25 +1,29 @@
 //! Carries out the decisions of [`krake_agent::volumes`], and keeps the Volume objects up to date.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::stream::{FuturesUnordered, StreamExt as _};
+use futures::stream::StreamExt as _;
 use krake_agent::orders::{LAST, Run};
 use krake_agent::volumes::{Chore, Disposal, Published, Reuse, Volumes, chores, mark_copied};
+use krake_consensus::Batch;
 use krake_driver::{BackendError, Claim, Code, VolumeChange};
 use krake_model::application::Assignment;
 use krake_model::decision::Target;
 use krake_model::volume::KeptVolume;
-use krake_model::{AppKey, plain};
+use krake_model::{AppKey, GroupId, plain};
 use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::{CLAIM, Claims};
 use krake_workload::shipped::is_protected;
 use tracing::{debug, info};
 
-use super::custody::note_grant;
-use super::reconcile::workload_of;
-use super::{Agent, SiteBackend};
+use super::SiteBackend;
+use super::context::{Context, part, workload_of};
+use super::holder::Holder;
+use super::holder::custody::note_grant;
 use crate::clock::now;
+use crate::controller::{ALL, Queue, Reconciler, Requeue};
 use crate::level::Feature;
 use crate::namespaces::one_in;
 use crate::rpc::client::ask_within;
@@ -67,11 +71,79 @@ async fn claims_of(
     Ok((claims, is_adopted))
 }
 
-impl Agent {
+part! {
+    /// The volumes of this site.
+    pub struct Storage {
+        uses { context: Context, holder: Holder }
+        state {
+            queue: Queue<&'static str>,
+        }
+    }
+}
+
+/// Keeps volumes and their objects in line.
+impl Reconciler for Storage {
+    type Key = &'static str;
+    const NAME: &str = "volumes";
+    const PREFIXES: &[&str] = &[records::VOLUMES];
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    fn resync(&self, _: &[GroupId]) {
+        self.queue.add(ALL);
+    }
+
+    fn changed(&self, batch: &Batch) {
+        // Other sites write their objects, too.
+        let own = format!(".{}.", self.context.federation.site);
+        let mut keys = batch.changes.iter().map(|change| &change.key);
+        if keys.any(|key| key.starts_with(records::VOLUMES) && key.contains(&own)) {
+            self.refresh();
+        }
+    }
+
+    async fn triggers(&self) {
+        let follow = async |backend: &Arc<SiteBackend>| loop {
+            backend.driver.claims_changed().await;
+            // A new claim changes several times in a row.
+            tokio::time::sleep(SOON / 2).await;
+            self.refresh();
+        };
+        join_all(Vec::from_iter(
+            self.context.backends.iter().map(|one| follow(one)),
+        ))
+        .await;
+        std::future::pending().await
+    }
+
+    async fn reconcile(&self, _: &Self::Key) -> anyhow::Result<Requeue> {
+        let Context {
+            federation,
+            backends,
+            ..
+        } = &*self.context;
+        let mut all = volumes::all(&federation.catalog);
+        all.retain(|one| *one.spec.target.site == *federation.site);
+        let tended = join_all(backends.iter().map(|backend| self.tend(backend, &all))).await;
+        all.retain(|one| self.context.backend(&one.spec.target.backend).is_none());
+        for orphan in all {
+            let _ = self.do_chore(None, &Chore::Withdraw(orphan.spec)).await;
+        }
+        let is_calm = tended.iter().all(|one| *one == Ok(false));
+        Ok(Requeue {
+            after: Some(if is_calm { INTERVAL } else { SOON }),
+            rest: SOON / 10,
+        })
+    }
+}
+
+impl Storage {
     /// How long the volumes of an application are kept. Any member can remove a sealed one, so its
     /// volumes have no end.
     pub(super) fn keep_for(&self, backend: &SiteBackend, app: &AppKey) -> Option<Duration> {
-        let holding = self.inner.federation.seals.get(&app.namespace);
+        let holding = self.context.federation.seals.get(&app.namespace);
         backend.keep_volumes_for.filter(|_| holding.is_none())
     }
 
@@ -80,7 +152,8 @@ impl Agent {
     async fn change_volumes(
         &self,
         backend: &SiteBackend,
-        (assignment, claims): (&Assignment, &[Claim]),
+        assignment: &Assignment,
+        claims: &[Claim],
         is_new: bool,
         decide: impl Fn(&Volumes<'_>) -> Result<Vec<VolumeChange>, BackendError>,
     ) -> Result<(), BackendError> {
@@ -104,7 +177,7 @@ impl Agent {
         }
         for change in decide(known.insert(backend.driver.kept_volumes().await?))? {
             *known = None;
-            self.inner.volumes.notify_one();
+            self.refresh();
             backend.driver.change_volume(&change).await?;
             let (what, claim) = match &change {
                 VolumeChange::Keep(location, _) => ("a volume is kept", location),
@@ -125,7 +198,7 @@ impl Agent {
         }
         let key = records::object("persistentvolumeclaims", &app.namespace, &claim.name);
         let stored = self
-            .inner
+            .context
             .federation
             .application(app, |one| one.object(&key).ok()?);
         stored.is_some_and(|claim| krake_plain::is_deleted(&claim) && !is_protected(&claim))
@@ -138,10 +211,11 @@ impl Agent {
         run: &Run,
         is_new: bool,
     ) -> Result<(), BackendError> {
-        let (federation, assignment) = (&self.inner.federation, &run.assignment);
+        let (federation, assignment) = (&self.context.federation, &run.assignment);
         let holding = federation.seals.get(&assignment.app.namespace);
         if let Some(holding) = &holding {
-            self.end_last_passes(holding, backend, &assignment.app)
+            self.holder
+                .end_last_passes(holding, backend, &assignment.app)
                 .await?;
         }
         let wanted = Claims::of(&assignment.manifests);
@@ -151,10 +225,9 @@ impl Agent {
         if claims.is_empty() && !wanted.has_data() && wanted.custom.is_empty() {
             return Ok(());
         }
-        let copy = (assignment, &claims[..]);
         let (mut reuse, mut grant) = (run.reuse, None);
         if let Some(holding) = &holding {
-            let allowed = self.may_start(holding, run, is_new).await?;
+            let allowed = self.holder.may_start(holding, run, is_new).await?;
             (reuse, grant) = (allowed.0, Some(allowed.1));
         }
         let reuse = match reuse {
@@ -169,12 +242,15 @@ impl Agent {
         };
         if is_new && reuse == Reuse::Nothing {
             let left = backend.driver.left_claims(&workload_of(assignment)).await?;
-            self.change_volumes(backend, copy, false, |volumes| Ok(volumes.keep_left(&left)))
-                .await?;
+            self.change_volumes(backend, assignment, &claims, false, |volumes| {
+                Ok(volumes.keep_left(&left))
+            })
+            .await?;
         }
         let decide =
             |volumes: &Volumes<'_>| volumes.before_apply(&wanted, reuse, is_new, &federation.site);
-        self.change_volumes(backend, copy, is_new, decide).await?;
+        self.change_volumes(backend, assignment, &claims, is_new, decide)
+            .await?;
         match grant.zip(holding) {
             Some((grant, holding)) => note_grant(&holding, assignment, grant).await,
             None => Ok(()),
@@ -194,7 +270,7 @@ impl Agent {
             noted.epoch = observed.map(|observed| observed.epoch).unwrap_or_default();
         }
         let (claims, _) = claims_of(backend, &noted).await?;
-        self.change_volumes(backend, (&noted, &claims), false, |volumes| {
+        self.change_volumes(backend, &noted, &claims, false, |volumes| {
             Ok(volumes.before_removal(disposal))
         })
         .await
@@ -218,7 +294,7 @@ impl Agent {
         let own: Vec<KeptVolume> = own.cloned().collect();
         // The catalog may take long to answer.
         drop(known);
-        let catalog = &self.inner.federation.catalog;
+        let catalog = &self.context.federation.catalog;
         let mut published = volumes::of_app(catalog, app);
         published.retain(|one| !volumes::is_unowned(&one.spec));
         let chores = self.chores(&backend.name, &own, &published);
@@ -232,7 +308,7 @@ impl Agent {
     }
 
     fn chores(&self, backend: &str, kept: &[KeptVolume], all: &[Published]) -> Vec<Chore> {
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let target = Target {
             node: federation.own,
             site: federation.site.to_string(),
@@ -247,10 +323,10 @@ impl Agent {
             .collect();
         for object in published.iter_mut().filter(|object| object.is_deleted) {
             let mut own = kept.iter().filter(|one| object.spec.volume.is(one));
-            object.is_deleted = own.all(|volume| self.may_delete(&target, volume));
+            object.is_deleted = own.all(|volume| self.holder.may_delete(&target, volume));
         }
         let is_needed = |volume: &KeptVolume| {
-            let mut assigned = self.inner.ledger.at(backend).into_iter();
+            let mut assigned = self.context.ledger.at(backend).into_iter();
             assigned.any(|one| {
                 one.app.namespace == volume.keeping.app.namespace
                     && Claims::of(&one.manifests)
@@ -266,7 +342,7 @@ impl Agent {
         backend: Option<&SiteBackend>,
         chore: &Chore,
     ) -> Result<(), BackendError> {
-        let catalog = &self.inner.federation.catalog;
+        let catalog = &self.context.federation.catalog;
         let written = match (chore, backend) {
             (Chore::Publish(spec), _) => volumes::publish(catalog, spec, false).await,
             (Chore::Announce(spec), _) => volumes::publish(catalog, spec, true).await,
@@ -277,7 +353,7 @@ impl Agent {
                     .change_volume(&VolumeChange::Delete(volume.clone()))
                     .await?;
                 info!(app = %volume.keeping.app, claim = volume.location, "a kept volume was deleted");
-                self.inner.volumes.notify_one();
+                self.refresh();
                 Ok(())
             }
             (Chore::Renew(volume), Some(backend)) => {
@@ -288,7 +364,7 @@ impl Agent {
                     let keep = VolumeChange::Keep(volume.location.clone(), volume.keeping.clone());
                     backend.driver.change_volume(&keep).await?;
                 }
-                self.inner.volumes.notify_one();
+                self.refresh();
                 Ok(())
             }
             (Chore::Delete(_) | Chore::Renew(_), None) => Ok(()),
@@ -302,14 +378,14 @@ impl Agent {
     }
 
     fn mark_copied(&self, volume: &KeptVolume) -> Option<Chore> {
-        let (federation, app) = (&self.inner.federation, &volume.keeping.app);
+        let (federation, app) = (&self.context.federation, &volume.keeping.app);
         let (assign, _) = federation.catalog.read(&records::assign_key(app))?;
         mark_copied(federation.own, volume, &assign)
     }
 
     /// The bound claims that belong to no application, in the namespaces that have one.
     async fn unowned(&self, backend: &SiteBackend) -> Result<Vec<KeptVolume>, BackendError> {
-        let catalog = &self.inner.federation.catalog;
+        let catalog = &self.context.federation.catalog;
         if !Feature::UnownedClaims.is_allowed(catalog) {
             return Ok(Vec::new());
         }
@@ -318,7 +394,7 @@ impl Agent {
         if all.is_empty() {
             return Ok(all);
         }
-        for assigned in self.inner.ledger.at(&backend.name) {
+        for assigned in self.context.ledger.at(&backend.name) {
             let wanted = Claims::of(&assigned.manifests);
             all.retain(|KeptVolume { keeping, .. }| {
                 keeping.app.namespace != assigned.app.namespace
@@ -360,64 +436,14 @@ impl Agent {
         Ok(is_soon)
     }
 
-    /// Keeps volumes and their objects in line, until the program ends.
-    pub(super) async fn tend_volumes(self) {
-        let federation = &self.inner.federation;
-        let mut changes = federation.catalog.watch(&[records::VOLUMES]);
-        loop {
-            let mut all = volumes::all(&federation.catalog);
-            all.retain(|one| *one.spec.target.site == *federation.site);
-            let mut pause = INTERVAL;
-            for tended in join_all(
-                self.inner
-                    .backends
-                    .iter()
-                    .map(|backend| self.tend(backend, &all)),
-            )
-            .await
-            {
-                if tended != Ok(false) {
-                    pause = SOON;
-                }
-            }
-            for orphan in all
-                .into_iter()
-                .filter(|one| self.backend(&one.spec.target.backend).is_none())
-            {
-                let _ = self.do_chore(None, &Chore::Withdraw(orphan.spec)).await;
-            }
-            let changed = async {
-                // Other sites write their objects, too.
-                let own = format!(".{}.", federation.site);
-                while let Ok(round) = changes.recv().await {
-                    if round
-                        .iter()
-                        .flat_map(|batch| &*batch.changes)
-                        .any(|change| {
-                            change.key.starts_with(records::VOLUMES) && change.key.contains(&own)
-                        })
-                    {
-                        break;
-                    }
-                }
-            };
-            tokio::time::sleep(SOON / 10).await;
-            let backends = self.inner.backends.iter();
-            let mut claims =
-                FuturesUnordered::from_iter(backends.map(|one| one.driver.claims_changed()));
-            tokio::select! {
-                // A new claim changes several times in a row.
-                Some(()) = claims.next() => tokio::time::sleep(SOON / 2).await,
-                () = changed => {}
-                () = self.inner.volumes.notified() => {}
-                () = tokio::time::sleep(pause) => {}
-            }
-        }
+    /// Has the kept volumes read again, because they have changed.
+    pub(super) fn refresh(&self) {
+        self.queue.add(ALL);
     }
 
     /// The backends of this site at which an application would find all these claims.
     pub async fn backends_with(&self, app: &AppKey, names: &[String]) -> Vec<String> {
-        let backends = self.inner.backends.iter().filter(|_| !names.is_empty());
+        let backends = self.context.backends.iter().filter(|_| !names.is_empty());
         let asked = backends.map(async |backend| {
             let has =
                 tokio::time::timeout(ANSWER_TIME, backend.driver.has_claims(app, names)).await;
@@ -432,7 +458,7 @@ impl Agent {
         if names.is_empty() {
             return Vec::new();
         }
-        let federation = &self.inner.federation;
+        let federation = &self.context.federation;
         let (world, old) = (
             federation.moment(),
             federation.not_reading(formats::VOLUMES),

@@ -200,7 +200,12 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, now: Timestamp, next: &m
         .iter()
         .all(|at| data.is_some_and(|data| data.is_same_place(at)));
     let is_stopped = transfers::has_stopped(&stored) || transfers::has_stopped(next);
-    let is_empty = !is_stopped && (old != new && !is_on_data || volumes::abandons_in_place(app));
+    // A copy that has its volumes keeps them, even if its user allows empty ones.
+    let report = data.and_then(|at| memory.copies.newest(app, at));
+    let has_volumes =
+        app.status.losses.is_empty() && report.is_some_and(|one| !one.claims.is_empty());
+    let abandons = volumes::abandons_in_place(app) && !has_volumes;
+    let is_empty = !is_stopped && (old != new && !is_on_data || abandons);
     let continues = is_stopped || transfers::is_guarded(app) && !is_empty;
     let restarts = is_stopped || continues && old != new;
     let ran = last_run(app, memory);

@@ -85,11 +85,13 @@ impl Starting<'_> {
     ) -> Result<(Reuse, Grant), String> {
         let (spec, run) = (signed.spec, self.run);
         let confirmed = self.own.word(&spec, self.site).filter(|_| self.is_new);
+        let is_certain = Claims::of(&run.assignment.manifests).has_data();
+        let may_be_replaced = others.iter().any(|(_, answer)| answer.is_none());
         let start = self.own.start(&Question {
             backend: &run.assignment.backend,
             word: confirmed,
             others,
-            is_certain: Claims::of(&run.assignment.manifests).has_data(),
+            is_certain,
             is_orphaned: signed.is_orphaned,
         });
         let reuse = match (&start, run.reuse) {
@@ -100,6 +102,10 @@ impl Starting<'_> {
             // Each of several sites has data of its own.
             _ if is_at_several(&spec) => Reuse::Last,
             (_, Reuse::Nothing) | (Err(_), _) if may_start_empty(&spec) => Reuse::Nothing,
+            // A silent holder may be the keeper now, and a user may have deleted the old volumes.
+            (Ok(Start::Own), _) if is_certain && may_be_replaced && !may_start_empty(&spec) => {
+                Reuse::Required
+            }
             (Ok(Start::Own), _) => Reuse::Last,
             (Ok(Start::Empty), _) => Reuse::Nothing,
             (Err(why), _) => return Err(why.clone()),
@@ -113,5 +119,77 @@ impl Starting<'_> {
             transfer: None,
         };
         Ok((reuse, grant))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use krake_model::application::CopyRole;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{records, run};
+
+    #[test]
+    fn an_order_counts_only_where_it_cannot_cost_data() {
+        use Reuse::{Any, Last, Nothing, Required};
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "data"}});
+        let mut run = run(&records(CopyRole::Active, &[claim]), None);
+        let pin = |site, volumes| {
+            let pin = json!({"site": site, "volumes": volumes, "requestedAt": "1"});
+            json!({"placement": {"pin": pin}})
+        };
+        let (plain, prompt) = (json!({}), json!({"failover": {"mode": "prompt"}}));
+        let (empty, kept) = (pin("oslo", "empty"), pin("oslo", "kept"));
+        let elsewhere = pin("rome", "empty");
+        // The columns are the spec, whether this site is keeper 1, the other holder's number, the
+        // order, and the decision with this site's next number.
+        let rows = [
+            (&plain, false, Some(0), Last, Some((Nothing, 1))),
+            (&plain, false, None, Nothing, None),
+            (&plain, false, Some(2), Last, None),
+            (&plain, true, Some(0), Nothing, Some((Last, 1))),
+            (&plain, true, Some(0), Any, Some((Last, 1))),
+            (&plain, true, None, Last, Some((Required, 1))),
+            (&plain, true, Some(2), Last, None),
+            (&prompt, false, Some(2), Last, Some((Nothing, 3))),
+            (&prompt, true, None, Last, Some((Last, 1))),
+            (&empty, false, None, Last, Some((Nothing, 101))),
+            (&kept, false, Some(2), Nothing, Some((Any, 101))),
+            (&elsewhere, false, Some(2), Nothing, None),
+        ];
+        for (row, (spec, is_keeper, other, order, expected)) in rows.into_iter().enumerate() {
+            let mut own = Custody::default();
+            if is_keeper {
+                own.keep("default", 0);
+            }
+            run.reuse = order;
+            let mut spec = spec.clone();
+            spec["source"] = json!({"manifests": run.assignment.manifests});
+            let other = other.map(|number| Standing {
+                number,
+                has_data: number > 0,
+                ..Standing::default()
+            });
+            let signed = Signed {
+                spec: serde_json::from_value(spec).unwrap(),
+                is_orphaned: false,
+                floor: 100,
+            };
+            let starting = Starting {
+                site: "oslo",
+                run: &run,
+                is_new: true,
+                own: &own,
+            };
+            let decided = starting.decide(signed.clone(), &[("rome".to_owned(), other)]);
+            let decided = decided.ok().map(|(reuse, grant)| {
+                grant.apply(&mut own, "default");
+                (reuse, own.number)
+            });
+            assert_eq!(decided, expected, "row {row}");
+            assert_eq!(own.word(&signed.spec, "oslo"), None, "row {row}");
+        }
     }
 }

@@ -54,6 +54,7 @@ pub(crate) struct App {
     pub(crate) slots: Option<Slots>,
     /// All bundles that its slots could name.
     pub(crate) bundles: BTreeMap<String, Arc<Bundle>>,
+    pub(crate) is_sealed: bool,
     mistake: Option<Mistake>,
 }
 
@@ -162,6 +163,7 @@ impl App {
             wishes: None,
             slots: None,
             bundles: BTreeMap::new(),
+            is_sealed: false,
             mistake,
         }
     }

@@ -54,6 +54,16 @@ pub(crate) enum Seen {
     LossAccepted,
     /// Its stop waits for a Job.
     WaitForJob,
+    /// A holder of a sealed namespace refuses to apply a copy.
+    StartRefused,
+    /// A holder refuses its part in a transfer.
+    TransferRefused,
+    /// A keeper hands its data over to another holder.
+    HandOver,
+    /// The holder of a standby becomes the keeper with its user's confirmation.
+    ConfirmedPromotion,
+    /// It becomes the keeper because the last one does not answer.
+    Promotion,
 }
 
 /// What the checks remember.
@@ -87,6 +97,7 @@ impl Simulation {
     pub(crate) fn check(&mut self) -> Result<(), String> {
         for app in 0..self.catalog.len() {
             self.check_copies(app)?;
+            self.confirm_again(app);
             if self.weather == Weather::Turnover {
                 self.note_members(app);
             }
@@ -288,6 +299,7 @@ impl Simulation {
         if stage < 3 {
             return Ok(());
         }
+        self.check_holders()?;
         self.check_transfers_ended()?;
         for last in self.catalog.iter().filter_map(|versions| versions.last()) {
             let App { stored, end, .. } = last;

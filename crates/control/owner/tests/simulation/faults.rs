@@ -50,6 +50,7 @@ impl Simulation {
         if self.has_movers {
             self.disturb_transfers();
             self.disturb_disks();
+            self.disturb_keeper();
         }
         if !self.random.random_bool(0.05) {
             return;
@@ -114,7 +115,7 @@ impl Simulation {
 
     /// Whether another outage has to wait. A majority stays, and two outages do not add up to a
     /// long one.
-    fn has_outage(&self) -> bool {
+    pub(crate) fn has_outage(&self) -> bool {
         let ends = self
             .sites
             .iter()
@@ -126,7 +127,7 @@ impl Simulation {
     }
 
     /// A cluster does not answer, a node is cut off, or it crashes.
-    fn outage(&mut self, site: usize, kind: u32) {
+    pub(crate) fn outage(&mut self, site: usize, kind: u32) {
         let now = self.now;
         let longest = if self.weather == Weather::Blips {
             10
@@ -177,7 +178,7 @@ impl Simulation {
         self.commit(app, |app| app.edit(|spec| spec.source.manifests = all));
     }
 
-    fn pin(&mut self, app: usize, site: usize) {
+    pub(crate) fn pin(&mut self, app: usize, site: usize) {
         let volumes =
             [None, Some(PinVolumes::Empty), Some(PinVolumes::Kept)][self.random.random_range(0..3)];
         let pin = Pin {

@@ -15,6 +15,7 @@ mod catalog;
 mod checks;
 mod cluster;
 mod contents;
+mod custody;
 mod exchanges;
 mod faults;
 mod members;
@@ -86,6 +87,8 @@ enum Mistake {
     RepeatsJobs,
     /// A move with data starts the last revision that was ready.
     StartsLastReady,
+    /// A holder of a sealed namespace starts a copy on the volumes that the owner names.
+    TrustsOwner,
 }
 
 /// The whole federation.
@@ -102,6 +105,25 @@ struct Simulation {
     sites: Vec<Site>,
     members: Members,
     checks: Checks,
+}
+
+impl Simulation {
+    fn new(seed: u64, weather: Weather, apps: Vec<App>, mistake: Option<Mistake>) -> Self {
+        Self {
+            random: StdRng::seed_from_u64(seed),
+            weather,
+            has_movers: apps
+                .iter()
+                .any(|app| app.is_sealed || app.spec.guards_data()),
+            mistake,
+            now: Steady::default(),
+            owner: Owner::new(0, 1, apps.len()),
+            sites: (0..SITES).map(|site| Site::new(site, &apps)).collect(),
+            members: Members::default(),
+            checks: Checks::default(),
+            catalog: apps.into_iter().map(|app| vec![app]).collect(),
+        }
+    }
 }
 
 fn wall(now: Steady) -> Timestamp {
@@ -121,18 +143,7 @@ fn run(
     apps: Vec<App>,
     mistake: Option<Mistake>,
 ) -> Result<BTreeSet<Seen>, String> {
-    let mut simulation = Simulation {
-        random: StdRng::seed_from_u64(seed),
-        weather,
-        has_movers: apps.iter().any(|app| app.spec.guards_data()),
-        mistake,
-        now: Steady::default(),
-        owner: Owner::new(0, 1, apps.len()),
-        sites: (0..SITES).map(Site::new).collect(),
-        members: Members::default(),
-        checks: Checks::default(),
-        catalog: apps.into_iter().map(|app| vec![app]).collect(),
-    };
+    let mut simulation = Simulation::new(seed, weather, apps, mistake);
     for (stage, seconds) in STAGES.into_iter().enumerate() {
         let end = simulation.now + Duration::from_secs(seconds);
         while simulation.now < end {
@@ -162,11 +173,17 @@ fn seeds(usual: u64) -> Range<u64> {
     })
 }
 
-/// Runs the seeds. Together they have to go through all situations that are `expected`.
 fn run_seeds(usual: u64, weather: fn(u64) -> Weather, apps: fn() -> Vec<App>, expected: &[Seen]) {
+    check_seeds(usual, expected, |seed| {
+        run(seed, weather(seed), apps(), None)
+    });
+}
+
+/// Runs the seeds. Together they have to go through all situations that are `expected`.
+fn check_seeds(usual: u64, expected: &[Seen], run: impl Fn(u64) -> Result<BTreeSet<Seen>, String>) {
     let (mut seen, mut failed) = (BTreeSet::new(), Vec::new());
     for seed in seeds(usual) {
-        match run(seed, weather(seed), apps(), None) {
+        match run(seed) {
             Ok(more) => seen.extend(more),
             Err(why) => failed.push(format!("seed {seed}: {why}")),
         }

@@ -17,7 +17,9 @@ use krake_model::{AppUid, NodeId, Steady};
 use krake_workload::data::Claims;
 use rand::RngExt as _;
 
+use crate::catalog::App;
 use crate::cluster::Cluster;
+use crate::custody::{Holding, Sealed, holdings};
 use crate::exchanges::Market;
 use crate::{Mistake, Simulation, trace, wall};
 
@@ -55,7 +57,8 @@ pub(crate) struct Site {
     pub(crate) replica: BTreeMap<usize, usize>,
     pub(crate) process: Process,
     pub(crate) cluster: Cluster,
-    ledger: BTreeMap<AppUid, Assignment>,
+    pub(crate) holdings: BTreeMap<AppUid, Holding>,
+    pub(crate) ledger: BTreeMap<AppUid, Assignment>,
 }
 
 impl Site {
@@ -65,7 +68,7 @@ impl Site {
         obeyed.iter().map(|one| (uid, Some(one.epoch))).collect()
     }
 
-    pub(crate) fn new(number: usize) -> Self {
+    pub(crate) fn new(number: usize, apps: &[App]) -> Self {
         Self {
             target: Target {
                 node: NodeId::from_bytes([number as u8; 32]),
@@ -86,6 +89,7 @@ impl Site {
                 can_set_aside: number != 1,
                 ..Cluster::default()
             },
+            holdings: holdings(apps),
             ledger: BTreeMap::new(),
         }
     }
@@ -130,7 +134,7 @@ impl Site {
             claims,
             kept,
             now: wall(now),
-            keep_for: Some(KEEP_FOR),
+            keep_for: (!self.holdings.contains_key(&assignment.uid)).then_some(KEEP_FOR),
         })? {
             trace(now, || format!("{} {change:?}", self.target));
             self.cluster.change(change);
@@ -138,7 +142,16 @@ impl Site {
         Ok(())
     }
 
-    fn run(&mut self, mut run: Run, now: Steady, mistake: Option<Mistake>) -> Option<CopyReport> {
+    fn run(
+        &mut self,
+        mut run: Run,
+        sealed: Option<&Sealed<'_>>,
+        now: Steady,
+        mistake: Option<Mistake>,
+    ) -> Option<CopyReport> {
+        if sealed.is_some_and(|sealed| sealed.awaits_volumes(self)) {
+            return None;
+        }
         let (uid, node) = (run.assignment.uid, self.target.node);
         let tenant = self.process.tenants.get(&uid);
         if run.lease.is_some() && !tenant.is_some_and(|tenant| tenant.may_start(now.uptime())) {
@@ -166,11 +179,17 @@ impl Site {
                 } else {
                     run.reuse
                 };
-                let refusal = self
-                    .change_volumes(assignment, now, |volumes| {
+                let change = |site: &mut Self, reuse| {
+                    site.change_volumes(assignment, now, |volumes| {
                         volumes.before_apply(&wanted, reuse, before.is_none(), "")
                     })
-                    .err();
+                };
+                let refusal = match sealed {
+                    Some(sealed) => sealed
+                        .prepare_volumes(self, &run, before.is_none(), change)
+                        .err(),
+                    None => change(self, reuse).err(),
+                };
                 if refusal.is_none() {
                     self.cluster.apply(assignment, &manifests, now);
                     // The driver writes the lease for the guard before any pod.
@@ -303,8 +322,10 @@ impl Simulation {
     }
 
     fn reconcile(&mut self, site: usize, app: usize) -> Option<CopyReport> {
-        let (site, versions) = (&mut self.sites[site], &self.catalog[app]);
-        let version = *site.replica.get(&app)?;
+        let (versions, now) = (&self.catalog[app], self.now);
+        let version = *self.sites[site].replica.get(&app)?;
+        let (site, sealed) =
+            Sealed::at(&mut self.sites, site, &versions[version], now, self.mistake);
         let stored = &versions[version].stored;
         if site
             .process
@@ -322,7 +343,7 @@ impl Simulation {
             site.process.orders.insert(app, (version, orders));
         }
         match site.process.orders[&app].1.first()?.clone() {
-            (_, Order::Run(run)) => site.run(*run, self.now, self.mistake),
+            (_, Order::Run(run)) => site.run(*run, sealed.as_ref(), now, self.mistake),
             (uid, Order::Remove(removal)) => {
                 let (app, backend) = (stored.app.clone(), site.target.backend.clone());
                 let noted = Assignment {

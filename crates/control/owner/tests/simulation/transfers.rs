@@ -18,6 +18,7 @@ use crate::catalog::GRACE;
 use crate::checks::{Seen, require};
 use crate::cluster::{Cluster, Volume};
 use crate::contents::Contents;
+use crate::custody::Sealed;
 use crate::{Mistake, SITES, Simulation, trace, wall};
 
 /// `standby.maxLoss` of the applications.
@@ -47,7 +48,12 @@ pub(crate) struct Writes {
 
 impl Cluster {
     /// What a driver does with an order.
-    fn transfer(&mut self, duty: &Duty, now: Steady, mistake: Option<Mistake>) -> TransferReport {
+    pub(crate) fn transfer(
+        &mut self,
+        duty: &Duty,
+        now: Steady,
+        mistake: Option<Mistake>,
+    ) -> TransferReport {
         let Duty {
             transfer,
             side,
@@ -167,7 +173,7 @@ impl Cluster {
         });
     }
 
-    fn named(&self, claim: &str) -> Option<&Volume> {
+    pub(crate) fn named(&self, claim: &str) -> Option<&Volume> {
         self.volumes.iter().find(|volume| volume.name == claim)
     }
 
@@ -181,33 +187,42 @@ impl Cluster {
 impl Simulation {
     /// The agent's work on the transfers of an application.
     pub(crate) fn serve_transfers(&mut self, site: usize, app: usize, is_connected: bool) {
-        let (site, versions, now) = (&mut self.sites[site], &self.catalog[app], self.now);
-        let Some(version) = site
+        let (own, versions, now) = (&self.sites[site], &self.catalog[app], self.now);
+        let Some(&version) = own
             .replica
             .get(&app)
-            .filter(|_| !site.cluster.silent.contains(&now))
+            .filter(|_| !own.cluster.silent.contains(&now))
         else {
             return;
         };
-        let stored = &versions[*version].stored;
+        let (site, mut sealed) =
+            Sealed::at(&mut self.sites, site, &versions[version], now, self.mistake);
+        let stored = &versions[version].stored;
         let has_transfers = stored
             .assigned()
             .is_some_and(|one| !one.transfers.is_empty());
-        let duties = has_transfers.then(|| versions[*version].records(&site.target).duties());
+        let duties = has_transfers.then(|| versions[version].records(&site.target).duties());
         let duties = duties.unwrap_or_default();
         if is_connected && version + 1 == versions.len() {
-            site.cluster.movers.retain(|id, mover| {
-                mover.duty.assignment.uid != stored.uid
-                    || duties.iter().any(|duty| duty.transfer.id == *id)
-            });
+            match &sealed {
+                Some(sealed) => sealed.end_transfers(site, &duties),
+                None => site.cluster.movers.retain(|id, mover| {
+                    mover.duty.assignment.uid != stored.uid
+                        || duties.iter().any(|duty| duty.transfer.id == *id)
+                }),
+            }
         }
         for duty in &duties {
             let (node, assignment) = (site.target.node, &duty.assignment);
             if site.has_obeyed_newer(assignment) {
                 continue;
             }
+            let report = match &mut sealed {
+                Some(sealed) => sealed.serve(site, duty),
+                None => site.cluster.transfer(duty, now, self.mistake),
+            };
             let report = CopyReport {
-                transfer: Some(Box::new(site.cluster.transfer(duty, now, self.mistake))),
+                transfer: Some(Box::new(report)),
                 ..Reports { node, assignment }.state(ReportedState::Progressing, None)
             };
             let sent = (self.owner.term, report.clone());

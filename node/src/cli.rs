@@ -12,21 +12,21 @@ use clap::{CommandFactory as _, Parser as _};
 use krake_config::sources::{SYSTEM_FILE, file_of, keys};
 use krake_config::{Config, ConfigError, LogFormat};
 use krake_metric_sources::config::SOURCE_KEYS;
+use krake_node_federation::datadir::DataDir;
+use krake_node_federation::membership::joining::{self, token_of};
+use krake_node_site::adoption::Verb;
 use krake_setup::setup;
 use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::format::debug_fn;
 
 use self::arguments::{Arguments, Command, ConfigCommand, LeaveArguments, NamespaceArguments};
-use crate::adoption::Verb;
 use crate::commands::adoption::{Wish, hand_over};
-use crate::commands::backup::STREAM;
+use crate::commands::backup::{self, STREAM};
 use crate::commands::guard::guard;
 use crate::commands::leave::{Ask, Left, leave};
 use crate::commands::restore::{Restored, restore};
 use crate::commands::setup::ThisNode;
-use crate::commands::{admin_token, backup, gateway, mover, rejoin, site_metrics};
-use crate::datadir::DataDir;
-use crate::membership::joining::{self, token_of};
+use crate::commands::{admin_token, gateway, mover, rejoin, site_metrics};
 
 /// A configuration file, and keys with their values.
 type Given = (Option<PathBuf>, Vec<(String, String)>);
@@ -75,8 +75,22 @@ fn load(file: Option<PathBuf>, flags: &[String]) -> anyhow::Result<Config> {
     Ok(Config::load(file.as_deref(), environment, &pairs)?)
 }
 
+/// Extends a log filter, so that `krake_node::MODULE` also names that module in the runtime's crates.
+fn with_runtime(filter: &str) -> String {
+    let crates = [
+        "",
+        "catalog::",
+        "federation::",
+        "objects::",
+        "site::",
+        "owner::",
+    ];
+    let more = crates.map(|name| filter.replace("krake_node::", &format!("krake_node_{name}")));
+    format!("{filter},{}", more.join(","))
+}
+
 fn start_log(config: &Config) {
-    let filter = tracing_subscriber::EnvFilter::try_new(&config.node.log)
+    let filter = tracing_subscriber::EnvFilter::try_new(with_runtime(&config.node.log))
         .expect("the configuration was checked");
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_config::Config;
+use krake_node_federation::federation::Federation;
+use krake_node_site::sources::Sources;
 use krake_spec::constraint::unknown_metric;
 use nix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::Signal;
 use tracing::{info, warn};
 
-use crate::federation::Federation;
-use crate::site::sources::Sources;
 use crate::systemd;
 
 /// How long a started node waits until it complains about metrics that the federation does not

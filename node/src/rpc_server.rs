@@ -7,19 +7,18 @@ use krake_consensus::Host;
 use krake_gossip::Handler;
 use krake_model::cause::Cause;
 use krake_model::{GroupId, NodeId};
+use krake_node_catalog::level;
+use krake_node_catalog::records::{self, CopyReport};
+use krake_node_federation::federation::Federation;
+use krake_node_federation::membership::{invitations, ports, replacement, standing};
+use krake_node_federation::rpc::client::{FOR_CONSENSUS, FOR_NODE};
+use krake_node_federation::rpc::{self, Knock, Reply, Request};
+use krake_node_owner::controller::Owner;
+use krake_node_site::agent::Agent;
+use krake_node_site::pods::SitePods;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
-
-use crate::federation::Federation;
-use crate::level;
-use crate::membership::{invitations, ports, replacement, standing};
-use crate::owner::controller::Owner;
-use crate::records::{self, CopyReport};
-use crate::rpc::client::{FOR_CONSENSUS, FOR_NODE};
-use crate::rpc::{self, Knock, Reply, Request};
-use crate::site::agent::Agent;
-use crate::site::pods::SitePods;
 
 /// The parts of a node that answer.
 pub struct Services {
@@ -96,7 +95,7 @@ impl Services {
             Request::CheckBackends => {
                 let mut findings = self.agent.backend_findings().await;
                 let (site, file) = (&self.federation.site, &self.admin_token_file);
-                findings.extend(crate::operators::finding(catalog, site, file));
+                findings.extend(krake_node_catalog::operators::finding(catalog, site, file));
                 Reply::Findings(findings)
             }
             Request::CheckGateways => Reply::Findings(self.agent.gateways.gateway_findings()),
@@ -232,11 +231,11 @@ impl Handler for NodeHandler {
 
 #[cfg(test)]
 mod tests {
+    use krake_fixtures::node;
     use krake_model::{AppKey, AppUid, Epoch};
+    use krake_node_catalog::records::ReportedState;
 
     use super::*;
-    use crate::records::ReportedState;
-    use crate::testing::node;
 
     #[test]
     fn a_node_reports_only_about_its_own_site() {

@@ -12,6 +12,31 @@ use krake_consensus::{DiskError, Host};
 use krake_gossip::{Network, NetworkConfig};
 use krake_kube_api::{FieldValidation, Registry, Service, Waiting};
 use krake_model::{AppKey, FederationId};
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::records::Departure;
+use krake_node_catalog::sealed::{self, Seals};
+use krake_node_catalog::tasks::Tasks;
+use krake_node_catalog::{clock, level, restart};
+use krake_node_federation::audit::Trail;
+use krake_node_federation::datadir::{DataDir, Membership};
+use krake_node_federation::federation::Federation;
+use krake_node_federation::membership::{self, Follower, departure, joining, upgrade};
+use krake_node_federation::rpc::client::NetworkTransport;
+use krake_node_federation::{built_in, health_log};
+use krake_node_objects::access::Access;
+use krake_node_objects::admission::Checks;
+use krake_node_objects::namespaces;
+use krake_node_objects::store::CatalogStore;
+use krake_node_owner::controller::Owner;
+use krake_node_owner::traffic;
+use krake_node_site::adoption::Adoptions;
+use krake_node_site::agent::{Agent, SiteBackend};
+use krake_node_site::dependents::Dependents;
+use krake_node_site::ledger::Ledger;
+use krake_node_site::pods::SitePods;
+use krake_node_site::report::Reporter;
+use krake_node_site::sources::Sources;
+use krake_node_site::{own_record, savings};
 use krake_owner::world::World as _;
 use krake_spec::Defaults;
 use serde_json::json;
@@ -20,33 +45,11 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
-use crate::access::Access;
-use crate::admission::Checks;
-use crate::adoption::Adoptions;
 use crate::api::ApiParts;
+use crate::api::live_status::LiveStatus;
 use crate::api::server::Api;
-use crate::audit::Trail;
-use crate::catalog::Catalog;
-use crate::datadir::{DataDir, Membership};
-use crate::dependents::Dependents;
-use crate::federation::Federation;
-use crate::membership::{self, Follower, departure, joining, own_record, upgrade};
-use crate::owner::controller::Owner;
-use crate::records::Departure;
-use crate::rpc::client::NetworkTransport;
 use crate::rpc_server::{NodeHandler, Services};
-use crate::sealed::{self, Seals};
-use crate::site::agent::{Agent, SiteBackend};
-use crate::site::ledger::Ledger;
-use crate::site::pods::SitePods;
-use crate::site::report::Reporter;
-use crate::site::sources::Sources;
-use crate::store::CatalogStore;
-use crate::tasks::Tasks;
-use crate::{
-    built_in, clock, health_log, level, namespaces, open_files, reload, restart, savings, systemd,
-    traffic,
-};
+use crate::{open_files, reload, systemd};
 
 /// How long a stopping node waits until other nodes lead its groups.
 const HAND_OVER_TIME: Duration = Duration::from_secs(3);
@@ -323,10 +326,10 @@ struct Node {
 
 /// The kinds that the API serves, and those of Kubernetes that it only knows.
 fn kinds() -> Registry {
-    let mut kinds = crate::kinds::all();
+    let mut kinds = krake_node_catalog::kinds::all();
     kinds.extend(krake_kube_api::review::kinds());
     let registry = Registry::new(kinds);
-    for (kind, advice) in crate::kinds::plain::referred() {
+    for (kind, advice) in krake_node_catalog::kinds::plain::referred() {
         registry.refer(kind, advice);
     }
     registry
@@ -388,7 +391,7 @@ async fn compose(
     config: &Config,
     data: &Arc<DataDir>,
     stored: Membership,
-    identity: &Arc<crate::datadir::Identity>,
+    identity: &Arc<krake_node_federation::datadir::Identity>,
     boot: u64,
     host: Host,
     federation: Federation,
@@ -415,7 +418,10 @@ async fn compose(
     );
     let defaults = defaults(config);
     let owner = Owner::new(federation.clone(), defaults.clone(), agent.clone());
-    let store = CatalogStore::new(federation.catalog.clone(), Arc::new(federation.clone()));
+    let store = CatalogStore::new(
+        federation.catalog.clone(),
+        Arc::new(LiveStatus(federation.clone())),
+    );
     let reporter = Reporter::new(
         federation.clone(),
         agent.clone(),
@@ -491,8 +497,8 @@ async fn compose(
     tasks.spawn("dependents", dependents.forget());
     tasks.spawn("adoptions", adoptions.keep());
     agent.start();
-    crate::plain::composer::start(&federation, &store);
-    let reports = crate::reflect::start(federation.catalog.clone(), owner_reports);
+    krake_node_objects::plain::composer::start(&federation, &store);
+    let reports = krake_node_objects::reflect::start(federation.catalog.clone(), owner_reports);
     owner.start(reports);
     traffic::start(&federation, &owner);
     savings::start(&tasks, &federation, &agent, self::defaults(config), config);

@@ -8,13 +8,13 @@ use axum::response::Response;
 use futures::{StreamExt as _, stream};
 use http::{StatusCode, header};
 use krake_consensus::{BackupWriter, Host, ReadError};
+use krake_node_catalog::catalog::{Catalog, PATIENCE};
+use krake_node_catalog::clock::now;
+use krake_node_federation::federation::Federation;
 use serde::Deserialize;
 
 use super::ApiState;
 use super::json::{ProblemJson, unavailable};
-use crate::catalog::{Catalog, PATIENCE};
-use crate::clock::now;
-use crate::federation::Federation;
 
 /// The path of the backup.
 pub(crate) const PATH: &str = "/v1/backup";

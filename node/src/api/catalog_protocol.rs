@@ -23,6 +23,7 @@ use krake_catalog_client::protocol::{
 };
 use krake_consensus::{Change, Compacted, Earlier, Entry, Host, ProposeError, Staleness};
 use krake_model::{GroupId, Revision};
+use krake_node_catalog::catalog::{Catalog, PATIENCE};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::runtime::Handle;
@@ -32,7 +33,6 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::limits::Refused;
-use crate::catalog::{Catalog, PATIENCE};
 
 /// Connections to this node: a quarter of those that the API takes, so that they leave room for
 /// other clients.
@@ -759,14 +759,15 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
+    use krake_node_federation::federation::Federation;
+
     use super::*;
-    use crate::federation::Federation;
 
     /// A connection to a node that is alone. Its replies are not read.
     async fn connection(in_flight: usize) -> (Arc<Connection>, tempfile::TempDir) {
         let directory = tempfile::tempdir().unwrap();
         let (Federation { catalog, .. }, host) =
-            crate::testing::alone_with_host(directory.path()).await;
+            krake_fixtures::alone_with_host(directory.path()).await;
         let (work, stop) = (Handle::current(), CancellationToken::new());
         let connection = Connection {
             api: CatalogServer::new(catalog, host, Refused::default(), work, stop),

@@ -11,17 +11,17 @@ use krake_answers::doctor::{Finding, Reported, Severity, of_lacking_metrics};
 use krake_metric_sources::values::SourceState;
 use krake_model::decision::Target;
 use krake_model::report::Reading;
+use krake_node_catalog::clock::now;
+use krake_node_catalog::formats;
+use krake_node_catalog::records::{self, Assigned};
+use krake_node_federation::federation::Federation;
+use krake_node_federation::rpc::client::ask_within;
+use krake_node_federation::rpc::{Reply, Request};
+use krake_owner::world::World as _;
 use serde_json::json;
 
 use super::ApiState;
 use super::json::Answer;
-use crate::clock::now;
-use crate::federation::Federation;
-use crate::formats;
-use crate::records::{self, Assigned};
-use crate::rpc::client::ask_within;
-use crate::rpc::{Reply, Request};
-use krake_owner::world::World as _;
 
 /// How far a clock may be off. Reports take some seconds, and invitations allow two minutes.
 const CLOCK_OFF_MAX: Duration = Duration::from_secs(60);
@@ -70,10 +70,10 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
         super::gateways::findings(&shared.parts)
     );
     findings.extend(network.findings);
-    let told = crate::shares::findings(&federation.catalog)
+    let told = krake_node_catalog::shares::findings(&federation.catalog)
         .into_iter()
         .chain(gateways)
-        .chain(crate::operators::finding(
+        .chain(krake_node_catalog::operators::finding(
             &federation.catalog,
             &federation.site,
             &shared.parts.admin_token_file,
@@ -139,11 +139,13 @@ async fn of_backends(shared: &ApiState) -> Vec<Finding> {
 
 /// The findings about backends that cannot set kept volumes aside.
 fn of_volumes(federation: &Federation) -> impl Iterator<Item = Finding> + use<> {
-    let kept = crate::volumes::all(&federation.catalog)
+    let kept = krake_node_catalog::volumes::all(&federation.catalog)
         .into_iter()
         .map(|one| one.spec);
     let stuck = kept.filter(|kept| {
-        kept.volume.bound && !crate::volumes::is_unowned(kept) && !kept.volume.can_set_aside
+        kept.volume.bound
+            && !krake_node_catalog::volumes::is_unowned(kept)
+            && !kept.volume.can_set_aside
     });
     let targets: std::collections::BTreeSet<Target> = stuck.map(|kept| kept.target).collect();
     targets.into_iter().map(|target| Finding::new(
@@ -241,9 +243,9 @@ fn old_certificate(site: &str) -> Finding {
 #[cfg(test)]
 mod tests {
     use krake_consensus::Expect;
+    use krake_node_catalog::catalog::put;
 
     use super::*;
-    use crate::catalog::put;
 
     fn told(offsets: &[(&str, i64)]) -> Vec<String> {
         let offsets = offsets
@@ -259,8 +261,8 @@ mod tests {
     /// The problems of a federation of one site that has this assignment.
     async fn problems_with(assignment: &str) -> Vec<String> {
         let directory = tempfile::tempdir().unwrap();
-        crate::testing::found(directory.path()).await;
-        let federation = crate::testing::open(directory.path(), 2).await;
+        krake_fixtures::found(directory.path()).await;
+        let federation = krake_fixtures::open(directory.path(), 2).await;
         let (catalog, app) = (&federation.catalog, krake_model::AppKey::new("team", "db"));
         let record = put(
             records::assign_key(&app),
@@ -285,7 +287,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_exclusive_application_at_a_node_without_leases_is_named() {
-        let mut assign = crate::testing::exclusive_at(crate::testing::node(9));
+        let mut assign = krake_fixtures::exclusive_at(krake_fixtures::node(9));
         let problems = problems_with(&json!(assign).to_string()).await;
         let expected =
             "the exclusive application team/db is at oslo, whose krake-node knows no leases";

@@ -10,6 +10,12 @@ use krake_consensus::{
     Details, GroupDetail, GroupStatus, Host, MemberInfo, Rule, TransferError, unmet_rule,
 };
 use krake_model::{GroupId, Member, NodeId};
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::clock::now;
+use krake_node_catalog::records::NO_REPLICA;
+use krake_node_federation::federation::Federation;
+use krake_node_federation::membership::info_of;
+use krake_owner::world::World as _;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::info;
@@ -17,12 +23,6 @@ use tracing::info;
 use super::ApiState;
 use super::json::{Answer, Path, ProblemJson, body_of};
 use super::live_status::member_state;
-use crate::catalog::Catalog;
-use crate::clock::now;
-use crate::federation::Federation;
-use crate::membership::info_of;
-use crate::records::NO_REPLICA;
-use krake_owner::world::World as _;
 
 /// How long the consensus thread may take to answer.
 const LOOK_TIME: Duration = Duration::from_secs(5);
@@ -472,13 +472,13 @@ pub(super) async fn hand_over(
 #[cfg(test)]
 mod tests {
     use krake_consensus::{Command, Expect};
+    use krake_fixtures::alone;
     use krake_model::{SiteRecord, Timestamp};
+    use krake_node_catalog::catalog::{PATIENCE, put};
+    use krake_node_catalog::records;
+    use krake_node_federation::membership::objects;
 
     use super::*;
-    use crate::catalog::{PATIENCE, put};
-    use crate::membership::objects;
-    use crate::records;
-    use crate::testing::alone;
 
     fn member(number: u8, name: &str) -> Member {
         Member {
@@ -604,7 +604,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn nothing_is_handed_to_a_site_that_would_give_it_back() {
         let directory = tempfile::tempdir().unwrap();
-        let (federation, host) = crate::testing::alone_with_host(directory.path()).await;
+        let (federation, host) = krake_fixtures::alone_with_host(directory.path()).await;
         let catalog = &federation.catalog;
         // Only the first member votes.
         let members = [federation.catalog.members().remove(0), member(2, "bergen")];

@@ -17,17 +17,17 @@ use krake_kube_api::service::{respond, with_warnings};
 use krake_kube_api::{ApiError, Cause, Freshness, Registry};
 use krake_model::kinds::{CRDS, EXTENSIONS};
 use krake_model::{GroupId, Revision};
+use krake_node_catalog::catalog::{self, Catalog};
+use krake_node_catalog::controller::{self, ALL, Queue, Reconciler, Requeue};
+use krake_node_catalog::custom;
+use krake_node_catalog::kinds::custom::served;
+use krake_node_catalog::kinds::plain::{OF_CLUSTER, OF_DEFINITION};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use self::helm::{RELEASE_NAME, Runs, is_helm};
 use super::guard::{Admitted, refusal};
 use super::{ApiParts, Shared};
-use crate::catalog::{self, Catalog};
-use crate::controller::{self, ALL, Queue, Reconciler, Requeue};
-use crate::custom;
-use crate::kinds::custom::served;
-use crate::kinds::plain::{OF_CLUSTER, OF_DEFINITION};
 
 /// What the API keeps for definitions.
 pub(super) struct Definitions {

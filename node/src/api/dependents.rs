@@ -16,15 +16,15 @@ use krake_kube_api::{
     AdmitAll, ApiError, FieldValidation, Freshness, Kind, MemoryStore, Service, Store, Waiting,
 };
 use krake_model::plain;
+use krake_node_catalog::records;
+use krake_node_objects::store::derived;
+use krake_node_site::dependents::{FIRST_REVISION, Mirror};
 use serde_json::Value;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::guard::Admitted;
 use super::limits::hold;
 use super::{Shared, pods};
-use crate::dependents::{FIRST_REVISION, Mirror};
-use crate::records;
-use crate::store::derived;
 
 /// How long a request waits for the newest state of the plain objects of its namespace.
 const FRESH_TIME: Duration = Duration::from_secs(1);

@@ -8,15 +8,15 @@ use http::StatusCode;
 use krake_access::identity::Principal;
 use krake_consensus::{Expect, Operation};
 use krake_model::{AppKey, GroupId, NodeId};
+use krake_node_catalog::catalog::{Catalog, PATIENCE, put};
+use krake_node_catalog::records::{self, Home, Prefix};
+use krake_node_federation::rpc;
+use krake_node_federation::rpc::client::ask_within;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::json::{Answer, ProblemJson, body_of, unavailable};
 use super::{ApiState, Shared};
-use crate::catalog::{Catalog, PATIENCE, put};
-use crate::records::{self, Home, Prefix};
-use crate::rpc;
-use crate::rpc::client::ask_within;
 
 fn faults_only(shared: &Shared) -> Result<(), ProblemJson> {
     if shared.faults {

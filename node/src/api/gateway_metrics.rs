@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use krake_node_site::agent::Agent;
 use krake_traffic::routes::Poll;
 use krake_traffic::usage::{TIME_BOUNDS, Usage};
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
@@ -10,8 +11,6 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-
-use crate::site::agent::Agent;
 
 type Labels = Vec<(&'static str, String)>;
 type Labelled<M> = Family<Labels, M>;

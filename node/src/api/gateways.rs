@@ -11,14 +11,14 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use http::{StatusCode, header};
+use krake_node_federation::rpc::client::ask_within;
+use krake_node_federation::rpc::{self, Reply};
+use krake_node_site::agent::SiteBackend;
 use krake_traffic::routes::{PROOF_LABEL, Routes};
 use serde_json::json;
 
 use super::json::{Answer, Path, ProblemJson, body_of, unwritten};
 use super::{ApiParts, ApiState};
-use crate::rpc::client::ask_within;
-use crate::rpc::{self, Reply};
-use crate::site::agent::SiteBackend;
 
 /// The path of one backend's gateway.
 pub(super) const OF_BACKEND: &str = "/v1/gateways/{backend}";
@@ -50,7 +50,7 @@ pub(super) async fn poll(
     Path(backend): Path<String>,
     request: Request,
 ) -> Result<Response, ProblemJson> {
-    let is_local = admitted.caller.proof == crate::access::Proof::Socket;
+    let is_local = admitted.caller.proof == krake_node_objects::access::Proof::Socket;
     let (backend, poll) = (
         backend_of(&shared.parts, &backend)?,
         body_of(request).await?,

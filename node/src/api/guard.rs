@@ -20,6 +20,13 @@ use krake_kube_api::serve::Peer;
 use krake_kube_api::service::asked::{Asked, Hide, Permit};
 use krake_kube_api::{ApiError, Rights};
 use krake_model::plain::is_custom_group;
+use krake_node_catalog::kinds::GROUP;
+use krake_node_catalog::kinds::access::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
+use krake_node_catalog::kinds::plain::OF_ROLES;
+use krake_node_federation::audit;
+use krake_node_objects::access::{Caller, Proof};
+use krake_node_objects::admission::rbac::reading_secrets;
+use krake_node_site::pods::right_to;
 use krake_workload::secrets;
 use parking_lot::Mutex;
 
@@ -29,13 +36,6 @@ use super::{
     ApiState, LEAVING, REVISIONS, Shared, TRAFFIC, WHY, Way, backup, definitions, operators, seals,
     undo,
 };
-use crate::access::{Caller, Proof};
-use crate::admission::rbac::reading_secrets;
-use crate::audit;
-use crate::kinds::GROUP;
-use crate::kinds::access::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS};
-use crate::kinds::plain::OF_ROLES;
-use crate::site::pods::right_to;
 
 /// Wrong credentials that an address may show within [`WINDOW`] before its refusals are slowed.
 const FAILURES_FREE: u32 = 60;

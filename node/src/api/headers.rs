@@ -7,11 +7,11 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue};
+use krake_node_federation::federation::Federation;
 use parking_lot::Mutex;
 
 use super::ApiState;
 use super::request_metrics::Asked;
-use crate::federation::Federation;
 
 /// How long a coverage is reused. Computing it takes a look at every member.
 const COVERAGE_AGE: Duration = Duration::from_millis(250);

@@ -11,11 +11,11 @@ use krake_kube_api::ApiError;
 use krake_kube_api::error::escape_all;
 use krake_kube_api::service::{body, failure, with_revision};
 use krake_model::Revision;
+use krake_node_objects::store::write_error;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::problems;
-use crate::store::write_error;
 
 /// An error as a problem (RFC 9457).
 #[derive(Debug)]

@@ -7,22 +7,24 @@ use std::time::{Duration, Instant};
 
 use krake_model::report::{BackendReport, SiteReport};
 use krake_model::{NodeId, Timestamp};
+use krake_node_catalog::kinds::is_draining;
+use krake_node_catalog::records;
+use krake_node_federation::federation::{Federation, liveness};
+use krake_node_objects::store::Overlay;
 use krake_owner::world::Liveness;
 use serde_json::{Value, json};
-
-use crate::federation::{Federation, liveness};
-use crate::kinds::is_draining;
-use crate::records;
-use crate::store::Overlay;
 
 /// The state of a member that has not been heard yet.
 const UNKNOWN: &str = "Unknown";
 
-impl Overlay for Federation {
+/// Adds the newest reports to sites and nodes.
+pub(crate) struct LiveStatus(pub(crate) Federation);
+
+impl Overlay for LiveStatus {
     fn add(&self, plural: &str, object: &mut Value) {
         match plural {
-            "sites" => add_site(self, object),
-            "nodes" => add_node(self, object),
+            "sites" => add_site(&self.0, object),
+            "nodes" => add_node(&self.0, object),
             _ => {}
         }
     }
@@ -189,9 +191,10 @@ fn age(age: Duration) -> String {
 
 #[cfg(test)]
 mod tests {
+    use krake_fixtures::member;
+    use krake_node_federation::membership::objects;
+
     use super::*;
-    use crate::membership::objects;
-    use crate::testing::member;
 
     #[test]
     fn a_site_that_is_drained_or_leaving_is_shown_so_while_it_is_alive() {

@@ -9,16 +9,16 @@ use http::StatusCode;
 use krake_access::roles::FEDERATION_ADMIN;
 use krake_kube_api::ApiError;
 use krake_model::GroupId;
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::operators::set_limited;
+use krake_node_objects::access::Proof;
+use krake_node_objects::store::write_error;
 use serde::Deserialize;
 use serde_json::json;
 
 use super::ApiState;
 use super::guard::Admitted;
 use super::json::{ProblemJson, body_of, written};
-use crate::access::Proof;
-use crate::level::Feature;
-use crate::operators::set_limited;
-use crate::store::write_error;
 
 pub(super) const PATH: &str = "/v1/operators";
 
@@ -44,7 +44,7 @@ pub(super) async fn set(
         let text = format!("this setting {}", Feature::LimitedOperators.needs());
         return Err(ProblemJson::new(StatusCode::CONFLICT, "krake::level", text));
     }
-    let command = crate::audit::command(vec![set_limited(limited)], "");
+    let command = krake_node_federation::audit::command(vec![set_limited(limited)], "");
     let committed = catalog.propose(GroupId::META, command).await;
     let committed = committed.map_err(|error| write_error(&error))?;
     access.catch_up().await;

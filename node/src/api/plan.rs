@@ -17,6 +17,18 @@ use krake_kube_api::service::with_staleness;
 use krake_model::decision::{DecisionRecord, Target, Trigger, Verdict};
 use krake_model::several::Variant;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Resources};
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::clock::now;
+use krake_node_catalog::formats;
+use krake_node_catalog::kinds::{spec_of, views};
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::records::{self, PlacementStatus};
+use krake_node_federation::rpc::client::ask;
+use krake_node_federation::rpc::{self, Reply, Reserve};
+use krake_node_objects::admission::traffic::traffic_warnings;
+use krake_node_objects::admission::warnings::of_effects;
+use krake_node_objects::admission::{full_names, moves, several, transfers};
+use krake_node_owner::slots;
 use krake_owner::restart::liveness_of;
 use krake_owner::slots::{Preview, Slots, preview};
 use krake_owner::status::has_completed;
@@ -34,17 +46,6 @@ use serde_json::{Value, json};
 use self::dry_run::{admitted, key_of};
 use super::json::{Answer, Path, ProblemJson, body_of, unavailable, unread};
 use super::{ApiParts, ApiState};
-use crate::admission::warnings::of_effects;
-use crate::admission::{full_names, moves, several, transfers};
-use crate::catalog::Catalog;
-use crate::clock::now;
-use crate::formats;
-use crate::kinds::{spec_of, views};
-use crate::level::Feature;
-use crate::owner::slots;
-use crate::records::{self, PlacementStatus};
-use crate::rpc::client::ask;
-use crate::rpc::{self, Reply, Reserve};
 
 /// The largest number of applications in one plan.
 const PLAN_MAX: usize = 200;
@@ -277,7 +278,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
         question.old.as_ref(),
         &question.object,
         &found,
-        &crate::volumes::kept_in(&federation.catalog, &app.namespace),
+        &krake_node_catalog::volumes::kept_in(&federation.catalog, &app.namespace),
     );
     warnings.extend(several::warnings(
         federation,
@@ -287,7 +288,11 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
     ));
     warnings.extend(of_effects(question.old.as_ref(), &question.object));
     let mut memory = Memory::default();
-    memory.found_claims(question.app.generation, found, crate::clock::steady_now());
+    memory.found_claims(
+        question.app.generation,
+        found,
+        krake_node_catalog::clock::steady_now(),
+    );
     let mut slots = Vec::new();
     if let Some(stored) = &question.slots {
         let preview = decide_slots(parts, &question, stored).await;
@@ -334,7 +339,7 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
         ));
     }
     let spec = spec_of(&question.object).0;
-    warnings.extend(federation.traffic_warnings(app, &spec, &chosen));
+    warnings.extend(traffic_warnings(federation, app, &spec, &chosen));
     let lacking = || full_names::lacking(federation, &app.namespace, &chosen);
     let manifests = &spec.source.manifests;
     warnings.extend(full_names::warnings(
@@ -374,8 +379,8 @@ fn planned(
     let uid = uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4()));
     let mut planned = StoredApp::new(app.clone(), uid, spec, resolved);
     planned.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
-    planned.kept = crate::volumes::usable(catalog, app);
-    planned.unowned = crate::volumes::unowned(catalog, &app.namespace);
+    planned.kept = krake_node_catalog::volumes::usable(catalog, app);
+    planned.unowned = krake_node_catalog::volumes::unowned(catalog, &app.namespace);
     planned.may_wait = Feature::WaitingJobs.is_allowed(catalog);
     planned.reach = parts.federation.traffic.reach(app);
     let named = &planned.outline.named_namespaces;
@@ -398,7 +403,7 @@ fn question(parts: &ApiParts, stored: Option<Value>, object: Value) -> Option<Qu
         federation.definitions(),
     );
     let mut resolved = validate(&spec, &app.namespace, &definitions, &parts.defaults).ok()?;
-    crate::sealed::confine(
+    krake_node_catalog::sealed::confine(
         &mut resolved.0,
         federation.seals.sites(catalog, &app.namespace),
     );

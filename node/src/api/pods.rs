@@ -13,12 +13,12 @@ use hyper::upgrade::OnUpgrade;
 use krake_access::audit::Record;
 use krake_kube_api::ApiError;
 use krake_kube_api::serve::Stopping;
+use krake_node_objects::store::write_error;
+use krake_node_site::dependents::Origin;
+use krake_node_site::pods::{SHELLS, negotiating, relay, right_to};
 use parking_lot::Mutex;
 
 use super::dependents::{Call, parameters};
-use crate::dependents::Origin;
-use crate::site::pods::{SHELLS, negotiating, relay, right_to};
-use crate::store::write_error;
 
 /// The most logs, shells and forwarded connections of one user at one node.
 const STREAMS_MAX: usize = 64;

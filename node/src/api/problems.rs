@@ -211,10 +211,12 @@ mod tests {
     #[test]
     fn every_error_has_a_page_and_every_page_an_error() {
         let mut found = BTreeSet::new();
-        codes(
-            &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
-            &mut found,
-        );
+        for sources in ["src", "../crates/runtime"] {
+            codes(
+                &Path::new(env!("CARGO_MANIFEST_DIR")).join(sources),
+                &mut found,
+            );
+        }
         let pages: BTreeSet<String> = PAGES.iter().map(|(slug, _)| (*slug).to_owned()).collect();
         assert_eq!(found, pages);
         assert!(PAGES.is_sorted());

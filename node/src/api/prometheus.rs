@@ -12,6 +12,9 @@ use http::{StatusCode, header};
 use krake_consensus::{Details, Durations, disk_syncs};
 use krake_gossip::Seen;
 use krake_metric_sources::values::Values;
+use krake_node_catalog::clock;
+use krake_node_federation::datadir::DataDir;
+use krake_node_federation::federation::{self, Federation};
 use prometheus_client::encoding::text::encode;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
@@ -27,9 +30,6 @@ use super::consensus::lags;
 use super::limits::Limits;
 use super::live_status::member_state;
 use super::request_metrics::RequestMetrics;
-use crate::clock;
-use crate::datadir::DataDir;
-use crate::federation::{self, Federation};
 
 /// The media type of the answer.
 const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -576,14 +576,14 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     use krake_consensus::{Expect, PeerProgress};
+    use krake_fixtures::{NOON, alone};
     use krake_metric_sources::ask::Measured;
     use krake_model::report::{BackendReport, SiteReport};
     use krake_model::{AppKey, SignedReport};
+    use krake_node_catalog::catalog::PATIENCE;
     use serde_json::json;
 
     use super::*;
-    use crate::catalog::PATIENCE;
-    use crate::testing::{NOON, alone};
 
     const RULES: &str = include_str!("../../../packaging/monitoring/krake.rules.yml");
     const DASHBOARD: &str = include_str!("../../../packaging/monitoring/krake.dashboard.json");
@@ -705,7 +705,11 @@ mod tests {
         let standby = json!({"id": "1", "site": "lund", "capturedAt": at.plus_millis(-600_000), "maxLossSeconds": 900, "bytes": 1});
         let db = json!({"status": {"standby": standby, "conditions": [{"type": "StandbyCurrent", "status": "True"}]}});
         let group = federation.catalog.group_of(&AppKey::new("a", "db"));
-        let db = crate::catalog::put("applications/a/db", db.to_string().into(), Expect::Any);
+        let db = krake_node_catalog::catalog::put(
+            "applications/a/db",
+            db.to_string().into(),
+            Expect::Any,
+        );
         catalog.propose(group, vec![db]).await.unwrap();
         catalog.catch_up(&[group]).await.unwrap();
         let mut registry = crate::api::gateway_metrics::tests::example();

@@ -7,11 +7,10 @@ use std::time::Duration;
 use futures::future::join_all;
 use krake_answers::doctor::{Finding, Relayed, note_on_relays, of_only_relays};
 use krake_model::Member;
+use krake_node_federation::federation::Federation;
+use krake_node_federation::rpc::client::ask_within;
+use krake_node_federation::rpc::{Reply, Request};
 use tokio::net::TcpStream;
-
-use crate::federation::Federation;
-use crate::rpc::client::ask_within;
-use crate::rpc::{Reply, Request};
 
 /// How long an address may take to accept a connection, and a member to answer.
 const ANSWER_TIME: Duration = Duration::from_secs(2);

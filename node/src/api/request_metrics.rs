@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn paths_have_few_names_whatever_is_asked() {
-        let kinds = Kinds::new(crate::kinds::all());
+        let kinds = Kinds::new(krake_node_catalog::kinds::all());
         for (path, name) in [
             ("/apis/krake.dev/v1/applications", "applications"),
             (

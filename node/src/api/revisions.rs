@@ -5,6 +5,12 @@ use axum::extract::{RawQuery, State};
 use http::StatusCode;
 use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::kinds::{manifests_of, spec_of};
+use krake_node_catalog::{level, records};
+use krake_node_objects::access::Caller;
+use krake_node_objects::admission::rbac::reading_secrets;
+use krake_node_objects::store::history::history_of;
 use krake_spec::expose::for_earlier;
 use krake_workload::history::{History, Revision, digest_of, overrides_digest};
 use krake_workload::secrets;
@@ -12,12 +18,6 @@ use serde_json::{Value, json};
 
 use super::ApiState;
 use super::json::{Answer, Path, ProblemJson, unread};
-use crate::access::Caller;
-use crate::admission::rbac::reading_secrets;
-use crate::catalog::Catalog;
-use crate::kinds::{manifests_of, spec_of};
-use crate::store::history::history_of;
-use crate::{level, records};
 
 /// The number of the revision that was ready last.
 fn last_ready(catalog: &Catalog, app: &AppKey, object: &Value, history: &History) -> Option<u64> {

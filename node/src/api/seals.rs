@@ -12,6 +12,14 @@ use krake_consensus::Expect;
 use krake_kube_api::service::asked::Hide;
 use krake_kube_api::{ApiError, Freshness, Service};
 use krake_model::GroupId;
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::clock::now;
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::records;
+use krake_node_catalog::sealed::{self, Holding};
+use krake_node_objects::namespaces::may_seal;
+use krake_node_objects::store::sealed::SealedStore;
+use krake_node_objects::store::{notes, write_error};
 use krake_seal::seal::{Change, Draft, Seal};
 use krake_seal::signed::Signed;
 use serde_json::{Value, json};
@@ -19,14 +27,6 @@ use serde_json::{Value, json};
 use super::guard::Admitted;
 use super::json::{Answer, Path, ProblemJson, body_of, unavailable, unread};
 use super::{ApiState, Shared};
-use crate::catalog::Catalog;
-use crate::clock::now;
-use crate::level::Feature;
-use crate::namespaces::may_seal;
-use crate::records;
-use crate::sealed::{self, Holding};
-use crate::store::sealed::SealedStore;
-use crate::store::{notes, write_error};
 
 pub(super) const PATH: &str = "/v1/seals/{namespace}";
 
@@ -136,7 +136,7 @@ pub(super) async fn create(
             )));
         }
     }
-    if let Some(why) = crate::shares::refusal(catalog, GroupId::META, &namespace) {
+    if let Some(why) = krake_node_catalog::shares::refusal(catalog, GroupId::META, &namespace) {
         return Err(ApiError::forbidden(why).into());
     }
     let unreached = offer(&shared, &seal, seal.holders().keys()).await;
@@ -144,7 +144,7 @@ pub(super) async fn create(
         return Err(refused(unreached.join("; ")));
     }
     let record = records::seal_key(&namespace).put(seal.signed(), Expect::Any);
-    let command = crate::audit::command(vec![record], &namespace);
+    let command = krake_node_federation::audit::command(vec![record], &namespace);
     let written = catalog.propose(GroupId::META, command).await;
     written.map_err(|error| write_error(&error))?;
     Ok(Json(json!({"unreached": unreached})))

@@ -16,6 +16,7 @@ use krake_kube_api::serve::Peer;
 use krake_kube_api::service::body::read_counted;
 use krake_login::code_flow::{self, Login};
 use krake_login::sessions::{Credential, TICKET_TIME, is_session};
+use krake_node_objects::access::Proof;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -24,7 +25,6 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::guard::{Admitted, bearer, note_failure, require_same_origin};
 use super::json::ProblemJson;
 use super::{ApiState, Shared};
-use crate::access::Proof;
 
 /// The largest size of a request. Strangers can send one, and an ID token must fit.
 const BODY_BYTES_MAX: usize = 32 * 1024;

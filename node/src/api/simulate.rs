@@ -9,6 +9,12 @@ use krake_access::rbac::Wanted;
 use krake_model::application::CopyRole;
 use krake_model::decision::Target;
 use krake_model::{AppKey, GroupId, Resources};
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::kinds::GROUP;
+use krake_node_catalog::records;
+use krake_node_objects::access::Caller;
+use krake_node_owner as owner;
+use krake_node_site::savings;
 use krake_owner::StoredApp;
 use krake_owner::slots::Slots;
 use krake_owner::status::has_completed;
@@ -21,10 +27,6 @@ use tokio::sync::Mutex;
 
 use super::json::{Answer, ProblemJson, body_of};
 use super::{ApiParts, ApiState};
-use crate::access::Caller;
-use crate::catalog::Catalog;
-use crate::kinds::GROUP;
-use crate::{owner, records, savings};
 
 /// Why an application stays at a failed site although another one could run it.
 const NO_MAJORITY: &str =

@@ -8,17 +8,17 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use krake_model::GroupId;
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::clock::now;
+use krake_node_catalog::{level, operators};
+use krake_node_federation::federation::Federation;
+use krake_node_federation::membership::upgrade::{self, Unfinished};
+use krake_owner::world::World as _;
 use serde_json::{Value, json};
 
 use super::ApiState;
 use super::json::{Answer, ProblemJson, unavailable};
 use super::live_status::{second_before, shown_state};
-use crate::catalog::Catalog;
-use crate::clock::now;
-use crate::federation::Federation;
-use crate::membership::upgrade::{self, Unfinished};
-use crate::{level, operators};
-use krake_owner::world::World as _;
 
 pub(super) async fn livez(State(shared): State<ApiState>) -> Response {
     match shared.parts.host.failure() {

@@ -22,24 +22,25 @@ use http::{HeaderMap, Method, header};
 use http_body_util::BodyExt as _;
 use krake_config::Config;
 use krake_consensus::Expect;
+use krake_fixtures::{LIMIT, until};
 use krake_model::{AppKey, GroupId, Resources, Revision};
+use krake_node_catalog::catalog::put;
+use krake_node_catalog::kinds::FORCED;
+use krake_node_catalog::records::{self, Home, Key};
+use krake_node_federation::datadir::DataDir;
+use krake_node_objects::store::CatalogStore;
+use krake_node_site::agent::Agent;
+use krake_node_site::ledger::Ledger;
+use krake_node_site::pods::SitePods;
 use serde_json::Value;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::catalog::put;
+use crate::api::live_status::LiveStatus;
 use crate::commands::leave::{Ask, leave};
-use crate::datadir::DataDir;
-use crate::kinds::FORCED;
-use crate::records::{self, Home, Key};
 use crate::run;
-use crate::site::agent::Agent;
-use crate::site::ledger::Ledger;
-use crate::site::pods::SitePods;
-use crate::store::CatalogStore;
-use crate::testing::{LIMIT, until};
 
 const APPS: &str = "/apis/krake.dev/v1/namespaces/default/applications";
 
@@ -92,7 +93,7 @@ impl Answered {
 impl Node {
     async fn start(limits: Limits) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let (federation, host) = crate::testing::alone_with_host(directory.path()).await;
+        let (federation, host) = krake_fixtures::alone_with_host(directory.path()).await;
         let data = DataDir::open_existing(&directory.path().join("data")).unwrap();
         let identity = Arc::new(data.identity(rand::random).unwrap());
         let agent = Agent::new(
@@ -105,7 +106,10 @@ impl Node {
             mpsc::channel(1).0,
         );
         let defaults = run::defaults(&Config::default());
-        let store = CatalogStore::new(federation.catalog.clone(), Arc::new(federation.clone()));
+        let store = CatalogStore::new(
+            federation.catalog.clone(),
+            Arc::new(LiveStatus(federation.clone())),
+        );
         let id = federation.genesis.federation_id().unwrap().to_string();
         let access = Access::start(federation.catalog.clone(), &id, &federation.seals);
         let own = SitePods::new("oslo".into(), Vec::new(), BTreeSet::new(), access.clone());
@@ -116,7 +120,12 @@ impl Node {
             admin_token_file: data.admin_token_file(),
             data_dir: data.path().to_owned(),
             day_file: None,
-            adoptions: crate::adoption::Adoptions::new(&federation, &agent, &service, &store),
+            adoptions: krake_node_site::adoption::Adoptions::new(
+                &federation,
+                &agent,
+                &service,
+                &store,
+            ),
             access,
             trail: Trail::new(federation.catalog.clone()),
             dependents: Arc::new(Dependents::new(federation.clone(), own)),

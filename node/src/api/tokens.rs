@@ -11,15 +11,15 @@ use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
 use krake_model::GroupId;
 use krake_model::ids::is_dns_label;
+use krake_node_catalog::clock::now;
+use krake_node_catalog::records::{self, Home, TokenRecord, TokenState};
+use krake_node_federation::membership::invitations;
+use krake_node_objects::store::write_error;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ApiState;
 use super::json::{Path, ProblemJson, body_of, unavailable, unread, unwritten, written};
-use crate::clock::now;
-use crate::membership::invitations;
-use crate::records::{self, Home, TokenRecord, TokenState};
-use crate::store::write_error;
 
 /// The default lifetime of a token, and the longest one, in seconds.
 const TOKEN_LIFETIME: u64 = 3600;
@@ -124,7 +124,7 @@ pub(super) async fn revoke_token(
         };
         let expect = Expect::Revision(entry.modified);
         let revocation = key.put(&revoked, expect);
-        let command = crate::audit::command(vec![revocation], &id);
+        let command = krake_node_federation::audit::command(vec![revocation], &id);
         match catalog.propose(GroupId::META, command).await {
             // The token was used or revoked meanwhile. Neither can be undone, and the next attempt
             // shows which.

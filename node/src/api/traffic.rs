@@ -10,14 +10,14 @@ use http::StatusCode;
 use krake_answers::traffic::{Traffic, TrafficError};
 use krake_kube_api::service::query::freshness;
 use krake_model::AppKey;
+use krake_node_catalog::records;
+use krake_node_federation::rpc::client::ask_within;
+use krake_node_federation::rpc::{Reply, Request};
+use krake_node_site::agent::gateways::usage::Counted;
 use krake_traffic::usage::RECENT_MINUTES;
 
 use super::json::{Path, ProblemJson, unread};
 use super::{ApiParts, ApiState};
-use crate::records;
-use crate::rpc::client::ask_within;
-use crate::rpc::{Reply, Request};
-use crate::site::agent::gateways::usage::Counted;
 
 /// How long another node may take. It answers from memory, and `krakectl describe` waits for it.
 const ANSWER_TIME: Duration = Duration::from_secs(1);

@@ -10,6 +10,12 @@ use krake_answers::transfers::standby_of;
 use krake_model::application::CopyRole;
 use krake_model::transfer::STANDBY_CURRENT;
 use krake_model::{AppKey, GroupId, Timestamp};
+use krake_node_catalog::catalog::{self, Catalog};
+use krake_node_catalog::clock::now;
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::records;
+use krake_node_federation::federation::Federation;
+use krake_node_objects::admission::transfers::{obstacle, volume_size};
 use krake_owner::transfers::handover;
 use krake_owner::world::World as _;
 use krake_workload::data::{fate_at, follows};
@@ -22,12 +28,6 @@ use serde_json::{Value, json};
 
 use super::ApiState;
 use super::json::Answer;
-use crate::admission::transfers::{obstacle, volume_size};
-use crate::catalog::{self, Catalog};
-use crate::clock::now;
-use crate::federation::Federation;
-use crate::level::Feature;
-use crate::records;
 
 /// Where the site's operator asks for the [`Handovers`].
 pub(crate) const HANDOVER: &str = "/v1/handover";
@@ -64,7 +64,7 @@ pub(super) async fn handovers(State(shared): State<ApiState>) -> Answer {
     let (moment, here) = (federation.moment(), format!(r#""site":"{site}""#));
     let all = containing(catalog, catalog.shard_groups(), &here).filter_map(|(key, object)| {
         fate_at(&object, site)?;
-        let (app, ..) = crate::owner::stored(federation, defaults, &key)?;
+        let (app, ..) = krake_node_owner::stored(federation, defaults, &key)?;
         let to = obstacle(&object, &app.status).map_or_else(|| handover(&app, &moment), Err);
         let way = to.map(|to| format!("to {} ({})", to.site, volume_size(&object, &app.status)));
         Some((key.to_string(), way))

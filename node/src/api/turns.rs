@@ -122,8 +122,9 @@ pub(super) async fn take(State(turns): State<Turns>, request: Request, next: Nex
 mod tests {
     use std::sync::Barrier;
 
+    use krake_fixtures::LIMIT;
+
     use super::*;
-    use crate::testing::LIMIT;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn slow_work_of_one_user_takes_one_core_and_no_thread_of_the_others() {

@@ -19,13 +19,13 @@ use krake_access::rbac::Wanted;
 use krake_answers::revisions::{Revisions, Undo};
 use krake_kube_api::service::failure;
 use krake_kube_api::{ApiError, Freshness, Store};
+use krake_node_catalog::kinds::{self, GROUP, VERSION};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::guard::Admitted;
 use super::json::{Path, ProblemJson, body_of, unread};
 use super::{ApiState, revisions};
-use crate::kinds::{self, GROUP, VERSION};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

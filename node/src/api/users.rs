@@ -8,13 +8,13 @@ use krake_access::audit::{Record, Verdict};
 use krake_access::identity::{Entrance, NodeApi};
 use krake_kube_api::{ApiError, Freshness};
 use krake_model::Timestamp;
+use krake_node_catalog::catalog::Catalog;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::ApiState;
 use super::guard::Admitted;
 use super::json::{Answer, unread};
-use crate::catalog::Catalog;
 
 /// The records of an answer, unless the client asks for another number.
 const RECORDS: usize = 100;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use krake_config::Config;
 use krake_model::ids::is_dns_label;
+use krake_node_site::adoption::{Order, Outcome, Plan, Progress, Verb};
 
 use super::leave::Ask;
-use crate::adoption::{Order, Outcome, Plan, Progress, Verb};
 use crate::api::adoptions::PREFIX;
 
 /// How long the node may take for a plan. It asks the cluster about each object.

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use krake_config::Config;
 use krake_consensus::Backup;
 use krake_model::{Genesis, GroupId, Timestamp};
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::clock::now;
+use krake_node_catalog::records;
+use krake_node_federation::datadir::{DataDir, DataDirError};
+use krake_node_federation::membership;
 use serde_json::Value;
 
 use crate::api::backup::PATH;
-use crate::catalog::Catalog;
-use crate::clock::now;
-use crate::datadir::{DataDir, DataDirError};
-use crate::membership;
-use crate::records;
 
 /// A node that sends nothing for this long has broken off the backup.
 const STALL: Duration = Duration::from_secs(60);
@@ -220,8 +220,9 @@ pub(super) fn summary(backup: &Backup, path: &Path, bytes: usize) -> anyhow::Res
 
 #[cfg(test)]
 mod tests {
+    use krake_fixtures::found;
+
     use super::*;
-    use crate::testing::found;
 
     fn names(directory: &Path) -> Vec<String> {
         let entries = std::fs::read_dir(directory).unwrap().flatten();

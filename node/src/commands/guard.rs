@@ -10,11 +10,10 @@ use axum::routing::get;
 use http::StatusCode;
 use krake_k8s_driver::ClusterGuard;
 use krake_lease::GUARD_INTERVAL;
+use krake_node_catalog::clock::steady;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing::{info, warn};
-
-use crate::clock::steady;
 
 /// How often the guard looks while the cluster has no exclusive application. A new one gets more
 /// time than that for its first renewal.

@@ -11,14 +11,14 @@ use krake_answers::transfers::{failure, line, too_slow, transfer_of};
 use krake_config::Config;
 use krake_kube_api::error::escaped;
 use krake_model::{AppKey, Timestamp};
+use krake_node_catalog::kinds::{FORCED, GROUP, VERSION};
+use krake_node_federation::datadir::{DataDir, DataDirError};
 use krake_workload::data::{Fate, fate_at};
 use serde_json::{Value, json};
 
 use self::stakes::Stake;
 use super::ANSWER_TIME;
 use crate::api::transfers::{HANDOVER, Handovers};
-use crate::datadir::{DataDir, DataDirError};
-use crate::kinds::{FORCED, GROUP, VERSION};
 
 /// How often the state of the site is checked.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -6,10 +6,9 @@ use anyhow::bail;
 use krake_config::Config;
 use krake_model::member::SignedInvitation;
 use krake_model::{Member, NodeId, SiteRecord, Timestamp};
-
-use crate::datadir::DataDir;
-use crate::membership;
-use crate::records::NO_REPLICA;
+use krake_node_catalog::records::NO_REPLICA;
+use krake_node_federation::datadir::DataDir;
+use krake_node_federation::membership;
 
 /// Renames the node's catalog. At its next start, the node gets a new replica id and a new copy
 /// from the other members.

@@ -10,16 +10,17 @@ use krake_config::Config;
 use krake_consensus::{Backup, Command, Expect, Host, Operation, Owner};
 use krake_model::decision::Target;
 use krake_model::{FederationId, Genesis, GroupId, Member, NodeId, Revision, Timestamp};
+use krake_node_catalog::catalog::{PATIENCE, put};
+use krake_node_catalog::clock::now;
+use krake_node_catalog::level;
+use krake_node_catalog::records::{self, Assigned, Gap, NO_REPLICA, Tombstone};
+use krake_node_federation::datadir::{DataDir, Membership};
+use krake_node_federation::membership;
+use krake_node_federation::rpc::client::NoTransport;
+use krake_node_site::ledger::Ledger;
 use serde_json::{Value, json};
 
 use super::backup::{Summary, genesis_of, read_whole, record, summary};
-use crate::catalog::{PATIENCE, put};
-use crate::clock::now;
-use crate::datadir::{DataDir, Membership};
-use crate::records::{self, Assigned, Gap, NO_REPLICA, Tombstone};
-use crate::rpc::client::NoTransport;
-use crate::site::ledger::Ledger;
-use crate::{level, membership};
 
 /// Replica ids that a restore skips, because members that joined after the backup may have them. It
 /// also skips all ids below the number of seconds since 1970, so that two restores from one backup
@@ -109,7 +110,9 @@ pub async fn restore(config: &Config, paths: &[PathBuf]) -> anyhow::Result<Resto
         .collect();
     let mut of_meta = changes(&backup, &own, &others, &members);
     // With `false`, a federation that has lost every administrator's login gets its rights back.
-    of_meta.extend((config.federation.limit_operators).map(crate::operators::set_limited));
+    of_meta.extend(
+        (config.federation.limit_operators).map(krake_node_catalog::operators::set_limited),
+    );
     let mut changed = BTreeMap::from([(GroupId::META, of_meta)]);
     let replaced = members
         .iter()
@@ -367,11 +370,11 @@ async fn adjust(
 #[cfg(test)]
 mod tests {
     use krake_consensus::BackupWriter;
+    use krake_fixtures::{found, open};
+    use krake_node_catalog::catalog::Catalog;
 
     use super::*;
-    use crate::catalog::Catalog;
     use crate::commands::backup::save;
-    use crate::testing::{found, open};
 
     /// The files in a directory, by name. Directories count as empty files.
     fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -404,7 +407,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_new_node_key_takes_over_an_assignment_with_its_lease() {
-        use crate::testing::{exclusive_at, node};
+        use krake_fixtures::{exclusive_at, node};
         let scratch = tempfile::tempdir().unwrap();
         found(scratch.path()).await;
         let federation = open(scratch.path(), 2).await;
@@ -432,7 +435,7 @@ mod tests {
         config.site.name = "oslo".to_owned();
         config.node.data_dir = scratch.path().join("oslo");
         found(&config.node.data_dir).await;
-        let (federation, host) = crate::testing::open_with_host(&config.node.data_dir, 2).await;
+        let (federation, host) = krake_fixtures::open_with_host(&config.node.data_dir, 2).await;
         let id = federation.genesis.federation_id().unwrap();
         let groups = Catalog::all_groups(federation.catalog.shards);
         host.read_barrier(&groups, PATIENCE).await.unwrap();

@@ -3,10 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use krake_config::Config;
+use krake_node_federation::datadir::DataDir;
+use krake_node_federation::membership::{joining, ports};
 use krake_setup::Port;
-
-use crate::datadir::DataDir;
-use crate::membership::{joining, ports};
 
 /// The node of this program.
 #[derive(Debug)]

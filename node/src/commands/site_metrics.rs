@@ -10,12 +10,12 @@ use krake_metric_sources::ask::{Asker, Measured};
 use krake_metric_sources::units;
 use krake_model::MetricDefinition;
 use krake_model::metric::{MetricSpec, founding_definitions};
+use krake_node_catalog::clock::now;
 use krake_spec::constraint::unknown_metric;
 use serde_json::json;
 
 use super::{ask_node, read_node};
 use crate::api::site_metrics::PATH;
-use crate::clock::now;
 
 /// Sets metrics of the running node's site, each given as `NAME=VALUE`.
 ///

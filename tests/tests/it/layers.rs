@@ -13,6 +13,9 @@ type Uses = BTreeMap<String, BTreeSet<String>>;
 #[test]
 fn no_modules_of_the_node_import_each_other_in_a_circle() {
     assert_layers("node/src");
+    for name in ["catalog", "federation", "objects", "site", "owner"] {
+        assert_layers(&format!("crates/runtime/{name}/src"));
+    }
 }
 
 #[test]

@@ -16,15 +16,15 @@ use http::{HeaderName, header};
 use krake_answers::dashboard::Cursor;
 use krake_kube_api::ApiError;
 use krake_kube_api::serve::Peer;
+use krake_login::sessions::is_session;
+use krake_node_objects::access::{Caller, Proof};
 use tokio::time::{Interval, MissedTickBehavior};
 
 use super::Dashboard;
-use crate::access::{Caller, Proof};
 use crate::api::ApiState;
 use crate::api::guard::{Admitted, bearer};
 use crate::api::json::ProblemJson;
 use crate::api::limits::hold;
-use krake_login::sessions::is_session;
 
 pub(in crate::api) const PATH: &str = "/v1/dashboard/events";
 /// The time between two events. Empty ones tell the page that its data is still current.

@@ -7,17 +7,18 @@ use krake_answers::dashboard::{Cursor, Examined, Model, Scope, SeenGateway, Seen
 use krake_consensus::Entry;
 use krake_gossip::Seen;
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
+use krake_node_catalog::catalog::{Catalog, parse};
+use krake_node_catalog::clock::now;
+use krake_node_catalog::kinds::{is_cordoned, is_draining};
+use krake_node_catalog::records;
+use krake_node_federation::federation::Federation;
+use krake_node_objects::access::Caller;
+use krake_node_objects::store::Overlay as _;
 use krake_owner::world::World as _;
 
 use super::findings::Examinations;
-use crate::access::Caller;
+use crate::api::live_status::LiveStatus;
 use crate::api::{ApiState, savings, status};
-use crate::catalog::{Catalog, parse};
-use crate::clock::now;
-use crate::federation::Federation;
-use crate::kinds::{is_cordoned, is_draining};
-use crate::records;
-use crate::store::Overlay as _;
 
 /// How long the model is used for further streams before it is updated.
 const LASTS: Duration = Duration::from_millis(900);
@@ -178,7 +179,7 @@ impl Feed {
             let (Some(node), Some(name)) = (node, name) else {
                 continue;
             };
-            federation.add("sites", &mut object);
+            LiveStatus(federation.clone()).add("sites", &mut object);
             let seen = view.get(&node);
             let heard_at = seen.map(|seen| match federation.is_unheard(&node) {
                 // Another node may have passed on the report long after it was made.

@@ -12,12 +12,11 @@ use axum::extract::Request;
 use http::{Uri, header};
 use krake_kube_api::service::asked::Asked;
 use krake_model::plain::app_of;
+use krake_node_catalog::catalog::{self, Catalog};
+use krake_node_catalog::records;
+use krake_node_objects::admission::releases::pending_action;
 use parking_lot::Mutex;
 use serde_json::Value;
-
-use crate::admission::releases::pending_action;
-use crate::catalog::{self, Catalog};
-use crate::records;
 
 /// Helm's annotation with the name of an object's release.
 pub(super) const RELEASE_NAME: &str = "meta.helm.sh/release-name";

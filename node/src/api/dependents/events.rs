@@ -7,14 +7,14 @@ use futures::future::join_all;
 use krake_kube_api::service::asked::Asked;
 use krake_kube_api::{Freshness, Scope, Service, Store as _};
 use krake_model::{AppKey, NodeId, plain};
+use krake_node_catalog::kinds;
+use krake_node_site::dependents::Origin;
 use krake_workload::list;
 use serde_json::Value;
 
 use super::service_of;
 use crate::api::Shared;
 use crate::api::guard::Admitted;
-use crate::dependents::Origin;
-use crate::kinds;
 
 /// The kinds whose controllers at the sites write events.
 const WITH_EVENTS: [&str; 7] = [
@@ -32,7 +32,7 @@ fn kind_of<'a>(shared: &Shared, asked: &'a Asked, app: &AppKey) -> Option<&'a st
     let selected = |field: &str| asked.fields.required(&format!("involvedObject.{field}"));
     selected("kind").or_else(|| {
         let catalog = &shared.parts.federation.catalog;
-        let app = catalog.read(&crate::records::app_key(app));
+        let app = catalog.read(&krake_node_catalog::records::app_key(app));
         let is_other = |uid: &str| {
             app.as_ref()
                 .is_some_and(|(app, _)| app["metadata"]["uid"] != uid)

@@ -17,14 +17,14 @@ use krake_kube_api::selector::{FieldSelector, LabelSelector};
 use krake_kube_api::service::body::{delete_options_of, parse_body, read_bytes};
 use krake_kube_api::store::{revision_of, set_revision};
 use krake_kube_api::{ApiError, Cause, Freshness, Store as _};
+use krake_node_catalog::kinds::access::QUOTAS;
+use krake_node_catalog::{formats, volumes};
+use krake_node_objects::store::write_error;
+use krake_node_site::dependents::{FIRST_REVISION, Origin};
+use krake_node_site::pods::{Order, require_controller};
 use serde_json::Value;
 
 use super::{Call, parameter, with_warnings};
-use crate::dependents::{FIRST_REVISION, Origin};
-use crate::kinds::access::QUOTAS;
-use crate::site::pods::{Order, require_controller};
-use crate::store::write_error;
-use crate::{formats, volumes};
 
 /// How long a site may take for a change. It makes a few calls to its cluster.
 const CHANGE_TIME: Duration = Duration::from_secs(30);

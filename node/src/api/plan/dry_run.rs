@@ -9,18 +9,18 @@ use krake_kube_api::service::body;
 use krake_kube_api::{AdmitAll, ApiError, Cause, MemoryStore, Service};
 use krake_kube_kinds::object::text;
 use krake_model::AppKey;
+use krake_node_catalog::kinds::{self, GROUP};
+use krake_node_objects::access::Caller;
+use krake_node_objects::admission::rbac::reading_secrets;
+use krake_node_objects::admission::{Mode, Write};
 use krake_spec::validate;
 use krake_workload::{list, secrets};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::stored;
-use crate::access::Caller;
-use crate::admission::rbac::reading_secrets;
-use crate::admission::{Mode, Write};
 use crate::api::ApiParts;
 use crate::api::json::ProblemJson;
-use crate::kinds::{self, GROUP};
 
 /// The name of an application in a plan, which need not have one.
 pub(super) fn key_of(object: &Value) -> AppKey {

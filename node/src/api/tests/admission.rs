@@ -122,7 +122,7 @@ impl Node {
             &federation.catalog,
             put("frozen/own", records::write(&freeze), Expect::Any),
         );
-        let group = crate::frozen::group(catalog, "own");
+        let group = krake_node_catalog::frozen::group(catalog, "own");
         catalog.propose(group, vec![record]).await.unwrap();
     }
 

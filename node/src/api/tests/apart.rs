@@ -165,7 +165,7 @@ impl Node {
 
     pub(super) fn start_composer(&self) {
         let parts = &self.shared.parts;
-        crate::plain::composer::start(&parts.federation, &parts.store);
+        krake_node_objects::plain::composer::start(&parts.federation, &parts.store);
     }
 }
 

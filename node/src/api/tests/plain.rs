@@ -1,8 +1,9 @@
 //! What the API accepts and refuses of plain objects.
 
+use krake_node_catalog::level;
+
 use super::rights::object;
 use super::*;
-use crate::level;
 
 const CORE: &str = "/api/v1/namespaces/own";
 const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/own/rolebindings";
@@ -157,7 +158,7 @@ async fn objects_of_an_application_are_read_and_watched_but_not_written() {
 async fn a_viewer_finds_no_secret_in_the_application_or_its_history() {
     let node = Node::with_plain_objects().await;
     let parts = &node.shared.parts;
-    crate::plain::composer::start(&parts.federation, &parts.store);
+    krake_node_objects::plain::composer::start(&parts.federation, &parts.store);
     let secrets = format!("{CORE}/secrets");
     let secret = core("Secret", "db", "data", &json!({"password": "c3dvcmRmaXNo"}));
     node.create(&secrets, &secret).await;

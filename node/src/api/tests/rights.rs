@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use krake_access::token;
+use krake_node_catalog::{formats, kinds};
 
 use super::*;
-use crate::{formats, kinds};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const KRAKE: &str = "/apis/krake.dev/v1";
@@ -379,7 +379,7 @@ async fn secrets_need_their_own_right_and_the_audit_says_who_wrote() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_report_has_only_the_namespaces_that_its_user_may_list() {
     let node = Node::with_users().await;
-    let from = crate::clock::now().as_millis() - 600_000;
+    let from = krake_node_catalog::clock::now().as_millis() - 600_000;
     let day = json!({"place": "oslo", "start": from - from % 86_400_000, "hour": 3_600_000,
         "watts": {}, "spans": [[from, from + 1000]], "metrics": {}});
     let run = |namespace: &str, number| {

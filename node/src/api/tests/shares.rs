@@ -1,11 +1,11 @@
 //! A namespace that fills a group of the catalog, and the others in that group.
 
 use krake_consensus::SUBMITTED_BYTES_MAX;
+use krake_node_catalog::shares::{self, CROWDED, EXEMPT};
 
 use super::apart::{app, apps, plain_path};
 use super::plain::{core, deployment};
 use super::*;
-use crate::shares::{self, CROWDED, EXEMPT};
 
 const BYTES: usize = 400_000;
 

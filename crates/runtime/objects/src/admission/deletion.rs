@@ -1,0 +1,112 @@
+//! Checks deletions, and says what they wait for.
+
+use krake_kube_api::{ApiError, Hold, Kind};
+use krake_kube_kinds::object::name;
+use krake_model::kinds::{Storage, stored_as};
+use krake_model::plain::app_of;
+use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
+use krake_node_catalog::kinds::{FORCED, MEMBER_FINALIZER};
+use krake_node_catalog::{records, volumes};
+use krake_plain::rights::is_for_accounts;
+use krake_workload::shipped;
+use serde_json::Value;
+
+use super::{Checks, Class, forbid, metrics, namespaces, plain, rbac, transfers};
+use crate::namespaces::application_in;
+use crate::plain::stored;
+
+fn is_forced(options: &Value) -> bool {
+    options["gracePeriodSeconds"] == 0
+}
+
+/// What the deletion of an object waits for, whatever else the catalog has.
+///
+/// # Errors
+/// When the options would leave objects at the sites.
+pub fn hold(class: Class, object: &Value, options: &Value) -> Result<Hold, ApiError> {
+    let orphans = options["propagationPolicy"] == "Orphan" || options["orphanDependents"] == true;
+    match class {
+        Class::Plain | Class::Custom => crate::plain::hold(object, options),
+        Class::Application if orphans => Err(ApiError::forbidden(
+            "an application cannot be deleted without its objects at the sites: leave `--cascade=orphan` out",
+        )),
+        Class::Site => Ok(Hold {
+            // Sites that joined with an older version do not have it.
+            finalizers: vec![MEMBER_FINALIZER.to_owned()],
+            annotations: Vec::from_iter(
+                is_forced(options).then(|| (FORCED.to_owned(), "true".to_owned())),
+            ),
+            ..Hold::default()
+        }),
+        _ => Ok(Hold::default()),
+    }
+}
+
+impl Checks {
+    pub(super) async fn deletion(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
+        let (catalog, name) = (self.catalog(), name(object));
+        match Class::of(kind) {
+            Class::Application => {
+                forbid(transfers::protection(object))?;
+                plain::check_deletion(catalog, object)
+            }
+            Class::Plain => plain::check_not_derived(catalog, kind, object),
+            Class::Definition => self.require_unused(name, "Delete them first").await,
+            Class::Access => rbac::built_in(kind, name),
+            Class::Namespace => self.namespace_deletion(name).await,
+            Class::Site => forbid(self.federation.may_leave(name).err()),
+            Class::Volume => forbid(volumes::protection(object)),
+            Class::Custom | Class::Metric | Class::PlacementDefaults | Class::ReadOnly => Ok(()),
+        }
+    }
+
+    async fn namespace_deletion(&self, name: &str) -> Result<(), ApiError> {
+        let catalog = self.catalog();
+        // Its plain objects may have been written a moment ago.
+        self.catch_up(&[catalog.group_of(&app_of(name))]).await?;
+        namespaces::admit_delete(name, application_in(catalog, name).as_deref())?;
+        if let Some(volume) = volumes::kept_in(catalog, name).next().map(|one| one.name()) {
+            return Err(ApiError::forbidden(format!(
+                "the namespace {name} has kept volumes, such as {volume}: `krakectl get volumes -n {name}` lists them, and deleting them deletes their data"
+            )));
+        }
+        forbid(self.rights_left(name).map(|plural| {
+            format!(
+                "the namespace {name} has {plural}: delete them first with `kubectl delete {} --all -n {name}`",
+                Vec::from_iter(stored_as(Storage::Rights)).join(",")
+            )
+        }))
+    }
+
+    /// The plural of rights that a deleted namespace would leave to the next one of its name. Roles
+    /// and the bindings of ServiceAccounts go with the plain objects.
+    fn rights_left(&self, namespace: &str) -> Option<&'static str> {
+        let catalog = &self.federation.catalog;
+        let has_objects = stored::has_any(catalog, namespace);
+        stored_as(Storage::Rights).find(|plural| {
+            let all = catalog.read_all(&records::objects(plural, namespace));
+            all.iter().any(|(_, object, _)| match *plural {
+                ROLES if has_objects => false,
+                ROLE_BINDINGS if has_objects => !is_for_accounts(object),
+                _ => true,
+            })
+        })
+    }
+
+    /// Like [`hold`], with what depends on other objects.
+    pub(super) fn held(
+        &self,
+        class: Class,
+        object: &Value,
+        options: &Value,
+    ) -> Result<Hold, ApiError> {
+        let mut hold = hold(class, object, options)?;
+        if class == Class::Metric && !is_forced(options) {
+            let users = |metric: &str| self.federation.users_of_metric(metric);
+            metrics::admit_delete(object, &self.federation.definitions(), users)?;
+        } else if class == Class::Namespace && stored::has_any(self.catalog(), name(object)) {
+            hold.finalizers.push(shipped::FINALIZER.to_owned());
+        }
+        Ok(hold)
+    }
+}

@@ -1,0 +1,82 @@
+//! Checks the annotations of Jobs that may wait, and `ttlAfterFinished`.
+//!
+//! Only what a write adds is refused, because an earlier version has accepted any annotation.
+
+use std::collections::BTreeMap;
+
+use krake_kube_api::Cause;
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::level::Feature;
+use krake_workload::jobs::{FINISH_WITHIN, Timing};
+use krake_workload::possible::Content;
+use krake_workload::title;
+use serde_json::Value;
+
+/// The faults of an Application, by a key that is the same wherever the fault is written.
+fn faults(application: &Value, is_allowed: bool) -> BTreeMap<String, Cause> {
+    let mut faults = BTreeMap::new();
+    let needs = Feature::WaitingJobs.needs();
+    if !is_allowed && !application["spec"]["ttlAfterFinished"].is_null() {
+        faults.insert(String::new(), Cause::new("spec.ttlAfterFinished", &needs));
+    }
+    for possible in Content::of(application).objects(|_| true) {
+        let why = match Timing::read(&possible.object) {
+            Err(why) => why,
+            Ok(Some(_)) if !is_allowed => format!("{FINISH_WITHIN} {needs}"),
+            Ok(timing) => match possible.original.map(Timing::read) {
+                // The owner reads the manifests before it has chosen a site.
+                Some(Ok(written)) if written != timing => {
+                    "the window of a Job cannot differ between sites: set it in the manifest"
+                        .to_owned()
+                }
+                _ => continue,
+            },
+        };
+        let key = format!("{} {why}", title(&possible.object));
+        faults.entry(key).or_insert(Cause::new(possible.field, why));
+    }
+    faults
+}
+
+/// The first fault that the Application `new` has, and `old` had not.
+pub(crate) fn new_fault(catalog: &Catalog, old: &Value, new: &Value) -> Option<Cause> {
+    if old["spec"] == new["spec"] {
+        return None;
+    }
+    added(old, new, Feature::WaitingJobs.is_allowed(catalog))
+}
+
+fn added(old: &Value, new: &Value, is_allowed: bool) -> Option<Cause> {
+    let mut found = faults(new, is_allowed);
+    if !found.is_empty() {
+        let known = faults(old, is_allowed);
+        found.retain(|key, _| !known.contains_key(key));
+    }
+    found.into_values().next()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn app(within: &str) -> Value {
+        json!({"spec": {"source": {"manifests": [{"apiVersion": "batch/v1", "kind": "Job",
+            "metadata": {"name": "train", "annotations": {FINISH_WITHIN: within}}}]}}})
+    }
+
+    #[test]
+    fn only_what_a_write_adds_is_refused() {
+        let why = |old: &Value, new: &Value, is_allowed| Some(added(old, new, is_allowed)?.message);
+        let (none, good, bad) = (Value::Null, app("1h"), app("soon"));
+        assert_eq!(why(&none, &good, true), None);
+        assert!(why(&good, &bad, true).unwrap().contains("not a duration"));
+        assert!(why(&none, &good, false).unwrap().contains("needs level 3"));
+        assert_eq!(why(&bad, &bad, true), None);
+        assert_eq!(why(&good, &good, false), None);
+        let mut expiring = good.clone();
+        expiring["spec"]["ttlAfterFinished"] = "1h".into();
+        assert!(why(&good, &expiring, false).is_some() && why(&good, &expiring, true).is_none());
+    }
+}

@@ -1,0 +1,328 @@
+//! Checks and warnings about what a change does to an application's place and data.
+
+use krake_kube_api::Cause;
+use krake_model::application::{
+    ApplicationStatus, CopyRole, CopyState, FailoverMode, Pin, PinVolumes,
+};
+use krake_model::decision::Target;
+use krake_model::volume::VolumeSpec;
+use krake_model::{AppKey, ApplicationSpec, GroupId};
+use krake_node_catalog::kinds::access::QUOTAS;
+use krake_node_catalog::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, manifests_of, spec_of};
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::{formats, records, volumes};
+use krake_node_federation::federation::Federation;
+use krake_workload::data::{Claims, copying, guards_data};
+use krake_workload::machines;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use super::{Mode, Write, transfers};
+
+/// The fields that older nodes would misread, by the plural of their kind.
+const OF_LEVEL: [(&str, &str); 10] = [
+    ("applications", "/spec/source/namespace"),
+    ("applications", "/spec/expose"),
+    ("applications", "/spec/overrides"),
+    ("applications", "/spec/rollout"),
+    ("applications", "/spec/placement/sites"),
+    ("applications", "/spec/placement/with"),
+    ("applications", "/spec/placement/apart"),
+    ("applications", "/spec/placement/pin"),
+    ("applications", "/spec/migration/overlap"),
+    (PLACEMENT_DEFAULTS, "/spec/exchanges"),
+];
+
+/// Refuses fields that need a higher level of the federation.
+pub(crate) fn check_level(
+    federation: &Federation,
+    plural: &str,
+    object: &Value,
+) -> Result<(), Cause> {
+    let mut fields = OF_LEVEL.iter();
+    let field = fields.find(|(of, field)| *of == plural && object.pointer(field).is_some());
+    let field = field.map(|(_, field)| (field[1..].replace('/', "."), Feature::MoveSettings));
+    let machine = manifests_of(object).iter().position(machines::is_machine);
+    let machine = machine.map(|at| (format!("spec.source.manifests[{at}]"), Feature::Machines));
+    let ready_port = manifests_of(object)
+        .iter()
+        .position(|one| machines::is_machine(one) && !one["spec"][machines::READY_PORT].is_null());
+    let ready_port = ready_port.map(|at| {
+        let field = format!("spec.source.manifests[{at}].spec.{}", machines::READY_PORT);
+        (field, Feature::MachineSettings)
+    });
+    let of_data = match plural {
+        "applications" => transfers::used_field(object),
+        // An older node would not count storage, and so admit too much.
+        QUOTAS => {
+            (object.pointer("/spec/hard/requests.storage")).map(|_| "spec.hard[requests.storage]")
+        }
+        _ => None,
+    };
+    let of_data = of_data.map(|field| (field.to_owned(), Feature::Transfers));
+    let of_defaults = (plural == PLACEMENT_DEFAULTS).then(|| forecast_field(&object["spec"]));
+    let of_defaults = (of_defaults.flatten()).map(|field| (field.to_owned(), Feature::Forecasts));
+    let entries = object["spec"]["expose"].as_array().into_iter().flatten();
+    let of_https = entries.enumerate().find_map(|(at, entry)| {
+        let mut keys = ["https", "redirect"].into_iter();
+        let key = keys.find(|key| entry.get(key).is_some())?;
+        Some((format!("spec.expose[{at}].{key}"), Feature::Https))
+    });
+    let mut used = of_data
+        .into_iter()
+        .chain(field)
+        .chain(machine)
+        .chain(ready_port)
+        .chain(of_defaults)
+        .chain(of_https);
+    match used.find(|(_, feature)| !feature.is_allowed(&federation.catalog)) {
+        Some((field, feature)) => Err(Cause::new(field, feature.needs())),
+        None => Ok(()),
+    }
+}
+
+/// The field of the defaults for which an older node would ignore all of them.
+fn forecast_field(spec: &Value) -> Option<&'static str> {
+    let has = |field: &str| !spec[field].is_null();
+    [
+        (has("minGain"), "spec.minGain"),
+        (has("lookAheadHours"), "spec.lookAheadHours"),
+        (!has("stickiness"), "spec.stickiness"),
+    ]
+    .into_iter()
+    .find_map(|(is_new, field)| is_new.then_some(field))
+}
+
+fn status_of(application: Option<&Value>) -> ApplicationStatus {
+    let status =
+        application.and_then(|object| ApplicationStatus::deserialize(&object["status"]).ok());
+    status.unwrap_or_default()
+}
+
+fn is_refused(status: &ApplicationStatus) -> bool {
+    status
+        .copies
+        .iter()
+        .any(|copy| copy.state == CopyState::Failed)
+}
+
+/// Refuses a change that would lose data, or that no site can carry out.
+pub(super) fn check(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
+    check_change(federation, &write.app(), write.old, write.object)?;
+    check_pin(federation, write)
+}
+
+fn check_change(
+    federation: &Federation,
+    app: &AppKey,
+    old: Option<&Value>,
+    object: &Value,
+) -> Result<(), Cause> {
+    super::several::check(federation, app, old, object)?;
+    if keeps_volumes(object) && !old.is_some_and(keeps_volumes) {
+        let older = federation.not_reading(formats::VOLUMES);
+        let mut copies = status_of(old).copies.into_iter();
+        if let Some(copy) = copies.find(|copy| older.contains(&copy.site)) {
+            let message = format!(
+                "the krake-node of {} is too old to keep volumes, and would delete them. Keeping them {}",
+                copy.site,
+                Feature::KeptVolumes.needs()
+            );
+            return Err(Cause::new(
+                "metadata.annotations[krake.dev/keep-volumes]",
+                message,
+            ));
+        }
+    }
+    // The site refuses such a change too, which covers a machine that is just starting. The user
+    // must then be able to take it back.
+    let status = status_of(old);
+    let has_disks = old.filter(|_| !status.claims.is_empty() && !is_refused(&status));
+    let may_resize = Feature::MachineSettings.is_allowed(&federation.catalog);
+    if let Some(why) = has_disks.and_then(|old| of_machines(old, object, &status, may_resize)) {
+        return Err(Cause::new("spec.source.manifests", why));
+    }
+    // Only the status knows the claims of custom objects.
+    if guards_data(object)
+        && !old.is_some_and(guards_data)
+        && !status.claims.is_empty()
+        && let Some(why) = copying::obstacle(manifests_of(object), &status.claims)
+    {
+        return Err(Cause::new(
+            transfers::used_field(object).unwrap_or("spec"),
+            why,
+        ));
+    }
+    Ok(())
+}
+
+/// Why machines with data cannot be changed in this way.
+fn of_machines(
+    old: &Value,
+    object: &Value,
+    status: &ApplicationStatus,
+    may_resize: bool,
+) -> Option<String> {
+    let (before, after) = (manifests_of(old), manifests_of(object));
+    // The user must be able to take back a size that the site cannot give. No site shrinks a disk.
+    let has_its_size = (status.copies.iter()).any(|copy| copy.state == CopyState::Ready);
+    let mut resized = machines::resized(before, after).into_iter();
+    machines::loss(before, after).or_else(|| {
+        resized.find_map(|(old, new)| {
+            let title = old.title();
+            if !may_resize {
+                let needs = Feature::MachineSettings.needs();
+                return Some(format!("{title} has data, and another size {needs}"));
+            }
+            (has_its_size && new.disk < old.disk).then(|| {
+                let size = old.disk.div_ceil(1 << 20);
+                format!("{title} has data, and its disk cannot shrink: give it at least {size}Mi")
+            })
+        })
+    })
+}
+
+/// Refuses a new pin whose site or whose word about volumes cannot be used.
+fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
+    let (app, old, object) = (&write.app(), write.old, &*write.object);
+    let status = &status_of(old);
+    let pin_of = |object: &Value| Pin::deserialize(&object["spec"]["placement"]["pin"]).ok();
+    let Some(pin) = pin_of(object).filter(|pin| old.and_then(pin_of).as_ref() != Some(pin)) else {
+        return Ok(());
+    };
+    let (catalog, site, name) = (&federation.catalog, &pin.site, &app.argument());
+    if catalog
+        .get(GroupId::META, &records::object_key("sites", "", site))
+        .is_none()
+    {
+        let message = format!(
+            "there is no site `{}`: `krakectl get sites` lists them",
+            site.escape_debug()
+        );
+        return Err(Cause::new("spec.placement.pin.site", message));
+    }
+    let active = status
+        .copies
+        .iter()
+        .find(|copy| copy.role == CopyRole::Active);
+    let left = active.map(|copy| &copy.site).filter(|at| *at != site);
+    let is_at_stake = !status.claims.is_empty()
+        || (status.last_ready.is_some() && Claims::of(manifests_of(object)).has_data());
+    let has_kept = volumes::usable(catalog, app)
+        .iter()
+        .any(|kept| kept.target.site == *site);
+    let lacks_machines =
+        is_refused(status) && !Claims::of(manifests_of(object)).machines.is_empty();
+    // An exported Application still has the pin of its last move, and can be created with it.
+    let moves = old.is_some() && (left.is_some() || active.is_none());
+    if moves && let Some(why) = transfers::refusal(name, &pin, object, status) {
+        return Err(Cause::new("spec.placement.pin.volumes", why));
+    }
+    let message = match (pin.volumes, left) {
+        // A plan may show a move before its user has decided about the data.
+        (None, Some(left)) if is_at_stake && write.mode != Mode::Plan => {
+            let command = format!("krakectl move {name} --to {site}");
+            let ways = match transfers::obstacle(object, status) {
+                Some(why) => format!(", and {why}. `{command} --abandon-data`"),
+                None => format!(". `{command} --copy-data` takes it along. `--abandon-data`"),
+            };
+            format!(
+                "{name} has data at {left}{ways} starts it with empty volumes, and `--use-kept-volumes` with older ones that {site} has kept. In each case, {left} keeps the present ones"
+            )
+        }
+        (Some(PinVolumes::Copy), Some(left)) if is_at_stake => {
+            let moment = federation.moment();
+            match [left, site]
+                .iter()
+                .find_map(|end| transfers::refusal_at(&moment, end))
+            {
+                Some(why) => why,
+                None => return Ok(()),
+            }
+        }
+        (Some(PinVolumes::Kept), _)
+            if status.standby.as_ref().is_some_and(|one| {
+                one.site == *site && one.captured_at.is_some() && !one.is_kept
+            }) =>
+        {
+            format!(
+                "the standby of {name} has the names of its claims at {site}. To start on the kept volumes there, first remove `spec.standby`"
+            )
+        }
+        (Some(PinVolumes::Kept), _) if !has_kept && (left.is_some() || active.is_none()) => {
+            format!(
+                "{site} keeps no volume of {name} (`krakectl get volumes`); `--abandon-data` starts it with empty ones"
+            )
+        }
+        (Some(PinVolumes::Kept), None) if has_kept && active.is_some() && !lacks_machines => {
+            format!(
+                "{name} runs at {site} with newer volumes. To go back to the kept ones, move it to another site, delete the volumes that it leaves at {site}, and repeat this"
+            )
+        }
+        _ => return Ok(()),
+    };
+    Err(Cause::new("spec.placement.pin.volumes", message))
+}
+
+/// Warnings about the data of an application. `sites` have the claims that it only names. `kept`
+/// are the kept volumes of its namespace.
+pub fn warnings(
+    old: Option<&Value>,
+    object: &Value,
+    sites: &[Target],
+    kept: &(impl Iterator<Item = VolumeSpec> + Clone),
+) -> Vec<String> {
+    let claims = &Claims::of(manifests_of(object));
+    let mut warnings = Vec::new();
+    let before = old
+        .map(|old| Claims::of(manifests_of(old)))
+        .unwrap_or_default();
+    for claim in before.dropped_by(claims) {
+        warnings.push(format!("this version no longer has the claim {claim}. Its data is kept: see `krakectl get volumes`"));
+    }
+    let status = status_of(old);
+    warnings.extend(transfers::warning(old, object, &status));
+    let found = status.claims;
+    if !found.is_empty() {
+        for source in before.custom.difference(&claims.custom) {
+            warnings.push(format!("this version no longer has {source}. If it has claims, their data is kept: see `krakectl get volumes`"));
+        }
+    }
+    if sites.is_empty() {
+        // A claim that the last version created is kept, so it is there.
+        for claim in claims
+            .named
+            .iter()
+            .filter(|claim| !before.creates(claim, ""))
+        {
+            let namesakes = kept
+                .clone()
+                .filter(|one| one.volume.location.rsplit('/').next() == Some(claim));
+            warnings.push(match Vec::from_iter(namesakes.map(|one| one.target.site)).join(", ").as_str() {
+                "" => format!("no manifest creates the claim {claim}, and no site that answers has it. The pods that mount it wait until one does"),
+                sites => format!("the claim {claim} is a kept volume with older data at {sites}. The pods that mount it run only if the application is pinned there"),
+            });
+        }
+    }
+    if claims.has_data() || !found.is_empty() {
+        warnings.extend(empty_restart(&spec_of(object).0).map(|setting| {
+            format!("with {setting}, the application can restart at another site with empty volumes. The old ones are kept. To take the data along, use spec.migration.data: copy or spec.standby")
+        }));
+    }
+    warnings
+}
+
+/// The setting with which an application that has data can leave it behind.
+fn empty_restart(spec: &ApplicationSpec) -> Option<&'static str> {
+    let migrates = spec
+        .migration
+        .as_ref()
+        .is_some_and(|migration| migration.enabled == Some(true));
+    match spec.failover.as_ref().and_then(|failover| failover.mode) {
+        _ if spec.guards_data() => None,
+        _ if migrates => Some("spec.migration.enabled: true"),
+        Some(FailoverMode::Prompt) => Some("spec.failover.mode: prompt"),
+        Some(FailoverMode::Exclusive) => Some("spec.failover.mode: exclusive"),
+        Some(FailoverMode::Never) | None => None,
+    }
+}

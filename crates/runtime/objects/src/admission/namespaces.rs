@@ -1,0 +1,51 @@
+//! Checks and completes Namespace objects.
+
+use krake_kube_api::{ApiError, Cause};
+use krake_model::ids::is_dns_label;
+use serde_json::{Value, json};
+
+/// The namespace of clients that name none. It always exists.
+pub(crate) const DEFAULT: &str = "default";
+
+/// The label with the name, by which selectors of other objects choose namespaces.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
+/// Adds the fields that the server of a real cluster adds.
+pub(crate) fn complete(object: &mut Value) {
+    let name = object["metadata"]["name"].clone();
+    if !object["metadata"]["labels"].is_object() {
+        object["metadata"]["labels"] = json!({});
+    }
+    object["metadata"]["labels"][NAME_LABEL] = name;
+    let is_deleted = object.pointer("/metadata/deletionTimestamp").is_some();
+    let phase = if is_deleted { "Terminating" } else { "Active" };
+    object["status"] = json!({"phase": phase});
+}
+
+/// Checks a Namespace that a client writes. Applications have to be able to use its name.
+pub(super) fn admit(object: &mut Value) -> Result<(), ApiError> {
+    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    if !is_dns_label(name) {
+        let message = format!(
+            "`{}` must be 1 to 63 lower-case letters, digits and `-`, with a letter or digit at both ends",
+            name.escape_debug()
+        );
+        let cause = Cause::new("metadata.name", message);
+        return Err(ApiError::invalid("", "Namespace", name, vec![cause]));
+    }
+    complete(object);
+    Ok(())
+}
+
+/// Checks that a namespace may be deleted. `app` is an application in it. Kubernetes would delete
+/// all of them with the namespace. Here that takes a command that names applications.
+pub(super) fn admit_delete(name: &str, app: Option<&str>) -> Result<(), ApiError> {
+    let refused = |why: String| Err(ApiError::forbidden(why).about("", "namespaces", name));
+    match app {
+        _ if name == DEFAULT => refused(format!("the namespace {DEFAULT} cannot be deleted")),
+        Some(app) => refused(format!(
+            "the namespace {name} has applications, such as {app}: delete them first with `kubectl delete applications --all -n {name}`"
+        )),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,230 @@
+//! Checks and completes the plain objects that clients write, and the Application that runs them.
+
+use krake_kube_api::{ApiError, Cause, Kind};
+use krake_model::ApplicationSpec;
+use krake_model::ids::is_dns_label;
+use krake_model::plain::{APP, app_of};
+use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::kinds::{manifests_of, resource};
+use krake_node_catalog::records;
+use krake_node_federation::federation::Federation;
+use krake_plain::{bundle, derived, is_composed, is_deleted};
+use krake_spec::{Defaults, resolve};
+use krake_workload::{shipped, title};
+use serde_json::{Value, json};
+
+use super::{Checks, Class, Write};
+use crate::admission::{contents, full_names, jobs, traffic};
+use crate::plain::stored;
+use crate::store::account;
+use crate::store::derived::origin;
+
+/// The annotations that only the federation writes.
+const OURS: [&str; 3] = [shipped::ASSIGNED, shipped::REFUSED, shipped::REVISION];
+
+pub(super) fn names(object: &Value) -> (&str, &str) {
+    let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default();
+    (text("namespace"), text("name"))
+}
+
+/// Refuses a write to an object that an ordinary Application has.
+pub(crate) fn check_not_derived(
+    catalog: &Catalog,
+    kind: &Kind,
+    object: &Value,
+) -> Result<(), ApiError> {
+    let (namespace, name) = names(object);
+    origin(catalog, kind, namespace, name).map_or(Ok(()), |app| {
+        let text = format!(
+            "{}/{name} belongs to the Application {app}: change that one (kubectl edit application {app} -n {namespace}), or use another name",
+            kind.kind
+        );
+        Err(ApiError::forbidden(text).about(&kind.group, &kind.plural, name))
+    })
+}
+
+/// Checks that a namespace can get another plain object.
+fn check_namespace(catalog: &Catalog, namespace: &str) -> Result<(), ApiError> {
+    let why = if !is_dns_label(namespace) {
+        format!("{namespace:?} cannot be the name of a namespace")
+    } else if stored::is_ending(catalog, namespace) {
+        format!("the namespace {namespace} is being deleted: wait until it is gone")
+    } else if stored::outline(catalog, namespace).is_some_and(|app| !is_composed(&app)) {
+        format!(
+            "plain objects need the name {APP} for their Application, and another one in {namespace} has it: rename that one, or use another namespace"
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::forbidden(why))
+}
+
+fn keep_annotations(old: Option<&Value>, object: &mut Value) {
+    for key in OURS {
+        if let Some(kept) = old.and_then(|old| old["metadata"]["annotations"].get(key)) {
+            object["metadata"]["annotations"][key] = kept.clone();
+        } else if let Some(Value::Object(all)) = object.pointer_mut("/metadata/annotations") {
+            all.remove(key);
+        }
+    }
+}
+
+/// The errors that an object would add to the spec of its Application. The owner would then change
+/// nothing in the whole namespace.
+fn conflicts(
+    federation: &Federation,
+    defaults: &Defaults,
+    mut spec: ApplicationSpec,
+    old: Option<&Value>,
+    object: &Value,
+) -> Vec<Cause> {
+    let namespace = names(object).0;
+    let mut errors = |object: Option<&Value>| {
+        spec.source.manifests = bundle::of(object, &[]);
+        resolve(&spec, namespace, &federation.definitions(), defaults).2
+    };
+    let (known, all) = (errors(old), errors(Some(object)));
+    let new = all.into_iter().filter(|error| !known.contains(error));
+    new.map(|error| about_object(Cause::new(error.path, error.message)))
+        .collect()
+}
+
+/// Turns an error in an Application with one manifest into an error in that object.
+pub(super) fn about_object(cause: Cause) -> Cause {
+    let (path, why) = (cause.field, cause.message);
+    match path.strip_prefix("spec.source.manifests[0]") {
+        Some(field) => Cause::new(field.strip_prefix('.').unwrap_or("metadata"), why),
+        None => Cause::new(
+            "spec",
+            format!("does not suit {path} of the Application {APP}: {why}"),
+        ),
+    }
+}
+
+/// Checks and completes a plain object.
+pub(super) fn schema(catalog: &Catalog, write: &mut Write<'_>) -> Result<(), ApiError> {
+    if write.class() == Class::Plain {
+        check_not_derived(catalog, write.kind, write.object)?;
+    }
+    if write.old.is_none_or(account::is_implied) {
+        check_namespace(catalog, write.namespace())?;
+    }
+    if write.class() == Class::Plain {
+        krake_kube_kinds::admit(write.kind, write.old, write.object)?;
+    }
+    keep_annotations(write.old, write.object);
+    Ok(())
+}
+
+/// The old and the new object, each as the only manifest of an Application with these settings.
+pub(super) fn as_applications(settings: &ApplicationSpec, write: &Write<'_>) -> [Value; 2] {
+    [write.old, Some(&*write.object)].map(|one| {
+        let mut application = json!({"spec": settings});
+        application["spec"]["source"]["manifests"] = Value::from_iter(one.cloned());
+        application
+    })
+}
+
+impl Checks {
+    /// Checks a plain object as a manifest of its Application.
+    pub(super) fn plain_contents(&self, write: &Write<'_>) -> Result<(), ApiError> {
+        let (federation, catalog) = (&self.federation, self.catalog());
+        let settings = stored::settings(catalog, write.namespace());
+        let [before, after] = &as_applications(&settings, write);
+        let mut faults = contents::new_faults(before, after);
+        faults.extend(traffic::early_offer(federation, before, after));
+        faults.extend(jobs::new_fault(catalog, before, after));
+        let mut causes = conflicts(
+            federation,
+            &self.defaults,
+            settings,
+            write.old,
+            write.object,
+        );
+        causes.extend(faults.into_iter().map(about_object));
+        write.refuse(causes)?;
+        match write.old.is_none() && resource(write.kind) == "secrets" {
+            true => self.release(write.object),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Warnings about a plain object that was written.
+pub fn warnings(federation: &Federation, object: &Value) -> Vec<Cause> {
+    if !bundle::is_sent(object) {
+        return Vec::new();
+    }
+    let namespace = names(object).0;
+    let lacking = || {
+        let settings = stored::settings(&federation.catalog, namespace);
+        full_names::expected(federation, &app_of(namespace), &settings)
+    };
+    let found = full_names::warnings(federation, namespace, std::slice::from_ref(object), lacking);
+    let about = |text| Cause::new("spec", format!("{}: {text}", title(object)));
+    found.into_iter().map(about).collect()
+}
+
+/// Keeps the composer's manifests in the Application of plain objects, and other Applications away
+/// from the names of plain objects.
+pub(crate) fn application(
+    catalog: &Catalog,
+    old: Option<&Value>,
+    object: &mut Value,
+) -> Result<(), Cause> {
+    let (namespace, name) = names(object);
+    let refuse = |field: &str, why: String| Err(Cause::new(field, why));
+    if old.is_some_and(|old| is_composed(old) != is_composed(object)) {
+        let why = "cannot be added or removed: create another Application";
+        return refuse("spec.source.namespace", why.to_owned());
+    }
+    if is_composed(object) {
+        let (given, kept) = (manifests_of(object), old.map_or(&[][..], manifests_of));
+        if name != APP {
+            return refuse(
+                "metadata.name",
+                format!("must be `{APP}` with spec.source.namespace"),
+            );
+        }
+        if !given.is_empty() && given != kept {
+            let why = "are the plain objects of the namespace: change those with kubectl or Helm, and leave this field out";
+            return refuse("spec.source.manifests", why.to_owned());
+        }
+        object["spec"]["source"]["manifests"] = kept.into();
+        return Ok(());
+    }
+    if old.is_none() && name == APP && stored::example(catalog, namespace).is_some() {
+        let why = "is the name of the Application that runs this namespace's plain objects: use another one";
+        return refuse("metadata.name", why.to_owned());
+    }
+    if old.is_some_and(|old| manifests_of(old) == manifests_of(object)) {
+        return Ok(());
+    }
+    let group = catalog.group_of(&app_of(namespace));
+    let taken = derived::manifests(object).find(|(kind, name, _)| {
+        let key = records::object_key(kind.plural, namespace, name);
+        catalog.get(group, &key).is_some()
+    });
+    taken.map_or(Ok(()), |(_, _, manifest)| {
+        let why = format!(
+            "{} is a plain object of this namespace: delete it first, or use another name",
+            title(manifest)
+        );
+        refuse("spec.source.manifests", why)
+    })
+}
+
+/// Refuses to delete an Application that still has plain objects to run.
+pub(crate) fn check_deletion(catalog: &Catalog, application: &Value) -> Result<(), ApiError> {
+    let namespace = names(application).0;
+    let is_needed = is_composed(application) && !is_deleted(application);
+    match is_needed
+        .then(|| stored::example(catalog, namespace))
+        .flatten()
+    {
+        Some(example) => Err(ApiError::forbidden(format!(
+            "the Application {APP} runs the plain objects of {namespace}, such as {example}: delete those, or the namespace"
+        ))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,283 @@
+//! Claims the host names of an application, checks its offers, and warns about Services that it
+//! would not reach.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use krake_consensus::Expect;
+use krake_kube_api::{ApiError, Cause};
+use krake_model::application::CopyState;
+use krake_model::decision::Target;
+use krake_model::plain::app_of;
+use krake_model::{AppKey, AppUid, ApplicationSpec, GroupId};
+use krake_node_catalog::catalog::put;
+use krake_node_catalog::kinds::spec_of;
+use krake_node_catalog::level::Feature;
+use krake_node_catalog::{records, shares};
+use krake_node_federation::federation::Federation;
+use krake_owner::world::World as _;
+use krake_placement::decide::SiteState;
+use krake_plain::bundle;
+use krake_spec::constraint::{self, Constraint};
+use krake_spec::expose::{entrances, entrances_anywhere};
+use krake_traffic::claims::of_host;
+use krake_traffic::{App, Duty, Located, Version, gateway_name};
+use krake_workload::offers::{self, OFFER_TO, PodNames};
+use krake_workload::possible::Content;
+use krake_workload::{hosts, title};
+use serde_json::Value;
+
+use super::plain::about_object;
+use super::{Class, Mode, Write};
+use crate::store::{derived, read_error, write_error};
+
+/// How often a claim is tried while others claim the same names.
+const TRIES_MAX: usize = 3;
+/// The most claims that one command writes.
+const CLAIMS_MAX: usize = 200;
+
+/// The hosts that gateways serve for an application at any site.
+fn exposed(application: &Value) -> BTreeSet<String> {
+    let spec = application["spec"]
+        .get("expose")
+        .map(|_| spec_of(application).0);
+    let entrances = spec.iter().flat_map(entrances_anywhere);
+    entrances.flat_map(|entrance| entrance.hosts).collect()
+}
+
+/// The hosts that the objects of `new` name and those of `old` do not, with their fields.
+fn newly_named(old: &Value, new: &Value) -> BTreeMap<String, String> {
+    let mut named = BTreeMap::new();
+    for one in Content::of(new).objects(hosts::is_routing) {
+        for host in hosts::of(&one.object) {
+            named.entry(host).or_insert_with(|| one.field.clone());
+        }
+    }
+    let known = hosts::anywhere(&Content::of(old));
+    named.retain(|host, _| !known.contains(host));
+    named
+}
+
+/// Reserves the host names that an Application newly exposes for its namespace. A dry run
+/// only checks that they are free. An ingress controller also follows objects that are not exposed,
+/// so the hosts that these name must not belong to another namespace either.
+pub(crate) async fn claim(
+    federation: &Federation,
+    write: &Write<'_>,
+    old: &Value,
+    new: &Value,
+) -> Result<(), ApiError> {
+    let namespace = write.namespace();
+    let invalid = |cause| match write.class() {
+        Class::Application => write.invalid(cause),
+        _ => write.invalid(about_object(cause)),
+    };
+    let (mut wanted, named) = (&exposed(new) - &exposed(old), newly_named(old, new));
+    let (catalog, mut tried) = (&federation.catalog, 0);
+    while !(wanted.is_empty() && named.is_empty()) {
+        let caught_up = catalog.catch_up(&[GroupId::META]).await;
+        caught_up.map_err(|error| read_error(&error))?;
+        let held = catalog.read_all(&records::claims());
+        let held = (held.into_iter())
+            .map(|(key, holder, _)| (key[records::CLAIMS.len()..].to_owned(), holder));
+        let mut directory = federation.traffic.directory().unwrap_or_default();
+        directory.claims = std::sync::Arc::new(held.collect());
+        for (host, field) in &named {
+            if let Some(why) = directory.naming_refusal(namespace, host) {
+                return Err(invalid(Cause::new(field.clone(), why)));
+            }
+        }
+        if let Some(why) = wanted
+            .iter()
+            .find_map(|host| directory.new_refusal(namespace, host))
+        {
+            return Err(invalid(Cause::new("spec.expose", why)));
+        }
+        wanted.retain(|host| !directory.claims.contains_key(&of_host(host)));
+        if wanted.is_empty() {
+            break;
+        }
+        if let Some(why) = shares::refusal(catalog, GroupId::META, namespace) {
+            return Err(ApiError::forbidden(why));
+        }
+        if write.mode != Mode::Store {
+            break;
+        }
+        let claims = wanted.iter().take(CLAIMS_MAX).map(|host| {
+            let key = format!("{}{}", records::CLAIMS, of_host(host));
+            put(key, records::write(&namespace), Expect::Absent)
+        });
+        let command = claims.collect();
+        match catalog.submit(GroupId::META, command).await {
+            Ok(_) if wanted.len() <= CLAIMS_MAX => break,
+            Ok(_) => {}
+            Err(error) if tried + 1 == TRIES_MAX => return Err(write_error(&error)),
+            Err(_) => tried += 1,
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a new offer to other namespaces while a node may be too old for it. Such a node would
+/// move a caller to a site where its calls fail.
+pub(crate) fn early_offer(federation: &Federation, old: &Value, new: &Value) -> Option<Cause> {
+    let feature = Feature::OffersToNamespaces;
+    if feature.is_allowed(&federation.catalog) {
+        return None;
+    }
+    let offering = |application| {
+        let content = Content::of(application);
+        let all = content.objects(|_| true);
+        let all = all.filter(|one| offers::namespaces(&one.object).is_ok_and(|to| !to.is_empty()));
+        BTreeMap::from_iter(all.map(|one| (title(&one.object), one.field)))
+    };
+    let (known, mut all) = (offering(old), offering(new).into_iter());
+    let (_, field) = all.find(|(title, _)| !known.contains_key(title))?;
+    let why = format!("the annotation {OFFER_TO} {}", feature.needs());
+    Some(Cause::new(field, why))
+}
+
+/// Warnings about the calls of a plain object to other namespaces, and about the names of its pods.
+pub(crate) fn of_object(federation: &Federation, object: &Value) -> Vec<Cause> {
+    if !bundle::is_sent(object) {
+        return Vec::new();
+    }
+    let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+    let assigned = federation.catalog.assignments(&app_of(namespace));
+    let copies = assigned
+        .iter()
+        .flatten()
+        .flat_map(|(_, one, _)| &one.copies);
+    let targets = Vec::from_iter(copies.map(|copy| copy.target.clone()));
+    let manifests = std::slice::from_ref(object);
+    let mut warnings = call_warnings(federation, namespace, manifests, &targets);
+    if let Some(service) = object["spec"]["serviceName"].as_str() {
+        let warning = PodNames::of(service, manifests).warning(service);
+        warnings.extend(warning.filter(|_| !federation.gateways().is_empty()));
+    }
+    let about = |text: String| Cause::new("spec", format!("{}: {text}", title(object)));
+    warnings.into_iter().map(about).collect()
+}
+
+/// Warnings about entries of `spec.expose` that wait for a plain object.
+pub(crate) fn awaited(application: &Value) -> Vec<String> {
+    let errors = entrances(&spec_of(application).0).1.into_iter();
+    errors
+        .map(|error| format!("{} is not served yet: {}", error.path, error.message))
+        .collect()
+}
+
+/// Warnings for the site where the application runs, or else for all that it may get.
+pub fn warnings(federation: &Federation, app: &AppKey, object: &Value) -> Vec<String> {
+    let spec = spec_of(object).0;
+    let (Prospect::RunsAt(targets) | Prospect::MayRunAt(targets)) =
+        prospect(federation, app, &spec);
+    traffic_warnings(federation, app, &spec, &targets)
+}
+
+/// Where an application will run with a spec, as far as that is known when it is written.
+pub(crate) enum Prospect {
+    /// It has copies at these allowed sites.
+    RunsAt(Vec<Target>),
+    /// It has none, and these sites are allowed.
+    MayRunAt(Vec<Target>),
+}
+
+pub(crate) fn prospect(federation: &Federation, app: &AppKey, spec: &ApplicationSpec) -> Prospect {
+    let (moment, catalog) = (federation.moment(), &federation.catalog);
+    let placement = spec.placement.clone().unwrap_or_default();
+    let require = placement
+        .require
+        .iter()
+        .filter_map(|text| constraint::parse(text, moment.definitions()).ok());
+    let require: Vec<Constraint> = require
+        .filter(|one| matches!(one, Constraint::Label { .. }))
+        .collect();
+    let is_allowed = |site: &&SiteState| {
+        placement
+            .pin
+            .as_ref()
+            .is_none_or(|pin| pin.site == site.target.site)
+            && require
+                .iter()
+                .all(|one| one.check(&site.labels, &site.metrics).is_ok())
+    };
+    let targets: Vec<Target> = moment
+        .sites()
+        .iter()
+        .filter(is_allowed)
+        .map(|site| site.target.clone())
+        .collect();
+    let assigned = catalog.assignments(app).unwrap_or_default();
+    let copies = assigned.iter().filter_map(|(_, assigned, _)| {
+        assigned
+            .copies
+            .iter()
+            .find(|copy| targets.contains(&copy.target))
+    });
+    let present: Vec<Target> = copies.map(|copy| copy.target.clone()).collect();
+    match present.is_empty() {
+        true => Prospect::MayRunAt(targets),
+        false => Prospect::RunsAt(present),
+    }
+}
+
+/// Warnings about the traffic of an application with this spec, if it ran at one of `targets`.
+pub fn traffic_warnings(
+    federation: &Federation,
+    key: &AppKey,
+    spec: &ApplicationSpec,
+    targets: &[Target],
+) -> Vec<String> {
+    let names: Vec<String> = targets
+        .iter()
+        .map(|at| gateway_name(&at.site, &at.backend))
+        .collect();
+    let only = names.first().filter(|_| names.len() == 1);
+    let copy = only.map(|name| Located {
+        gateway: name.clone(),
+        duty: Duty::Serves,
+        state: CopyState::Pending,
+        slot: 0,
+        version: Version::default(),
+    });
+    let app = App::new(
+        (key, AppUid::new(uuid::Uuid::nil()), 0),
+        Default::default(),
+        spec,
+        &federation.definitions(),
+    );
+    let directory = federation.traffic.directory().unwrap_or_default();
+    let app = app.with_copies(copy.as_slice(), |_| None);
+    let mut warnings = directory.warnings(key, app, &names);
+    warnings.extend(call_warnings(
+        federation,
+        &key.namespace,
+        &spec.source.manifests,
+        targets,
+    ));
+    warnings
+}
+
+/// Warnings about the Services of other namespaces that manifests name, if they ran at one of
+/// `targets`.
+fn call_warnings(
+    federation: &Federation,
+    namespace: &str,
+    manifests: &[Value],
+    targets: &[Target],
+) -> Vec<String> {
+    let names = targets.iter().map(|at| gateway_name(&at.site, &at.backend));
+    // The directory lags, and a client may write both sides with one command.
+    let is_just_offered = |of: &str, name: &str| {
+        let service = derived::stored_service(&federation.catalog, of, name);
+        let callers = service.and_then(|service| offers::namespaces(&service).ok());
+        callers.is_some_and(|callers| callers.contains(namespace))
+    };
+    let directory = federation.traffic.directory().unwrap_or_default();
+    directory.call_warnings(
+        namespace,
+        manifests,
+        &Vec::from_iter(names),
+        is_just_offered,
+    )
+}

@@ -1,0 +1,218 @@
+//! Checks and warnings about moves with data, and standbys.
+
+use krake_answers::transfers::size;
+use krake_model::application::{ApplicationStatus, Pin, PinVolumes};
+use krake_model::{AppKey, loss};
+use krake_node_catalog::kinds::manifests_of;
+use krake_owner::world::World;
+use krake_workload::data::{Claims, copying, follows};
+use krake_workload::list;
+use serde_json::Value;
+
+/// The first field of an Application that needs [`krake_node_catalog::level::Feature::Transfers`].
+pub(super) fn used_field(object: &Value) -> Option<&'static str> {
+    let spec = &object["spec"];
+    let word = &spec["placement"]["pin"]["volumes"];
+    let fields = [
+        ("spec.standby", spec.get("standby").is_some()),
+        (
+            "spec.migration.data",
+            spec["migration"].get("data").is_some(),
+        ),
+        (
+            "spec.migration.maxDowntime",
+            spec["migration"].get("maxDowntime").is_some(),
+        ),
+        (
+            "spec.placement.pin.volumes",
+            word == "copy" || word == "standby",
+        ),
+    ];
+    fields
+        .into_iter()
+        .find_map(|(field, is_used)| is_used.then_some(field))
+}
+
+/// Why the volumes of an Application cannot be copied to any site.
+pub fn obstacle(object: &Value, status: &ApplicationStatus) -> Option<String> {
+    if object["spec"]["migration"]["data"] == "never" {
+        return Some("`spec.migration.data: never` forbids copying its volumes".to_owned());
+    }
+    if status.sites.is_some() {
+        return Some("it runs at several sites, each of which has data of its own".to_owned());
+    }
+    copying::obstacle(manifests_of(object), &status.claims)
+}
+
+/// Why a new pin to another site cannot have the word `copy` or `standby`.
+pub(super) fn refusal(
+    name: &str,
+    pin: &Pin,
+    object: &Value,
+    status: &ApplicationStatus,
+) -> Option<String> {
+    let standby = status
+        .standby
+        .as_ref()
+        .filter(|_| object["spec"]["standby"].is_object());
+    Some(match (pin.volumes?, standby) {
+        (PinVolumes::Copy, _) => format!(
+            "{name} cannot move with its data: {}",
+            obstacle(object, status)?
+        ),
+        (PinVolumes::Standby, None) => {
+            format!("{name} has no standby: `spec.standby` creates one while it runs")
+        }
+        (PinVolumes::Standby, Some(one)) if one.site != pin.site => format!(
+            "the standby of {name} is at {}: `krakectl move {name} --use-standby` starts it there",
+            one.site
+        ),
+        (PinVolumes::Standby, Some(one)) if one.captured_at.is_none() => format!(
+            "the standby of {name} at {} cannot be used before its first copy is complete",
+            one.site
+        ),
+        _ => return None,
+    })
+}
+
+/// Why an Application cannot be deleted: its standby would go with it.
+pub(super) fn protection(object: &Value) -> Option<String> {
+    let (metadata, status) = (&object["metadata"], &object["status"]);
+    let confirmed = loss::confirmed(object);
+    let is_open = list(status, "losses")
+        .iter()
+        .any(|one| confirmed.iter().all(|id| one["id"] != *id));
+    let name = AppKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?).argument();
+    (is_open && loss::looks_lost(object)).then(|| format!(
+        "the standby of {name} may have the only copy of its data, and would be deleted. First restore it with `krakectl move {name} --use-standby`, or give it up with `krakectl confirm {name}`"
+    ))
+}
+
+/// Why no backend of a site takes part in transfers.
+pub(super) fn refusal_at(world: &dyn World, site: &str) -> Option<String> {
+    let backends = world.sites().iter().filter(|one| one.target.site == site);
+    let refusals: Option<Vec<String>> = backends
+        .map(|one| world.transfer_refusal(&one.target))
+        .collect();
+    Some(format!(
+        "{site} cannot copy volumes: {}",
+        refusals?.first()?
+    ))
+}
+
+/// How large the volumes of an Application are.
+pub fn volume_size(object: &Value, status: &ApplicationStatus) -> String {
+    let replicas = |set: &Value| set["spec"]["replicas"].as_u64().unwrap_or(1);
+    let requested = size(copying::requested_bytes(manifests_of(object), replicas));
+    let moving = status.transfer.iter().map(|one| one.progress.total_bytes);
+    let mut measured = moving.chain(status.standby.iter().map(|one| one.bytes));
+    match measured.find(|bytes| *bytes > 0) {
+        Some(bytes) => format!("{} of files in claims of {requested}", size(bytes)),
+        None => format!("claims of {requested}"),
+    }
+}
+
+/// What a move between two sites copies. `None` if it takes no data along.
+pub fn of_move(object: &Value, status: &ApplicationStatus, from: &str, to: &str) -> Option<String> {
+    let word = object["spec"]["placement"]["pin"]["volumes"].as_str();
+    let copies = word.map_or_else(
+        || follows(object) || status.transfer.is_some(),
+        |word| word == "copy",
+    );
+    (copies && !status.claims.is_empty()).then(|| format!(
+        "the move copies its volumes ({}) from {from} to {to}. It stops for the last pass, and restarts there",
+        volume_size(object, status)
+    ))
+}
+
+/// What it does to an Application that it gets or loses `spec.standby`.
+pub(super) fn warning(
+    old: Option<&Value>,
+    object: &Value,
+    status: &ApplicationStatus,
+) -> Option<String> {
+    let has_standby = |object: &Value| object["spec"]["standby"].is_object();
+    Some(match (old.is_some_and(has_standby), has_standby(object)) {
+        (false, true) if !Claims::of(manifests_of(object)).has_data() => {
+            "spec.standby has no effect until a manifest creates a claim".to_owned()
+        }
+        (false, true) => format!(
+            "spec.standby copies the volumes ({}) to a second site. It adds a sidecar to the pods that write them, shares the process namespace in each of those, and restarts the pods once if they run already",
+            volume_size(object, status)
+        ),
+        (true, false) => "without spec.standby, the copy at the second site is given up, and the pods restart once to drop their sidecar".to_owned(),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    fn db(mut spec: Value) -> Value {
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "rows"},
+            "spec": {"resources": {"requests": {"storage": "2Gi"}}}});
+        spec["source"] = json!({"manifests": [claim]});
+        json!({"spec": spec})
+    }
+
+    fn standby(site: &str, at: Option<&str>) -> Value {
+        json!({"standby": {"id": "1", "site": site, "capturedAt": at, "maxLossSeconds": 9, "bytes": 2048}})
+    }
+
+    #[test]
+    fn a_pin_needs_volumes_that_may_be_copied_or_a_complete_standby_at_its_site() {
+        let (at, guarded) = (Some("2026-01-01T00:00:00Z"), &json!({"standby": {}}));
+        for (word, spec, status, words) in [
+            ("copy", &json!({}), json!({}), "accepted"),
+            (
+                "copy",
+                &json!({"migration": {"data": "never"}}),
+                json!({}),
+                "forbids",
+            ),
+            ("copy", &json!({}), json!({"sites": "2/2"}), "several sites"),
+            ("standby", guarded, standby("lund", at), "accepted"),
+            ("standby", &json!({}), standby("lund", at), "no standby"),
+            ("standby", guarded, standby("oslo", at), "is at oslo"),
+            ("standby", guarded, standby("lund", None), "first copy"),
+        ] {
+            let pin = from_value(json!({"site": "lund", "volumes": word})).unwrap();
+            let why = refusal("db", &pin, &db(spec.clone()), &from_value(status).unwrap());
+            assert!(
+                why.as_deref().unwrap_or("accepted").contains(words),
+                "{words}: {why:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_a_change_of_the_standby_warns_of_a_restart() {
+        let (without, with) = (db(json!({})), db(json!({"standby": {}})));
+        let told = |old, new| warning(Some(old), new, &ApplicationStatus::default());
+        assert!(
+            told(&without, &with)
+                .unwrap()
+                .contains("(claims of 2.0 GiB)")
+        );
+        assert!(told(&with, &without).unwrap().contains("restart once"));
+        assert_eq!(told(&with, &with), None);
+        let measured = volume_size(&with, &from_value(standby("lund", None)).unwrap());
+        assert_eq!(measured, "2.0 KiB of files in claims of 2.0 GiB");
+    }
+
+    #[test]
+    fn only_a_move_that_copies_has_a_size() {
+        let status = from_value(json!({"claims": ["rows"]})).unwrap();
+        let mut app = db(json!({"migration": {"data": "copy"}}));
+        let told = of_move(&app, &status, "oslo", "lund").unwrap();
+        assert!(
+            told.contains("(claims of 2.0 GiB) from oslo to lund"),
+            "{told}"
+        );
+        app["spec"]["placement"] = json!({"pin": {"volumes": "empty"}});
+        assert_eq!(of_move(&app, &status, "oslo", "lund"), None);
+    }
+}

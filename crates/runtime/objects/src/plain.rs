@@ -1,0 +1,35 @@
+//! Plain objects in the catalog, and the composer that hands them to their Application.
+
+pub mod composer;
+mod sealed;
+pub(crate) mod stored;
+
+use krake_kube_api::{ApiError, Hold};
+use krake_plain::bundle;
+use krake_workload::data::CLAIM;
+use krake_workload::{custom, shipped};
+use serde_json::Value;
+
+use crate::store::account;
+
+/// What the deletion of a plain object waits for. As in a cluster, most objects go at once, so that
+/// a client can create them again.
+pub(crate) fn hold(object: &Value, options: &Value) -> Result<Hold, ApiError> {
+    let policy = &options["propagationPolicy"];
+    let has_pods =
+        krake_workload::pods::spec_in(object).is_some() || custom::group_of(object).is_some();
+    if has_pods && (policy == "Orphan" || options["orphanDependents"] == true) {
+        return Err(ApiError::forbidden(
+            "an object cannot be deleted without its pods at the sites: leave `--cascade=orphan` out",
+        ));
+    }
+    let kind = custom::qualified_kind(object);
+    let waits = kind == CLAIM || kind == "Pod" || policy == "Foreground";
+    // An implied account cannot be removed from the catalog, so its deletion has to be a write.
+    let waits = waits || account::is_implied(object);
+    let finalizer = (waits && bundle::is_sent(object)).then(|| shipped::FINALIZER.to_owned());
+    Ok(Hold {
+        finalizers: Vec::from_iter(finalizer),
+        ..Hold::default()
+    })
+}

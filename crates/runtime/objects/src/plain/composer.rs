@@ -1,0 +1,379 @@
+//! Writes the plain objects of each namespace into its Application, at the leader of their shard.
+//! In a sealed namespace each holder does that instead, because the result needs a signature.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures::StreamExt as _;
+use krake_consensus::{Batch, Change, Entry, Expect, Operation};
+use krake_kube_api::store::revision_of;
+use krake_kube_api::{ApiError, Kind, marked};
+use krake_model::plain::{APP, app_of};
+use krake_model::{GroupId, Revision};
+use krake_node_catalog::catalog::{self, Catalog, put};
+use krake_node_catalog::clock::now;
+use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
+use krake_node_catalog::kinds::{self, CHANGED_BY, FINALIZER, manifests_of};
+use krake_node_catalog::records::{self, APPLICATIONS, OBJECTS};
+use krake_node_catalog::sealed::{Holding, Seals};
+use krake_node_catalog::{custom, frozen};
+use krake_node_federation::federation::Federation;
+use krake_owner::status::EventDraft;
+use krake_plain::compose::{self, Contents, Step};
+use krake_plain::{bundle, is_deleted};
+use krake_spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
+use krake_workload::custom::OPTIONAL;
+use krake_workload::possible::Content;
+use krake_workload::shipped::manifest_of;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{sealed, stored};
+use crate::store::{CatalogStore, Writer};
+
+/// How long no object must have changed. Clients write the objects of one version one by one.
+const QUIET: Duration = Duration::from_millis(500);
+/// The longest time that a change waits for others.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Objects that one command deletes.
+const DELETED_MAX: usize = 20;
+/// The user in the history of the Application.
+const USER: &str = "krake:composer";
+
+const NAMESPACES: &str = "namespaces/";
+const RIGHTS: [&str; 2] = ["roles/", "rolebindings/"];
+
+struct Composer {
+    catalog: Catalog,
+    seals: Arc<Seals>,
+    store: Arc<CatalogStore>,
+    applications: Kind,
+    queue: Queue<String>,
+}
+
+/// Starts the controller.
+pub fn start(federation: &Federation, store: &Arc<CatalogStore>) {
+    let composer = Arc::new(Composer {
+        catalog: federation.catalog.clone(),
+        seals: Arc::clone(&federation.seals),
+        store: Arc::clone(store),
+        applications: kinds::application(),
+        queue: Queue::default(),
+    });
+    controller::start(&federation.catalog, &composer);
+}
+
+/// Whether a change of a plain object is more than a new status.
+fn affects_sites(change: &Change) -> bool {
+    let sent = |entry: &Entry| {
+        let object: Value = catalog::parse(&change.key, entry)?;
+        Some(bundle::is_sent(&object).then(|| manifest_of(&object)))
+    };
+    change.previous.as_ref().map(sent) != change.entry.as_ref().map(sent)
+}
+
+/// Whether a write has failed because of a quota, a limit or a full shard.
+fn is_held_back(error: &ApiError) -> bool {
+    matches!(error.code, 403 | 413)
+}
+
+impl Reconciler for Composer {
+    type Key = String;
+    const NAME: &str = "composer";
+    const PREFIXES: &[&str] = &[
+        OBJECTS,
+        APPLICATIONS,
+        NAMESPACES,
+        RIGHTS[0],
+        RIGHTS[1],
+        custom::PREFIX,
+        records::WHOLES,
+    ];
+    const AT_ONCE: usize = 32;
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    /// A change in the meta group may affect any namespace.
+    fn resync(&self, _: &[GroupId]) {
+        self.elected(&self.catalog.shard_groups());
+        for holding in self.seals.all() {
+            self.enqueue(holding.namespace.clone(), QUIET);
+        }
+    }
+
+    fn elected(&self, groups: &[GroupId]) {
+        for group in groups.iter().filter(|group| self.catalog.leads(**group)) {
+            self.enqueue_group(*group);
+        }
+    }
+
+    fn changed(&self, batch: &Batch) {
+        let is_led = batch.group == GroupId::META || self.catalog.leads(batch.group);
+        if !is_led && self.seals.is_empty() {
+            return;
+        }
+        for change in batch.changes.iter() {
+            let (key, (namespace, name)) = (&change.key, records::object_names(&change.key));
+            if !is_led && self.holding(&namespace).is_none() {
+                continue;
+            }
+            if key.starts_with(APPLICATIONS) && name == APP {
+                self.enqueue(namespace, Duration::ZERO);
+            } else if key.starts_with(NAMESPACES) {
+                self.enqueue(name, Duration::ZERO);
+            } else if key.starts_with(custom::PREFIX) {
+                self.enqueue_kind(&name);
+            } else if RIGHTS.iter().any(|prefix| key.starts_with(prefix))
+                || (key.starts_with(records::WHOLES) && name == APP)
+                || (records::is_written(key) && affects_sites(change))
+            {
+                self.enqueue(namespace, QUIET);
+            }
+        }
+    }
+
+    async fn triggers(&self) {
+        self.seals.on_changes(|| self.resync(&[])).await;
+    }
+
+    async fn reconcile(&self, namespace: &String) -> anyhow::Result<Requeue> {
+        if self.leads(namespace) || self.holding(namespace).is_some() {
+            self.sync(namespace).await?;
+        }
+        Ok(Requeue::default())
+    }
+}
+
+impl Composer {
+    fn leads(&self, namespace: &str) -> bool {
+        let group = self.catalog.group_of(&app_of(namespace));
+        self.catalog.leads(group)
+    }
+
+    /// The holding of a sealed namespace, if this node can sign for it.
+    fn holding(&self, namespace: &str) -> Option<Arc<Holding>> {
+        (self.seals.get(namespace)).filter(|holding| holding.held().keys.is_some())
+    }
+
+    /// Queues a namespace after a pause. If it is queued already, that waits too.
+    fn enqueue(&self, namespace: String, pause: Duration) {
+        self.queue
+            .debounce(namespace, Instant::now(), pause, WAIT_MAX);
+    }
+
+    /// Queues all namespaces that have plain objects or their Application in a shard.
+    fn enqueue_group(&self, group: GroupId) {
+        let mut found = BTreeSet::new();
+        for plural in custom::plain_plurals(&self.catalog, group) {
+            let prefix = records::kind_prefix(&plural);
+            found.extend(self.catalog.namespaces_under(group, &prefix));
+        }
+        let others = self.catalog.namespaces_under(group, APPLICATIONS);
+        found.extend(others.into_iter().filter(|namespace| {
+            let key = records::app_key(&app_of(namespace));
+            self.catalog.get(group, &key).is_some()
+        }));
+        for namespace in found {
+            self.enqueue(namespace, QUIET);
+        }
+    }
+
+    /// Queues the namespaces with objects of a custom kind, which may be optional now.
+    fn enqueue_kind(&self, kind: &str) {
+        let prefix = records::kind_prefix(kind);
+        for group in self.catalog.shard_groups() {
+            for namespace in self.catalog.namespaces_under(group, &prefix) {
+                self.enqueue(namespace, QUIET);
+            }
+        }
+    }
+
+    async fn sync(&self, namespace: &str) -> anyhow::Result<()> {
+        let catalog = &self.catalog;
+        // A frozen namespace may have only some of its objects.
+        let is_frozen = || frozen::stage_of_objects(catalog, namespace).is_some();
+        anyhow::ensure!(!is_frozen(), "the namespace is frozen");
+        let app = app_of(namespace);
+        let application = self.seals.read(catalog, &app, |one| {
+            one.application().map(Option::<&_>::cloned)
+        });
+        let entries = stored::written(catalog, namespace);
+        anyhow::ensure!(!is_frozen(), "the namespace is frozen");
+        let mut is_ending = stored::is_ending(catalog, namespace);
+        if is_ending {
+            // This replica may not know yet that the namespace has gone and was created again.
+            let read = catalog.catch_up(&[GroupId::META]);
+            read.await?;
+            is_ending = stored::is_ending(catalog, namespace);
+        }
+        // A deletion needs no signature: it stops the copies, and they keep their volumes.
+        if !is_ending && self.seals.holders(catalog, namespace).is_some() {
+            return self.sync_sealed(namespace).await;
+        } else if !self.leads(namespace) {
+            return Ok(());
+        }
+        let mut contents = Contents {
+            objects: stored::parse(&entries)?,
+            rights: stored::rights(catalog, namespace)?,
+            application: if is_ending {
+                stored::application(catalog, namespace)
+            } else {
+                application?
+            },
+            is_deleted: is_ending,
+        };
+        if contents.is_deleted {
+            let objects = entries.iter().zip(&contents.objects);
+            let living = objects.filter(|(_, object)| !is_deleted(object));
+            let deletions = living.map(|(stored, object)| deletion(stored, object));
+            let mut deletions = deletions.collect::<Result<Vec<_>, _>>()?;
+            deletions.extend(sealed::rights(catalog, namespace).iter().map(removal));
+            if !deletions.is_empty() {
+                return self.propose(namespace, &deletions).await;
+            }
+        }
+        mark_optional(catalog, &entries, &mut contents.objects);
+        self.compose(namespace, &contents, None).await
+    }
+
+    async fn sync_sealed(&self, namespace: &str) -> anyhow::Result<()> {
+        if let Some(holding) = self.holding(namespace)
+            && let Some(contents) = sealed::contents(&self.seals, &self.catalog, &holding).await?
+        {
+            self.compose(namespace, &contents, Some(&holding)).await?;
+        }
+        Ok(())
+    }
+
+    async fn compose(
+        &self,
+        namespace: &str,
+        contents: &Contents,
+        holding: Option<&Holding>,
+    ) -> anyhow::Result<()> {
+        if contents.objects.iter().all(krake_plain::is_default_account) {
+            let derived = stored::entries(&self.catalog, namespace, |kind| !kind.is_written);
+            self.propose(namespace, &Vec::from_iter(derived.iter().map(removal)))
+                .await?;
+        }
+        match compose::next(namespace, contents, &now().to_seconds_string()) {
+            Step::Nothing => Ok(()),
+            Step::Create(mut new) => {
+                new["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
+                new["metadata"]["finalizers"] = json!([FINALIZER]);
+                // Without manifests it keeps every limit, and can show why they are held back.
+                let mut empty = new.clone();
+                empty["spec"]["source"]["manifests"] = json!([]);
+                let written = self.write(new, None, holding).await;
+                if written.as_ref().is_err_and(is_held_back) {
+                    self.write(empty, None, holding).await?;
+                }
+                Ok(written?)
+            }
+            Step::Update(new) => {
+                let old = contents.application.as_ref();
+                let written = self.write(new, old, holding).await;
+                if let (Err(error), Some(old)) = (&written, old)
+                    && is_held_back(error)
+                {
+                    self.tell(namespace, old, &error.message).await?;
+                }
+                Ok(written?)
+            }
+        }
+    }
+
+    /// Stores the Application as a client would, so with its history and within its quotas.
+    async fn write(
+        &self,
+        mut new: Value,
+        old: Option<&Value>,
+        holding: Option<&Holding>,
+    ) -> Result<(), ApiError> {
+        let (count, bytes) = (manifests_of(&new).len(), Content::of(&new).bytes());
+        if count > PLAIN_OBJECTS_MAX || bytes > MANIFEST_BYTES_MAX {
+            return Err(ApiError::forbidden(format!(
+                "the namespace has {count} objects with {bytes} bytes, which is too much: delete some"
+            )));
+        }
+        if old.is_none_or(|old| old["spec"] != new["spec"]) {
+            new["metadata"]["annotations"][CHANGED_BY] = USER.into();
+        }
+        let replaces = old.map(|old| Revision::from_number(revision_of(old)));
+        let (store, kind) = (&self.store, &self.applications);
+        let written = match holding {
+            Some(own) => {
+                store
+                    .put_signed((own, kind, Writer::Composer), new, (replaces, None))
+                    .await
+            }
+            None => store.put((kind, Writer::Composer), new, replaces).await,
+        };
+        written.map(drop)
+    }
+
+    /// Says in an event why the sites do not get the newest objects.
+    async fn tell(&self, namespace: &str, application: &Value, why: &str) -> anyhow::Result<()> {
+        let (app, name) = (app_of(namespace), format!("{APP}.held-back"));
+        let key = records::object("events", namespace, &name);
+        let draft = EventDraft {
+            kind: "Warning",
+            reason: "HeldBack",
+            message: format!("the sites do not get the newest plain objects: {why}"),
+        };
+        let told = self.catalog.read(&key);
+        if told.is_some_and(|(event, _)| event["message"] == draft.message) {
+            return Ok(());
+        }
+        let uid = application["metadata"]["uid"].as_str();
+        let uid = uid.and_then(|uid| uid.parse().ok()).context("no UID")?;
+        let event = records::write(&kinds::event(&app, uid, &draft, &name));
+        self.propose(namespace, &[put(key, event, Expect::Any)])
+            .await
+    }
+
+    async fn propose(&self, namespace: &str, operations: &[Operation]) -> anyhow::Result<()> {
+        let group = self.catalog.group_of(&app_of(namespace));
+        for some in operations.chunks(DELETED_MAX) {
+            let command = some.to_vec();
+            self.catalog.propose(group, command).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Passes the annotation of optional kinds on to their objects. Sites never get a definition.
+fn mark_optional(catalog: &Catalog, entries: &[(String, Entry)], objects: &mut [Value]) {
+    let mut known = BTreeMap::new();
+    let is_optional = |kind: &String| {
+        custom::outline(catalog, kind).is_some_and(|one| one.annotation(OPTIONAL) == Some("true"))
+    };
+    for ((key, _), object) in entries.iter().zip(objects) {
+        if let Some(kind) = custom::kind_of_key(key)
+            && *known.entry(kind).or_insert_with_key(is_optional)
+        {
+            object["metadata"]["annotations"][OPTIONAL] = "true".into();
+        }
+    }
+}
+
+fn removal((key, entry): &(String, Entry)) -> Operation {
+    Operation::Delete {
+        key: key.clone(),
+        expect: Expect::Revision(entry.modified),
+    }
+}
+
+/// Deletes a plain object as a client would.
+fn deletion(stored: &(String, Entry), object: &Value) -> Result<Operation, ApiError> {
+    let hold = super::hold(object, &Value::Null)?;
+    if hold.finalizers.is_empty() && krake_kube_api::finalizers(object).is_empty() {
+        return Ok(removal(stored));
+    }
+    let marked = records::write(&marked(object, &hold, jiff::Timestamp::now()));
+    Ok(put(&stored.0, marked, Expect::Revision(stored.1.modified)))
+}

@@ -1,0 +1,396 @@
+//! Writes what sites report into the plain objects of the shards that this node leads.
+//! [`krake_plain::reflect`] decides what.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_consensus::{Batch, Expect, Operation, ProposeError};
+use krake_model::application::CopyState;
+use krake_model::decision::Outcome;
+use krake_model::phase::Phase;
+use krake_model::{AppKey, GroupId, NodeId, Revision, plain};
+use krake_node_catalog::catalog::{Catalog, put};
+use krake_node_catalog::clock::now;
+use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
+use krake_node_catalog::custom;
+use krake_node_catalog::frozen::{self, Stage};
+use krake_node_catalog::kinds::event;
+use krake_node_catalog::kinds::views::{self, Placement};
+use krake_node_catalog::records::{self, APPLICATIONS, CopyReport, ReportedState};
+use krake_owner::status::EventDraft;
+use krake_plain::reflect::{Changes, Namespace, SiteCopy, Standing, Warning, reflect};
+use krake_workload::custom::group_of;
+use krake_workload::needs::kind_of;
+use krake_workload::shipped::is_refused;
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+/// The pause after a namespace was written, so that the changes of a rollout share writes.
+const WRITE_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a reconciliation that has written nothing.
+const IDLE_PAUSE: Duration = Duration::from_millis(100);
+/// The most operations in one command.
+const OPERATIONS_MAX: usize = 100;
+/// A command takes no further object once it has this many bytes.
+const COMMAND_BYTES: usize = 512 * 1024;
+/// The most events that a namespace keeps about refusals, and about warnings.
+const EVENTS_MAX: usize = 16;
+/// Reports that wait for the owner.
+const REPORTS_MAX: usize = 64;
+
+/// The last report of each backend that has observed the objects of a namespace.
+type Reports = BTreeMap<(NodeId, String), Arc<CopyReport>>;
+
+/// The parts of an Application that say what its sites get, and which copies count.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Application {
+    metadata: views::Metadata,
+    spec: Value,
+    status: views::Status,
+}
+
+struct Reflector {
+    catalog: Catalog,
+    reports: Mutex<BTreeMap<String, Reports>>,
+    queue: Queue<String>,
+}
+
+/// Starts the reflector. It reads the reports of sites on their way to the owner, which gets them
+/// from the returned receiver.
+pub fn start(
+    catalog: Catalog,
+    mut reports: mpsc::Receiver<CopyReport>,
+) -> mpsc::Receiver<CopyReport> {
+    let reflector = Arc::new(Reflector {
+        catalog,
+        reports: Mutex::default(),
+        queue: Queue::default(),
+    });
+    let (owner, passed) = mpsc::channel(REPORTS_MAX);
+    let reader = Arc::clone(&reflector);
+    let tasks = &reflector.catalog.tasks;
+    tasks.spawn("reflect::follow_reports", async move {
+        while let Some(mut report) = reports.recv().await {
+            reader.take_report(&mut report);
+            if owner.send(report).await.is_err() {
+                return;
+            }
+        }
+    });
+    controller::start(&reflector.catalog, &reflector);
+    passed
+}
+
+impl Reflector {
+    fn group(&self, namespace: &str) -> GroupId {
+        self.catalog.group_of(&plain::app_of(namespace))
+    }
+
+    fn leads(&self, namespace: &str) -> bool {
+        self.catalog.leads(self.group(namespace))
+    }
+
+    /// Takes the objects out of a report. The owner does not need them.
+    fn take_report(&self, report: &mut CopyReport) {
+        let namespace = report.app.namespace.clone();
+        if report.app.name != plain::APP || report.transfer.is_some() || !self.leads(&namespace) {
+            return;
+        }
+        let objects = std::mem::take(&mut report.objects);
+        let mut all = self.reports.lock();
+        let own = all.entry(namespace.clone()).or_default();
+        let place = (report.node, report.backend.clone());
+        if matches!(report.state, ReportedState::Deleting | ReportedState::Gone) {
+            own.remove(&place);
+        } else if report.namespace.is_some() {
+            // Only a report with a namespace is an observation.
+            let report = report.clone();
+            own.insert(place, Arc::new(CopyReport { objects, ..report }));
+        }
+        drop(all);
+        self.queue.add(namespace);
+    }
+}
+
+impl Reconciler for Reflector {
+    type Key = String;
+    const NAME: &str = "reflector";
+    const PREFIXES: &[&str] = &[records::OBJECTS, APPLICATIONS];
+    const AT_ONCE: usize = 16;
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    fn resync(&self, groups: &[GroupId]) {
+        for group in groups.iter().filter(|group| self.catalog.leads(**group)) {
+            for (key, _) in self.catalog.list(*group, records::OBJECTS) {
+                self.queue.add(records::object_names(&key).0);
+            }
+        }
+    }
+
+    fn elected(&self, groups: &[GroupId]) {
+        self.reports
+            .lock()
+            .retain(|namespace, _| self.leads(namespace));
+        self.resync(groups);
+    }
+
+    fn changed(&self, batch: &Batch) {
+        let is_led = self.catalog.leads(batch.group);
+        for change in batch.changes.iter().filter(|_| is_led) {
+            let is_plain = change.key.starts_with(records::OBJECTS);
+            if is_plain || change.key.starts_with(APPLICATIONS) {
+                let (namespace, name) = records::object_names(&change.key);
+                if is_plain || name == plain::APP {
+                    self.queue.add(namespace);
+                }
+            }
+        }
+    }
+
+    async fn reconcile(&self, namespace: &String) -> anyhow::Result<Requeue> {
+        let stage = frozen::stage_of_objects(&self.catalog, namespace);
+        if !self.leads(namespace) || stage.is_some_and(|stage| stage != Stage::TakingOver) {
+            return Ok(Requeue::default());
+        }
+        let (app, group) = (plain::app_of(namespace), self.group(namespace));
+        let (mut objects, mut revisions) = (Vec::new(), BTreeMap::new());
+        let mut plurals = BTreeMap::new();
+        for plural in custom::plain_plurals(&self.catalog, group) {
+            let prefix = records::objects(&plural, namespace);
+            for (key, object, entry) in self.catalog.read_all(&prefix) {
+                plurals.extend(group_of(&object).map(|_| (kind_of(&object), plural.clone())));
+                revisions.insert(key, entry.modified);
+                objects.push(object);
+            }
+        }
+        let changes = self.changes(&app, &objects).map_err(anyhow::Error::msg)?;
+        let again = changes.again;
+        let operations = self.operations(&app, changes, &revisions, &plurals);
+        let rest = match operations.is_empty() {
+            true => IDLE_PAUSE,
+            false => WRITE_PAUSE,
+        };
+        let (catalog, mut failed) = (&self.catalog, None);
+        for (is_new, operations) in commands(operations) {
+            let command = operations;
+            // A full shard still takes a status, but no further objects.
+            let written = match is_new {
+                true if krake_node_catalog::shares::refusal(&self.catalog, group, namespace)
+                    .is_some() =>
+                {
+                    continue;
+                }
+                true => catalog.submit(group, command).await,
+                false => catalog.propose(group, command).await,
+            };
+            match written {
+                Ok(_) | Err(ProposeError::Full { .. }) => {}
+                Err(error @ ProposeError::Conflict { .. }) => failed = Some(error.into()),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        let after = again.map(|due| Duration::from_millis(due.millis_since(now())));
+        failed.map_or(Ok(Requeue { after, rest }), Err)
+    }
+}
+
+impl Reflector {
+    fn changes(&self, app: &AppKey, objects: &[Value]) -> Result<Changes, String> {
+        let found = self.catalog.find(&records::app_key(app).view())?;
+        if found.is_none() {
+            self.reports.lock().remove(&app.namespace);
+        }
+        let Application {
+            metadata,
+            spec,
+            status,
+        } = found.map(|(app, _)| app).unwrap_or_default();
+        let reports = self.reports.lock().get(&app.namespace).cloned();
+        let mut reports = reports.unwrap_or_default();
+        reports.retain(|_, report| metadata.uid == Some(report.uid));
+        let members = self.catalog.members();
+        let mut assignments = self.catalog.assignments(app)?;
+        assignments.retain(|(_, assign, _)| metadata.uid == Some(assign.uid));
+        let mut copies = Vec::new();
+        for (_, assign, entry) in &assignments {
+            let phase = Phase::of(assign);
+            for copy in &assign.copies {
+                let (site, backend) = (&copy.target.site, &copy.target.backend);
+                let member = members.iter().find(|member| member.site.name == *site);
+                let report = member.and_then(|one| reports.get(&(one.node, backend.clone())));
+                // The status follows the assignment with a delay, and may lack a new copy.
+                let mut shown = status.copies.iter();
+                let shown = shown.find(|shown| (&shown.site, &shown.backend) == (site, backend));
+                copies.push(SiteCopy {
+                    site,
+                    standing: Standing::of(&phase, copy),
+                    state: shown.map_or(CopyState::Pending, |shown| shown.state),
+                    objects: report.map(|report| &report.objects),
+                    has_newest: report.is_some_and(|report| report.epoch >= entry.epoch()),
+                });
+            }
+        }
+        let key = records::placement_key(app);
+        let placement = self.catalog.read(&key.view::<Placement>());
+        let decision = placement.and_then(|(placement, _)| placement.status.decision);
+        let failed = decision.filter(|decision| {
+            decision.outcome == Outcome::Unplaceable
+                && metadata.generation == Some(decision.generation)
+        });
+        let refused = objects
+            .iter()
+            .filter(|one| group_of(one).is_some() && is_refused(one));
+        let namespace = Namespace {
+            serving: &custom::serving(&self.catalog, &Vec::from_iter(refused.map(kind_of))),
+            unsuitable: &failed.map(|one| one.candidates).unwrap_or_default(),
+            objects,
+            manifests: krake_workload::list(&spec["source"], "manifests"),
+            copies: &copies,
+        };
+        Ok(reflect(namespace, now()))
+    }
+
+    /// `custom` has the plural of each custom kind among the objects.
+    fn operations(
+        &self,
+        app: &AppKey,
+        changes: Changes,
+        revisions: &BTreeMap<String, Revision>,
+        custom: &BTreeMap<String, String>,
+    ) -> Vec<Operation> {
+        let place = |object: &Value| {
+            let plural = match custom.get(&kind_of(object)) {
+                Some(plural) => plural,
+                None => plain::kind_named(object["kind"].as_str()?)?.plural,
+            };
+            let name = object["metadata"]["name"].as_str()?;
+            let key = records::object_key(plural, &app.namespace, name);
+            let read = revisions.get(&key).copied();
+            Some((key, read.map_or(Expect::Absent, Expect::Revision)))
+        };
+        let written = changes.written.into_iter().filter_map(|mut object| {
+            let (key, expect) = place(&object)?;
+            if object["metadata"].get("uid").is_none() {
+                object["metadata"]["uid"] = json!(uuid::Uuid::new_v4());
+                object["metadata"]["creationTimestamp"] = now().to_seconds_string().into();
+            }
+            Some(put(key, records::write(&object), expect))
+        });
+        let removed = changes.removed.iter().filter_map(place);
+        let removed = removed.map(|(key, expect)| Operation::Delete { key, expect });
+        let events = self.events(app, changes.refusals);
+        let events = events.into_iter().chain(self.warn(app, changes.warnings));
+        written.chain(removed).chain(events).collect()
+    }
+
+    /// Keeps one event for each warning, as long as it holds.
+    fn warn(&self, app: &AppKey, warnings: Vec<Warning>) -> Vec<Operation> {
+        let (mut operations, expect) = (Vec::new(), Expect::Any);
+        let begin = format!("{}.warning-", app.name);
+        let key = |name: &str| records::object_key("events", &app.namespace, name);
+        let known = self
+            .catalog
+            .read_all(&records::object("events", &app.namespace, &begin).as_prefix());
+        let known = known.into_iter().map(|(key, event, _)| (key, event));
+        let mut known: BTreeMap<String, Value> = known.collect();
+        for one in warnings.into_iter().take(EVENTS_MAX) {
+            let uid = one.object["metadata"]["uid"].as_str().unwrap_or_default();
+            let name = format!("{begin}{}", uid.replace('-', ""));
+            let told = known.remove(&key(&name));
+            if told.is_none_or(|told| told["message"] != one.message) {
+                let event = event_about(app, &one.object, (one.reason, one.message), &name);
+                operations.extend(event.map(|new| put(key(&name), records::write(&new), expect)));
+            }
+        }
+        operations.extend(
+            known
+                .into_keys()
+                .map(|key| Operation::Delete { key, expect }),
+        );
+        operations
+    }
+
+    /// Writes an event for each refusal, and deletes the oldest ones.
+    fn events(&self, app: &AppKey, refusals: Vec<(Value, String)>) -> Vec<Operation> {
+        let (mut operations, expect) = (Vec::new(), Expect::Any);
+        let begin = format!("{}.refused-", app.name);
+        let key = |name: &str| records::object_key("events", &app.namespace, name);
+        for (object, message) in refusals.into_iter().take(EVENTS_MAX) {
+            let name = format!("{begin}{}", uuid::Uuid::new_v4().simple());
+            let event = event_about(app, &object, ("Refused", message), &name);
+            operations.extend(event.map(|new| put(key(&name), records::write(&new), expect)));
+        }
+        if !operations.is_empty() {
+            let group = self.catalog.group_of(app);
+            let mut known = self.catalog.list(group, &key(&begin));
+            known.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.created));
+            let oldest = known.into_iter().skip(EVENTS_MAX - operations.len());
+            operations.extend(oldest.map(|(key, _)| Operation::Delete { key, expect }));
+        }
+        operations
+    }
+}
+
+/// A Warning event about a plain object.
+fn event_about(
+    app: &AppKey,
+    object: &Value,
+    (reason, message): (&'static str, String),
+    name: &str,
+) -> Option<Value> {
+    let uid = object["metadata"]["uid"].as_str()?.parse().ok()?;
+    let draft = EventDraft {
+        kind: "Warning",
+        reason,
+        message,
+    };
+    let mut event = event(app, uid, &draft, name);
+    let about = &mut event["involvedObject"];
+    about["apiVersion"] = object["apiVersion"].clone();
+    about["kind"] = object["kind"].clone();
+    about["name"] = object["metadata"]["name"].clone();
+    Some(event)
+}
+
+/// Splits operations into commands, and says of each whether it creates objects.
+fn commands(operations: Vec<Operation>) -> Vec<(bool, Vec<Operation>)> {
+    let creates = |one: &Operation| {
+        matches!(
+            one,
+            Operation::Put {
+                expect: Expect::Absent,
+                ..
+            }
+        )
+    };
+    let (new, others): (Vec<_>, Vec<_>) = operations.into_iter().partition(creates);
+    let (mut commands, mut bytes) = (Vec::<(bool, Vec<Operation>)>::new(), 0);
+    for operation in new.into_iter().chain(others) {
+        let size = match &operation {
+            Operation::Put { value, .. } => value.len(),
+            _ => 0,
+        };
+        match commands.last_mut() {
+            Some((is_new, last))
+                if *is_new == creates(&operation)
+                    && last.len() < OPERATIONS_MAX
+                    && bytes < COMMAND_BYTES =>
+            {
+                last.push(operation);
+                bytes += size;
+            }
+            _ => {
+                commands.push((creates(&operation), vec![operation]));
+                bytes = size;
+            }
+        }
+    }
+    commands
+}

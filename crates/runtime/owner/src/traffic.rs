@@ -1,0 +1,233 @@
+//! Keeps this node's directory of applications and gateways in line with its replica of the
+//! catalog.
+
+mod claims;
+mod reading;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use krake_consensus::{Batch, Change};
+use krake_model::{AppKey, GroupId};
+use krake_node_catalog::controller::{self, ALL, Queue, Reconciler, Requeue};
+use krake_node_catalog::records::{self, APPLICATIONS, ASSIGN, WHOLES};
+use krake_node_catalog::sealed::Holding;
+use krake_node_federation::federation::Federation;
+use krake_seal::signed::Purpose;
+use krake_traffic::routes::Sealed;
+use krake_traffic::{Directory, Gateway};
+use parking_lot::Mutex;
+
+use self::reading::read;
+use crate::controller::Owner;
+
+/// The shortest pause between two updates, in which further changes gather.
+const PAUSE: Duration = Duration::from_millis(20);
+/// The pause is at least this many times as long as the update took.
+const DUTY: u32 = 5;
+
+struct Router {
+    federation: Federation,
+    owner: Owner,
+    queue: Queue<&'static str>,
+    changed: Mutex<Changed>,
+    /// `None` before the first update, and after one has panicked. Everything is read again then.
+    directory: Mutex<Option<Directory>>,
+}
+
+/// Starts the tasks, which run until the process ends.
+pub fn start(federation: &Federation, owner: &Owner) {
+    let router = Router {
+        federation: federation.clone(),
+        owner: owner.clone(),
+        queue: Queue::default(),
+        changed: Mutex::default(),
+        directory: Mutex::default(),
+    };
+    controller::start(&federation.catalog, &Arc::new(router));
+    let tasks = &federation.catalog.tasks;
+    tasks.spawn("traffic::claims", claims::keep(federation.clone()));
+}
+
+/// What has to be read again.
+#[derive(Default)]
+struct Changed {
+    all: bool,
+    meta: bool,
+    apps: BTreeSet<AppKey>,
+}
+
+/// The gateways that the holders of each sealed namespace have signed for it.
+fn trusted(federation: &Federation) -> Sealed {
+    let all = federation.seals.all();
+    if all.is_empty() {
+        return Sealed::new();
+    }
+    let mut gateways = federation.gateways();
+    gateways.retain(|name, (target, Gateway { announcement, .. })| {
+        let signature = announcement.signature.as_deref().unwrap_or_default();
+        let statement = announcement.statement(name);
+        let is_signed = Purpose::Gateway.verifies(&target.node, &statement, signature);
+        for holding in all.iter().filter(|_| !is_signed) {
+            if announcement.sealed.contains(&holding.namespace) {
+                holding.report(format_args!(
+                    "the gateway {name}, which its node has not signed. A node signs only a gateway that uses its socket"
+                ));
+            }
+        }
+        is_signed
+    });
+    let of = |holding: &Arc<Holding>| {
+        let (held, namespace) = (holding.held(), &holding.namespace);
+        let own = gateways.iter().filter(|(_, (target, one))| {
+            held.seal.has(&target.node) && one.announcement.sealed.contains(namespace)
+        });
+        let own = own.map(|(name, (_, one))| (name.clone(), one.announcement.key.clone()));
+        (namespace.clone(), own.collect())
+    };
+    all.iter().map(of).collect()
+}
+
+/// Reads what has changed. Returns the namespaces whose reach may be another one, or `None` if the
+/// directory is the same.
+fn update(
+    federation: &Federation,
+    directory: &mut Directory,
+    mut changed: Changed,
+) -> Option<BTreeSet<String>> {
+    let (catalog, mut is_new) = (&federation.catalog, changed.all);
+    if changed.all {
+        changed.apps.extend(directory.apps().map(|(key, _)| key));
+        for group in catalog.shard_groups() {
+            changed.apps.extend(
+                catalog
+                    .list(group, APPLICATIONS)
+                    .iter()
+                    .filter_map(|(key, _)| records::app_of_key(key)),
+            );
+        }
+    }
+    if changed.all || changed.meta {
+        let gateways = federation
+            .gateways()
+            .into_iter()
+            .map(|(name, (_, gateway))| (name, gateway));
+        let claims = catalog.read_all(&records::claims()).into_iter();
+        let claims =
+            claims.map(|(key, holder, _)| (key[records::CLAIMS.len()..].to_owned(), holder));
+        let (gateways, claims): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            (gateways.collect(), claims.collect());
+        is_new |= (&gateways, &claims) != (&*directory.gateways, &*directory.claims);
+        (directory.gateways, directory.claims) = (Arc::new(gateways), Arc::new(claims));
+        let real_names = federation.real_names();
+        is_new |= real_names != *directory.real_names;
+        directory.real_names = Arc::new(real_names);
+        let sealed = trusted(federation);
+        // What was read before a namespace was sealed is not signed.
+        let is_fresh = |ns: &String| sealed.contains_key(ns) && !directory.sealed.contains_key(ns);
+        let unsigned = directory
+            .apps()
+            .map(|(key, _)| key)
+            .filter(|key| is_fresh(&key.namespace));
+        for key in Vec::from_iter(unsigned) {
+            directory.set(&key, None);
+            changed.apps.insert(key);
+        }
+        is_new |= sealed != *directory.sealed;
+        directory.sealed = Arc::new(sealed);
+    }
+    let (mut namespaces, mut partners) = (BTreeSet::new(), BTreeSet::new());
+    for key in changed.apps {
+        let known = directory.get(&key).cloned();
+        let app = federation.application(&key, |one| read(federation, &key, one, known.as_deref()));
+        if directory.set(&key, app) {
+            partners.extend(known.iter().flat_map(|known| known.partners()).cloned());
+            namespaces.insert(key.namespace);
+        }
+    }
+    partners.extend(namespaces.iter().flat_map(|one| directory.partners(one)));
+    namespaces.append(&mut partners);
+    if is_new {
+        namespaces.extend(directory.apps().map(|(key, _)| key.namespace));
+    }
+    (is_new || !namespaces.is_empty()).then_some(namespaces)
+}
+
+/// Works out the reach of a namespace's applications. Returns those for which it has changed.
+fn appraise(federation: &Federation, directory: &Directory, namespace: &str) -> Vec<AppKey> {
+    let now = directory.reaches(namespace);
+    let mut reaches = federation.traffic.reaches.lock();
+    let before = reaches.remove(namespace).unwrap_or_default();
+    let changed = now
+        .iter()
+        .filter(|(name, reach)| before.get(*name) != Some(reach));
+    let changed = changed
+        .map(|(name, _)| AppKey::new(namespace, name))
+        .collect();
+    if !now.is_empty() {
+        reaches.insert(namespace.to_owned(), now);
+    }
+    changed
+}
+
+impl Reconciler for Router {
+    type Key = &'static str;
+    const NAME: &str = "traffic";
+    const PREFIXES: &[&str] = &[
+        APPLICATIONS,
+        ASSIGN,
+        WHOLES,
+        records::GATEWAYS,
+        records::CLAIMS,
+        "sites/",
+    ];
+
+    fn queue(&self) -> &Queue<Self::Key> {
+        &self.queue
+    }
+
+    fn resync(&self, _: &[GroupId]) {
+        self.changed.lock().all = true;
+        self.queue.add(ALL);
+    }
+
+    fn changed(&self, batch: &Batch) {
+        let mut changed = self.changed.lock();
+        changed.meta |= batch.group == GroupId::META;
+        for Change { key, .. } in &*batch.changes {
+            if [APPLICATIONS, ASSIGN, WHOLES]
+                .iter()
+                .any(|one| key.starts_with(one))
+            {
+                changed.apps.extend(records::app_of_key(key));
+            }
+        }
+        self.queue.add(ALL);
+    }
+
+    async fn triggers(&self) {
+        self.federation.seals.on_changes(|| self.resync(&[])).await;
+    }
+
+    async fn reconcile(&self, _: &Self::Key) -> anyhow::Result<Requeue> {
+        let (federation, begun) = (&self.federation, Instant::now());
+        let mut changed = std::mem::take(&mut *self.changed.lock());
+        let known = self.directory.lock().take();
+        changed.all |= known.is_none();
+        let mut directory = known.unwrap_or_default();
+        if let Some(namespaces) = update(federation, &mut directory, changed) {
+            let shared = &federation.traffic.directory;
+            shared.send_replace(Some(directory.clone()));
+            let apps = namespaces
+                .iter()
+                .flat_map(|namespace| appraise(federation, &directory, namespace));
+            self.owner.enqueue(apps.filter(|app| self.owner.owns(app)));
+        }
+        *self.directory.lock() = Some(directory);
+        Ok(Requeue {
+            after: None,
+            rest: PAUSE.max(begun.elapsed() * DUTY),
+        })
+    }
+}

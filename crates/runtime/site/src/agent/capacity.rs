@@ -1,0 +1,496 @@
+//! The capacity of the backends, and its reservations for owners.
+
+mod apart;
+mod exchange;
+pub(super) mod probe;
+mod usage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_agent::machine::Machine;
+use krake_agent::reservations::{Room, UNLIMITED, shown};
+use krake_driver::{BackendError, Code, Inventory, Observed, Workload};
+use krake_model::application::Assignment;
+use krake_model::jobs::{JobState, JobStatus};
+use krake_model::{AppKey, AppUid, Epoch, Resources};
+use krake_node_catalog::clock::now;
+use krake_node_catalog::records::ReportedState;
+use krake_node_federation::federation::NOT_ASKED;
+use krake_node_federation::rpc::{Reply, Reserve};
+use krake_placement::trade::Terms;
+use krake_workload::jobs::JOB;
+use krake_workload::needs::{kind_of, needs_of};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{debug, warn};
+
+use self::exchange::Asking;
+use self::probe::until_inventory_is_due;
+use super::SiteBackend;
+use super::assignments::Assignments;
+use super::context::{Context, part, workload_of};
+use super::holder::Holder;
+use super::outbox::Outbox;
+use crate::proven::has_run_with_its_rights;
+
+/// How long after an apply its reservation lasts at most. By then its pods exist and count as used
+/// capacity, even if they never become ready.
+pub(super) const COUNTED_WITHIN_MS: i64 = 30_000;
+/// How long before its first failure a backend may have fallen silent. An inventory that fails
+/// after a longer time was held up in this node, for example by a pause of its machine.
+const UNNOTICED_MAX: Duration = Duration::from_secs(12);
+/// The least time between two calls that tidy a backend. Inventories may be read more often.
+const TIDY_PAUSE: Duration = Duration::from_secs(4);
+/// How long a ready copy keeps its reservation while the driver is not sure that it counts all
+/// pods. An autoscaler may want fewer than the manifests describe.
+const UNSURE_MAX: Duration = Duration::from_secs(4);
+
+part! {
+    /// The capacity that this site offers and reserves.
+    pub struct Capacity {
+        uses { context: Context, outbox: Outbox, holder: Holder, assignments: Assignments }
+        settings {
+            limit: Resources,
+            reservation_ttl: Duration,
+        }
+        state {
+            apart: Mutex<apart::Apart>,
+            /// Counts changes of capacity, health or API kinds.
+            changed: watch::Sender<u64>,
+        }
+    }
+}
+
+impl Capacity {
+    /// Waits until every backend has answered or failed to. Returns after `patience` at the latest.
+    pub async fn has_asked(&self, patience: Duration) {
+        let mut changes = self.changes();
+        let is_asked = |backend: &Arc<SiteBackend>| match &*backend.inventory.lock() {
+            Ok(_) => true,
+            Err(why) => why != NOT_ASKED,
+        };
+        let all = async {
+            while !self.context.backends.iter().all(is_asked) && changes.changed().await.is_ok() {}
+        };
+        let _ = tokio::time::timeout(patience, all).await;
+    }
+
+    /// Notifies about changes of capacity, health or API kinds.
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.changed.subscribe()
+    }
+
+    /// The inventory of each backend that answers.
+    pub fn served(&self) -> BTreeMap<String, Inventory> {
+        let backends = self.context.backends.iter();
+        backends
+            .filter_map(|one| Some((one.name.clone(), one.inventory.lock().clone().ok()?)))
+            .collect()
+    }
+
+    /// The capacity of a backend within the operator's limit: total, free without reservations, and
+    /// reserved.
+    pub fn offer(
+        &self,
+        backend: &SiteBackend,
+    ) -> Result<(Resources, Resources, Resources), String> {
+        let inventory = backend.inventory.lock().clone()?;
+        let room = self.room(backend, inventory.free);
+        let table = backend.reservations.lock();
+        let (held, left) = (table.held(), table.left_of_limit(&room, &[]));
+        Ok((
+            minimum(&inventory.total, &room.limit),
+            minimum(&room.free.saturating_sub(&held), &left),
+            held,
+        ))
+    }
+
+    pub(super) fn room(&self, backend: &SiteBackend, free: Resources) -> Room {
+        Room {
+            free,
+            limit: self.limit,
+            taken: backend.own.lock().clone(),
+        }
+    }
+
+    /// What each of the federation's applications needs in a backend.
+    fn own_shares(&self, backend: &str) -> BTreeMap<AppUid, Resources> {
+        let assigned = self.context.ledger.at(backend).into_iter();
+        assigned
+            .map(|assignment| (assignment.uid, self.share(&assignment)))
+            .collect()
+    }
+
+    /// The manifests of an application without its Jobs, if these have ended.
+    pub(super) fn running_manifests(&self, assignment: &Assignment) -> Vec<Value> {
+        let key = (assignment.uid, assignment.backend.clone());
+        let state = self.outbox.last(&key, |one| one.state);
+        let has_ended = state == Some(ReportedState::Ready);
+        // A copy is ready while a Job waits or runs that may wait.
+        let mut open = self.outbox.reported_jobs(&key);
+        open.retain(|job| job.state != JobState::Ended);
+        let runs = |manifest: &&Value| {
+            let is_open = |job: &JobStatus| manifest["metadata"]["name"] == job.name;
+            !has_ended || kind_of(manifest) != JOB || open.iter().any(is_open)
+        };
+        assignment.manifests.iter().filter(runs).cloned().collect()
+    }
+
+    /// What an application needs, by its manifests and reports. Jobs that have ended need nothing.
+    pub(super) fn share(&self, assignment: &Assignment) -> Resources {
+        let key = (assignment.uid, assignment.backend.clone());
+        let pods = self.outbox.last(&key, |one| one.wanted);
+        let needs = needs_of(&self.running_manifests(assignment));
+        needs.map_or(Resources::ZERO, |needs| {
+            needs.with_pods(pods.map_or(0, u64::from))
+        })
+    }
+
+    /// The room that an application's own pods take now. They make way for a new version.
+    fn room_of(&self, uid: AppUid, backend: &SiteBackend) -> Resources {
+        let key = (uid, backend.name.clone());
+        let is_ready = self.outbox.last(&key, |one| one.state) == Some(ReportedState::Ready);
+        let assigned = self.context.ledger.get(&uid).filter(|_| is_ready);
+        assigned.map_or(Resources::ZERO, |assigned| self.share(&assigned))
+    }
+
+    /// Answers an owner that asks for capacity on these terms.
+    pub async fn bid(&self, request: Reserve, terms: Terms) -> Reply {
+        self.answer(request, terms, true).await
+    }
+
+    /// Answers as [`Agent::bid`] does, and reserves nothing.
+    pub async fn ask_room(&self, request: Reserve) -> Reply {
+        self.answer(request, Terms::default(), false).await
+    }
+
+    async fn answer(&self, request: Reserve, terms: Terms, is_kept: bool) -> Reply {
+        match self.try_reserve(request, terms, is_kept).await {
+            Ok(reply) => reply,
+            Err(error) => match error.code {
+                Code::Forbidden | Code::Unsupported => Reply::Forbidden {
+                    reason: error.message,
+                },
+                _ => Reply::Refused {
+                    reason: error.message,
+                },
+            },
+        }
+    }
+
+    /// Why this site takes no new copy of the application now.
+    fn closed(&self, app: &AppKey, uid: AppUid) -> Option<&'static str> {
+        let federation = &self.context.federation;
+        let catalog = &federation.catalog;
+        if federation.is_leaving() {
+            Some("this site is leaving the federation")
+        } else if federation.is_draining() {
+            Some("this site is being drained")
+        } else if catalog.is_read_only() {
+            Some("the disk of this site's node is full or does not answer")
+        } else if catalog.has_failed(federation.catalog.group_of(app)) {
+            Some("a replica failed at this site's node, so the node would not see the assignment")
+        } else if self.assignments.has_leftover(app, uid) {
+            Some("this site is still removing an earlier copy")
+        } else {
+            None
+        }
+    }
+
+    /// Whether an application never runs at two sites, by its newest spec.
+    fn is_exclusive(&self, app: &AppKey) -> bool {
+        self.context.federation.application(app, |stored| {
+            let object = stored.application().ok().flatten();
+            object.is_some_and(|object| object["spec"]["failover"]["mode"] == "exclusive")
+        })
+    }
+
+    /// Checks that a backend would take this generation of an application, if it had room.
+    async fn admit(
+        &self,
+        backend: &SiteBackend,
+        workload: &Workload,
+        terms: Terms,
+        generation: i64,
+    ) -> Result<(), BackendError> {
+        let driver = &backend.driver;
+        if workload.exclusive.is_some() && !driver.capabilities().leases {
+            return Err(driver.lacks("leases, which `failover.mode: exclusive` needs"));
+        }
+        let federation = &self.context.federation;
+        if !terms.is_voluntary && has_run_with_its_rights(federation, workload, generation) {
+            driver.admit_failover(workload).await
+        } else {
+            driver.admit(workload).await
+        }
+    }
+
+    async fn try_reserve(
+        &self,
+        request: Reserve,
+        terms: Terms,
+        is_kept: bool,
+    ) -> Result<Reply, BackendError> {
+        let refused = |reason: String| BackendError::new(Code::Busy, reason);
+        let mut backends = self.context.backends.iter();
+        let backend = backends.find(|backend| backend.name == request.backend);
+        let backend = backend
+            .ok_or_else(|| refused(format!("this site has no backend `{}`", request.backend)))?;
+        let app = AppKey::new(request.app.0, request.app.1);
+        if let Some(why) = self.closed(&app, request.uid) {
+            return Err(refused(why.to_owned()));
+        }
+        let has_to_wait = || {
+            let is_known = backend.reservations.lock().has(&request.uid);
+            let is_new = terms.is_voluntary && !terms.is_agreed && !is_known;
+            is_new && !backend.market.lock().may_come(now())
+        };
+        // Thousands may wait for their turn, and the driver's checks are requests to the cluster.
+        if has_to_wait() {
+            return Ok(Reply::Later);
+        }
+        let components: Vec<Value> = serde_json::from_slice(&request.manifests)
+            .map_err(|_| refused("the manifests cannot be read".to_owned()))?;
+        let described = needs_of(&components).unwrap_or_default().resources;
+        let workload = Arc::new(Workload {
+            uid: request.uid,
+            exclusive: self.is_exclusive(&app).then_some(0),
+            components: self.holder.for_trial(&app, components)?,
+            app,
+            epoch: Epoch::default(),
+            has_started: false,
+            pause_token: None,
+            is_copied: false,
+            holds_jobs: false,
+            holds_runs: false,
+        });
+        self.admit(backend, &workload, terms, request.generation)
+            .await?;
+        let silent = |reason| refused(format!("its cluster does not answer: {reason}"));
+        let inventory = backend.inventory.lock().clone().map_err(silent)?;
+        let _promising = backend.promising.lock().await;
+        self.keep_apart(&workload.app).map_err(refused)?;
+        let (promised, is_known) = {
+            let mut table = backend.reservations.lock();
+            table.expire(now());
+            let is_known = table.has(&request.uid);
+            (table.workloads_beside(request.uid), is_known)
+        };
+        if terms.is_agreed && !is_known {
+            return Err(refused("the promise of room has ended".to_owned()));
+        }
+        // Others may have come during the checks.
+        if has_to_wait() {
+            return Ok(Reply::Later);
+        }
+        let is_bid = terms.is_voluntary && !is_known && terms.budget.is_some();
+        let pods = inventory.total.pods.saturating_sub(inventory.free.pods);
+        if is_bid && !backend.market.lock().takes_bid(pods, now()) {
+            return Err(refused(
+                "too many applications bid for room here".to_owned(),
+            ));
+        }
+        let asking = Asking {
+            backend,
+            workload: &workload,
+            needs: request.needs,
+            promised: &promised,
+        };
+        let leavers = self.find_room(asking, terms).await?;
+        if !leavers.is_empty() {
+            let until = self.wait_for(backend, &leavers, terms, now());
+            let mut table = backend.reservations.lock();
+            let waits = table.wait(
+                workload,
+                request.term,
+                request.needs,
+                leavers.clone(),
+                until,
+            );
+            waits.map_err(|error| refused(error.to_string()))?;
+            if terms.is_agreed && table.agree(&request.uid) {
+                backend.market.lock().comes(now());
+            }
+            return Ok(Reply::IfTheseLeave(leavers));
+        }
+        // The driver has looked at the pods that the manifests describe. An autoscaler may have
+        // made more of them.
+        let is_checked = request.needs.fits(&described);
+        let free = if is_checked {
+            UNLIMITED
+        } else {
+            let own = self.room_of(request.uid, backend);
+            inventory.free.saturating_add(&own)
+        };
+        let room = self.room(backend, free);
+        let deadline = now().plus_millis(self.reservation_ttl.as_millis() as i64);
+        let mut table = backend.reservations.lock();
+        let mut trial = (!is_kept).then(|| table.clone());
+        let table = trial.as_mut().unwrap_or(&mut table);
+        let reserved = table.reserve(workload, request.term, request.needs, &room, deadline);
+        reserved.map_err(|error| refused(error.to_string()))?;
+        if terms.is_voluntary && !is_known {
+            backend.market.lock().comes(now());
+        }
+        Ok(Reply::Reserved)
+    }
+
+    /// Checks that the operator's limit leaves enough for a new version of an application that runs
+    /// here, and keeps that room for it.
+    pub(super) fn may_grow(
+        &self,
+        backend: &SiteBackend,
+        next: &Assignment,
+        observed: &Observed,
+    ) -> Result<(), String> {
+        if self.limit == UNLIMITED {
+            return Ok(());
+        }
+        let before = self.context.ledger.get(&next.uid);
+        let before = before.filter(|before| {
+            !before.delete && before.backend == next.backend && before.epoch < next.epoch
+        });
+        let Some(before) = before else {
+            return Ok(());
+        };
+        let needs = |assignment: &Assignment| {
+            let needs = needs_of(&assignment.manifests).unwrap_or_default();
+            needs.with_pods(u64::from(observed.wanted))
+        };
+        let (before, after) = (needs(&before), needs(next));
+        let growth = after.saturating_sub(&before);
+        if growth == Resources::ZERO {
+            return Ok(());
+        }
+        let room = self.room(backend, UNLIMITED);
+        let mut table = backend.reservations.lock();
+        let left = table.left_of_limit(&room, &[next.uid]);
+        // The limit may have been lowered below what runs. Only what grows is held against it.
+        if !growth.fits(&left.saturating_sub(&before)) {
+            return Err(format!(
+                "the old version keeps running, because the limit that the site's operator has set leaves the new one only {}",
+                shown(&left)
+            ));
+        }
+        table.assigned(Arc::new(workload_of(next)), after);
+        table.applied(&next.uid, now().plus_millis(COUNTED_WITHIN_MS));
+        Ok(())
+    }
+
+    /// Whether an owner after the one of `term` has placed the application at other sites.
+    pub(super) fn is_overtaken(&self, workload: &Workload, term: u64) -> bool {
+        let federation = &self.context.federation;
+        let group = federation.catalog.group_of(&workload.app);
+        let status = federation.catalog.status();
+        let newest = status.borrow().get(&group).map_or(0, |group| group.term);
+        if newest <= term {
+            return false;
+        }
+        let assigned = federation
+            .catalog
+            .assignments(&workload.app)
+            .unwrap_or_default();
+        let mut targets = assigned.iter().flat_map(|(_, assign, _)| assign.targets());
+        assigned.iter().any(|(.., entry)| entry.epoch().term > term)
+            && targets.all(|target| target.node != federation.own)
+    }
+
+    /// The ready copies whose pods the next inventory will count.
+    pub(super) async fn counted(&self, backend: &SiteBackend) -> BTreeSet<AppUid> {
+        let settled = backend.settled.lock().clone();
+        let mut counted = BTreeSet::new();
+        for (uid, since) in settled {
+            let workload = backend.reservations.lock().workload(&uid);
+            let is_counted = match workload.filter(|_| since.elapsed() < UNSURE_MAX) {
+                Some(workload) => backend.driver.is_accounted(&workload).await,
+                None => true,
+            };
+            if is_counted {
+                counted.insert(uid);
+            }
+        }
+        counted
+    }
+
+    pub(super) async fn follow_inventory(self: Arc<Self>, backend: Arc<SiteBackend>) {
+        let mut begun = None;
+        let mut last = None;
+        let mut tidied: Option<Instant> = None;
+        loop {
+            let asked = match last {
+                Some(last) => until_inventory_is_due(&backend, last).await,
+                None => Instant::now(),
+            };
+            last = Some(Instant::now());
+            let counted = self.counted(&backend).await;
+            let read = backend.driver.inventory().await;
+            if self.limit != UNLIMITED {
+                *backend.own.lock() = self.own_shares(&backend.name);
+            }
+            let healthy = read.is_ok();
+            {
+                let mut since = backend.silent_since.lock();
+                let asked = asked + asked.elapsed().saturating_sub(UNNOTICED_MAX);
+                *since = (!healthy).then(|| since.unwrap_or(asked));
+            }
+            let now_begun = read.as_ref().ok().map(|inventory| inventory.begun);
+            let news = {
+                let mut known = backend.inventory.lock();
+                let read = read.map_err(|error| error.message);
+                let news = *known != read;
+                if let (true, Err(error)) = (news, &read) {
+                    warn!(backend = backend.name, %error, "the site's backend does not answer; nothing new is run there until it does");
+                }
+                *known = read;
+                news
+            };
+            if healthy {
+                let mut table = backend.reservations.lock();
+                table.expire(now());
+                for uid in &counted {
+                    table.release(uid);
+                }
+                table.drop_overtaken(|workload, term| self.is_overtaken(workload, term));
+                drop(table);
+                let settled = &mut backend.settled.lock();
+                settled.retain(|key, _| !counted.contains(key));
+            }
+            if news {
+                self.changed.send_modify(|number| *number += 1);
+            }
+            if healthy && begun != now_begun {
+                let is_renewed = begun.is_some();
+                begun = now_begun;
+                if is_renewed {
+                    backend
+                        .machines
+                        .lock()
+                        .values_mut()
+                        .for_each(Machine::restart);
+                }
+                self.assignments.find_orphans(&backend).await;
+                if is_renewed {
+                    self.context.queue.extend(self.assignments.all_apps());
+                }
+            }
+            if healthy && tidied.is_none_or(|at| at.elapsed() >= TIDY_PAUSE) {
+                tidied = last;
+                if let Err(error) = backend.driver.collect_garbage().await {
+                    debug!(backend = backend.name, %error, "not tidied");
+                }
+            }
+        }
+    }
+}
+
+fn minimum(a: &Resources, b: &Resources) -> Resources {
+    Resources {
+        cpu_millis: a.cpu_millis.min(b.cpu_millis),
+        memory_bytes: a.memory_bytes.min(b.memory_bytes),
+        pods: a.pods.min(b.pods),
+    }
+}

@@ -1,0 +1,89 @@
+//! What all parts of the agent share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use krake_agent::reports::Reports;
+use krake_driver::Workload;
+use krake_model::AppKey;
+use krake_model::application::Assignment;
+use krake_node_catalog::controller::Queue;
+use krake_node_federation::federation::Federation;
+
+use super::SiteBackend;
+use crate::ledger::Ledger;
+
+/// How often a caller checks whether an application is still being reconciled.
+const IDLE_PAUSE: Duration = Duration::from_millis(50);
+
+/// Declares a part of the agent with its constructor: the parts that it uses, its settings, and its
+/// state. That state is lost with the process, and rebuilt from catalog, ledger and backends.
+macro_rules! part {
+    ($(#[$doc:meta])* $public:vis struct $name:ident {
+        uses { $($used:ident: $part:ty),* $(,)? }
+        $(settings { $($(#[$about:meta])* $setting:ident: $value:ty,)* })?
+        $(state { $($(#[$what:meta])* $seen:vis $field:ident: $kind:ty,)* })?
+    }) => {
+        $(#[$doc])*
+        $public struct $name {
+            $($used: Arc<$part>,)*
+            $($($(#[$about])* $setting: $value,)*)?
+            $($($(#[$what])* $seen $field: $kind,)*)?
+        }
+
+        impl $name {
+            #[allow(clippy::too_many_arguments, reason = "each has a type of its own")]
+            pub(super) fn new($($used: &Arc<$part>,)* $($($setting: $value,)*)?) -> Arc<Self> {
+                Arc::new(Self {
+                    $($used: Arc::clone($used),)*
+                    $($($setting,)*)?
+                    $($($field: Default::default(),)*)?
+                })
+            }
+        }
+    };
+}
+pub(super) use part;
+
+pub(super) struct Context {
+    pub(super) federation: Federation,
+    pub(super) backends: Vec<Arc<SiteBackend>>,
+    pub(super) ledger: Arc<Ledger>,
+    /// The applications to reconcile.
+    pub(super) queue: Queue<AppKey>,
+}
+
+impl Context {
+    pub(super) fn backend(&self, name: &str) -> Option<&Arc<SiteBackend>> {
+        self.backends.iter().find(|backend| backend.name == name)
+    }
+
+    pub(super) fn reports<'a>(&self, assignment: &'a Assignment) -> Reports<'a> {
+        Reports {
+            node: self.federation.own,
+            assignment,
+        }
+    }
+
+    /// Waits until no such application is being reconciled.
+    pub(super) async fn until_idle(&self, is_meant: impl Fn(&AppKey) -> bool + Copy) {
+        while self.queue.is_busy(is_meant) {
+            tokio::time::sleep(IDLE_PAUSE).await;
+        }
+    }
+}
+
+pub(super) fn workload_of(assignment: &Assignment) -> Workload {
+    Workload {
+        uid: assignment.uid,
+        app: assignment.app.clone(),
+        epoch: assignment.epoch,
+        components: assignment.manifests.clone(),
+        exclusive: None,
+        has_started: assignment.cluster.is_some(),
+        pause_token: None,
+        is_copied: false,
+        holds_jobs: false,
+        holds_runs: false,
+    }
+}

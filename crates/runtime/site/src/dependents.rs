@@ -1,0 +1,55 @@
+//! The dependents of all sites, in one place: the pods, Jobs and claims that controllers create.
+//!
+//! The catalog has only the objects that users have created. When a user asks, this node collects
+//! the others of the namespace from its sites, and mirrors both in memory, where lists and watches
+//! find them.
+
+mod mirror;
+mod names;
+mod sites;
+mod watching;
+
+use std::sync::Arc;
+
+use krake_driver::DependentKind;
+use krake_node_federation::federation::Federation;
+
+use crate::pods::SitePods;
+
+pub use self::mirror::{FIRST_REVISION, Mirror};
+pub use self::names::Origin;
+pub use self::sites::Sites;
+
+/// The mirrors of one node.
+#[derive(Debug)]
+pub struct Dependents {
+    /// The way to the sites.
+    pub sites: Arc<Sites>,
+    mirrors: Vec<Arc<Mirror>>,
+}
+
+impl Dependents {
+    /// Makes empty mirrors. `own` serves the dependents of this node's site.
+    pub fn new(federation: Federation, own: SitePods) -> Self {
+        let sites = Arc::new(Sites::new(federation, own));
+        let mirror = |of| Mirror::new(of, Arc::clone(&sites)).map(Arc::new);
+        let mirrors = DependentKind::ALL.into_iter().filter_map(mirror).collect();
+        Self { sites, mirrors }
+    }
+
+    /// The mirror of a resource, if it has one.
+    pub fn mirror(&self, group: &str, plural: &str) -> Option<&Arc<Mirror>> {
+        let mut mirrors = self.mirrors.iter();
+        mirrors.find(|one| (one.of.group(), one.of.plural()) == (group, plural))
+    }
+
+    /// Forgets the objects that no user asks for any more. Runs until the program ends.
+    pub async fn forget(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(mirror::KEPT_TIME).await;
+            for mirror in &self.mirrors {
+                mirror.forget().await;
+            }
+        }
+    }
+}

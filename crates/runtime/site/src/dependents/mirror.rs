@@ -1,0 +1,313 @@
+//! The objects of one kind, from the catalog and from the sites, in one store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use krake_driver::DependentKind;
+use krake_kube_api::store::revision_of;
+use krake_kube_api::{ApiError, Freshness, Kind, MemoryStore, Scope, Store as _};
+use krake_node_catalog::clock::now;
+use krake_node_catalog::kinds::access::APP_LABEL;
+use krake_node_catalog::{catalog, records};
+use krake_node_objects::store::{derived, notes, sealed};
+use krake_plain::owners::Owners;
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::names::{Named, Origin, join, name_jobs, named, shown, text};
+use super::sites::Sites;
+use crate::pods::Listed;
+
+/// The revisions of mirrors are above this one. Those of the catalog stay below it until 2058.
+pub const FIRST_REVISION: u64 = 1 << 62;
+/// How long the objects of a namespace are kept after the last request for them.
+pub(super) const KEPT_TIME: Duration = Duration::from_secs(300);
+/// Changes that are kept for watches.
+const EVENTS_MAX: usize = 1000;
+
+/// When the sites were last asked, and which of them did not answer.
+type Collected = Option<(Instant, Vec<String>)>;
+/// What the sites have last listed, by namespace.
+type Found = BTreeMap<String, Vec<(Origin, Value)>>;
+
+/// The mirror of one kind at one node. In its methods, a namespace of `None` stands for all.
+#[derive(Debug)]
+pub struct Mirror {
+    /// The kind of its dependents.
+    pub of: DependentKind,
+    /// The same kind, as the API has it.
+    pub kind: Kind,
+    /// The mirrored objects.
+    pub store: Arc<MemoryStore>,
+    pub(super) sites: Arc<Sites>,
+    /// The kinds of the objects that own its dependents.
+    pub(super) owners: Vec<Kind>,
+    /// By namespace. One request at a time asks the sites.
+    collected: Mutex<BTreeMap<Option<String>, Arc<tokio::sync::Mutex<Collected>>>>,
+    /// Only the holder of this lock writes to the store.
+    found: tokio::sync::Mutex<Found>,
+}
+
+impl Mirror {
+    pub(super) fn new(of: DependentKind, sites: Arc<Sites>) -> Option<Self> {
+        let owners: &[&str] = match of {
+            DependentKind::Pod => &[
+                "DaemonSet",
+                "Deployment",
+                "Job",
+                "ReplicaSet",
+                "StatefulSet",
+            ],
+            DependentKind::Job => &["CronJob"],
+            DependentKind::Claim => &["StatefulSet"],
+        };
+        let owners = owners.iter().copied().filter_map(krake_kube_kinds::find);
+        // Revisions of another node, or of an earlier start, must not be taken for this mirror's.
+        let revision = FIRST_REVISION + (now().as_millis().unsigned_abs() << 20);
+        Some(Self {
+            of,
+            kind: krake_kube_kinds::find(of.name())?,
+            store: Arc::new(MemoryStore::new(None, revision, Vec::new()).with_events(EVENTS_MAX)),
+            sites,
+            owners: owners.collect(),
+            collected: Mutex::default(),
+            found: tokio::sync::Mutex::default(),
+        })
+    }
+
+    /// The objects of a kind in this node's replica, with those that Applications show.
+    fn in_catalog(&self, kind: &Kind, namespace: Option<&str>) -> Vec<Value> {
+        let catalog = &self.sites.federation.catalog;
+        let prefix = records::object_key(&kind.plural, namespace.unwrap_or_default(), "");
+        let groups = catalog.shard_groups().into_iter();
+        let stored = groups.flat_map(|group| catalog.list(group, &prefix));
+        let shown = derived::has(kind).then(|| derived::list(catalog, kind, within(namespace)));
+        let all = stored.chain(shown.into_iter().flat_map(|listed| listed.entries));
+        let read = |(key, entry): (String, _)| {
+            let object: Value = catalog::parse(&key, &entry)?;
+            let seals = &self.sites.federation.seals;
+            let Some(holding) = &seals.get(&records::object_names(&key).0) else {
+                return Some(object);
+            };
+            let reader = sealed::Reader {
+                catalog,
+                holding,
+                opens: false,
+            };
+            reader.shown(&kind.plural, &object)
+        };
+        let mut all = Vec::from_iter(all.filter_map(read));
+        for object in &mut all {
+            notes::hide(&kind.plural, object);
+        }
+        all
+    }
+
+    /// The mirrored objects of a namespace.
+    pub async fn objects(&self, namespace: Option<&str>) -> Vec<Arc<Value>> {
+        let listing = self
+            .store
+            .list(&self.kind, within(namespace), Freshness::Any);
+        // A store in memory can always list.
+        listing.await.unwrap_or_default().objects().collect()
+    }
+
+    /// Finds a mirrored object by the name that is shown, or by one with its site.
+    ///
+    /// # Errors
+    /// 404, or 409 if the objects of several sites have this name there.
+    pub async fn find(&self, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError> {
+        let (group, plural) = (self.of.group(), self.of.plural());
+        let mut objects = self.objects(Some(namespace)).await;
+        if let Some(shown) = objects.iter().find(|one| text(one, "name") == name) {
+            return Ok(Arc::clone(shown));
+        }
+        // An object loses the site in its name when its namesake is deleted.
+        objects
+            .retain(|one| Origin::of(one).is_some_and(|it| it.names().iter().any(|it| it == name)));
+        match &objects[..] {
+            [] => Err(ApiError::not_found(group, plural, name)),
+            [only] => Ok(Arc::clone(only)),
+            several => {
+                let names = Vec::from_iter(several.iter().map(|one| text(one, "name")));
+                let text = format!(
+                    "several sites have {plural} with the name {name:?}: use one of {}",
+                    names.join(", ")
+                );
+                Err(ApiError::conflict(text).about(group, plural, name))
+            }
+        }
+    }
+
+    /// Makes the mirror of a namespace at least as new as `since`. Returns warnings about sites
+    /// that do not answer.
+    pub async fn refresh(&self, namespace: Option<&str>, since: Instant) -> Vec<String> {
+        let key = namespace.map(str::to_owned);
+        let turn = Arc::clone(self.collected.lock().entry(key).or_default());
+        let mut collected = turn.lock().await;
+        if let Some((_, warnings)) = collected.as_ref().filter(|(at, _)| *at >= since) {
+            return warnings.clone();
+        }
+        let begun = Instant::now();
+        let warnings = self.collect(namespace).await;
+        self.show(namespace).await;
+        *collected = Some((begun, warnings.clone()));
+        warnings
+    }
+
+    /// Asks the sites, and returns the warnings.
+    async fn collect(&self, namespace: Option<&str>) -> Vec<String> {
+        let (plural, sites) = (self.of.plural(), self.sites.having(self.of, namespace));
+        let query = serde_urlencoded::to_string([("namespace", namespace)]).unwrap_or_default();
+        let path = format!("/{plural}?{query}");
+        let asked = sites.keys().map(|node| self.sites.read(*node, None, &path));
+        let answers: Vec<Result<Listed, String>> = join_all(asked).await;
+        let mut found = self.found.lock().await;
+        let before = found.extract_if(.., |name, _| namespace.is_none_or(|it| it == name));
+        let before: Vec<(Origin, Value)> = before.flat_map(|(_, objects)| objects).collect();
+        let (mut objects, mut warnings) = (Vec::new(), Vec::new());
+        for ((node, site), answer) in sites.into_iter().zip(answers) {
+            let listed = answer.unwrap_or_else(|why| Listed {
+                objects: Vec::new(),
+                failed: vec![(String::new(), why)],
+            });
+            for (backend, app, mut object) in listed.objects {
+                // A user's shell would otherwise open at the node that claims the pod.
+                let holding = self.sites.federation.seals.get(&app.namespace);
+                if holding.is_some_and(|holding| !holding.held().seal.has(&node)) {
+                    continue;
+                }
+                object["apiVersion"] = self.kind.api_version().into();
+                object["kind"] = self.of.name().into();
+                let origin = Origin {
+                    node,
+                    site: site.clone(),
+                    backend,
+                    name: text(&object, "name").to_owned(),
+                };
+                let object = shown(object, &app, &origin);
+                objects.push((origin, object));
+            }
+            for (backend, why) in listed.failed {
+                warnings.push(format!("the {plural} at {site} are not known: {why}"));
+                // An object that cannot be seen is not gone.
+                let unseen = before.iter().filter(|(origin, _)| {
+                    origin.node == node && (backend.is_empty() || origin.backend == backend)
+                });
+                objects.extend(unseen.cloned().map(|(origin, mut object)| {
+                    if let Some(phase) = object.pointer_mut("/status/phase") {
+                        *phase = "Unknown".into();
+                    }
+                    (origin, object)
+                }));
+            }
+        }
+        for (origin, object) in objects {
+            let namespace = text(&object, "namespace").to_owned();
+            found.entry(namespace).or_default().push((origin, object));
+        }
+        warnings
+    }
+
+    /// The dependents of a namespace, with the owners and the names that users see. `stored` has
+    /// the objects of the same kind in the catalog.
+    fn arranged(
+        &self,
+        namespace: &str,
+        mut objects: Vec<(Origin, Value)>,
+        stored: &Named,
+    ) -> Named {
+        let kinds = self.owners.iter();
+        let listed = Vec::from_iter(kinds.flat_map(|kind| self.in_catalog(kind, Some(namespace))));
+        let uids = listed.iter().map(|one| text(one, "uid").to_owned());
+        let (uids, mut owners) = (uids.collect(), Owners::new(listed));
+        for (_, object) in &mut objects {
+            let app = object["metadata"]["labels"][APP_LABEL].clone();
+            owners.relink(object, app.as_str().unwrap_or_default());
+        }
+        if self.of != DependentKind::Pod {
+            return named(objects, stored);
+        }
+        name_jobs(&mut objects, &uids);
+        // Sites also list the pods of the catalog.
+        named(objects, &Named::new())
+    }
+
+    /// Brings the store in line with the catalog, and with what the sites have last listed.
+    pub(super) async fn show(&self, namespace: Option<&str>) {
+        let found = self.found.lock().await;
+        let mut stored = BTreeMap::<String, Named>::new();
+        for object in self.in_catalog(&self.kind, namespace) {
+            let [namespace, name] = ["namespace", "name"].map(|it| text(&object, it).to_owned());
+            stored.entry(namespace).or_default().insert(name, object);
+        }
+        let (mut all, none) = (BTreeMap::new(), Named::new());
+        for (name, objects) in &*found {
+            if namespace.is_none_or(|wanted| wanted == name) {
+                let stored = stored.get(name).unwrap_or(&none);
+                all.insert(name.clone(), self.arranged(name, objects.clone(), stored));
+            }
+        }
+        for (name, stored) in stored {
+            let objects = all.entry(name).or_default();
+            stored.into_values().for_each(|one| join(objects, one));
+        }
+        self.replace(self.objects(namespace).await, all).await;
+    }
+
+    /// Writes the differences. These writes cannot fail, because no others run beside them.
+    async fn replace(&self, before: Vec<Arc<Value>>, mut now: BTreeMap<String, Named>) {
+        let (store, kind) = (&self.store, &self.kind);
+        for old in before {
+            let (namespace, name) = (text(&old, "namespace"), text(&old, "name"));
+            // A watch must see the end of an object, also if another one has its name by now.
+            let is_same = |new: &Value| text(new, "uid") == text(&old, "uid");
+            let objects = now.get_mut(namespace);
+            let objects = objects.filter(|objects| objects.get(name).is_some_and(is_same));
+            let Some(mut new) = objects.and_then(|objects| objects.remove(name)) else {
+                let _ = store
+                    .remove(kind, Some(namespace), name, revision_of(&old))
+                    .await;
+                continue;
+            };
+            new["metadata"]["resourceVersion"] = old["metadata"]["resourceVersion"].clone();
+            if new != *old {
+                let _ = store.update(kind, new, revision_of(&old)).await;
+            }
+        }
+        for new in now.into_values().flat_map(Named::into_values) {
+            let _ = store.create(kind, new).await;
+        }
+    }
+
+    /// Forgets the namespaces that no user has asked for within [`KEPT_TIME`].
+    pub(super) async fn forget(&self) {
+        let mut found = self.found.lock().await;
+        let asked: BTreeSet<Option<String>> = {
+            let mut collected = self.collected.lock();
+            collected.retain(|_, turn| match turn.try_lock() {
+                Ok(last) => last
+                    .as_ref()
+                    .is_some_and(|(at, _)| at.elapsed() < KEPT_TIME),
+                Err(_) => true,
+            });
+            collected.keys().cloned().collect()
+        };
+        if !asked.contains(&None) {
+            let is_asked = |namespace: &str| asked.contains(&Some(namespace.to_owned()));
+            found.retain(|namespace, _| is_asked(namespace));
+            let mut objects = self.objects(None).await;
+            objects.retain(|object| !is_asked(text(object, "namespace")));
+            self.replace(objects, BTreeMap::new()).await;
+        }
+    }
+}
+
+fn within(namespace: Option<&str>) -> Scope<'_> {
+    Scope {
+        namespace,
+        ..Scope::default()
+    }
+}

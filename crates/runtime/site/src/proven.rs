@@ -1,0 +1,44 @@
+//! Whether the rights in a workload are those of an application that has run.
+
+use krake_driver::Workload;
+use krake_node_catalog::kinds::manifests_of;
+use krake_node_catalog::sealed::Verified;
+use krake_node_federation::federation::Federation;
+use krake_workload::history::digest_of;
+use serde_json::Value;
+
+/// What a manifest grants, if it is a role or a binding.
+fn grant(manifest: &Value) -> Option<[&Value; 4]> {
+    let (kind, name) = (&manifest["kind"], &manifest["metadata"]["name"]);
+    let is_right = kind.as_str()?.contains("Role");
+    is_right.then(|| [kind, name, &manifest["rules"], &manifest["roleRef"]])
+}
+
+/// Whether an application has been ready with the Roles and bindings of `workload`, which is of
+/// this `generation`. A site that refuses them still takes it when it has to leave its own.
+pub fn has_run_with_its_rights(
+    federation: &Federation,
+    workload: &Workload,
+    generation: i64,
+) -> bool {
+    let (app, catalog) = (&workload.app, &federation.catalog);
+    let grants: Vec<_> = workload.components.iter().filter_map(grant).collect();
+    let has_run = |stored: &Verified<'_>| {
+        let ready = &stored.outline()?.0.status.last_ready?.revision;
+        let newest = manifests_of(stored.application().ok()??);
+        let manifests = if digest_of(newest) == *ready {
+            // The digest leaves out the overrides. Those of an assigned spec are not new.
+            let mut assigned = catalog.assignments(app).ok()?.into_iter();
+            if assigned.any(|(_, one, _)| one.generation == generation) {
+                return Some(true);
+            }
+            newest.to_vec()
+        } else {
+            let history = stored.history().ok()??;
+            history.manifests(history.find(ready)?, newest)?
+        };
+        let had: Vec<_> = manifests.iter().filter_map(grant).collect();
+        Some(grants.iter().all(|grant| had.contains(grant)))
+    };
+    !grants.is_empty() && federation.application(app, has_run) == Some(true)
+}

@@ -1,12 +1,12 @@
 //! `/v1/manifests`: reads YAML with Applications or plain manifests, for clients without a parser.
 //! It changes nothing.
 
-use std::collections::BTreeSet;
-
 use axum::Json;
 use axum::extract::Request;
 use http::StatusCode;
-use krake_kube_api::service::body::parse_all;
+use krake_kube_api::ApiError;
+use krake_manifests::yaml::{self, Node};
+use krake_manifests::{is_of_federation, items, select};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -23,47 +23,49 @@ struct Manifests {
     name: String,
 }
 
-fn is_application(document: &Value) -> bool {
-    document["kind"] == "Application" && document["apiVersion"] == "krake.dev/v1"
+/// The objects of a text, with lists replaced by their items.
+fn documents(text: &str) -> Result<Vec<Node>, ApiError> {
+    let nodes = yaml::parse(text).map_err(|error| {
+        let before = error.span.and_then(|span| text.get(..span.start));
+        let line = before.map(|before| format!("line {}: ", before.split('\n').count()));
+        let (line, why) = (line.unwrap_or_default(), error.message);
+        ApiError::bad_request(format!("the body is not YAML: {line}{why}"))
+    })?;
+    let objects = |node| items(&node).map(<[Node]>::to_vec).unwrap_or(vec![node]);
+    Ok(nodes.into_iter().flat_map(objects).collect())
+}
+
+fn application(document: &Node) -> Result<Value, String> {
+    match (document.text("apiVersion"), document.text("kind")) {
+(Some("krake.dev/v1"), Some("Application")) => Ok(document.to_value()),
+_ => Err("an object of krake.dev is no Application of krake.dev/v1: apply it with `krakectl apply`".to_owned()),
+}
 }
 
 /// The Application with these plain manifests, as `krakectl apply --name` makes it.
-fn wrapped(mut plain: Vec<Value>, name: &str) -> Result<Value, String> {
+fn wrapped(mut plain: Vec<Node>, name: &str) -> Result<Value, String> {
     if name.is_empty() {
         return Err(
             "these are plain manifests: give a name for the application that gets them".to_owned(),
         );
     }
-    // Each site creates the namespace of an application itself.
-    plain.retain(|one| one["kind"] != "Namespace" || one["apiVersion"] != "v1");
-    let named = plain
-        .iter()
-        .filter_map(|one| one["metadata"]["namespace"].as_str());
-    let named = Vec::from_iter(BTreeSet::from_iter(named));
-    if named.len() > 1 {
-        return Err(format!(
+    let shared = select(&mut plain).map_err(|namespaces| { format!(
             "the manifests are in the namespaces {}, and an application has one: apply those of each namespace apart",
-            named.join(", ")
-        ));
-    }
+            Vec::from_iter(namespaces.into_keys()).join(", ")) })?;
+    let plain = Vec::from_iter(plain.iter().map(Node::to_value));
     Ok(json!({"apiVersion": "krake.dev/v1", "kind": "Application",
-        "metadata": {"name": name, "namespace": named.first()}, "spec": {"source": {"manifests": plain}}}))
+        "metadata": {"name": name, "namespace": shared.namespace}, "spec": {"source": {"manifests": plain}}}))
 }
 
-fn applications(documents: Vec<Value>, namespace: &str, name: &str) -> Result<Vec<Value>, String> {
-    let items = |document: Value| match document["items"].as_array() {
-        Some(items) if document["kind"] == "List" => items.clone(),
-        _ => vec![document],
-    };
-    let documents = documents.into_iter().filter(|document| !document.is_null());
-    let documents = Vec::from_iter(documents.flat_map(items));
+fn applications(documents: Vec<Node>, namespace: &str, name: &str) -> Result<Vec<Value>, String> {
     if documents.is_empty() {
         return Err("the text has no object; `krakectl init -` prints an example".to_owned());
     }
-    if let Some(index) = documents.iter().position(|one| !one["kind"].is_string()) {
+    if let Some(index) = documents.iter().position(|one| one.text("kind").is_none()) {
         return Err(format!("document {} has no kind", index + 1));
     }
-    let (mut documents, plain): (Vec<_>, Vec<_>) = documents.into_iter().partition(is_application);
+    let (ours, plain): (Vec<_>, Vec<_>) = documents.into_iter().partition(is_of_federation);
+    let mut documents: Vec<Value> = ours.iter().map(application).collect::<Result<_, _>>()?;
     if !plain.is_empty() {
         documents.push(wrapped(plain, name)?);
     }
@@ -87,7 +89,7 @@ pub(super) async fn read(request: Request) -> Answer {
         namespace,
         name,
     } = body_of(request).await?;
-    let applications = applications(parse_all(&text)?, &namespace, &name).map_err(|why| {
+    let applications = applications(documents(&text)?, &namespace, &name).map_err(|why| {
         ProblemJson::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "krake::invalid-application",
@@ -95,4 +97,20 @@ pub(super) async fn read(request: Request) -> Answer {
         )
     })?;
     Ok(Json(json!({"applications": applications})))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chart_is_read_as_krakectl_reads_it() {
+        let text = "{kind: Pod, spec: {args: [--appendonly, yes], hostPID: no}}
+---
+{kind: Pod, metadata: {annotations: {helm.sh/hook: test}}}";
+        let read = applications(documents(text).unwrap(), "team", "cache").unwrap();
+        let pod =
+            json!({"kind": "Pod", "spec": {"args": ["--appendonly", "yes"], "hostPID": false}});
+        assert_eq!(read[0]["spec"]["source"]["manifests"], json!([pod]));
+    }
 }

@@ -5,13 +5,14 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use krake_manifests::{Shared, is_of_federation, items, select};
 use krake_workload::machines::{MACHINE, STACK};
 use serde_json::Value;
 
 use super::krake;
-use super::wrap::{Shared, Wrap, shared_namespace};
-use super::yaml::{self, Node, Tree};
-use super::{encoding, hooks, python_app};
+use super::wrap::{Wrap, several};
+use super::yaml::{self, Node};
+use super::{encoding, python_app};
 use crate::cli::exit::Exit;
 use crate::cli::report::{Failure, Outcome, Report, Snippet, closest};
 
@@ -53,6 +54,12 @@ pub struct Document {
     pub notes: Vec<String>,
 }
 
+impl std::borrow::Borrow<Node> for Part {
+    fn borrow(&self) -> &Node {
+        &self.node
+    }
+}
+
 impl Part {
     pub(super) fn snippet(&self, span: Range<usize>, label: impl Into<String>) -> Snippet {
         Snippet {
@@ -63,9 +70,7 @@ impl Part {
     }
 
     fn is_ours(&self) -> bool {
-        let api = self.node.text("apiVersion");
-        let is_machine = matches!(self.node.text("kind"), Some(MACHINE | STACK));
-        api.is_some_and(|api| !is_machine && api.split('/').next() == Some("krake.dev"))
+        is_of_federation(&self.node)
             || krake::is_known(&self.node)
             || python_app::is_one(&self.node)
     }
@@ -333,18 +338,6 @@ pub fn sources(inputs: &[PathBuf], recursive: bool) -> Outcome<Vec<Source>> {
     Ok(sources)
 }
 
-/// The objects in a document that lists several: a `List`, or what earlier versions of `krakectl`
-/// print with `-o yaml`.
-fn items(node: &Node) -> Option<&[Node]> {
-    let is_list = node.text("kind").is_some_and(|kind| kind.ends_with("List"));
-    match (&node.tree, node.get("items").map(|items| &items.tree)) {
-        (_, Some(Tree::List(items))) if is_list => Some(items),
-        (Tree::List(items), _) if items.is_empty() => Some(items),
-        (Tree::List(items), _) if items.iter().any(|item| item.get("api").is_some()) => Some(items),
-        _ => None,
-    }
-}
-
 /// The documents of a file, as they are written.
 ///
 /// # Errors
@@ -525,12 +518,8 @@ pub fn documents(sources: Vec<Source>, wrap: &Wrap) -> Outcome<Vec<Document>> {
     let documents = ours.into_iter().map(Part::into_document);
     let mut documents = documents.collect::<Outcome<Vec<_>>>()?;
     if let (true, Some(name)) = (stays || !plain.is_empty(), &wrap.name) {
-        let left_out = hooks::leave_out(&mut plain);
-        let Shared {
-            namespace,
-            mut notes,
-        } = shared_namespace(&mut plain)?;
-        notes.extend(left_out);
+        let Shared { namespace, notes } =
+            select(&mut plain).map_err(|namespaces| several(&plain, &namespaces))?;
         let manifests: Vec<Value> = plain.iter().map(|part| part.node.to_value()).collect();
         let mut object = wrap.application(name, manifests);
         if let Some(namespace) = namespace.filter(|_| wrap.onto.is_none()) {

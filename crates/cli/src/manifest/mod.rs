@@ -2,17 +2,16 @@
 
 pub mod check;
 mod encoding;
-mod hooks;
 pub mod krake;
 pub mod load;
 mod names;
 pub mod observer;
 mod python_app;
-mod scalar;
 mod wrap;
-pub mod yaml;
 
 pub use encoding::decode;
+use krake_manifests::scalar;
+pub use krake_manifests::yaml;
 pub use load::Document;
 pub use names::with_place;
 pub use wrap::Wrap;

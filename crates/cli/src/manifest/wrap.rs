@@ -1,12 +1,11 @@
 //! Wraps plain Kubernetes manifests in one Application.
 
-use std::collections::BTreeMap;
-
+use krake_manifests::Namespaces;
 use serde_json::{Value, json};
 
 use super::load::{Document, Part};
 use crate::cli::exit::Exit;
-use crate::cli::report::{Failure, Outcome, Report};
+use crate::cli::report::{Failure, Report};
 
 /// How to wrap plain Kubernetes manifests in one Application.
 #[derive(Debug, Clone, Default)]
@@ -64,70 +63,19 @@ impl Wrap {
     }
 }
 
-/// The namespace that manifests share, and what the user should know of it.
-#[derive(Debug, Default)]
-pub(super) struct Shared {
-    /// The namespace, if a manifest names one.
-    pub(super) namespace: Option<String>,
-    /// Objects that were left out.
-    pub(super) notes: Vec<String>,
-}
-
-/// Finds the namespace that the manifests name, and removes the objects that would create it: each
-/// site makes the namespace of an application itself.
-///
-/// # Errors
-/// When the manifests name several namespaces.
-pub(super) fn shared_namespace(plain: &mut Vec<Part>) -> Outcome<Shared> {
-    let mut counts: BTreeMap<String, (usize, usize)> = BTreeMap::new();
-    for (index, part) in plain.iter().enumerate() {
-        let metadata = part.node.get("metadata");
-        if let Some(named) = metadata.and_then(|metadata| metadata.text("namespace")) {
-            counts.entry(named.to_owned()).or_insert((0, index)).0 += 1;
-        }
-    }
-    if counts.len() > 1 {
-        return Err(several(plain, &counts));
-    }
-    let namespace = counts.into_keys().next();
-    let is_own = |part: &Part| {
-        let name = part
-            .node
-            .get("metadata")
-            .and_then(|metadata| metadata.text("name"));
-        part.node.text("apiVersion") == Some("v1")
-            && part.node.text("kind") == Some("Namespace")
-            && (namespace.is_none() || namespace.as_deref() == name)
-    };
-    let namespaces = plain.iter().filter(|part| is_own(part)).count();
-    // Several objects without a namespace of their own may belong to any of these.
-    if namespaces != 1 || plain.len() == 1 {
-        return Ok(Shared {
-            namespace,
-            notes: Vec::new(),
-        });
-    }
-    plain.retain(|part| !is_own(part));
-    let note = "the Namespace object is left out: each site creates the namespace of an application itself";
-    Ok(Shared {
-        namespace,
-        notes: vec![note.to_owned()],
-    })
-}
-
-/// The error for manifests in several namespaces. `counts` has the number of objects in each, and
-/// the first one.
-fn several(plain: &[Part], counts: &BTreeMap<String, (usize, usize)>) -> Failure {
+/// The error for manifests in several namespaces.
+pub(super) fn several(plain: &[Part], namespaces: &Namespaces) -> Failure {
     let message = format!(
         "the manifests are in {} namespaces, an Application has one",
-        counts.len()
+        namespaces.len()
     );
     let mut report = Report::new(Exit::Invalid, "several-namespaces", message);
-    let mut labels = counts.iter().map(|(namespace, (count, first))| {
-        let objects = if *count == 1 { "object" } else { "objects" };
+    let mut labels = namespaces.iter().map(|(namespace, positions)| {
+        let count = positions.len();
+        let objects = if count == 1 { "object" } else { "objects" };
         (
             format!("{count} {objects} in `{namespace}`"),
-            &plain[*first],
+            &plain[positions[0]],
         )
     });
     if let Some((label, part)) = labels.next() {
@@ -146,6 +94,7 @@ mod tests {
     use super::super::load::{Source, documents};
     use super::super::with_place;
     use super::*;
+    use crate::cli::report::Outcome;
 
     const TILL: &str = "apiVersion: v1
 kind: Namespace
@@ -217,5 +166,35 @@ data:
         );
         assert_eq!(report.help.len(), 1);
         assert!(report.help[0].ends_with("--name till"), "{:?}", report.help);
+    }
+
+    #[test]
+    fn what_helm_does_not_install_is_left_out() {
+        let object = |name: &str, hook: &str| {
+            format!(
+                "---\napiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\n  annotations: {{\"helm.sh/hook\": \"{hook}\"}}\n"
+            )
+        };
+        let read = |text: String| {
+            let source = Source {
+                name: "chart.yaml".to_owned(),
+                text: text.into(),
+            };
+            let wrap = Wrap {
+                name: Some("shop".to_owned()),
+                ..Wrap::default()
+            };
+            let read = documents(vec![source], &wrap).unwrap().remove(0);
+            let manifests = read.object["spec"]["source"]["manifests"].as_array();
+            (manifests.unwrap().len(), read.notes)
+        };
+        let wanted = object("migrate", "pre-install,pre-upgrade") + &object("seed", "post-install");
+        assert_eq!(read(wanted.clone()), (2, Vec::new()));
+        let chart = wanted + &object("check", "test") + &object("clean", "pre-delete, post-delete");
+        let (count, notes) = read(chart);
+        assert_eq!(count, 2);
+        assert!(notes[0].starts_with("2 objects are left out"), "{notes:?}");
+        // The user wants the tests themselves.
+        assert_eq!(read(object("check", "test")), (1, Vec::new()));
     }
 }

@@ -374,7 +374,7 @@ async fn manifests_are_read_and_other_kinds_are_refused() {
     .json();
     let namespaces = [0, 1].map(|one| two["applications"][one]["metadata"]["namespace"].clone());
     assert_eq!(namespaces, ["team", "own"]);
-    let text = "{apiVersion: v1, kind: Namespace}\n---\n{kind: List, items: [{kind: Service, metadata: {namespace: own}}]}";
+    let text = "{apiVersion: v1, kind: Namespace, metadata: {name: own}}\n---\n{kind: List, items: [{kind: Service, metadata: {namespace: own}}]}";
     let body = json!({"text": text, "namespace": "team", "name": "till"});
     let plain = node.ask(Method::POST, "/v1/manifests", &body).await.json();
     let till = &plain["applications"][0];

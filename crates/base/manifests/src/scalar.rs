@@ -78,7 +78,7 @@ fn retype_below(node: &mut Node, source: &str, below: Below) {
 
 /// Makes texts again of the scalars that Python's YAML library leaves without quotes, because it
 /// reads them as texts: `n`, `1e5`, `089`.
-pub(super) fn as_python_wrote(node: &mut Node, source: &str) {
+pub fn as_python_wrote(node: &mut Node, source: &str) {
     match &mut node.tree {
         Tree::Scalar(value) if value.is_boolean() || value.is_number() => {
             let raw = plain(source, node.span.start, node.span.end).unwrap_or_default();
@@ -171,7 +171,7 @@ fn number(raw: &str) -> Option<Value> {
 mod tests {
     use serde_json::json;
 
-    use crate::manifest::yaml::parse;
+    use crate::yaml::parse;
 
     /// The expected values are those of sigs.k8s.io/yaml, the library of `kubectl`.
     #[test]

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use krake_consensus::Host;
 use krake_gossip::Handler;
-use krake_model::cause::Cause;
+use krake_model::legacy;
 use krake_model::{GroupId, NodeId};
 use krake_node_catalog::level;
 use krake_node_catalog::records::{self, CopyReport};
@@ -153,7 +153,10 @@ fn report_of(from: NodeId, bytes: &[u8]) -> Option<CopyReport> {
         report.epoch = krake_model::Epoch::default();
     }
     if report.cause.is_none() {
-        report.cause = report.message.as_deref().map(Cause::of_older_site);
+        report.cause = report.message.as_deref().and_then(legacy::read);
+    }
+    if report.warnings.is_empty() {
+        report.warnings = Vec::from_iter(report.message.as_deref().and_then(legacy::read));
     }
     Some(report)
 }
@@ -232,6 +235,7 @@ impl Handler for NodeHandler {
 #[cfg(test)]
 mod tests {
     use krake_fixtures::node;
+    use krake_model::cause::Cause;
     use krake_model::{AppKey, AppUid, Epoch};
     use krake_node_catalog::records::ReportedState;
 

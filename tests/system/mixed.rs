@@ -181,7 +181,11 @@ fn a_stack_that_was_deleted_by_hand_is_reported(net: &Testnet) {
 
 fn it_waits_for_its_site_and_moves_at_its_users_word(net: &Testnet) {
     net.run(&["chaos", "kill", "paris"]);
-    let waiting = says(net, "db", "the application waits for it: `krakectl move db");
+    let waiting = says(
+        net,
+        "db",
+        "the application waits for it: `krakectl move default/db",
+    );
     assert_eq!(waiting["status"]["copies"].as_array().unwrap().len(), 1);
     refused(&ctl(net, "move db --to warsaw"), &["--abandon-data"]);
     let moved = ctl(net, "move db --to warsaw --abandon-data");

@@ -1,7 +1,7 @@
 //! Why a container of a pod does not run, in the pod's own words.
 
-use krake_model::application::CONTAINER_TROUBLE;
 use krake_model::cause::Cause;
+use krake_model::legacy::CONTAINER_TROUBLE;
 use krake_workload::list;
 use serde_json::Value;
 
@@ -118,7 +118,11 @@ mod tests {
                 );
                 // Owners of older versions read the text, and must come to the same cause.
                 if let Some(Trouble { cause, message }) = of_pod(&status) {
-                    assert_eq!(cause, Cause::of_older_site(&message), "{message}");
+                    assert_eq!(
+                        Some(cause),
+                        krake_model::legacy::read(&message),
+                        "{message}"
+                    );
                 }
             }
         }

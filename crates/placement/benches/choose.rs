@@ -135,6 +135,7 @@ fn problem(sites: u64) -> Problem {
         trigger: Trigger::Timer,
         now: Timestamp::from_millis(1_000_000),
         better_since: None,
+        restrictions: Default::default(),
     }
 }
 

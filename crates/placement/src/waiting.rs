@@ -1,7 +1,8 @@
 //! The plan of a Job that waits, from one look at the forecasts to the next. Owners and sites
 //! share it.
 
-use krake_model::jobs::{JobState, JobStatus, MORE};
+use krake_model::jobs::{JobState, JobStatus};
+use krake_model::legacy::MORE;
 use krake_model::{AppUid, Timestamp};
 use krake_spec::definitions::Definitions;
 use krake_workload::digest;

@@ -223,7 +223,7 @@ async fn decide_one(parts: &ApiParts, question: &mut Question, memory: &Memory) 
     loop {
         let mut decision = decide(&restricted(question, memory)).record;
         decision.trigger = Trigger::Plan;
-        krake_owner::explain(&question.app, &mut decision);
+        krake_owner::explain(&question.app, &question.problem, &mut decision);
         leases::explain(question.problem.policy.failover_mode, &mut decision);
         krake_owner::full_names::explain(&question.app, &question.problem, &mut decision);
         let chosen = decision.chosen.clone();
@@ -455,6 +455,7 @@ fn question(parts: &ApiParts, stored: Option<Value>, object: Value) -> Option<Qu
         trigger,
         now: now(),
         better_since: None,
+        restrictions: Default::default(),
     };
     Some(Question {
         problem,

@@ -8,7 +8,7 @@ use axum::extract::State;
 use krake_answers::doctor::APPLICATIONS_MAX;
 use krake_answers::transfers::standby_of;
 use krake_model::application::CopyRole;
-use krake_model::transfer::STANDBY_CURRENT;
+use krake_model::condition::ConditionType;
 use krake_model::{AppKey, GroupId, Timestamp};
 use krake_node_catalog::catalog::{self, Catalog};
 use krake_node_catalog::clock::now;
@@ -120,7 +120,7 @@ const METRICS: [(&str, &str); 4] = [
 
 fn samples(app: &Value, now: Timestamp) -> Option<[Option<f64>; 4]> {
     let mut conditions = list(&app["status"], "conditions").iter();
-    let current = conditions.find(|one| one["type"] == STANDBY_CURRENT)?;
+    let current = conditions.find(|one| one["type"] == ConditionType::StandbyCurrent)?;
     let standby = standby_of(app);
     let data_from = Timestamp::deserialize(&app["status"]["dataFrom"]).ok();
     let captured_at = standby.as_ref().and_then(|one| one.captured_at);
@@ -143,7 +143,7 @@ pub(super) async fn register(registry: &mut Registry, catalog: &Catalog) {
     let reading = tokio::task::spawn_blocking(move || {
         let mut led = catalog.shard_groups();
         led.retain(|group| catalog.leads(*group));
-        for (key, app) in containing(&catalog, led, STANDBY_CURRENT) {
+        for (key, app) in containing(&catalog, led, ConditionType::StandbyCurrent.as_str()) {
             let labels = [("namespace", key.namespace), ("application", key.name)];
             for (family, value) in families
                 .iter()

@@ -121,6 +121,7 @@ pub fn decide(entries: &[(&str, &[u8])]) -> Vec<u8> {
         trigger: Trigger::Timer,
         now: Timestamp::from_millis(0),
         better_since: None,
+        restrictions: Default::default(),
     });
     // The debug format shows every bit of a number.
     format!("{decision:?}").into_bytes()

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use krake_model::transfer::TOO_SLOW;
 use krake_testnet::process::kill_blocking;
 use krake_tests::apps::{ctl, node};
 use krake_tests::postgres::{Load, Postgres, application};
@@ -54,7 +53,7 @@ fn move_with_faults(app: &App<'_>, load: &Load, [from, to]: [&str; 2], faults: &
         victim.crash(net);
     }
     app.until("waits for a shorter pass", |status| {
-        has_reason(status, TOO_SLOW)
+        has_reason(status, "DowntimeTooLong")
     });
     load.commits_again();
 

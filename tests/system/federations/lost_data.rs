@@ -135,7 +135,7 @@ fn a_removed_site_costs_data_only_at_the_word_of_its_user() {
     }
     net.run(&["chaos", "kill", "stockholm", "--node-only"]);
     succeeded(&ctl(&net, "delete site stockholm --force --yes --wait"));
-    says(&net, "db", "move db --to SITE --abandon-data");
+    says(&net, "db", "move default/db --to SITE --abandon-data");
     succeeded(&ctl(&net, "move db --to paris --abandon-data --wait"));
     let db = runs_only_at(&net, "db", "paris");
     let patch = krake_model::loss::confirmation(&db).unwrap();

@@ -51,7 +51,10 @@ fn a_drain_starts_the_last_ready_revision_without_its_completed_job() {
             .cluster_get(&["jobs", "migrate", "-n", "krake-default"]),
         None
     );
-    refused(&ctl(&net, "rollout status app/web"), &["rollout undo web"]);
+    refused(
+        &ctl(&net, "rollout status app/web"),
+        &["rollout undo default/web"],
+    );
 
     assert!(succeeded(&ctl(&net, "rollout history web")).contains("a typo"));
     assert!(succeeded(&ctl(&net, "rollout history web --revision 2")).contains(FAIL));

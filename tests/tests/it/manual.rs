@@ -1,23 +1,9 @@
 //! The manual is whole: its links resolve, its index names every page, and its reference has every
-//! condition, event, label and annotation of the code.
+//! label and annotation of the code.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-
-/// Every capitalised word that this code quotes is a condition, a reason or an event, or is in
-/// [`OTHER_WORDS`]. Other code counts where it sets a field `reason`.
-const WRITERS_OF_STATUS: [&str; 4] = [
-    "crates/control/owner/src",
-    "crates/network/traffic/src",
-    "crates/api/plain/src",
-    "crates/base/model/src/loss.rs",
-];
-/// Kinds, states of sites, and words of Kubernetes that Krake only reads.
-const OTHER_WORDS: &str = "Application ConfigMap ControllerRevision CronJob DaemonSet Deployment \
-    Ingress Job NetworkPolicy PersistentVolumeClaim Placement Pod ReplicaSet Role Secret Service \
-    ServiceAccount StatefulSet Alive Suspect Supposed ErrImage ImagePull True False \
-    EndpointSlice Endpoints Lease LimitRange ResourceQuota RoleBinding Flux None NotFound";
 
 fn repository() -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
@@ -157,23 +143,4 @@ fn the_reference_has_every_label_and_annotation() {
         }
     }
     assert_in_reference(&names, &["krake.dev/run-once", "testnet.krake.dev/fail"]);
-}
-
-#[test]
-fn the_reference_has_every_condition_reason_and_event() {
-    let is_name = |word: &&str| {
-        word.starts_with(|first: char| first.is_ascii_uppercase())
-            && word.ends_with(|last: char| last.is_ascii_lowercase())
-            && word.chars().all(|letter| letter.is_ascii_alphabetic())
-            && !OTHER_WORDS.split(' ').any(|other| other == *word)
-    };
-    let mut names = BTreeSet::new();
-    let writers = WRITERS_OF_STATUS.map(|path| (path, "\""));
-    let others = ["node/src", "crates/control"].map(|path| (path, "reason: \""));
-    for (path, start) in writers.into_iter().chain(others) {
-        for source in sources(path) {
-            names.extend(quoted(&source, start).filter(is_name).map(str::to_owned));
-        }
-    }
-    assert_in_reference(&names, &["Synced", "MoveCalledOff", "Withheld", "HeldBack"]);
 }

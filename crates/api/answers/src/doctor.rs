@@ -6,7 +6,9 @@ mod links;
 mod metrics;
 
 use krake_model::Timestamp;
-use krake_model::application::CONTAINER_TROUBLE;
+use krake_model::cause::Cause;
+use krake_model::command::Action;
+use krake_model::legacy;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -207,15 +209,17 @@ pub fn of_backends(site: &Value) -> Option<Finding> {
 
 /// The finding for an Application or a Placement whose containers fail or cannot start.
 pub fn of_containers(placement: &Value) -> Option<Finding> {
-    let metadata = &placement["metadata"];
-    let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
+    let app = applications::name_of(placement)?;
     placement["status"]["copies"].as_array()?.iter().find_map(|copy| {
-        let message = copy["message"].as_str().filter(|text| text.contains(CONTAINER_TROUBLE))?;
-        let (app, site) = (format!("{namespace}/{name}"), copy["site"].as_str()?);
+        let message = copy["message"].as_str()?;
+        let cause: Option<Cause> = serde_json::from_value(copy["cause"].clone()).ok();
+        cause.or_else(|| legacy::read(message)).filter(|cause| cause.is_of_container())?;
+        let site = copy["site"].as_str()?;
+        let [logs, undo] = [Action::Logs, Action::Undo].map(|action| app.command(action));
         let finding = Finding::new(
             format!("{app} is not ready at {site}: {message}"),
-            format!("`krakectl logs {app}` shows its output; check its image and its command, or go back with `krakectl rollout undo {app}`, unless this revision has converted its data"),
+            format!("{logs} shows its output; check its image and its command, or go back with {undo}, unless this revision has converted its data"),
         );
-        Some(finding.of(&app).at(site).since(&copy["since"]))
+        Some(finding.of(&app.to_string()).at(site).since(&copy["since"]))
     })
 }

@@ -1,9 +1,8 @@
 //! Describes moves with data and standbys, in the same words for all commands and the dashboard.
 
 use krake_model::Timestamp;
-use krake_model::transfer::{
-    COPY_FAILED, DATA_MOVED, STANDBY_CURRENT, Stage, StandbyStatus, TOO_SLOW, TransferStatus,
-};
+use krake_model::condition::{ConditionType, Reason};
+use krake_model::transfer::{Stage, StandbyStatus, TransferStatus};
 use krake_workload::list;
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -40,14 +39,13 @@ pub fn standby_of(app: &Value) -> Option<StandbyStatus> {
     StandbyStatus::deserialize(app["status"].get("standby")?).ok()
 }
 
-fn unmet<'a>(app: &'a Value, kind: &str) -> Option<&'a Value> {
-    let mut conditions = list(&app["status"], "conditions").iter();
-    conditions.find(|one| one["type"] == kind && one["status"] == "False")
+fn unmet(app: &Value, kind: ConditionType) -> Option<&Value> {
+    kind.of(app).filter(|one| one["status"] == "False")
 }
 
-/// The message of the condition [`DATA_MOVED`], if it has this reason for the newest spec.
-fn unmoved<'a>(app: &'a Value, reason: &str) -> Option<&'a str> {
-    let condition = unmet(app, DATA_MOVED).filter(|one| one["reason"] == reason)?;
+/// The message of the condition `DataMoved`, if it has this reason for the newest spec.
+fn unmoved(app: &Value, reason: Reason) -> Option<&str> {
+    let condition = unmet(app, ConditionType::DataMoved).filter(|one| one["reason"] == reason)?;
     let observed = [condition, &app["status"]].map(|part| part["observedGeneration"].as_i64());
     let observed = observed[0].or(observed[1]).unwrap_or(i64::MAX);
     let is_current = Some(observed) >= app["metadata"]["generation"].as_i64();
@@ -56,17 +54,17 @@ fn unmoved<'a>(app: &'a Value, reason: &str) -> Option<&'a str> {
 
 /// Why the move with data of an Application was given up, or cannot begin.
 pub fn failure(app: &Value) -> Option<&str> {
-    unmoved(app, COPY_FAILED)
+    unmoved(app, Reason::CopyFailed)
 }
 
 /// Why `migration.maxDowntime` keeps an Application from being stopped for its move.
 pub fn too_slow(app: &Value) -> Option<&str> {
-    unmoved(app, TOO_SLOW)
+    unmoved(app, Reason::DowntimeTooLong)
 }
 
 /// Why the standby of an Application is missing, or about to be too old.
 pub fn standby_trouble(app: &Value) -> Option<&str> {
-    unmet(app, STANDBY_CURRENT)?["message"].as_str()
+    unmet(app, ConditionType::StandbyCurrent)?["message"].as_str()
 }
 
 /// The objects that are not ready, if none of them was ready before the last move either.
@@ -191,7 +189,7 @@ mod tests {
 
     #[test]
     fn the_failure_of_an_earlier_request_does_not_count() {
-        let failed = json!({"type": DATA_MOVED, "status": "False", "reason": COPY_FAILED, "message": "no room"});
+        let failed = json!({"type": "DataMoved", "status": "False", "reason": "CopyFailed", "message": "no room"});
         let mut app = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 2, "conditions": [failed]}});
         assert_eq!((failure(&app), too_slow(&app)), (Some("no room"), None));
         app["metadata"]["generation"] = 3.into();

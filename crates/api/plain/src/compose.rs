@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use krake_model::condition::{ConditionType, Reason};
 use krake_model::loss::looks_lost;
 use krake_model::plain::APP;
 use krake_model::volume::KEEP_VOLUMES;
@@ -10,9 +11,6 @@ use krake_workload::{custom, list};
 use serde_json::{Value, json};
 
 use crate::{bundle, is_composed, is_default_account, is_deleted, manifests_of};
-
-/// The reason of `Ready` while no site is chosen, because no object has pods.
-const NO_WORKLOAD: &str = "NoWorkload";
 
 /// What is stored of a namespace.
 #[derive(Debug, Clone, Default)]
@@ -103,9 +101,10 @@ fn with_manifests(old: &Value, contents: &Contents, now: &str) -> Value {
         manifests.clear();
     }
     let waits = manifests.is_empty() && list(&old["status"], "copies").is_empty();
-    if waits && old["status"]["conditions"][0]["reason"] != NO_WORKLOAD {
+    if waits && old["status"]["conditions"][0]["reason"] != Reason::NoWorkload {
         new["status"] = json!({"phase": "Pending", "conditions": [{
-            "type": "Ready", "status": "False", "reason": NO_WORKLOAD, "lastTransitionTime": now,
+            "type": ConditionType::Ready, "status": "False",
+            "reason": Reason::NoWorkload, "lastTransitionTime": now,
             "message": "no object of the namespace has pods, so no site is chosen yet",
         }]});
     }

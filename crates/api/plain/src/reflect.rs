@@ -17,6 +17,7 @@ mod tests;
 mod warnings;
 
 use krake_model::Timestamp;
+use krake_model::command::Action;
 use krake_model::decision::Candidate;
 use krake_workload::custom;
 use krake_workload::shipped::has_ended;
@@ -39,6 +40,13 @@ pub struct Namespace<'a> {
     pub unsuitable: &'a [Candidate],
     /// For the kinds of refused custom objects, as `group/version/Kind`: each site that serves one.
     pub serving: &'a [(String, String)],
+}
+
+/// The command that explains the placement of a plain object's namespace.
+fn why_command(object: &Value) -> String {
+    let namespace = object["metadata"]["namespace"].as_str();
+    let app = krake_model::AppKey::new(namespace.unwrap_or("NAMESPACE"), krake_model::plain::APP);
+    app.command(Action::Why)
 }
 
 /// The changes to the objects of a namespace.

@@ -16,9 +16,12 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::cause::{Cause, Warning};
+use crate::condition::{ConditionType, Reason};
 use crate::epoch::Epoch;
 use crate::ids::AppUid;
 use crate::jobs::JobStatus;
+use crate::legacy;
 use crate::loss::{Loss, SeenData};
 use crate::schema::structural_schema;
 use crate::several::{
@@ -28,9 +31,6 @@ use crate::several::{
 use crate::time::Timestamp;
 use crate::traffic::Expose;
 use crate::transfer::{DataMigration, StandbySpec, StandbyStatus, TransferStatus};
-
-/// In the message of a copy, this begins the name of a container that has failed or cannot start.
-pub const CONTAINER_TROUBLE: &str = "container `";
 
 /// The namespace and name of an application, for people. Its identity is [`AppUid`].
 #[derive(
@@ -44,9 +44,8 @@ pub struct AppKey {
 }
 
 impl AppKey {
-    /// The argument of a command that a message suggests. Every namespace may have an application
-    /// of the same name.
-    pub fn argument(&self) -> String {
+    /// The name in a sentence, without the namespace `default`. Commands use [`Self::command`].
+    pub fn short_name(&self) -> String {
         match self.namespace.as_str() {
             "default" => self.name.clone(),
             _ => self.to_string(),
@@ -392,13 +391,7 @@ pub struct ApplicationStatus {
     /// The state in one word, for tables.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<AppPhase>,
-    /// The conditions `Ready`, `Placed`, `Synced` and, if the application is placed, `PolicyMet`.
-    /// `VolumesKept` is false if it had to restart elsewhere with empty volumes.
-    /// `StartedWithoutData` is true until its user has confirmed that, or gone back. `Exposed`,
-    /// `Https`, `ServicesOffered` and `NeighboursReachable` are about its traffic.
-    /// `JobsFailing` is true while the newest run of one of its CronJobs fails.
-    /// `WishesMet` is about `sites`, `spread`, `with`, `apart` and weights. With several sites,
-    /// `Ready` means all of them, and `Available` at least one.
+    /// The conditions that apply to the application.
     pub conditions: Vec<Condition>,
     /// The copies, one for each site that runs or still holds one.
     pub copies: Vec<CopyStatus>,
@@ -455,6 +448,13 @@ pub struct ApplicationStatus {
     pub finished_at: Option<Timestamp>,
 }
 
+impl ApplicationStatus {
+    /// The condition of this type.
+    pub fn condition(&self, kind: &ConditionType) -> Option<&Condition> {
+        self.conditions.iter().find(|one| one.kind == *kind)
+    }
+}
+
 /// The last copy of an application that was ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastReady {
@@ -503,11 +503,11 @@ impl fmt::Display for AppPhase {
 pub struct Condition {
     /// The name of the condition, such as `Ready`.
     #[serde(rename = "type")]
-    pub kind: String,
+    pub kind: ConditionType,
     /// `True`, `False` or `Unknown`.
     pub status: String,
     /// The reason in CamelCase, for programs.
-    pub reason: String,
+    pub reason: Reason,
     /// A sentence that explains the status, for people.
     pub message: String,
     /// When `status` last changed (RFC 3339, whole seconds).
@@ -549,6 +549,14 @@ pub struct CopyStatus {
     /// An explanation if the state is not `Ready`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
+    /// The kind of trouble that `message` describes. Older owners leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub cause: Option<Cause>,
+    /// The warnings that its site has reported last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(skip)]
+    pub warnings: Vec<Warning>,
     /// The addresses (`host:port`) at which each Service can be reached from outside the site.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, Vec<String>>,
@@ -560,6 +568,21 @@ pub struct CopyStatus {
     /// slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slot: Option<SlotNumber>,
+}
+
+impl CopyStatus {
+    /// The cause, also in the status of an older owner.
+    pub fn known_cause(&self) -> Option<Cause> {
+        self.cause.or_else(|| legacy::read(self.message.as_ref()?))
+    }
+
+    /// The warnings, also in the status of an older owner.
+    pub fn known_warnings(&self) -> Vec<Warning> {
+        match self.message.as_ref().filter(|_| self.cause.is_none()) {
+            Some(text) if self.warnings.is_empty() => Vec::from_iter(legacy::read(text)),
+            _ => self.warnings.clone(),
+        }
+    }
 }
 
 /// The state of a copy at its site.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::application::{CopyRole, CopyState};
-use crate::cause::Cause;
+use crate::cause::{Cause, Warning};
 use crate::continuity::{Lineage, Unready};
 use crate::decision::Target;
 use crate::jobs::{JobStatus, Submission};
@@ -284,6 +284,9 @@ pub struct CopyReport {
     /// The kind of trouble that `message` describes. Decisions use this, and never the text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
+    /// All its warnings. Older owners see only the one in `message`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Warning>,
     /// Addresses as `host:port` at which its services can be reached from outside, by service name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub services: BTreeMap<String, Vec<String>>,
@@ -371,6 +374,7 @@ impl CopyReport {
             namespace: None,
             message: None,
             cause: None,
+            warnings: Vec::new(),
             services: BTreeMap::new(),
             retry_elsewhere: false,
             works: false,

@@ -1,8 +1,8 @@
-//! Why a copy is not ready, as a value that decisions can use.
+//! Why a copy is not ready, and its warnings, as values that decisions can use.
 
 use serde::{Deserialize, Serialize};
 
-use crate::application::CONTAINER_TROUBLE;
+use crate::legacy;
 
 /// The kind of trouble that the message of a copy describes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,6 +11,8 @@ pub enum Cause {
     Image,
     /// A container has failed, or cannot start for another reason.
     Container,
+    /// The site's node has announced a restart. Only the owner sets this.
+    NodeRestarting,
     /// Anything else, including the causes that only later versions know.
     #[default]
     #[serde(other)]
@@ -18,13 +20,41 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// The cause in the message of a site before version 0.6, which sends only a text.
-    pub fn of_older_site(message: &str) -> Self {
-        match message.split_once(CONTAINER_TROUBLE) {
-            Some((_, why)) if why.contains("ErrImage") || why.contains("ImagePull") => Self::Image,
-            Some(_) => Self::Container,
-            None => Self::Other,
-        }
+    /// Whether a container has failed or cannot start.
+    pub fn is_of_container(self) -> bool {
+        matches!(self, Self::Image | Self::Container)
+    }
+}
+
+/// A problem of a copy that is independent of its readiness.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// The kind of problem.
+    pub kind: WarningKind,
+    /// The problem, for people.
+    pub message: String,
+}
+
+/// The kind of a [`Warning`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WarningKind {
+    /// The copy lacks a Role or a binding, because its site refuses it.
+    RoleRefused,
+    /// The newest run of a CronJob fails.
+    JobsFailing,
+    /// Its machines count as ready when they are powered on.
+    NotChecked,
+    /// A kind that only later versions know.
+    #[serde(other)]
+    Other,
+}
+
+impl Warning {
+    /// A warning whose message begins as older owners expect it.
+    pub fn new(kind: WarningKind, detail: &str) -> Self {
+        let known = legacy::WARNINGS.iter().find(|(own, _)| *own == kind);
+        let message = format!("{}{detail}", known.map_or("", |(_, prefix)| prefix));
+        Self { kind, message }
     }
 }
 
@@ -42,8 +72,14 @@ mod tests {
             ("ErrImagePull", Cause::Other),
         ] {
             let message = format!("Deployment/web: {why}");
-            assert_eq!(Cause::of_older_site(&message), cause, "{message}");
+            assert_eq!(legacy::read(&message), Some(cause), "{message}");
         }
+    }
+
+    #[test]
+    fn a_warning_of_a_later_version_is_read_as_other() {
+        let read: Warning = serde_json::from_str(r#"{"kind":"Hot","message":"m"}"#).unwrap();
+        assert_eq!(read.kind, WarningKind::Other);
     }
 
     #[test]

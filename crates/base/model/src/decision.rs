@@ -113,6 +113,10 @@ pub struct DecisionRecord {
     pub previous: Option<Target>,
     /// One sentence that explains the result to people.
     pub reason: String,
+    /// The kind of that reason. Older owners leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub basis: Option<Basis>,
     /// The weight of each metric.
     pub weights: BTreeMap<String, f64>,
     /// The stickiness that the policy sets, or the most that `minGains` can add to a score.
@@ -132,6 +136,26 @@ pub struct DecisionRecord {
     /// `suitable`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub others: BTreeMap<String, usize>,
+}
+
+impl DecisionRecord {
+    /// The basis, also in the record of an older owner.
+    pub fn known_basis(&self) -> Basis {
+        let basis = self.basis.or_else(|| crate::legacy::read(&self.reason));
+        basis.unwrap_or(Basis::Merit)
+    }
+}
+
+/// The kind of reason that a decision gives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Basis {
+    /// The reason compares the sites, so an update of the application does not outdate it.
+    Merit,
+    /// A move would leave claims behind that no manifest uses.
+    Anchor,
+    /// A pin or another rule keeps the application at its site. Unknown kinds are read as this.
+    #[serde(other)]
+    Stay,
 }
 
 /// The verdict on a candidate.

@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
+use crate::legacy::{self, Marker};
 
 /// The annotation of an Application that ends the waiting of its Jobs. Its value is `true` for all
 /// of them, or a list of [`JobStatus::id`] with commas.
@@ -89,12 +90,9 @@ impl JobStatus {
     }
 }
 
-/// The word before the metric in an entry of [`JobStatus::saves`], if higher values are better.
-pub const MORE: &str = "more ";
-
 /// Entries of [`JobStatus::saves`] with their verbs: `saves 57% carbon and gets 20% more erf`.
 pub fn benefits<'a>(entries: impl Iterator<Item = &'a str>) -> String {
-    let is_gain = |entry: &&str| entry.split_inclusive(' ').any(|word| word == MORE);
+    let is_gain = |entry: &&str| legacy::read(entry) == Some(Marker::Gain);
     let (gains, savings): (Vec<&str>, Vec<&str>) = entries.partition(is_gain);
     let clauses = [("saves", savings), ("gets", gains)]
         .into_iter()

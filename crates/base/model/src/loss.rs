@@ -7,15 +7,9 @@ use serde_json::{Value, json};
 
 use crate::decision::Target;
 
-/// The type of the condition of an application that has started without its data. It is `True`
-/// until its user has confirmed that or gone back to the data, and absent otherwise.
-pub const STARTED_WITHOUT_DATA: &str = "StartedWithoutData";
 /// The annotation of an Application with the ids of the losses that its user has confirmed,
 /// separated by commas.
 pub const CONFIRMED_LOSS: &str = "krake.dev/confirmed-loss";
-/// The reason of the condition `Placed` while an application waits for a site that has left the
-/// federation with its data.
-pub const WAITS_FOR_DATA: &str = "WaitsForData";
 
 /// One start of an application without its data: an entry of `status.losses`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -57,7 +51,7 @@ pub fn confirmation(app: &Value) -> Option<Value> {
 /// Whether the standby of an Application may have the only data.
 pub fn looks_lost(app: &Value) -> bool {
     let mut conditions = app["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|one| one["reason"] == crate::transfer::DATA_LOOKS_LOST)
+    conditions.any(|one| one["reason"] == crate::condition::Reason::DataLooksLost)
 }
 
 /// The ids of the losses that the user of an Application has confirmed.

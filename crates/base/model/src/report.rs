@@ -106,9 +106,6 @@ pub struct Reading {
     pub problem: String,
 }
 
-/// How the problem of a value begins that is far older than its source's interval.
-pub const TOO_OLD: &str = "its newest value is too old";
-
 /// The source of values that the site's operator sends to the node.
 pub const PUSHED: &str = "pushed";
 

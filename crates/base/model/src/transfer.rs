@@ -9,28 +9,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::decision::Target;
+use crate::legacy::{self, Marker};
 use crate::several::Variant;
 use crate::volume::Keeping;
 use crate::{Epoch, Timestamp};
-
-/// The condition about the last move with data. It is true with the reason `Copied`, and false with
-/// [`COPYING`], [`TOO_SLOW`] or [`COPY_FAILED`].
-pub const DATA_MOVED: &str = "DataMoved";
-/// The move is under way.
-pub const COPYING: &str = "Copying";
-/// The application keeps running, because the last pass would exceed `migration.maxDowntime`.
-pub const TOO_SLOW: &str = "DowntimeTooLong";
-/// The move was given up, or cannot begin.
-pub const COPY_FAILED: &str = "CopyFailed";
-/// The condition of an application with `spec.standby`. It becomes false before the standby is
-/// older than `maxLoss`.
-pub const STANDBY_CURRENT: &str = "StandbyCurrent";
-/// The condition of an application that has started from its standby.
-pub const STARTED_FROM_STANDBY: &str = "StartedFromStandby";
-/// The condition of an application that has started on kept volumes, which lack later writes.
-pub const STARTED_FROM_KEPT: &str = "StartedFromKeptVolumes";
-/// The reason of [`STANDBY_CURRENT`] and of `StartedWithoutData` during an [`Alarm`].
-pub const DATA_LOOKS_LOST: &str = "DataLooksLost";
 
 /// Whether Krake copies the volumes of an application without a command of its user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -306,6 +288,16 @@ pub struct Setback {
     pub message: String,
     /// Whether the application was down for it. This generation then does not try that site again.
     pub was_stopped: bool,
+    /// Whether its user or its policy no longer asked for it. Older owners leave this out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_cancelled: bool,
+}
+
+impl Setback {
+    /// Whether the move has failed, and was not just cancelled.
+    pub fn is_failure(&self) -> bool {
+        !self.is_cancelled && legacy::read(&self.message) != Some(Marker::Cancelled)
+    }
 }
 
 /// A move with data, or a start from the standby, that is under way: `status.transfer`.

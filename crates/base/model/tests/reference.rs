@@ -1,11 +1,12 @@
-//! `docs/application.md` is made from the schema of an Application's spec.
+//! The pages that are generated from the model: an Application's spec, conditions and events.
 
 use std::fmt::Write as _;
 
 use krake_model::ApplicationSpec;
+use krake_model::condition::{ConditionType, EventReason, Reason};
 use serde_json::Value;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/application.md");
+const DOCS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs");
 /// The width of a line, less the mark of a list.
 const COLUMNS: usize = 98;
 const HEAD: &str = "# Application
@@ -83,10 +84,52 @@ fn describe(page: &mut String, path: &str, schema: &Value) -> std::fmt::Result {
 fn the_reference_has_every_field() {
     let mut page = HEAD.to_owned();
     describe(&mut page, "spec", ApplicationSpec::schema()).unwrap();
-    if std::env::var_os("KRAKE_WRITE").is_some() {
-        std::fs::write(PAGE, &page).unwrap();
+    assert_current("application.md", &page);
+}
+
+const CONDITIONS_HEAD: &str = "# Conditions and events
+
+`krakectl describe app NAME` shows the conditions and events of an application. [The life of an
+application](../lifecycle.md#states) explains its phases. This page is generated from the code.
+
+## Conditions
+
+To wait for one: `krakectl wait app NAME --for=condition=Ready`.
+
+The conditions from `PolicyMet` on are absent where they do not apply. A condition with only one
+status in its table is absent instead of having the other.
+
+[Plain objects](../kubectl.md#status) show the conditions of their copies. Krake adds `Stalled`. It
+also sets `NoLiveCopy` on `Available` of a Deployment, and on `Ready` of a Pod or a custom object.
+";
+
+#[test]
+fn the_reference_has_every_condition_and_event() {
+    let mut page = CONDITIONS_HEAD.to_owned();
+    for (kind, meaning) in ConditionType::ALL {
+        page += &format!("\n### `{kind}`\n\n{meaning}\n\n");
+        page += "| status | reason | meaning |\n| --- | --- | --- |\n";
+        for status in [true, false] {
+            for (reason, conditions, meaning) in Reason::ALL {
+                if conditions.contains(&(kind.clone(), status)) {
+                    page += &format!("| {status} | `{reason}` | {meaning} |\n");
+                }
+            }
+        }
     }
-    let is_current = std::fs::read_to_string(PAGE).is_ok_and(|stored| stored == page);
+    page += "\n## Events\n\n| reason | type | object | meaning |\n| --- | --- | --- | --- |\n";
+    for (reason, kind, object, meaning) in EventReason::ALL {
+        page += &format!("| `{reason}` | `{kind}` | {object} | {meaning} |\n");
+    }
+    assert_current("reference/conditions.md", &page);
+}
+
+fn assert_current(name: &str, page: &str) {
+    let path = format!("{DOCS}/{name}");
+    if std::env::var_os("KRAKE_WRITE").is_some() {
+        std::fs::write(&path, page).expect("the page is writable");
+    }
+    let is_current = std::fs::read_to_string(path).is_ok_and(|stored| stored == page);
     assert!(
         is_current,
         "run: KRAKE_WRITE=1 cargo test -p krake-model reference"

@@ -9,9 +9,6 @@ use crate::shipped::is_shipped;
 /// With this annotation set to `"true"`, a CustomResourceDefinition makes its kind optional. The
 /// manifests of its objects then have it, too.
 pub const OPTIONAL: &str = "krake.dev/optional";
-/// The end of a refusal by a site that lacks a kind which other sites serve. The namespace still
-/// needs that kind, so it moves there if it can.
-pub const SERVED_ELSEWHERE: &str = "; another site serves this kind";
 
 fn group_in(api_version: &str) -> Option<&str> {
     let (group, _) = api_version.split_once('/')?;
@@ -49,6 +46,7 @@ pub fn qualified_kind(object: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use krake_model::legacy::SERVED_ELSEWHERE;
     use serde_json::json;
 
     use super::*;

@@ -17,10 +17,6 @@ use crate::shipped::is_shipped;
 
 /// The kind of objects that run once, and start over when they move.
 pub const JOB: &str = "batch/v1/Job";
-/// The beginning of the message of a ready copy with CronJobs whose newest run fails.
-pub const FAILING: &str = "the newest run fails: ";
-/// The type of the condition of its application, and the reason of the events about that.
-pub const JOBS_FAILING: &str = "JobsFailing";
 
 /// Kinds that do not run by themselves. An application of these kinds is over when its jobs are.
 const PASSIVE: [&str; 9] = [

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use krake_model::Resources;
+use krake_model::cause::{Warning, WarningKind};
 use krake_model::ids::is_dns_label;
 use krake_model::resources::parse_quantity;
 use serde::{Deserialize, Serialize};
@@ -20,8 +21,6 @@ pub const STACK: &str = "HeatStack";
 pub const IMAGE_PREFIX: &str = "image/";
 /// The field that names the port at which a new machine has to answer.
 pub const READY_PORT: &str = "readyPort";
-/// How the warning of a copy begins whose machines count as ready when they are powered on.
-pub const NOT_CHECKED: &str = "not checked: ";
 /// The most machines of one manifest.
 pub const REPLICAS_MAX: u64 = 20;
 /// The most ports of one manifest.
@@ -65,13 +64,13 @@ pub fn checked_port(ports: &[Port], named: Option<u16>) -> Option<u16> {
 }
 
 /// The warning for a copy whose machines are not all checked.
-pub fn why_not_checked(has_checker: bool, all_have_ports: bool) -> Option<String> {
+pub fn why_not_checked(has_checker: bool, all_have_ports: bool) -> Option<Warning> {
     let why = match (has_checker, all_have_ports) {
         (_, false) => "a machine has no TCP port, or `readyPort: false`",
         (false, _) => "the backend has no gateway that tries the ports of machines",
         (true, true) => return None,
     };
-    Some(format!("{NOT_CHECKED}{why}"))
+    Some(Warning::new(WarningKind::NotChecked, why))
 }
 
 /// What a manifest asks for.

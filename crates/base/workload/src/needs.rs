@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use krake_model::Resources;
-use krake_model::application::AppKey;
 use serde_json::Value;
 
 use crate::data::{Claims, follows};
@@ -118,16 +117,6 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
     } else {
         Err(errors)
     }
-}
-
-/// The name of an Application, if it has volumes and runs at `site`. Without the site, it restarts
-/// elsewhere with empty ones.
-pub fn with_volumes_at(app: &Value, site: &str) -> Option<AppKey> {
-    let mut copies = app["status"]["copies"].as_array()?.iter();
-    copies.find(|copy| copy["site"] == site && copy["role"] == "active")?;
-    let text = |name: &str| app["metadata"][name].as_str().unwrap_or_default();
-    let key = || AppKey::new(text("namespace"), text("name"));
-    has_data(app).then(key)
 }
 
 /// Whether an Application has data, by its manifests or by the claims that its site has found.
@@ -248,17 +237,6 @@ mod tests {
         };
         assert!(is_once("Job", "true"));
         assert!(!is_once("Job", "false") && !is_once("CronJob", "true"));
-    }
-
-    #[test]
-    fn volumes_are_where_the_active_copy_is() {
-        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim"});
-        let copies = [("oslo", "active"), ("lund", "deleting")];
-        let copies = copies.map(|(site, role)| json!({"site": site, "role": role}));
-        let app = json!({"metadata": {"namespace": "team", "name": "db"},
-            "spec": {"source": {"manifests": [claim]}}, "status": {"copies": copies}});
-        let found = ["oslo", "lund"].map(|site| with_volumes_at(&app, site));
-        assert_eq!(found, [Some(AppKey::new("team", "db")), None]);
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Plain objects on their way to a site, and the marks by which the site knows them.
 
+use krake_model::legacy::{self, BLAME, Marker};
 use serde_json::{Value, json};
 
-use crate::custom::{self, SERVED_ELSEWHERE};
+use crate::custom;
 use crate::needs::kind_of;
 use crate::{list, title};
 
@@ -27,11 +28,6 @@ const OF_KUBERNETES: [&str; 4] = [
     "kubernetes.io/pvc-protection",
     "service.kubernetes.io/load-balancer-cleanup",
 ];
-/// The end of a [`blame`].
-pub const BLAME: &str = " is refused: ";
-/// The beginning of the message of a copy that lacks a Role or a binding, because its site refuses
-/// it.
-pub const WITHOUT_RIGHTS: &str = "it runs without refused rights: ";
 
 /// The UID and the generation of the plain object behind a manifest, or behind an object at a site.
 pub fn origin(manifest: &Value) -> Option<(&str, i64)> {
@@ -128,11 +124,8 @@ pub fn manifest_of(object: &Value) -> Value {
     annotations.remove(ASSIGNED);
     annotations.remove(REVISION);
     annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
-    let is_for_now = |why: &Value| {
-        why.as_str()
-            .is_some_and(|why| why.ends_with(SERVED_ELSEWHERE))
-    };
-    if annotations.get(REFUSED).is_some_and(is_for_now) {
+    let refusal = annotations.get(REFUSED).and_then(Value::as_str);
+    if refusal.and_then(legacy::read) == Some(Marker::ServedElsewhere) {
         annotations.remove(REFUSED);
     }
     // Another wording of the refusal must not cause another apply.

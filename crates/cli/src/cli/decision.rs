@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use krake_model::application::CopyStatus;
+use krake_model::command::Action;
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
 use krake_model::jobs::JobState;
 use krake_model::{AppKey, Timestamp};
@@ -409,7 +410,7 @@ pub fn why_text(app: &AppKey, why: &Why, now: Timestamp, with_details: bool) -> 
         let _ = write!(text, "\n{}", String::from_iter(jobs));
     }
     if why.jobs.iter().any(|job| job.state == JobState::Waiting) {
-        let _ = writeln!(text, "  `krakectl start {app}` ends the waiting");
+        let _ = writeln!(text, "  {} ends the waiting", app.command(Action::Start));
     }
     if with_details && !why.history.is_empty() {
         let table = Table::indented("  ", &why.history)

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use krake_access::roles::FIELDS_OF_SITE;
-use krake_model::application::CONTAINER_TROUBLE;
+use krake_model::cause::Cause;
+use krake_model::legacy;
 use serde_json::{Value, json};
 
 use super::applications::key_of;
@@ -310,7 +311,8 @@ async fn tables(session: &Session, arguments: &GetArgs, selections: &[Selection]
                 .into_iter()
                 .flatten()
                 .filter_map(Value::as_str);
-            if let Some(message) = cells.find(|cell| cell.contains(CONTAINER_TROUBLE)) {
+            let is_trouble = |cell: &&str| legacy::read(cell).is_some_and(Cause::is_of_container);
+            if let Some(message) = cells.find(is_trouble) {
                 session
                     .ui
                     .note(&format!("{}: {message}", name_of(&row["object"])));

@@ -124,22 +124,24 @@ fn translate(mut arguments: Vec<OsString>) -> Vec<OsString> {
 
 /// Runs a command, and returns the exit code of one that has not failed.
 async fn run(cli: &Cli, ui: Ui) -> Outcome<u8> {
+    use rollout::RolloutCommand::{Resume, Undo};
     if let Some(done) = run_alone(cli, ui).await {
         return done.map(|()| 0);
     }
     let mut global = cli.global.clone();
     // Messages suggest these commands with NAMESPACE/NAME, and a sealed namespace has its own
     // context.
-    if let Command::Move(moves::MoveArgs { app, .. })
-    | Command::Confirm(confirm::ConfirmArgs { app })
-    | Command::Start(start::StartArgs { app, .. })
-    | Command::Why(args::WhyArgs { app, .. }) = &cli.command
-    {
-        global.namespace = wait::split_name(app)
-            .0
-            .map(str::to_owned)
-            .or(global.namespace);
-    }
+    let app = match &cli.command {
+        Command::Move(moves::MoveArgs { app, .. })
+        | Command::Confirm(confirm::ConfirmArgs { app })
+        | Command::Start(start::StartArgs { app, .. })
+        | Command::Why(args::WhyArgs { app, .. }) => app,
+        Command::Logs(logs) => &logs.choice.app,
+        Command::Rollout(Undo { app, .. } | Resume { app }) => &app.words[0],
+        _ => "",
+    };
+    let (namespace, _) = wait::split_name(app);
+    global.namespace = namespace.map(str::to_owned).or(global.namespace);
     let session = Session::new(&global, ui).await?;
     let work = async {
         match &cli.command {

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use clap::Args;
 use krake_answers::transfers::excused;
+use krake_model::DecisionRecord;
 use krake_model::application::{Pin, PinVolumes};
-use krake_model::{AppKey, DecisionRecord};
+use krake_model::command::Action;
 use krake_workload::data::Claims;
 use serde_json::{Value, json};
 
@@ -129,14 +130,14 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
             &json!({"spec": {"placement": {"pin": pin}}}),
         )
         .await?;
-    let key = AppKey::new(&target.namespace, &target.name);
-    let (title, name, path) = (target.title(), key.argument(), target.path());
+    let key = target.key();
+    let (title, name, path) = (target.title(), key.short_name(), target.path());
     let Some(site) = &to else {
         return session.ui.out(&format!("{title} is placed automatically"));
     };
-    session.ui.out(&format!(
-        "{title} is pinned to {site}, until `krakectl move {name} --auto`"
-    ))?;
+    let unpin = key.command(Action::Unpin);
+    let pinned = format!("{title} is pinned to {site}, until {unpin}");
+    session.ui.out(&pinned)?;
     if let Some(warning) = volumes.and_then(|_| twice(&app, site)) {
         session.ui.note(&warning);
     }
@@ -188,7 +189,9 @@ pub async fn run(session: &Session, arguments: &MoveArgs) -> Outcome {
             ));
         }
     } else if arguments.copy_data {
-        session.ui.note(&format!("`krakectl describe app {name}` shows the progress, and `krakectl move {name} --cancel` cancels the move"));
+        let [describe, cancel] = [Action::Describe, Action::Cancel].map(|it| key.command(it));
+        let hint = format!("{describe} shows the progress, and {cancel} cancels the move");
+        session.ui.note(&hint);
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ pub mod logs;
 mod spdy;
 
 use clap::Args;
+use krake_model::command::Action;
 use serde_json::Value;
 
 use super::exit::Exit;
@@ -21,7 +22,7 @@ const PING: std::time::Duration = std::time::Duration::from_secs(5);
 pub struct Choice {
     /// The application, as NAME or NAMESPACE/NAME
     #[arg(value_name = "[NS/]APP")]
-    app: String,
+    pub(super) app: String,
     /// Only this pod of the application, from `krakectl get pods`
     #[arg(long, value_name = "NAME")]
     pod: Option<String>,
@@ -130,7 +131,8 @@ impl Choice {
             format!("{namespace}/{app} has no {what}"),
         );
         let help = format!(
-            "`krakectl get pods -n {namespace}` lists the pods, and `krakectl describe app {app} -n {namespace}` says why it does not run"
+            "`krakectl get pods -n {namespace}` lists the pods, and {describe} says why it does not run",
+            describe = krake_model::AppKey::new(namespace, app).command(Action::Describe)
         );
         report.help(help).into()
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::{ArgAction, Args, Subcommand};
 use krake_answers::revisions::{Revision, Revisions, Undo};
 use krake_model::AppKey;
+use krake_model::command::Action;
 use krake_model::several::RolloutStatus;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -71,7 +72,7 @@ pub enum RolloutCommand {
 pub struct Named {
     /// The application, as NAME, NAMESPACE/NAME, app/NAME or app NAME
     #[arg(value_name = "APP", required = true, num_args = 1..=2)]
-    words: Vec<String>,
+    pub(super) words: Vec<String>,
 }
 
 impl Named {
@@ -177,7 +178,10 @@ async fn pause(session: &Session, target: &Target, pauses: bool) -> Outcome {
     let is_paused = app["spec"]["rollout"]["paused"] == true;
     if (sites.is_null() || *sites == 1) && !is_paused {
         let text = format!("{title} runs at one site, so its rollouts have no waves");
-        let help = "set spec.placement.sites to run it at several; `krakectl rollout undo` goes back to an earlier revision";
+        let help = format!(
+            "set spec.placement.sites to run it at several; {undo} goes back to an earlier revision",
+            undo = target.key().command(Action::Undo)
+        );
         return Err(Report::new(Exit::Invalid, "one-site", text)
             .help(help)
             .into());
@@ -254,9 +258,10 @@ async fn undo(session: &Session, target: &Target, number: u64, dry_run: bool) ->
         ));
     }
     if before["spec"]["rollout"]["paused"] == true {
-        session
-            .ui
-            .note("warning: the rollout is paused; `krakectl rollout resume` continues it");
+        session.ui.note(&format!(
+            "warning: the rollout is paused; {resume} continues it",
+            resume = target.key().command(Action::Resume)
+        ));
     }
     if dry_run {
         return session.ui.out(&format!(

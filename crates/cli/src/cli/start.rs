@@ -1,6 +1,7 @@
 //! `start`: ends the waiting of an application's Jobs.
 
 use clap::Args;
+use krake_model::command::Action;
 use krake_model::jobs::{JobState, JobStatus, START_NOW};
 use serde::Deserialize as _;
 use serde_json::json;
@@ -38,7 +39,8 @@ pub async fn run(session: &Session, arguments: &StartArgs) -> Outcome {
             Some(name) => format!("no Job `{name}` of {title} is waiting"),
             None => format!("no Job of {title} is waiting"),
         };
-        let help = format!("`krakectl why {}` lists its Jobs", arguments.app);
+        let why = target.key().command(Action::Why);
+        let help = format!("{why} lists its Jobs");
         return Err(Report::new(Exit::NotFound, "not-found", message)
             .help(help)
             .into());

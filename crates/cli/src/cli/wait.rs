@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 pub use self::deadline::Deadline;
 pub use self::goal::{Goal, Target, split_name};
-pub use self::status::condition;
 use self::status::{is_current, text};
 pub use self::summary::summary;
 use self::verdict::{Progress, failed_report, judge, timed_out};

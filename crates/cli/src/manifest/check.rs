@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use krake_model::legacy::{self, FieldProblem};
 use krake_model::metric::{Direction, MetricDefinition, default_definitions};
 use krake_model::{ApplicationSpec, metric};
 use krake_spec::constraint;
@@ -465,7 +466,7 @@ fn bad_constraint(
     message: &str,
 ) -> Report {
     let title = title(document);
-    let report = if message.starts_with("unknown metric") {
+    let report = if legacy::read(message) == Some(FieldProblem::UnknownMetric) {
         Report::new(
             Exit::Invalid,
             "unknown-metric",
@@ -490,11 +491,13 @@ fn bad_constraint(
 }
 
 pub(super) fn bad_field(document: &Document, path: &str, message: &str) -> Report {
-    let slug = match message {
-        _ if message.contains("but the application is in") => "other-namespace",
-        _ if message.contains("belongs to a whole cluster") => "cluster-scoped",
-        _ if message.contains("is required") => "required",
-        _ if message.contains("metric") && !path.contains(".home") => "unknown-metric",
+    let slug = match legacy::read(message) {
+        Some(FieldProblem::OtherNamespace) => "other-namespace",
+        Some(FieldProblem::ClusterScoped) => "cluster-scoped",
+        Some(FieldProblem::Required) => "required",
+        Some(FieldProblem::UnknownMetric | FieldProblem::Metric) if !path.contains(".home") => {
+            "unknown-metric"
+        }
         _ => "invalid",
     };
     let first = message.lines().next().unwrap_or_default();

@@ -74,6 +74,7 @@ impl Reports<'_> {
             objects: observed.objects.clone(),
             unready: self.unready(observed),
             cause: observed.message.is_some().then_some(observed.cause),
+            warnings: observed.warnings.clone(),
             ..self.state(state, observed.message.clone())
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use krake_driver::{BackendError, Claim, Code, VolumeChange};
 use krake_model::application::Assignment;
 use krake_model::assignment::Assigned;
+use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::volume::{Keeping, KeptReason, KeptVolume, VolumeSpec, Writes};
 use krake_model::{NodeId, Timestamp};
@@ -141,11 +142,12 @@ impl Volumes<'_> {
     ) -> Result<Vec<VolumeChange>, BackendError> {
         let Assignment { app, uid, .. } = self.assignment;
         if is_new && reuse == Reuse::Undecided {
-            let name = app.argument();
             return Err(BackendError::new(
                 Code::Invalid,
                 format!(
-                    "its machines had data at {site}, and are missing or kept there: `krakectl move {name} --to SITE --abandon-data` starts new ones, and `--use-kept-volumes` kept ones (`krakectl get volumes`)"
+                    "its machines had data at {site}, and are missing or kept there: {abandon_data} starts new ones, and `--use-kept-volumes` kept ones ({volumes})",
+                    abandon_data = app.command(Action::AbandonData("SITE")),
+                    volumes = app.command(Action::Volumes)
                 ),
             ));
         }
@@ -184,8 +186,8 @@ impl Volumes<'_> {
         }
         if reuse == Reuse::Required && is_new && !has_reused {
             let message = format!(
-                "{site} has joined again without the application's data, or has lost it. Give that site its former cluster, or start with empty volumes: `krakectl move {} --to SITE --abandon-data`, or `spec.failover.mode: prompt` at several sites",
-                app.argument()
+                "{site} has joined again without the application's data, or has lost it. Give that site its former cluster, or start with empty volumes: {}, or `spec.failover.mode: prompt` at several sites",
+                app.command(Action::AbandonData("SITE"))
             );
             return Err(BackendError::new(Code::Invalid, message));
         }
@@ -203,16 +205,17 @@ impl Volumes<'_> {
 fn in_the_way(volume: &KeptVolume, name: &str, site: &str) -> BackendError {
     let Keeping { claim, app, .. } = &volume.keeping;
     let advice = if app.name == name {
-        let name = app.argument();
         format!(
-            "`krakectl move {name} --to {site} --use-kept-volumes` starts with that data; `--abandon-data` starts with empty volumes at another site, or here after the kept volume is deleted"
+            "{use_kept} starts with that data; `--abandon-data` starts with empty volumes at another site, or here after the kept volume is deleted",
+            use_kept = app.command(Action::UseKept(site))
         )
     } else {
         "rename the claim, or delete the kept volume".to_owned()
     };
     let message = format!(
-        "claim `{claim}` is a kept volume of {} with older data, and this site cannot set it aside: {advice} (`krakectl get volumes`)",
-        app.name
+        "claim `{claim}` is a kept volume of {} with older data, and this site cannot set it aside: {advice} ({volumes})",
+        app.name,
+        volumes = app.command(Action::Volumes)
     );
     BackendError::new(Code::Forbidden, message)
 }

@@ -73,10 +73,7 @@ pub(crate) fn is_up(report: &CopyReport) -> bool {
 
 /// Whether a copy that was up has failed, and is not merely changing its number of pods.
 pub(crate) fn has_died(report: &CopyReport) -> bool {
-    match report.cause {
-        Some(Cause::Image | Cause::Container) => true,
-        Some(Cause::Other) | None => report.ready == 0,
-    }
+    report.cause.is_some_and(Cause::is_of_container) || report.ready == 0
 }
 
 /// The state of every copy at a backend that cannot be reached.

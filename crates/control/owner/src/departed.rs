@@ -7,6 +7,7 @@
 use krake_model::Timestamp;
 use krake_model::application::CopyRole;
 use krake_model::assignment::Assigned;
+use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_placement::decide::{Problem, SiteState};
@@ -48,9 +49,10 @@ pub(crate) fn way_out(app: &StoredApp, site: &str, now: Option<Timestamp>) -> St
     if app.order.is_some() {
         return "`spec.failover.mode: prompt` gives up that data".to_owned();
     }
-    let (name, mut ways) = (app.app.argument(), ways_back(app, now));
+    let mut ways = ways_back(app, now);
     ways.push(format!(
-        "`krakectl move {name} --to {site} --abandon-data` starts it with empty volumes"
+        "{abandon_data} starts it with empty volumes",
+        abandon_data = app.app.command(Action::AbandonData(site))
     ));
     ways.join("; ")
 }
@@ -91,7 +93,6 @@ pub(crate) fn follow(app: &StoredApp, memory: &Memory, world: &dyn World, next: 
 #[cfg(test)]
 mod tests {
     use krake_model::assignment::ReportedState;
-    use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
     use serde_json::json;
 
     use crate::testing::{abandon_for, condition, node, with_data};
@@ -113,12 +114,12 @@ mod tests {
             play.show();
             assert_eq!(play.copies(), "");
             let [_, reason, message] = condition(&play.app.status, "Placed").unwrap();
-            assert_eq!(reason, WAITS_FOR_DATA);
-            assert!(message.contains("move shop --to SITE --abandon-data"));
+            assert_eq!(reason, "WaitsForData");
+            assert!(message.contains("move default/shop --to SITE --abandon-data"));
             abandon_for(&mut play, "site2");
             play.show();
             assert_eq!(play.copies(), "site2:active");
-            assert!(condition(&play.app.status, STARTED_WITHOUT_DATA).is_some());
+            assert!(condition(&play.app.status, "StartedWithoutData").is_some());
         }
     }
 
@@ -141,7 +142,7 @@ mod tests {
         play.report(9, ReportedState::Ready);
         play.show();
         assert_eq!(play.app.carry_over().unwrap().data_at, None);
-        assert_eq!(condition(&play.app.status, STARTED_WITHOUT_DATA), None);
+        assert_eq!(condition(&play.app.status, "StartedWithoutData"), None);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::assignment::{Assigned, CopyReport};
+use krake_model::condition::EventReason;
 use krake_model::jobs::{JobState, JobStatus, Submission};
 use krake_model::{Steady, Timestamp};
 use krake_placement::decide::{Problem, decide};
@@ -247,13 +248,12 @@ pub(crate) fn events(before: &ApplicationStatus, after: &ApplicationStatus) -> V
     let mut news = Vec::from_iter(after.jobs.iter().filter(is_news));
     news.sort_by_key(|job| !job.late);
     let event = |job: &JobStatus| {
-        let (kind, reason) = match (waits(job), job.late) {
-            (true, _) => ("Normal", "JobWaiting"),
-            (false, false) => ("Normal", "JobStarted"),
-            (false, true) => ("Warning", "JobStartedLate"),
+        let reason = match (waits(job), job.late) {
+            (true, _) => EventReason::JobWaiting,
+            (false, false) => EventReason::JobStarted,
+            (false, true) => EventReason::JobStartedLate,
         };
         EventDraft {
-            kind,
             reason,
             message: job.sentence(),
         }

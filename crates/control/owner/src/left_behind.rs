@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
+use krake_model::command::Action;
 use krake_model::decision::Target;
+use krake_model::legacy::ANCHORED;
 use krake_model::loss::Loss;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_placement::decide::Problem;
@@ -13,9 +15,6 @@ use serde_json::json;
 
 use crate::StoredApp;
 use crate::volumes::{namesakes, prefer};
-
-/// Begins the reason against a site for which an application would leave claims behind.
-pub(crate) const ANCHORED: &str = "a move would leave behind";
 
 /// Whether a volume has the data of an uninstalled part, which a reinstallation expects to find.
 fn is_uninstalled(app: &StoredApp, kept: &VolumeSpec) -> bool {
@@ -47,9 +46,10 @@ pub(crate) fn restrict(app: &StoredApp, problem: &mut Problem) {
         }
         _ => format!("{ANCHORED} the kept claim {claim} of {source} at {target}"),
     };
-    prefer(problem, |site| {
+    let applies = prefer(problem, |site| {
         (site.target != *target).then(|| why.clone())
     });
+    problem.restrictions.anchor = applies.then_some(why);
 }
 
 /// The losses of parts that were installed again away from their kept claims, each with these.
@@ -125,14 +125,14 @@ pub(crate) fn ways_back(app: &StoredApp, now: Option<Timestamp>) -> Vec<String> 
     });
     let mut all = Vec::from_iter(
         kept.into_iter()
-            .map(|(site, time)| (time, site, format!("--to {site} --use-kept-volumes"))),
+            .map(|(site, time)| (time, site, Action::UseKept(site))),
     );
-    all.extend(standby.map(|(time, site)| (time, site, "--use-standby".to_owned())));
-    all.sort();
-    let name = app.app.argument();
-    let ways = all.into_iter().rev().map(|(time, site, flags)| {
+    all.extend(standby.map(|(time, site)| (time, site, Action::UseStandby)));
+    all.sort_by_key(|(time, site, _)| (*time, *site));
+    let ways = all.into_iter().rev().map(|(time, site, action)| {
         format!(
-            "`krakectl move {name} {flags}` starts it at {site} with the data of {}",
+            "{} starts it at {site} with the data of {}",
+            app.app.command(action),
             dated(time, now)
         )
     });

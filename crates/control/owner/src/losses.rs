@@ -6,9 +6,10 @@
 
 use krake_model::application::{CopyRole, PinVolumes};
 use krake_model::assignment::{Assigned, CopyReport};
+use krake_model::command::Action;
+use krake_model::condition::Reason;
 use krake_model::decision::Target;
 use krake_model::loss::{Loss, SeenData};
-use krake_model::transfer::DATA_LOOKS_LOST;
 use krake_workload::digest;
 use serde_json::json;
 
@@ -127,10 +128,10 @@ pub(crate) fn shown(
 }
 
 /// The status, reason and message of the condition about these losses. `None` if there are none.
-pub(crate) fn said(app: &StoredApp, losses: &[Loss]) -> Option<(bool, &'static str, String)> {
-    let (name, first) = (app.app.argument(), losses.first()?);
+pub(crate) fn said(app: &StoredApp, losses: &[Loss]) -> Option<(bool, Reason, String)> {
+    let first = losses.first()?;
     if let Some((_, text)) = alarm::open(app) {
-        return Some((true, DATA_LOOKS_LOST, text));
+        return Some((true, Reason::DataLooksLost, text));
     }
     let parts = left_behind::losses(app);
     let subject = |loss: &Loss| match parts.iter().find(|(one, _)| one == loss) {
@@ -154,31 +155,28 @@ pub(crate) fn said(app: &StoredApp, losses: &[Loss]) -> Option<(bool, &'static s
     if losses.len() > DESCRIBED_MAX {
         parts.push(format!("and {} more", losses.len() - DESCRIBED_MAX));
     }
-    let mut message = format!(
-        "{}. `krakectl confirm {name}` accepts that",
-        parts.join("; ")
-    );
+    let confirm = app.app.command(Action::Confirm);
+    let mut message = format!("{}. {confirm} accepts that", parts.join("; "));
     let is_single = (app.policy.several.as_ref()).is_none_or(|several| !several.is_many());
     if first.volumes.is_empty() && is_single && first.data_at != first.empty_at {
         message += &format!(
-            "; `krakectl move {name} --to {} --use-kept-volumes` goes back to the data while that site keeps it",
-            first.data_at.site
+            "; {} goes back to the data while that site keeps it",
+            app.app.command(Action::UseKept(&first.data_at.site))
         );
     }
-    Some((true, "NewVolumes", message))
+    Some((true, Reason::NewVolumes, message))
 }
 
 #[cfg(test)]
 mod tests {
     use krake_model::assignment::ReportedState;
-    use krake_model::loss::STARTED_WITHOUT_DATA;
 
     use super::*;
     use crate::testing::{Play, abandon_for, condition, node, volume, with_data};
 
     fn is_shown(play: &mut Play) -> bool {
         play.show();
-        condition(&play.app.status, STARTED_WITHOUT_DATA).is_some()
+        condition(&play.app.status, "StartedWithoutData").is_some()
     }
 
     fn confirm(play: &mut Play) {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use krake_model::DecisionRecord;
 use krake_model::application::{CopyRole, FailoverMode, MigrationStrategy};
 use krake_model::assignment::ReportedState;
-use krake_model::decision::{Filter, Rejection, Target, Trigger};
+use krake_model::decision::{Basis, Filter, Rejection, Target, Trigger};
 use krake_placement::appraisal::best_site;
 use krake_placement::decide::{Problem, SiteState, decide};
 use krake_spec::ResolvedPolicy;
@@ -15,7 +15,6 @@ use krake_workload::needs::Needs;
 
 use crate::classify::classify;
 use crate::exchange::{self, must_wait};
-use crate::left_behind::ANCHORED;
 use crate::memory::HOLD_MS;
 use crate::migration::moved;
 use crate::restart::liveness_of;
@@ -86,20 +85,22 @@ fn rests(app: &StoredApp, problem: &Problem) -> bool {
         .decision
         .as_ref()
         .filter(|shown| shown.chosen.as_ref() == current);
-    let mut refusals = problem.sites.iter().flat_map(|site| &site.refusals);
-    let is_anchored = refusals.any(|one| one.starts_with(ANCHORED));
     let is_shown = shown.is_some_and(|shown| {
         told_of_site(shown).is_none_or(|told| told.is_empty())
-            && shown.reason.contains(ANCHORED) == is_anchored
+            && is_anchored(shown) == problem.restrictions.anchor.is_some()
     });
     let is_asked = problem.trigger == Trigger::Timer && app.is_newest();
     is_asked && is_shown && best_site(problem).map(|site| &site.target) == current
 }
 
+fn is_anchored(record: &DecisionRecord) -> bool {
+    record.known_basis() == Basis::Anchor
+}
+
 fn choose(app: &StoredApp, memory: &mut Memory, world: &dyn World, problem: &Problem) -> Step {
     let now = world.steady();
     let mut decision = decide(problem);
-    volumes::explain(app, &mut decision.record);
+    volumes::explain(app, problem, &mut decision.record);
     leases::explain(app.policy.failover_mode, &mut decision.record);
     full_names::explain(app, problem, &mut decision.record);
     let Some(chosen) = decision.record.chosen.clone() else {
@@ -303,6 +304,7 @@ pub(crate) fn unrestricted(
         trigger,
         now: world.now(),
         better_since,
+        restrictions: Default::default(),
     };
     jobs::hold(app, reported, &mut problem);
     jobs::anticipate(app, &mut problem);
@@ -331,7 +333,7 @@ fn keep(app: &StoredApp, record: DecisionRecord, world: &dyn World, memory: &mut
                 // A copy from before a restore has no decision of its own.
                 shown.chosen == record.chosen
                     && tells_of_site(shown, &record)
-                    && shown.reason.contains(ANCHORED) == record.reason.contains(ANCHORED)
+                    && is_anchored(shown) == is_anchored(&record)
             });
             if tells {
                 Step::Wait(memory.search.next_decision)

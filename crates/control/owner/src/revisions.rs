@@ -16,10 +16,6 @@ use crate::{Memory, RevisionSummary, StoredApp};
 
 /// The most sites at which a revision is tried that becomes ready nowhere.
 const FAILURES_MAX: usize = 8;
-/// The cause of a copy whose pods fit on no machine.
-pub(crate) const NO_ROOM: &str = "no room";
-/// The cause of a copy whose image cannot be pulled.
-pub(crate) const NO_IMAGE: &str = "no image";
 
 /// The earlier revision that is assigned instead of the newest one.
 pub(crate) fn fallback(app: &StoredApp) -> Option<&Fallback> {
@@ -154,10 +150,10 @@ pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
 /// Why a copy is not ready, in words that are the same at every site.
 pub(crate) fn cause(report: Option<&CopyReport>) -> &'static str {
     match report.and_then(|report| report.cause) {
-        _ if report.is_some_and(|report| report.retry_elsewhere) => NO_ROOM,
-        Some(Cause::Image) => NO_IMAGE,
+        _ if report.is_some_and(|report| report.retry_elsewhere) => "no room",
+        Some(Cause::Image) => "no image",
         // Between two crashes a container runs for a moment, so these two cannot be told apart.
-        Some(Cause::Container | Cause::Other) | None => "not ready",
+        Some(Cause::Container | Cause::NodeRestarting | Cause::Other) | None => "not ready",
     }
 }
 

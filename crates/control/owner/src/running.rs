@@ -3,6 +3,7 @@
 use krake_model::Steady;
 use krake_model::application::{FailoverMode, MigrationStrategy};
 use krake_model::assignment::{AssignedCopy, CopyReport, ReportedState};
+use krake_model::cause::Cause;
 use krake_model::decision::{Target, Trigger};
 use krake_workload::jobs::JOB;
 
@@ -11,7 +12,7 @@ use crate::exchange::take_up;
 use crate::migration::{Handover, handover};
 use crate::placement::plan_placement;
 use crate::plan::LOST_CHECK_MS;
-use crate::revisions::{self, NO_IMAGE, NO_ROOM};
+use crate::revisions;
 use crate::volumes::is_sent_away;
 use crate::world::{Liveness, World};
 use crate::{Memory, Step, StoredApp};
@@ -167,10 +168,10 @@ pub(crate) fn never_became_ready(app: &StoredApp, memory: &Memory, target: &Targ
     let states = [ReportedState::Progressing, ReportedState::Degraded];
     let is_proven =
         revisions::was_ready_at(app, memory, target) && revisions::has_been_ready(app, memory);
-    let may_be_tried = match revisions::cause(Some(report)) {
+    let may_be_tried = match report.cause {
         // Without a single pod, the fault is always the site's.
-        NO_ROOM => report.ready > 0,
-        NO_IMAGE => true,
+        _ if report.retry_elsewhere => report.ready > 0,
+        Some(Cause::Image) => true,
         // A Job that has failed must not run again.
         _ => !app.needs.kinds.contains(JOB),
     };

@@ -11,17 +11,21 @@ use std::time::Duration;
 use krake_model::application::{
     AppPhase, ApplicationStatus, Condition, CopyRole, CopyState, CopyStatus, FailoverMode,
 };
-use krake_model::assignment::AssignedCopy;
+use krake_model::assignment::{AssignedCopy, CopyReport};
+use krake_model::cause::{Cause, Warning};
+use krake_model::command::Action;
+use krake_model::condition::ConditionType::{
+    JobsFailing, Placed, PolicyMet, Ready, StartedWithoutData, Synced, VolumesKept, WishesMet,
+};
+use krake_model::condition::{ConditionType, Reason};
 use krake_model::continuity::UnreadyState;
 use krake_model::decision::Target;
-use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA};
+use krake_model::legacy::RESTARTING;
 use krake_model::phase::Phase;
 use krake_model::{Epoch, Timestamp};
 use krake_spec::constraint::Constraint;
 use krake_traffic::Finding;
-use krake_workload::jobs::{FAILING, JOBS_FAILING, runs_once};
-use krake_workload::machines::NOT_CHECKED;
-use krake_workload::shipped::WITHOUT_RIGHTS;
+use krake_workload::jobs::runs_once;
 
 pub use self::events::{EventDraft, assign_event, status_events};
 use self::parts::{Parts, Shown, status_of};
@@ -34,14 +38,6 @@ use crate::{
     wishes,
 };
 
-/// The message of a copy whose site would count as lost without the announcement of its node.
-const RESTARTING: &str = "its node is restarting, and has up to 2 minutes to come back";
-/// The reason of `Ready` and `Synced` while an earlier revision runs instead of the newest one.
-pub const ROLLED_BACK: &str = "RolledBack";
-/// The reason of `Ready` when all jobs of an application have ended.
-pub(crate) const ENDED: &str = "Completed";
-/// The reason of `Ready` while the copies run an older spec.
-const NOT_APPLIED: &str = "NotApplied";
 /// The state of a copy at a lost site.
 const LOST: &str = "the site is lost, so its state is unknown";
 /// The state of a copy in a silent cluster. The error of the connection is left out, since it
@@ -52,9 +48,6 @@ const SILENT: &str = "its cluster does not answer, so its state is unknown";
 const MIGRATES: &str = "spec.migration.enabled: true";
 /// The setting that lets it leave a lost site or cluster.
 const FAILS_OVER: &str = "spec.failover.mode: prompt";
-
-/// The condition of an application that left the data of its volumes behind.
-pub(crate) const VOLUMES: &str = "VolumesKept";
 
 /// The inputs of a status.
 #[derive(Clone, Copy)]
@@ -84,9 +77,9 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
     let seen = seen(inputs);
     let (losses, data) = losses::shown(app, seen);
     let lost = losses::said(app, &losses);
-    conditions.extend(lost.map(|said| condition(app, world.now(), STARTED_WITHOUT_DATA, said)));
+    conditions.extend(lost.map(|said| condition(app, world.now(), StartedWithoutData, said)));
     let failing = runs::said(copies.iter().map(|(_, status)| status));
-    conditions.extend(failing.map(|said| condition(app, world.now(), JOBS_FAILING, said)));
+    conditions.extend(failing.map(|said| condition(app, world.now(), JobsFailing, said)));
     let mut completed = revisions::completed(app, memory);
     let left_out = app.carry_over().filter(|past| past.lineage.is_some());
     completed.extend(left_out.into_iter().flat_map(|past| past.completed.clone()));
@@ -153,7 +146,7 @@ fn claims(inputs: Inputs<'_>) -> BTreeSet<String> {
 
 /// The report of the current copy. One without a namespace is from a site that could not
 /// look at it.
-fn seen(inputs: Inputs<'_>) -> Option<&krake_model::assignment::CopyReport> {
+fn seen(inputs: Inputs<'_>) -> Option<&CopyReport> {
     let Inputs { app, memory, .. } = inputs;
     let report = memory.copies.current(app, &inputs.parts.current?.target);
     report.filter(|report| report.namespace.is_some())
@@ -167,8 +160,8 @@ fn rolled_back(app: &StoredApp) -> Option<String> {
         |earlier| format!("revision {}", earlier.number),
     );
     Some(format!(
-        "it runs {number}, because the newest one has never been ready: apply a corrected version, or run `krakectl rollout undo {}`",
-        app.app.argument()
+        "it runs {number}, because the newest one has never been ready: apply a corrected version, or run {undo}",
+        undo = app.app.command(Action::Undo)
     ))
 }
 
@@ -208,10 +201,9 @@ fn conditions(
     let is_newest = app.is_newest() && !revisions::is_untried(app) && !is_assumed;
     let runs = matches!(phase, AppPhase::Running | AppPhase::Moving);
     let has_ended = runs && current.is_some_and(|copy| has_ended(app, memory, copy));
-    let reason = if has_ended {
-        ENDED.to_owned()
-    } else {
-        format!("{phase:?}")
+    let reason = match has_ended {
+        true => Reason::Completed,
+        false => phase.into(),
     };
     let synced = current.is_some_and(|copy| {
         matches!(
@@ -220,46 +212,39 @@ fn conditions(
         )
     }) && is_newest
         && rolled_back.is_none();
-    let condition = |kind: &str, holds: bool, reason: String, message: String| {
-        condition(app, now, kind, (holds, &reason, message))
-    };
+    let condition = |kind, holds, reason, text| condition(app, now, kind, (holds, reason, text));
     let placed_text = match (&placed, &memory.search.unplaceable) {
         (Some(copy), _) => format!("runs at {}", copy.target),
         (None, Some(decision)) if awaited.is_none() => decision.reason.clone(),
         (None, _) => message.clone(),
     };
     let placed_reason = match phase {
-        _ if awaited.is_some() => WAITS_FOR_DATA,
-        AppPhase::Unplaceable => "NoSuitableSite",
-        AppPhase::Lost => "SiteLost",
-        _ if placed.is_some() => "Placed",
-        _ => "Pending",
+        _ if awaited.is_some() => Reason::WaitsForData,
+        AppPhase::Unplaceable => Reason::NoSuitableSite,
+        AppPhase::Lost => Reason::SiteLost,
+        _ if placed.is_some() => Reason::Placed,
+        _ => Reason::Pending,
     };
     let mut conditions = vec![
         // Reports about an older spec say nothing about the newest one.
         if runs && !is_newest {
             let message = "no site has the newest spec yet".to_owned();
-            condition("Ready", false, NOT_APPLIED.to_owned(), message)
+            condition(Ready, false, Reason::NotApplied, message)
         } else if runs && rolled_back.is_some() {
-            condition("Ready", false, ROLLED_BACK.to_owned(), message.clone())
+            condition(Ready, false, Reason::RolledBack, message.clone())
         } else {
-            condition("Ready", runs, reason, message.clone())
+            condition(Ready, runs, reason, message.clone())
         },
-        condition(
-            "Placed",
-            placed.is_some(),
-            placed_reason.to_owned(),
-            placed_text,
-        ),
+        condition(Placed, placed.is_some(), placed_reason, placed_text),
         match rolled_back {
-            Some(message) => condition("Synced", false, ROLLED_BACK.to_owned(), message),
+            Some(message) => condition(Synced, false, Reason::RolledBack, message),
             None if synced => condition(
-                "Synced",
+                Synced,
                 true,
-                "Applied".to_owned(),
+                Reason::Applied,
                 "the spec is applied at its site".to_owned(),
             ),
-            None => condition("Synced", false, NOT_APPLIED.to_owned(), message),
+            None => condition(Synced, false, Reason::NotApplied, message),
         },
     ];
     conditions.extend(volumes(inputs, placed, condition));
@@ -279,15 +264,15 @@ fn conditions(
 pub(crate) fn condition(
     app: &StoredApp,
     now: Timestamp,
-    kind: &str,
-    (holds, reason, message): (bool, &str, String),
+    kind: ConditionType,
+    (holds, reason, message): (bool, Reason, String),
 ) -> Condition {
     let status = if holds { "True" } else { "False" };
-    let old = app.status.conditions.iter().find(|c| c.kind == kind);
+    let old = app.status.condition(&kind);
     Condition {
-        kind: kind.to_owned(),
+        kind,
         status: status.to_owned(),
-        reason: reason.to_owned(),
+        reason,
         message,
         last_transition_time: old.filter(|c| c.status == status).map_or_else(
             || now.to_seconds_string(),
@@ -302,21 +287,12 @@ pub(crate) fn traffic(app: &StoredApp, now: Timestamp) -> Vec<Condition> {
     let Some(reach) = &app.reach else {
         let said = app.status.conditions.iter();
         return said
-            .filter(|said| Finding::KINDS.contains(&&*said.kind))
+            .filter(|said| Finding::KINDS.contains(&said.kind))
             .cloned()
             .collect();
     };
-    let findings = reach.findings.iter();
-    findings
-        .map(|one| {
-            condition(
-                app,
-                now,
-                one.kind,
-                (one.holds, one.reason, one.message.clone()),
-            )
-        })
-        .collect()
+    let shown = |one: Finding| condition(app, now, one.kind, (one.holds, one.reason, one.message));
+    reach.findings.iter().cloned().map(shown).collect()
 }
 
 /// The condition whether the wishes are met at these sites. `next` stands for one more copy.
@@ -335,12 +311,12 @@ pub(crate) fn wishes_met(
     let said = match unmet.is_empty() {
         true => (
             true,
-            "WishesMet",
+            Reason::WishesMet,
             "all wishes about its sites are met".to_owned(),
         ),
-        false => (false, "WishesBroken", unmet.join("; ")),
+        false => (false, Reason::WishesBroken, unmet.join("; ")),
     };
-    Some(condition(app, world.now(), "WishesMet", said))
+    Some(condition(app, world.now(), WishesMet, said))
 }
 
 /// The condition whether the constraints hold where the application runs. It has no measured
@@ -348,19 +324,17 @@ pub(crate) fn wishes_met(
 fn policy(
     inputs: Inputs<'_>,
     placed: Option<&AssignedCopy>,
-    condition: impl Fn(&str, bool, String, String) -> Condition,
+    condition: impl Fn(ConditionType, bool, Reason, String) -> Condition,
 ) -> Option<Condition> {
-    const KIND: &str = "PolicyMet";
     let placed = placed?;
     let decided = inputs.memory.search.broken.as_ref();
     let Some((target, broken)) = decided.filter(|(target, _)| *target == placed.target) else {
         // A new owner keeps the condition until it has made a decision.
-        let mut said = inputs.before.conditions.iter();
-        return said.find(|said| said.kind == KIND).cloned();
+        return inputs.before.condition(&PolicyMet).cloned();
     };
     let (reason, message) = if broken.is_empty() {
         (
-            "ConstraintsHold",
+            Reason::ConstraintsHold,
             format!("its constraints hold at {target}"),
         )
     } else {
@@ -370,23 +344,18 @@ fn policy(
             String::new()
         } else if inputs.app.policy.data.guards() {
             format!(
-                "; it stays with its volumes, and `krakectl why {}` has the reason",
-                inputs.app.app.argument()
+                "; it stays with its volumes, and {} has the reason",
+                inputs.app.app.command(Action::Why)
             )
         } else {
             format!("; it stays: {}", way_out(inputs.app, MIGRATES))
         };
         (
-            "ConstraintsBroken",
+            Reason::ConstraintsBroken,
             format!("does not hold at {target}: {broken}{stays}"),
         )
     };
-    Some(condition(
-        KIND,
-        broken.is_empty(),
-        reason.to_owned(),
-        message,
-    ))
+    Some(condition(PolicyMet, broken.is_empty(), reason, message))
 }
 
 /// Says that the application's volumes are new, and where the old ones were. This stays until the
@@ -394,7 +363,7 @@ fn policy(
 fn volumes(
     inputs: Inputs<'_>,
     placed: Option<&AssignedCopy>,
-    condition: impl Fn(&str, bool, String, String) -> Condition,
+    condition: impl Fn(ConditionType, bool, Reason, String) -> Condition,
 ) -> Option<Condition> {
     let Inputs { app, before, .. } = inputs;
     if !app.needs.has_data {
@@ -427,16 +396,16 @@ fn volumes(
     // An application that waits for its data has no new volumes yet.
     let waits = placed.is_none() && data_at.is_some();
     let Some(left) = copies.find(|copy| !waits && !is_kept(copy)) else {
-        let mut said = before.conditions.iter();
-        return said.find(|said| said.kind == VOLUMES).cloned();
+        return before.condition(&VolumesKept).cloned();
     };
     let namespace = left.namespace.as_ref();
     let namespace = namespace.map_or_else(String::new, |name| format!(" (namespace {name})"));
+    let volumes = app.app.command(Action::Volumes);
     let message = format!(
-        "its volumes are new and began empty; the old ones were at {}/{}{namespace}, and `krakectl get volumes` shows those that are kept",
-        left.site, left.backend
+        "its volumes are new and began empty; the old ones were at {}/{}{namespace}, and {volumes} shows those that are kept",
+        left.site, left.backend,
     );
-    Some(condition(VOLUMES, false, "NewVolumes".to_owned(), message))
+    Some(condition(VolumesKept, false, Reason::NewVolumes, message))
 }
 
 /// Why this version cannot read the spec, which another version has accepted. No setting makes the
@@ -454,10 +423,8 @@ fn unsupported(app: &StoredApp) -> Option<&str> {
 /// The effect of a setting on an application that stays, or waits for its site.
 fn way_out(app: &StoredApp, setting: &str) -> String {
     if app.keeps_machines() {
-        let name = app.app.argument();
-        return format!(
-            "`krakectl move {name} --to SITE --abandon-data` starts its machines elsewhere with new disks"
-        );
+        let abandon_data = app.app.command(Action::AbandonData("SITE"));
+        return format!("{abandon_data} starts its machines elsewhere with new disks");
     }
     let price = if app.needs.has_data {
         " with empty volumes"
@@ -494,11 +461,10 @@ fn waiting(app: &StoredApp, now: Timestamp) -> String {
 
 /// Whether the last status was about copies with the spec that is assigned now.
 fn was_applied(Inputs { app, before, .. }: Inputs<'_>) -> bool {
-    let is_newest =
-        |condition: &Condition| condition.kind == "Ready" && condition.reason != NOT_APPLIED;
+    let ready = before.condition(&Ready);
     before.observed_generation == Some(app.generation)
         && app.is_newest()
-        && before.conditions.iter().any(is_newest)
+        && ready.is_some_and(|ready| ready.reason != Reason::NotApplied)
 }
 
 fn is_lost(app: &StoredApp, world: &dyn World, copy: &AssignedCopy) -> bool {
@@ -560,19 +526,26 @@ fn copy_status(
         (_, false, Some(report)) => report.state.copy_state(),
         (_, false, None) => said.map_or(CopyState::Pending, |said| said.state),
     };
-    let message = if unknown {
-        let waits = if is_current {
-            waiting(inputs.app, world.now())
-        } else {
-            String::new()
-        };
-        Some(format!("{}{waits}", if lost { LOST } else { SILENT }))
+    let (message, cause) = if unknown {
+        let waits = is_current.then(|| waiting(inputs.app, world.now()));
+        let waits = waits.unwrap_or_default();
+        let state = if lost { LOST } else { SILENT };
+        (Some(format!("{state}{waits}")), Some(Cause::Other))
     } else if is_awaited(&inputs.app.policy, world, &copy.target) {
-        Some(RESTARTING.to_owned())
+        (Some(RESTARTING.to_owned()), Some(Cause::NodeRestarting))
+    } else if let Some(report) = reported {
+        (report.message.clone(), report.cause)
     } else {
-        let reported = reported.and_then(|report| report.message.clone());
-        let said = said.and_then(|said| said.message.clone());
-        reported.or(said.filter(|said| said != RESTARTING))
+        said.map(|said| (said.message.clone(), said.known_cause()))
+            .filter(|(_, cause)| *cause != Some(Cause::NodeRestarting))
+            .unwrap_or_default()
+    };
+    // Warnings last until the site has observed the copy again, so they outlast a change of the
+    // owner or the spec. A report without a namespace is not such an observation.
+    let warnings = match reported.filter(|report| report.namespace.is_some()) {
+        _ if is_removed => Vec::new(),
+        Some(report) => report.warnings.clone(),
+        None => old.map(CopyStatus::known_warnings).unwrap_or_default(),
     };
     let ready = match (unknown, reported, said) {
         (false, Some(report), _) => format!("{}/{}", report.ready, report.wanted),
@@ -599,6 +572,8 @@ fn copy_status(
         state,
         ready,
         message,
+        cause,
+        warnings,
         services: services.cloned().unwrap_or_default(),
         since: old
             .filter(|c| c.state == state)
@@ -683,8 +658,8 @@ fn has_ended(app: &StoredApp, memory: &Memory, copy: &CopyStatus) -> bool {
 
 /// Whether a status says that all jobs have ended.
 pub fn has_completed(status: &ApplicationStatus) -> bool {
-    let mut conditions = status.conditions.iter();
-    conditions.any(|condition| condition.kind == "Ready" && condition.reason == ENDED)
+    let ready = status.condition(&Ready);
+    ready.is_some_and(|ready| ready.reason == Reason::Completed)
 }
 
 fn phase_of_current(
@@ -698,16 +673,11 @@ fn phase_of_current(
     };
     match copy.state {
         CopyState::Ready => {
-            let text = match copy.message.as_deref() {
-                Some(RESTARTING) => detail("ready"),
-                Some(text)
-                    if [WITHOUT_RIGHTS, FAILING, NOT_CHECKED]
-                        .iter()
-                        .any(|one| text.starts_with(one)) =>
-                {
-                    detail("ready")
-                }
-                _ => format!("ready at {}", copy.site),
+            let is_shown = |one: &Warning| copy.message.as_ref() == Some(&one.message);
+            let is_restarting = copy.cause == Some(Cause::NodeRestarting);
+            let text = match is_restarting || copy.warnings.iter().any(is_shown) {
+                true => detail("ready"),
+                false => format!("ready at {}", copy.site),
             };
             (AppPhase::Running, text)
         }

@@ -396,6 +396,9 @@ pub(crate) fn shown(play: &Play, before: &ApplicationStatus) -> ApplicationStatu
 
 /// The status, reason and message of a condition.
 pub(crate) fn condition<'a>(status: &'a ApplicationStatus, kind: &str) -> Option<[&'a str; 3]> {
-    let found = status.conditions.iter().find(|found| found.kind == kind);
-    found.map(|found| [&found.status, &found.reason, &found.message].map(String::as_str))
+    let found = status
+        .conditions
+        .iter()
+        .find(|found| found.kind.as_str() == kind);
+    found.map(|found| [&*found.status, found.reason.as_str(), &*found.message])
 }

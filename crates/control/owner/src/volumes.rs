@@ -5,7 +5,9 @@
 
 use krake_model::application::{CopyRole, Pin, PinVolumes};
 use krake_model::assignment::Assigned;
-use krake_model::decision::Target;
+use krake_model::command::Action;
+use krake_model::decision::{Basis, Target};
+use krake_model::legacy::PINNED;
 use krake_model::transfer::{Copied, Motive};
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{DecisionRecord, Steady};
@@ -20,7 +22,6 @@ use crate::{Memory, StoredApp, departed, full_names, left_behind, revisions, tra
 /// How long the answers of sites about claims are used.
 const CLAIMS_AGE_MS: u64 = 10_000;
 /// Why an application does not move for a better score.
-const PINNED: &str = "it is pinned to";
 const UNPROVEN: &str = "the application's newest revision has not been ready yet";
 /// Begins the reason why an application stays with the data at a site that leaves.
 const HELD: &str = "the application's data is at";
@@ -73,12 +74,14 @@ pub(crate) fn abandons_in_place(app: &StoredApp) -> bool {
 
 /// Says that the pin names a site which the application has left in a failover.
 pub(crate) fn stale_pin(app: &StoredApp) -> Option<String> {
-    let (copied, name) = (app.carry_over()?.copied.as_ref()?, app.app.argument());
+    let copied = app.carry_over()?.copied.as_ref()?;
     let site = app
         .pinned()
         .filter(|site| *site == copied.from.site && copied.captured_at.is_some())?;
     (pin(app).is_none() && transfers::asked(app, PinVolumes::Copy).is_none()).then(|| format!(
-        "is still pinned to {site}, but stays with its newer data: `krakectl move {name} --auto` removes the pin, and `krakectl move {name} --to {site} --copy-data` goes back"
+        "is still pinned to {site}, but stays with its newer data: {unpin} removes the pin, and {copy_data} goes back",
+        unpin = app.app.command(Action::Unpin),
+        copy_data = app.app.command(Action::CopyData(site))
     ))
 }
 
@@ -197,21 +200,25 @@ pub(crate) fn note_move(
     }
 }
 
-/// Adds the reason that `rule` has against each site.
-pub(crate) fn refuse(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
+/// Adds the reason that `rule` has against each site. Returns whether it has any.
+pub(crate) fn refuse(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) -> bool {
+    let mut applies = false;
     for site in &mut problem.sites {
         let reason = rule(site);
+        applies |= reason.is_some();
         site.refusals.extend(reason);
     }
+    applies
 }
 
 /// The same, unless no site would be left.
-pub(crate) fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) {
+pub(crate) fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<String>) -> bool {
     let before = problem.sites.clone();
-    refuse(problem, rule);
-    if best_site(problem).is_none() {
+    let applies = refuse(problem, rule) && best_site(problem).is_some();
+    if !applies {
         problem.sites = before;
     }
+    applies
 }
 
 /// Adds to a problem everything that speaks against its sites because of a pin, data, revisions,
@@ -219,7 +226,7 @@ pub(crate) fn prefer(problem: &mut Problem, rule: impl Fn(&SiteState) -> Option<
 pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     let current = problem.current.clone();
     let is_other = |site: &SiteState| current.as_ref() != Some(&site.target);
-    let name = app.app.argument();
+    let name = app.app.short_name();
     let has_older = |site: &SiteState| is_other(site) && !uses_kept(app, &site.target);
     let copying = transfers::motive(app, memory, &problem.sites);
     let copying = copying.map(|(motive, from)| (motive, from.clone()));
@@ -245,24 +252,28 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
         };
         let why = |site: &str| match machines {
             Some(_) => format!(
-                "the disks of its machines are at {data}; `krakectl move {name} --to {site} --abandon-data` starts new ones"
+                "the disks of its machines are at {data}; {abandon_data} starts new ones",
+                abandon_data = app.app.command(Action::AbandonData(site))
             ),
             None if leaving.is_none() => format!(
-                "its volumes are at {data}; `krakectl move {name} --to {site} --copy-data` takes them along"
+                "its volumes are at {data}; {copy_data} takes them along",
+                copy_data = app.app.command(Action::CopyData(site))
             ),
             None => format!("{HELD} {data}; {}", departed::way_out(app, site, None)),
         };
-        refuse(problem, |site| {
+        let applies = refuse(problem, |site| {
             (is_other(site) && site.target != *data && !is_asked(site))
                 .then(|| why(&site.target.site))
         });
+        problem.restrictions.is_held = applies && machines.is_none() && leaving.is_some();
     }
     let is_asked = matches!(copying, Some((Motive::Pin(_), _)));
     if !bind(app, memory, problem, is_asked)
         && current.is_some()
         && !revisions::has_been_ready(app, memory)
     {
-        prefer(problem, |site| is_other(site).then(|| UNPROVEN.to_owned()));
+        problem.restrictions.is_unproven =
+            prefer(problem, |site| is_other(site).then(|| UNPROVEN.to_owned()));
     }
     if current
         .as_ref()
@@ -307,22 +318,24 @@ pub(crate) fn in_the_way(app: &StoredApp, target: &Target) -> Option<String> {
         return Some("its old copy here, with older data, is still being removed".to_owned());
     }
     let stuck = namesakes(app).find(|kept| kept.target == *target && !kept.volume.can_set_aside)?;
-    let (name, volume) = (app.app.argument(), stuck.name());
+    let volume = &stuck.name();
     if app.order.is_some() {
         return Some(format!(
-            "it keeps volume {volume} with older data, and cannot set it aside. A new copy can start there after `krakectl delete volume {volume}`"
+            "it keeps volume {volume} with older data, and cannot set it aside. A new copy can start there after {delete_volume}",
+            delete_volume = app.app.command(Action::DeleteVolume(volume))
         ));
     }
     Some(format!(
-        "it keeps volume {volume} with older data, and cannot set it aside. `krakectl move {name} --to {} --use-kept-volumes` starts with that data; `--abandon-data` starts with empty volumes at another site, or here after `krakectl delete volume {volume}`",
-        target.site
+        "it keeps volume {volume} with older data, and cannot set it aside. {} starts with that data; `--abandon-data` starts with empty volumes at another site, or here after {delete_volume}",
+        app.app.command(Action::UseKept(&target.site)),
+        delete_volume = app.app.command(Action::DeleteVolume(volume))
     ))
 }
 
 /// Applies the first rule that says where the application has to run. Returns whether there is one.
 /// `copies`: the pin asks for a copy of the volumes, and that can begin.
 fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem, copies: bool) -> bool {
-    let name = app.app.argument();
+    let name = app.app.short_name();
     let current = problem.current.clone();
     let is_current = |site: &SiteState| current.as_ref() == Some(&site.target);
     let is_usable = |pin: &&Pin| {
@@ -347,7 +360,7 @@ fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem, copies: bool) -
         {
             true => prefer(problem, rule),
             false => refuse(problem, rule),
-        }
+        };
     } else if let Some(found) = found {
         let claims = Vec::from_iter(app.outline.claims.named.iter().cloned()).join(", ");
         refuse(problem, |site| {
@@ -361,8 +374,8 @@ fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem, copies: bool) -
     } else if let Some(target) = inherited(app) {
         refuse(problem, |site| {
             (site.target != *target).then(|| format!(
-                "{target} keeps the volumes of a deleted application {name}; `krakectl move {name} --to {} --abandon-data` starts without them",
-                site.target.site
+                "{target} keeps the volumes of a deleted application {name}; {} starts without them",
+                app.app.command(Action::AbandonData(&site.target.site))
             ))
         });
     } else {
@@ -378,50 +391,46 @@ fn bind(app: &StoredApp, memory: &Memory, problem: &mut Problem, copies: bool) -
 }
 
 /// Corrects the reason of a decision that one of these rules has made.
-pub fn explain(app: &StoredApp, record: &mut DecisionRecord) {
-    let mut rejections = record.candidates.iter().flat_map(|one| &one.rejections);
-    let is_held = !has_word(app) && (rejections.clone()).any(|one| one.message.starts_with(HELD));
+pub fn explain(app: &StoredApp, problem: &Problem, record: &mut DecisionRecord) {
+    let is_held = !has_word(app) && problem.restrictions.is_held;
     let Some(chosen) = &record.chosen else {
         if let Some(data) = data_at(app).filter(|_| is_held && app.active().is_none()) {
             record.reason = departed::waiting(app, data, None);
         }
         return;
     };
-    let name = app.app.argument();
+    let name = app.app.short_name();
     let has_data = data_at(app).is_none_or(|data| data == chosen);
-    if is_held && has_data && record.previous.as_ref() == Some(chosen) {
-        record.reason = format!(
-            "{chosen} stays: it has volumes there, and waits for them when that site has left; {}",
-            departed::way_out(app, "SITE", None)
-        );
+    let stays = record.previous.as_ref() == Some(chosen);
+    let (basis, reason) = if is_held && has_data && stays {
+        let way_out = departed::way_out(app, "SITE", None);
+        let why = "it has volumes there, and waits for them when that site has left";
+        (Basis::Stay, format!("{chosen} stays: {why}; {way_out}"))
     } else if pin(app)
         .or(transfers::asked(app, PinVolumes::Copy))
         .is_some_and(|pin| pin.site == chosen.site)
     {
-        record.reason = format!("{PINNED} {chosen}, until `krakectl move {name} --auto`");
-    } else if let Some(text) = stale_pin(app).filter(|_| record.previous.as_ref() == Some(chosen)) {
-        record.reason = format!("{chosen} stays: it {text}");
+        let unpin = app.app.command(Action::Unpin);
+        (Basis::Stay, format!("{PINNED} {chosen}, until {unpin}"))
+    } else if let Some(text) = stale_pin(app).filter(|_| stays) {
+        (Basis::Stay, format!("{chosen} stays: it {text}"))
     } else if inherited(app) == Some(chosen) {
-        record.reason = format!(
-            "{chosen} keeps the volumes of a deleted application {name}, and it starts with them"
-        );
-    } else if let Some(anchor) = rejections
-        .clone()
-        .find(|one| one.message.starts_with(left_behind::ANCHORED))
-        && record.previous.as_ref() == Some(chosen)
-    {
-        record.reason = format!(
-            "{chosen} stays: {} (`krakectl get volumes`)",
-            anchor.message
-        );
-    } else if rejections.any(|rejection| rejection.message == UNPROVEN) {
+        let why = format!("{chosen} keeps the volumes of a deleted application {name}");
+        (Basis::Merit, format!("{why}, and it starts with them"))
+    } else if let Some(anchor) = problem.restrictions.anchor.as_ref().filter(|_| stays) {
+        let list = app.app.command(Action::Volumes);
+        (Basis::Anchor, format!("{chosen} stays: {anchor} ({list})"))
+    } else if problem.restrictions.is_unproven {
         // An update is no reason for a site. A reason for staying may have ended with it.
-        let before = (app.decision.as_ref())
-            .filter(|before| before.chosen.as_ref() == Some(chosen))
-            .map(|before| before.reason.clone())
-            .filter(|reason| !reason.starts_with(PINNED) && !reason.contains(" stays"));
-        record.reason = before.unwrap_or_else(|| {
-            format!("{chosen} stays: an update starts where the application runs")
+        let before = app.decision.as_ref().filter(|before| {
+            before.chosen.as_ref() == Some(chosen) && before.known_basis() == Basis::Merit
         });
-    }
+        let update = format!("{chosen} stays: an update starts where the application runs");
+        before.map_or((Basis::Stay, update), |before| {
+            (Basis::Merit, before.reason.clone())
+        })
+    } else {
+        return;
+    };
+    (record.basis, record.reason) = (Some(basis), reason);
 }

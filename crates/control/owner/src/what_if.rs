@@ -130,7 +130,7 @@ impl<'a> Supposed<'a> {
             return Fate::Stays;
         }
         let mut decision = decide(&problem).record;
-        volumes::explain(app, &mut decision);
+        volumes::explain(app, &problem, &mut decision);
         self.fate(
             current,
             is_hit,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use krake_model::assignment::ObjectReport;
-use krake_model::cause::Cause;
+use krake_model::cause::{Cause, Warning};
 use krake_model::jobs::JobStatus;
 use krake_model::{AppKey, AppUid, Epoch};
 use serde_json::Value;
@@ -79,6 +79,8 @@ pub struct Observed {
     pub message: Option<String>,
     /// The kind of trouble that `message` describes.
     pub cause: Cause,
+    /// All its warnings, whether or not it is ready.
+    pub warnings: Vec<Warning>,
     /// Addresses as `host:port` at which its services can be reached from outside the backend, by
     /// service name.
     pub services: BTreeMap<String, Vec<String>>,
@@ -120,6 +122,7 @@ impl Observed {
             namespace: String::new(),
             message: None,
             cause: Cause::Other,
+            warnings: Vec::new(),
             services: BTreeMap::new(),
             works: false,
             has_data: false,

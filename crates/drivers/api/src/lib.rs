@@ -77,6 +77,8 @@ pub struct BackendError {
     pub code: Code,
     /// What failed, where, and what to do about it.
     pub message: String,
+    /// Whether the node lacks permissions for a kind, which the site's operator can grant.
+    pub lacks_permissions: bool,
 }
 
 /// The kinds of errors, by what the node can do about them.
@@ -119,6 +121,7 @@ impl BackendError {
         Self {
             code,
             message: message.into(),
+            lacks_permissions: false,
         }
     }
 }

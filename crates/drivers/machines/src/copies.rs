@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use krake_driver::{Backend as _, BackendError, Code, Copies, Deletion, Observed, Workload};
+use krake_model::command::Action;
 use krake_model::{AppUid, Epoch, Resources};
 use krake_workload::machines::Machine;
 use krake_workload::{machines, title};
@@ -320,7 +321,10 @@ impl Copies for Machines {
             && workload.has_started
             && machines.iter().any(|machine| machine.keeps_disk)
         {
-            let text = "its machines are missing at the backend. They had data, so they are not rebuilt: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
+            let text = format!(
+                "its machines are missing at the backend. They had data, so they are not rebuilt: delete the application, or start it elsewhere with {}",
+                workload.app.command(Action::AbandonData("SITE"))
+            );
             return Err(BackendError::new(Code::Conflict, text));
         }
         let has_checker = self.cache.has_checker();

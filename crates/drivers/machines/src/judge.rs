@@ -313,8 +313,9 @@ impl<'a> Marked<'a> {
                 && mark.unchecked.is_empty() =>
             {
                 let have_ports = mark.parts.iter().all(|part| part.checked_port().is_some());
-                let warning = || why_not_checked(self.answered.is_some(), have_ports);
-                (Phase::Ready, reason.or_else(warning))
+                let warning = why_not_checked(self.answered.is_some(), have_ports);
+                observed.warnings.extend(warning.clone());
+                (Phase::Ready, reason.or(warning.map(|one| one.message)))
             }
             None => (Phase::Progressing, reason),
         };

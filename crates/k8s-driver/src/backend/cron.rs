@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use krake_driver::DependentKind;
 use krake_model::AppUid;
-use krake_workload::jobs::{FAILING, JOBS_FAILING};
+use krake_model::cause::{Warning, WarningKind};
+use krake_model::condition::EventReason;
 use krake_workload::list;
 use kube::api::ListParams;
 use serde_json::{Value, json};
@@ -100,13 +101,14 @@ fn failure_of(
 impl Known {
     /// The warning of a copy with CronJobs that fail. It names no Job, so that it stays the same
     /// from run to run.
-    pub(super) fn failing_runs(&self) -> Option<String> {
+    pub(super) fn failing_runs(&self) -> Option<Warning> {
         let failing = self.unproven.values().filter(|one| one.failure.is_some());
         let names = failing
             .take(NAMED_MAX)
             .map(|one| format!("CronJob/{}", one.name));
         let names = Vec::from_iter(names).join(", ");
-        (!names.is_empty()).then(|| format!("{FAILING}{names} (see `kubectl get jobs`)"))
+        let detail = format!("{names} (see `kubectl get jobs`)");
+        (!names.is_empty()).then(|| Warning::new(WarningKind::JobsFailing, &detail))
     }
 }
 
@@ -177,7 +179,7 @@ impl Inner {
             "metadata": {"name": format!("{}.{}", runs.name, uid(cron)), "creationTimestamp": at},
             "involvedObject": {"apiVersion": "batch/v1", "kind": "CronJob"},
             "type": "Warning",
-            "reason": JOBS_FAILING,
+            "reason": EventReason::JobsFailing,
             "message": runs.failure.as_ref()?,
             "source": {"component": "krake"},
             "firstTimestamp": at,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use krake_driver::{Answered, BackendError, Code, Workload};
 use krake_model::AppUid;
+use krake_model::cause::Warning;
 use krake_model::resources::parse_quantity;
 use krake_workload::data::CLAIM;
 use krake_workload::machines::{MACHINE, why_not_checked};
@@ -213,7 +214,7 @@ impl Inner {
     }
 
     /// The warning for an application whose machines no gateway checks.
-    pub(super) fn why_not_checked(&self, ledger: &Ledger) -> Option<String> {
+    pub(super) fn why_not_checked(&self, ledger: &Ledger) -> Option<Warning> {
         self.machines_of(ledger).first()?;
         why_not_checked(self.answers().is_some(), true)
     }

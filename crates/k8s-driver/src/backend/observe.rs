@@ -378,10 +378,14 @@ impl Inner {
         if known.ledger.app.name == krake_model::plain::APP {
             self.observe_plain(known, &mut observed);
         }
+        let warnings = [
+            self.lacking(&known.ledger),
+            known.failing_runs(),
+            self.why_not_checked(&known.ledger),
+        ];
+        observed.warnings.extend(warnings.into_iter().flatten());
         if observed.message.is_none() {
-            observed.message = (self.lacking(&known.ledger))
-                .or_else(|| known.failing_runs())
-                .or_else(|| self.why_not_checked(&known.ledger));
+            observed.message = observed.warnings.first().map(|one| one.message.clone());
         }
         observed
     }
@@ -476,6 +480,7 @@ impl Inner {
             namespace: ledger.namespace.clone(),
             message,
             cause,
+            warnings: Vec::new(),
             services: self.services(ledger),
             works: works && !all,
             has_data: has_data || !claims.is_empty(),

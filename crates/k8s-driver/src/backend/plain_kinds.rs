@@ -17,8 +17,6 @@ use crate::cluster::call;
 
 /// What the driver does with the objects of each kind.
 const VERBS: [&str; 6] = ["get", "list", "watch", "create", "patch", "delete"];
-/// The beginning of a refusal for lack of rights.
-const NO_RIGHTS: &str = "the site's node lacks rights for ";
 
 /// The answers so far, by `apiVersion` and kind.
 pub(super) type Usable = BTreeMap<(String, String), Result<(), BackendError>>;
@@ -43,13 +41,16 @@ impl Inner {
         let ApiResource { group, plural, .. } = &resource;
         let answer = match denied.contains(&true) {
             false => Ok(()),
-            true => Err(BackendError::new(
-                Code::Forbidden,
-                format!(
-                    "{NO_RIGHTS}{plural}.{group}. The site's operator can add this rule to the node's ClusterRole (`kubectl edit clusterrole krake`): {{apiGroups: [{group}], resources: [{plural}], verbs: [{}]}}",
-                    VERBS.join(", ")
-                ),
-            )),
+            true => Err(BackendError {
+                lacks_permissions: true,
+                ..BackendError::new(
+                    Code::Forbidden,
+                    format!(
+                        "the site's node lacks rights for {plural}.{group}. The site's operator can add this rule to the node's ClusterRole (`kubectl edit clusterrole krake`): {{apiGroups: [{group}], resources: [{plural}], verbs: [{}]}}",
+                        VERBS.join(", ")
+                    ),
+                )
+            }),
         };
         known.entry(key).or_insert(answer).clone()
     }
@@ -80,8 +81,8 @@ impl Inner {
         let plain = known.values().filter_map(|known| known.plain.as_ref());
         let setbacks = plain.flat_map(|plain| plain.setbacks.values());
         let needed = setbacks.filter(|setback| !setback.is_optional);
-        let messages = needed.map(|setback| &setback.error.message);
-        let found: BTreeSet<_> = messages.filter(|why| why.starts_with(NO_RIGHTS)).collect();
+        let denied = needed.filter(|setback| setback.error.lacks_permissions);
+        let found: BTreeSet<_> = denied.map(|setback| &setback.error.message).collect();
         found.into_iter().cloned().collect()
     }
 }

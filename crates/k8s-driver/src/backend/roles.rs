@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::AppUid;
+use krake_model::cause::{Warning, WarningKind};
 use krake_workload::hooks::Chart;
-use krake_workload::shipped::WITHOUT_RIGHTS;
 use kube::api::DynamicObject;
 use serde_json::{Value, json};
 
@@ -156,12 +156,12 @@ impl Inner {
     }
 
     /// The warning for an application that lacks a refused object.
-    pub(super) fn lacking(&self, ledger: &Ledger) -> Option<String> {
+    pub(super) fn lacking(&self, ledger: &Ledger) -> Option<Warning> {
         let withheld = self.withheld.lock();
         let (_, why) = withheld.get(&ledger.uid)?.iter().find(|(object, _)| {
             let found = self.cache.find(ledger.uid, object, &ledger.namespace);
             found.is_none() && !self.cache.is_listing(&object.api_version, &object.kind)
         })?;
-        Some(format!("{WITHOUT_RIGHTS}{}", advised(why)))
+        Some(Warning::new(WarningKind::RoleRefused, &advised(why)))
     }
 }

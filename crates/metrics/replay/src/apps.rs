@@ -268,6 +268,8 @@ impl Played {
             state: CopyState::Ready,
             ready: format!("{0}/{0}", needs.pods),
             message: None,
+            cause: None,
+            warnings: Vec::new(),
             services: BTreeMap::new(),
             since: now,
             epoch: Epoch::default(),

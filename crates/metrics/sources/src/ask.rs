@@ -11,7 +11,7 @@ use futures::{StreamExt as _, stream};
 use http::Request;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use krake_model::Timestamp;
-use krake_model::report::TOO_OLD;
+use krake_model::legacy::TOO_OLD;
 use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
-use krake_model::report::{METRICS_MAX, PUSHED, Reading, TOO_OLD};
+use krake_model::legacy::{self, Marker};
+use krake_model::report::{METRICS_MAX, PUSHED, Reading};
 
 use crate::ask::{Answers, Measured};
 use crate::config::MetricSource;
@@ -203,7 +204,7 @@ impl Values {
                         continue;
                     }
                     let problem = warning
-                        .filter(|text| text.starts_with(TOO_OLD))
+                        .filter(|text| legacy::read(text) == Some(Marker::TooOld))
                         .unwrap_or_default();
                     news.is_urgent |= entry.value != Some(value)
                         || entry.problem != problem

@@ -69,6 +69,8 @@ mod tests {
             state: CopyState::Ready,
             ready: "1/1".to_owned(),
             message: None,
+            cause: None,
+            warnings: Vec::new(),
             services: std::collections::BTreeMap::new(),
             since: Timestamp::default(),
             epoch: krake_model::Epoch::default(),

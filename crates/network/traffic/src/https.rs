@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
+use krake_model::condition::{ConditionType, Reason};
 use krake_workload::hosts::wildcard_over;
 use serde::{Deserialize, Serialize};
 
 use crate::directory::{App, Directory};
 use crate::namespace::Published;
-use crate::reach::{Finding, HTTPS, Reach};
+use crate::reach::{Finding, Reach};
 use crate::routes::{Announcement, Routes};
 
 /// A gateway warns of a certificate's end this long before it, at the earliest.
@@ -166,9 +167,10 @@ impl Directory {
                 served.join(", "),
                 gap.unwrap_or_default()
             );
-            Finding::good(HTTPS, "Certified", text)
+            Finding::good(ConditionType::Https, Reason::Certified, text)
         });
-        let finding = Finding::failed(HTTPS, "NoCertificate", problems).or(good);
+        let finding =
+            Finding::failed(ConditionType::Https, Reason::NoCertificate, problems).or(good);
         reach.findings.extend(finding);
         reach.addresses.extend(served);
     }

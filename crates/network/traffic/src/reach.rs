@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::AppKey;
+use krake_model::condition::ConditionType::{Exposed, Https, NeighboursReachable, ServicesOffered};
+use krake_model::condition::{ConditionType, Reason};
 use krake_workload::offers::PODS_MAX;
 
 use crate::directory::{App, Apps, Directory};
@@ -23,29 +25,25 @@ pub struct Reach {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// One of [`Finding::KINDS`].
-    pub kind: &'static str,
+    pub kind: ConditionType,
     /// Whether all is well.
     pub holds: bool,
     /// The reason, for programs.
-    pub reason: &'static str,
+    pub reason: Reason,
     /// The reason, for people.
     pub message: String,
 }
 
-const EXPOSED: &str = "Exposed";
-pub(crate) const HTTPS: &str = "Https";
-const OFFERED: &str = "ServicesOffered";
-const NEIGHBOURS: &str = "NeighboursReachable";
 /// The most problems that one condition names.
 const PROBLEMS_MAX: usize = 5;
 
 impl Finding {
     /// The types of the conditions about traffic.
-    pub const KINDS: [&str; 4] = [EXPOSED, HTTPS, OFFERED, NEIGHBOURS];
+    pub const KINDS: [ConditionType; 4] = [Exposed, Https, ServicesOffered, NeighboursReachable];
 
     pub(crate) fn failed(
-        kind: &'static str,
-        reason: &'static str,
+        kind: ConditionType,
+        reason: Reason,
         mut problems: Vec<String>,
     ) -> Option<Self> {
         problems.dedup();
@@ -59,7 +57,7 @@ impl Finding {
         })
     }
 
-    pub(crate) fn good(kind: &'static str, reason: &'static str, message: String) -> Self {
+    pub(crate) fn good(kind: ConditionType, reason: Reason, message: String) -> Self {
         Self {
             kind,
             holds: true,
@@ -129,7 +127,7 @@ impl Directory {
             let withheld = self.withheld(name, app, &offers);
             reach
                 .findings
-                .extend(Finding::failed(OFFERED, "Withheld", withheld));
+                .extend(Finding::failed(ServicesOffered, Reason::Withheld, withheld));
             let (mut reached, mut problems) = self.tie_to_callees(namespace, app, &mut reach);
             let named = app
                 .offered
@@ -159,12 +157,12 @@ impl Directory {
             reached.dedup();
             let good = || {
                 Finding::good(
-                    NEIGHBOURS,
-                    "Reachable",
+                    NeighboursReachable,
+                    Reason::Reachable,
                     format!("it can reach {}", reached.join(", ")),
                 )
             };
-            let failed = Finding::failed(NEIGHBOURS, "Unreachable", problems);
+            let failed = Finding::failed(NeighboursReachable, Reason::Unreachable, problems);
             reach
                 .findings
                 .extend(failed.or_else(|| (!reached.is_empty()).then(good)));
@@ -300,12 +298,12 @@ impl Directory {
         }
         let good = || {
             Finding::good(
-                EXPOSED,
-                "Published",
+                Exposed,
+                Reason::Published,
                 format!("gateways serve {}", reach.addresses.join(", ")),
             )
         };
-        let finding = Finding::failed(EXPOSED, "NotPublished", problems).unwrap_or_else(good);
+        let finding = Finding::failed(Exposed, Reason::NotPublished, problems).unwrap_or_else(good);
         reach.findings.push(finding);
         self.certify(app, hosts, reach);
     }

@@ -178,6 +178,19 @@ pub struct Problem {
     pub now: Timestamp,
     /// The site that was better at the previous decision, and since when another site has been.
     pub better_since: Option<(Target, Timestamp)>,
+    /// The owner's rules among the refusals of the sites. The decision does not read them.
+    pub restrictions: Restrictions,
+}
+
+/// The rules by which the owner keeps an application from some sites.
+#[derive(Clone, Debug, Default)]
+pub struct Restrictions {
+    /// Its data is at a site that leaves the federation.
+    pub is_held: bool,
+    /// Its newest revision has not been ready yet.
+    pub is_unproven: bool,
+    /// Names a claim that a move would leave behind.
+    pub anchor: Option<String>,
 }
 
 impl Problem {

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use krake_model::decision::{Candidate, DECISION_BYTES_MAX, DecisionRecord, Filter};
+use krake_model::decision::{
+    Basis, Candidate, DECISION_BYTES_MAX, DecisionRecord, Filter, Outcome,
+};
 use krake_model::time::Timestamp;
 
+use super::wording::NOTICEABLE;
 use super::{Choice, Judged, Problem, gains};
 
 /// The number of best sites that a stored decision keeps.
@@ -31,6 +34,7 @@ pub(crate) fn record_of(
         chosen: choice.chosen.clone(),
         previous: problem.current.clone(),
         reason: choice.reason.clone(),
+        basis: None,
         weights: problem.policy.weights.clone(),
         stickiness: problem.policy.stickiness,
         min_gains: gains::minimums(problem),
@@ -45,7 +49,24 @@ pub(crate) fn record_of(
         .extend(candidates.by_ref().take(BEST_IDENTIFYING));
     record.id = identify(&record);
     record.candidates.extend(candidates);
+    record.basis = Some(basis_of(&record));
     record
+}
+
+/// An application that stays does so on merit only if its site leads without the stickiness.
+fn basis_of(record: &DecisionRecord) -> Basis {
+    let leads = |own: &Candidate, next: &Candidate| {
+        let scores = own.score.zip(next.score);
+        let lead = scores.map(|(a, b)| a - own.stickiness - b);
+        lead.is_some_and(|lead| lead >= NOTICEABLE || own.wishes.len() < next.wishes.len())
+    };
+    match &record.candidates[..] {
+        _ if record.outcome != Outcome::Kept => Basis::Merit,
+        [own, ..] if Some(&own.target) != record.chosen.as_ref() => Basis::Stay,
+        [own, ..] if own.home.is_some() && own.score.is_some() => Basis::Merit,
+        [own, next, ..] if leads(own, next) => Basis::Merit,
+        _ => Basis::Stay,
+    }
 }
 
 /// Computes the record's id from its content. The time of the decision and the age of reports do

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use krake_model::application::ScoreStrategy;
 use krake_model::decision::{Candidate, Expected, Filter, Part, Rejection, Term, Verdict};
+use krake_model::legacy::{self, Marker};
 use krake_model::metric::MetricDefinition;
-use krake_model::report::{REACH, TOO_OLD};
+use krake_model::report::REACH;
 use krake_spec::ResolvedPolicy;
 use krake_spec::constraint::Constraint;
 use krake_spec::definitions::LOAD;
@@ -203,7 +204,7 @@ fn judge<'a>(problem: &Problem, site: &'a SiteState) -> Judged<'a> {
         warnings: site
             .readings
             .iter()
-            .filter(|(_, reading)| reading.problem.starts_with(TOO_OLD))
+            .filter(|(_, reading)| legacy::read(&reading.problem) == Some(Marker::TooOld))
             .map(|(metric, reading)| {
                 format!("{metric} from {}: {}", reading.source, reading.problem)
             })

@@ -118,6 +118,7 @@ fn problem(sites: Vec<SiteState>) -> Problem {
         trigger: Trigger::Timer,
         now: Timestamp::from_millis(1_000_000),
         better_since: None,
+        restrictions: Default::default(),
     }
 }
 

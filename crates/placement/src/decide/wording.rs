@@ -7,7 +7,7 @@ use super::preference::by_wishes;
 use super::{Judged, Problem, gains};
 
 /// Scores are shown with three decimals, so a smaller difference would read as none.
-const NOTICEABLE: f64 = 0.0005;
+pub(super) const NOTICEABLE: f64 = 0.0005;
 
 /// A value of a metric with three significant digits, and its unit.
 pub(super) fn amount(problem: &Problem, metric: &str, value: f64) -> String {

@@ -106,6 +106,7 @@ pub(crate) fn problem(sites: &[(f64, u64)]) -> Problem {
         trigger: Trigger::Timer,
         now: Timestamp::from_millis(1_000_000),
         better_since: None,
+        restrictions: Default::default(),
     }
 }
 

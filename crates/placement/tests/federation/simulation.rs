@@ -291,6 +291,7 @@ impl Simulation {
             trigger: Trigger::Timer,
             now: Timestamp::default(),
             better_since: None,
+            restrictions: Default::default(),
         };
         let app = |(index, shape): (usize, &crate::crowd::AppShape)| App {
             uid: uid(index),

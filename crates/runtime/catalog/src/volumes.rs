@@ -5,6 +5,7 @@
 
 use krake_agent::volumes::Published;
 use krake_consensus::{Entry, Expect, Operation, ProposeError};
+use krake_model::condition::EventReason;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{AppKey, plain};
 use krake_owner::status::EventDraft;
@@ -153,8 +154,7 @@ pub async fn publish(
         );
         let (draft, (name, key)) = (
             EventDraft {
-                kind: "Warning",
-                reason: "VolumeExpiring",
+                reason: EventReason::VolumeExpiring,
                 message,
             },
             event_of(spec),

@@ -28,9 +28,6 @@ use self::metrics::Judged;
 pub use self::liveness::liveness;
 pub use self::moment::Moment;
 
-/// What a node reports about a cluster that it has not asked yet.
-pub const NOT_ASKED: &str = "it has not been asked yet";
-
 /// What all parts of a node share. Cheap to clone.
 #[derive(Clone)]
 pub struct Federation {

@@ -13,13 +13,13 @@ use std::time::Duration;
 use krake_access::quota::{self, Amounts, Demand, Limit};
 use krake_access::scaling::Scaling;
 use krake_consensus::{Entry, Expect, Operation, ProposeError, ReadError};
+use krake_model::condition::Reason;
 use krake_model::{AppKey, Revision};
 use krake_node_catalog::catalog::{self, Catalog, put};
 use krake_node_catalog::custom;
 use krake_node_catalog::kinds::access::QUOTAS;
 use krake_node_catalog::records::{self, FENCE, Home, Key, USAGE};
 use krake_node_catalog::turns::{Turn, Turns};
-use krake_owner::status::ROLLED_BACK;
 use krake_workload::possible;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -109,8 +109,8 @@ fn stays_behind(application: &Value) -> bool {
     let status = &application["status"];
     let mut conditions = krake_workload::list(status, "conditions").iter();
     application["spec"]["rollout"]["paused"] == true
-        || status["rollout"]["state"] == ROLLED_BACK
-        || conditions.any(|one| one["reason"] == ROLLED_BACK)
+        || status["rollout"]["state"] == "RolledBack"
+        || conditions.any(|one| one["reason"] == Reason::RolledBack)
 }
 
 impl Usage {

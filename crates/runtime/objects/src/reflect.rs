@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use krake_consensus::{Batch, Expect, Operation, ProposeError};
 use krake_model::application::CopyState;
+use krake_model::condition::EventReason;
 use krake_model::decision::Outcome;
 use krake_model::phase::Phase;
 use krake_model::{AppKey, GroupId, NodeId, Revision, plain};
@@ -324,7 +325,7 @@ impl Reflector {
         let key = |name: &str| records::object_key("events", &app.namespace, name);
         for (object, message) in refusals.into_iter().take(EVENTS_MAX) {
             let name = format!("{begin}{}", uuid::Uuid::new_v4().simple());
-            let event = event_about(app, &object, ("Refused", message), &name);
+            let event = event_about(app, &object, (EventReason::Refused, message), &name);
             operations.extend(event.map(|new| put(key(&name), records::write(&new), expect)));
         }
         if !operations.is_empty() {
@@ -342,15 +343,11 @@ impl Reflector {
 fn event_about(
     app: &AppKey,
     object: &Value,
-    (reason, message): (&'static str, String),
+    (reason, message): (EventReason, String),
     name: &str,
 ) -> Option<Value> {
     let uid = object["metadata"]["uid"].as_str()?.parse().ok()?;
-    let draft = EventDraft {
-        kind: "Warning",
-        reason,
-        message,
-    };
+    let draft = EventDraft { reason, message };
     let mut event = event(app, uid, &draft, name);
     let about = &mut event["involvedObject"];
     about["apiVersion"] = object["apiVersion"].clone();

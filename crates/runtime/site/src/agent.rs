@@ -28,11 +28,12 @@ use krake_agent::market::Market;
 use krake_agent::reservations::Reservations;
 use krake_driver::{Backend, Inventory};
 use krake_model::backoff::Backoff;
+use krake_model::legacy::NOT_ASKED;
 use krake_model::volume::KeptVolume;
 use krake_model::{AppKey, AppUid, Resources};
 use krake_node_catalog::controller::{self, Queue};
 use krake_node_catalog::records::CopyReport;
-use krake_node_federation::federation::{Federation, NOT_ASKED};
+use krake_node_federation::federation::Federation;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 

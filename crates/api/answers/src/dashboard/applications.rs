@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use itertools::Itertools as _;
+use krake_model::condition::ConditionType::{JobsFailing, Ready, StartedWithoutData, WishesMet};
+use krake_model::condition::Reason;
 use krake_model::decision::Target;
-use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::{AppKey, GroupId, Revision, Timestamp};
 use krake_workload::data::deletion::data_of;
 use krake_workload::data::follows;
-use krake_workload::jobs::JOBS_FAILING;
 use krake_workload::needs::stays_at_drained_site;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -28,8 +28,6 @@ use crate::transfers;
 const MOVES_MAX: usize = 100;
 /// The most characters of a message. The application's page reads the whole one.
 const MESSAGE_MAX: usize = 300;
-/// The reason why an application is not ready while an earlier revision runs.
-const ROLLED_BACK: &str = "RolledBack";
 
 /// An application, as a node has read it from its replica.
 pub struct StoredApp {
@@ -140,17 +138,18 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
         Some(sites) => Some(format!("{sites} sites")),
         None => active().next().and_then(|copy| field(&copy["ready"])),
     };
-    let wishes = items(&status["conditions"])
-        .find(|one| one["type"] == "WishesMet" && one["status"] == "False");
-    let ready = items(&status["conditions"]).find(|one| one["type"] == "Ready");
+    let wishes = WishesMet.of(object).filter(|one| one["status"] == "False");
+    let ready = Ready.of(object);
     let unready = ready.filter(|ready| ready["status"] != "True");
-    let loss = items(&status["conditions"]).find(|one| one["type"] == STARTED_WITHOUT_DATA);
-    let failing = items(&status["conditions"]).find(|one| one["type"] == JOBS_FAILING);
+    let loss = StartedWithoutData.of(object);
+    let failing = JobsFailing.of(object);
     let phase = match status["phase"].as_str() {
         // Pages count these phases as healthy.
-        Some("Running" | "Moving") if loss.is_some() => STARTED_WITHOUT_DATA,
+        Some("Running" | "Moving") if loss.is_some() => "StartedWithoutData",
         Some("Running") if failing.is_some() => "Degraded",
-        Some("Running") if unready.is_some_and(|one| one["reason"] == ROLLED_BACK) => ROLLED_BACK,
+        Some("Running") if unready.is_some_and(|one| one["reason"] == Reason::RolledBack) => {
+            "RolledBack"
+        }
         phase => phase.unwrap_or("Pending"),
     };
     let copies = items(&status["copies"]).map(|copy| AppCopy {

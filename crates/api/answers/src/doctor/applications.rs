@@ -1,7 +1,10 @@
 //! Applications that lack their data, or that a drained site still runs.
 
-use krake_model::loss::{STARTED_WITHOUT_DATA, WAITS_FOR_DATA, looks_lost};
-use krake_model::transfer::{DATA_MOVED, STANDBY_CURRENT, Stage};
+use krake_model::AppKey;
+use krake_model::command::Action;
+use krake_model::condition::{ConditionType, Reason};
+use krake_model::loss::looks_lost;
+use krake_model::transfer::Stage;
 use serde_json::Value;
 
 use super::{APPLICATIONS_MAX, Finding, Severity};
@@ -14,72 +17,74 @@ fn items<'a>(app: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     app["status"][field].as_array().into_iter().flatten()
 }
 
-fn condition<'a>(app: &'a Value, kind: &str) -> Option<&'a Value> {
-    items(app, "conditions").find(|condition| condition["type"] == kind)
-}
-
-fn name_of(app: &Value) -> Option<String> {
+pub(super) fn name_of(app: &Value) -> Option<AppKey> {
     let metadata = &app["metadata"];
     let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
-    Some(format!("{namespace}/{name}"))
+    Some(AppKey::new(namespace, name))
 }
 
 /// The finding for an Application that has started without its data, or waits for it.
 pub fn of_data(app: &Value) -> Option<Finding> {
     let name = name_of(app)?;
-    if let Some(started) = condition(app, STARTED_WITHOUT_DATA) {
+    let use_standby = name.command(Action::UseStandby);
+    if let Some(started) = ConditionType::StartedWithoutData.of(app) {
         let message = started["message"].as_str()?;
         let remedy = match looks_lost(app) {
-            true => format!("`krakectl move {name} --use-standby` restores the data"),
+            true => format!("{use_standby} restores the data"),
             false => "`krakectl get volumes -A` shows the volumes that are kept".to_owned(),
         };
+        let confirm = name.command(Action::Confirm);
         return Some(
             Finding::new(
                 format!("{name} has started without its data: {message}"),
-                format!("{remedy}; `krakectl confirm {name}` accepts the loss"),
+                format!("{remedy}; {confirm} accepts the loss"),
             )
             .rated(Severity::Critical)
-            .of(&name)
+            .of(&name.to_string())
             .since(&started[CHANGED]),
         );
     }
-    let placed = condition(app, "Placed").filter(|placed| placed["reason"] == WAITS_FOR_DATA)?;
+    let placed = ConditionType::Placed
+        .of(app)
+        .filter(|placed| placed["reason"] == Reason::WaitsForData)?;
     Some(Finding::new(
         format!("{name} waits for its data: {}", placed["message"].as_str()?),
         match app["status"]["standby"]["capturedAt"].as_str() {
             Some(at) => format!(
-                "let that site join again under its name, or start with the data from {at}: `krakectl move {name} --use-standby`"
+                "let that site join again under its name, or start with the data from {at}: {use_standby}"
             ),
             None => "let that site join again under its name, or abandon the data".to_owned(),
         },
-    ).rated(Severity::Critical).of(&name).since(&placed[CHANGED]))
+    ).rated(Severity::Critical).of(&name.to_string()).since(&placed[CHANGED]))
 }
 
 /// The findings for an Application whose standby is not current, or whose data does not move.
 pub fn of_transfers(app: &Value) -> Vec<Finding> {
-    let name = name_of(app).unwrap_or_default();
-    let cancel = format!("`krakectl move {name} --cancel`");
-    let changed = |kind: &str| &condition(app, kind).unwrap_or(&Value::Null)[CHANGED];
+    let name = name_of(app).unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME"));
+    let [cancel, use_standby] = [Action::Cancel, Action::UseStandby].map(|it| name.command(it));
+    let captured = standby_of(app).and_then(|one| one.captured_at);
+    let changed = |kind: ConditionType| &kind.of(app).unwrap_or(&Value::Null)[CHANGED];
     let old = standby_trouble(app)
         .filter(|_| !looks_lost(app))
         .map(|why| {
             let finding = Finding::new(
                 format!("the standby of {name} is not current: {why}"),
-                match standby_of(app).and_then(|one| one.captured_at).filter(|_| app["status"]["phase"] == "Lost") {
- Some(at) => format!("wait for its site, or start with the data from {}: `krakectl move {name} --use-standby`", at.to_seconds_string()),
- None => "a loss of its site may cost more than standby.maxLoss: see docs/databases.md".to_owned(),
-},
+                match captured.map(|at| at.to_seconds_string()).filter(|_| app["status"]["phase"] == "Lost") {
+                    Some(at) => format!("wait for its site, or start with the data from {at}: {use_standby}"),
+                    None => "a loss of its site may cost more than standby.maxLoss: see docs/databases.md".to_owned(),
+                },
             );
             let ends = items(app, "copies").chain([&app["status"]["standby"]]);
             let sites = ends
                 .filter(|end| end["role"] != "deleting")
                 .filter_map(|end| end["site"].as_str());
-            sites.fold(finding.since(changed(STANDBY_CURRENT)), Finding::at)
+            sites.fold(finding.since(changed(ConditionType::StandbyCurrent)), Finding::at)
         });
     let failed = failure(app).map(|why| {
+        let copy_data = name.command(Action::CopyData("SITE"));
         Finding::new(
             format!("{name} has not moved with its data: {why}"),
-            format!("fix the cause, then run `krakectl move {name} --to SITE --copy-data`"),
+            format!("fix the cause, then run {copy_data}"),
         )
     });
     let slow = too_slow(app).map(|why| {
@@ -100,9 +105,10 @@ pub fn of_transfers(app: &Value) -> Vec<Finding> {
             )
             .rated(Severity::Critical)
         });
-    let unmoved = [failed, slow, fencing].map(|one| Some(one?.since(changed(DATA_MOVED))));
+    let unmoved =
+        [failed, slow, fencing].map(|one| Some(one?.since(changed(ConditionType::DataMoved))));
     let all = [old].into_iter().chain(unmoved).flatten();
-    all.map(|finding| finding.of(&name)).collect()
+    all.map(|finding| finding.of(&name.to_string())).collect()
 }
 
 /// The warning for an Application whose standby an emptied disk would overwrite.
@@ -125,14 +131,17 @@ pub fn of_drained<'a>(site: &Value, apps: impl IntoIterator<Item = &'a Value>) -
     }
     let stays = |app: &&Value| {
         items(app, "copies").any(|copy| copy["site"] == name && copy["role"] == "active")
-            && condition(app, "Ready").is_none_or(|ready| ready["reason"] != "Completed")
+            && ConditionType::Ready
+                .of(app)
+                .is_none_or(|ready| ready["reason"] != Reason::Completed)
     };
     let names = apps.into_iter().filter(stays).filter_map(name_of);
     of_staying(name, &names.collect::<Vec<_>>())
 }
 
-fn of_staying(site: &str, apps: &[String]) -> Option<Finding> {
-    let first = apps.first()?;
+fn of_staying(site: &str, apps: &[AppKey]) -> Option<Finding> {
+    let why = apps.first()?.command(Action::Why);
+    let apps = Vec::from_iter(apps.iter().map(AppKey::to_string));
     let named = apps[..apps.len().min(APPLICATIONS_MAX)].join(", ");
     let more = match apps.len().saturating_sub(APPLICATIONS_MAX) {
         0 => String::new(),
@@ -143,7 +152,7 @@ fn of_staying(site: &str, apps: &[String]) -> Option<Finding> {
             "{site} is drained, but these applications stay there, and stop with it: {named}{more}"
         ),
         format!(
-            "`krakectl why {first}` says why, and `krakectl move` moves an application; `krakectl site uncordon {site}` ends the drain"
+            "{why} says why, and `krakectl move` moves an application; `krakectl site uncordon {site}` ends the drain"
         ),
     );
     let named = apps.iter().take(APPLICATIONS_MAX);
@@ -180,8 +189,8 @@ mod tests {
     #[test]
     fn an_application_without_its_data_is_named() {
         for (kind, reason, is_named) in [
-            (STARTED_WITHOUT_DATA, "NewVolumes", true),
-            ("Placed", WAITS_FOR_DATA, true),
+            ("StartedWithoutData", "NewVolumes", true),
+            ("Placed", "WaitsForData", true),
             ("Placed", "NoSuitableSite", false),
         ] {
             let condition = json!({"type": kind, "reason": reason, "message": "why"});

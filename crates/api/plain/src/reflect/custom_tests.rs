@@ -22,7 +22,7 @@ fn reflected(
     object: &Value,
     (state, report): (CopyState, ObjectReport),
     serving: &[&str],
-) -> (Value, Vec<&'static str>) {
+) -> (Value, Vec<String>) {
     let uid = "Deployment-web".to_owned();
     let key = "Deployment.example.org/web".to_owned();
     let reports = BTreeMap::from([(key, ObjectReport { uid, ..report })]);
@@ -44,7 +44,11 @@ fn reflected(
     };
     let mut changes = reflect(namespace, Timestamp::default());
     assert!(changes.written.len() <= 1, "it gets no ReplicaSet");
-    let reasons = changes.warnings.iter().map(|one| one.reason).collect();
+    let reasons = changes
+        .warnings
+        .iter()
+        .map(|one| one.reason.to_string())
+        .collect();
     let shown = changes.written.pop().unwrap_or_else(|| object.clone());
     (shown, reasons)
 }
@@ -97,5 +101,5 @@ fn an_optional_object_that_is_left_out_has_only_an_event() {
     let mut object = custom();
     object["metadata"]["annotations"][OPTIONAL] = "true".into();
     let shown = reflected(&object, refusal(), &["graz"]);
-    assert_eq!(shown, (object, vec!["LeftOut"]));
+    assert_eq!(shown, (object, vec!["LeftOut".to_owned()]));
 }

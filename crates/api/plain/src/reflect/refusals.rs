@@ -1,18 +1,18 @@
 //! Shows a site's refusal on the object that it concerns.
 
 use krake_model::Timestamp;
+use krake_model::condition::{ConditionType, Reason};
 use krake_model::decision::{Candidate, Filter};
-use krake_workload::custom::{SERVED_ELSEWHERE, is_optional};
+use krake_model::legacy::{self, Blame, SERVED_ELSEWHERE};
+use krake_workload::custom::is_optional;
 use krake_workload::needs::kind_of;
-use krake_workload::shipped::{BLAME, REFUSED, blame, is_refused, origin};
+use krake_workload::shipped::{REFUSED, is_refused, origin};
 use serde_json::{Value, json};
 
 use super::copies::{Standing, is_current};
-use super::status::{condition, put_condition};
+use super::status::put_condition;
 use super::{CUSTOM, Namespace, annotate, kind, remove};
 
-/// The condition of a refused object. Flux counts an object that has it as failed.
-pub(super) const STALLED: &str = "Stalled";
 /// How often a refused custom object is compared with the kinds of the sites, in milliseconds.
 const LOOK_MILLIS: i64 = 10_000;
 /// The kinds whose status has no conditions.
@@ -74,14 +74,14 @@ pub(super) fn next_look(object: &Value, now: Timestamp) -> Option<Timestamp> {
 /// The refusal of an object that keeps the others from being placed. There is none while a site
 /// may still take all of them.
 fn by_all(object: &Value, sites: &[Candidate]) -> Option<String> {
-    let (words, mut found) = (blame(object), None);
+    let (title, mut found) = (krake_workload::title(object), None);
     for site in sites {
         for rejection in &site.rejections {
-            match (rejection.filter, rejection.message.split_once(&words)) {
-                (Filter::Refused, Some((_, why))) => {
+            match (rejection.filter, legacy::read(&rejection.message)) {
+                (Filter::Refused, Some(Blame { subject, why })) if subject.ends_with(&title) => {
                     found.get_or_insert_with(|| format!("{} refuses it: {why}", site.target.site));
                 }
-                (Filter::Refused, None) if rejection.message.contains(BLAME) => {}
+                (Filter::Refused, Some(_)) => {}
                 (Filter::Refused | Filter::Capacity | Filter::Stale, _) => return None,
                 _ => {}
             }
@@ -93,19 +93,19 @@ fn by_all(object: &Value, sites: &[Candidate]) -> Option<String> {
 fn note(object: &mut Value, why: Option<String>, now: Timestamp) -> Option<String> {
     let is_new = object["metadata"]["annotations"][REFUSED].as_str() != why.as_deref();
     annotate(object, REFUSED, why.clone());
-    let old = condition(&object["status"], STALLED);
+    let old = ConditionType::Stalled.of(object);
     match &why {
         Some(_) if WITHOUT_CONDITIONS.contains(&kind(object)) => {}
         Some(why) => {
             let since = old.map(|old| old["lastTransitionTime"].clone());
             let since = since.unwrap_or_else(|| now.to_seconds_string().into());
-            let new = json!({"type": STALLED, "status": "True", "reason": "Refused",
-                "message": why, "lastTransitionTime": since});
+            let new = json!({"type": ConditionType::Stalled, "status": "True",
+                "reason": Reason::Refused, "message": why, "lastTransitionTime": since});
             put_condition(&mut object["status"], new);
         }
         None if old.is_some() => {
             if let Some(all) = object["status"]["conditions"].as_array_mut() {
-                all.retain(|one| one["type"] != STALLED);
+                all.retain(|one| one["type"] != ConditionType::Stalled);
                 if all.is_empty() {
                     remove(&mut object["status"], "conditions");
                 }

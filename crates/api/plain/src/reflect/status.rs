@@ -2,6 +2,7 @@
 
 use krake_model::Timestamp;
 use krake_model::assignment::ObjectReport;
+use krake_model::condition::{ConditionType, Reason};
 use krake_workload::list;
 use krake_workload::shipped::{has_ended, has_ended_as};
 use serde_json::{Value, json};
@@ -38,7 +39,7 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
         "Deployment" | "StatefulSet" | "DaemonSet" => summed(object, seen, now),
         "Job" | "Pod" if has_ended(object) => return,
         "Job" | "Pod" => of_run(object, seen, now),
-        CUSTOM => of_custom(before, seen, now),
+        CUSTOM => of_custom(object, seen, now),
         _ => of_any(before, seen),
     };
     if status.is_null() {
@@ -60,7 +61,7 @@ pub(super) fn show(object: &mut Value, seen: &Seen<'_>, now: Timestamp) {
     let conditions = status.get_mut("conditions").and_then(Value::as_array_mut);
     conditions.into_iter().flatten().for_each(translate);
     // That condition is the federation's own.
-    if let Some(stalled) = condition(before, super::refusals::STALLED) {
+    if let Some(stalled) = ConditionType::Stalled.of(object) {
         put_condition(&mut status, stalled.clone());
     }
     object["status"] = status;
@@ -115,7 +116,7 @@ fn summed(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
         }
     }
     if shown.is_none() {
-        withdraw(&mut status, "Available", now);
+        withdraw(object, &mut status, "Available", now);
     }
     status
 }
@@ -135,7 +136,7 @@ fn of_run(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
     }
     let mut status = object["status"].clone();
     remove(&mut status, "ready");
-    withdraw(&mut status, "Ready", now);
+    withdraw(object, &mut status, "Ready", now);
     status
 }
 
@@ -156,10 +157,10 @@ fn of_any(before: &Value, seen: &Seen<'_>) -> Value {
 }
 
 /// The status that an operator has written. It is not ready while no live site has one.
-fn of_custom(before: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
-    let mut status = of_any(before, seen);
+fn of_custom(object: &Value, seen: &Seen<'_>, now: Timestamp) -> Value {
+    let mut status = of_any(&object["status"], seen);
     if !seen.live.iter().any(|one| one.status.is_object()) {
-        withdraw(&mut status, "Ready", now);
+        withdraw(object, &mut status, "Ready", now);
     }
     status
 }
@@ -180,10 +181,10 @@ pub(super) fn put_condition(status: &mut Value, new: Value) {
 }
 
 /// Makes a condition false, because no live site has the object.
-fn withdraw(status: &mut Value, name: &str, now: Timestamp) {
+fn withdraw(object: &Value, status: &mut Value, name: &str, now: Timestamp) {
     if condition(status, name).is_some_and(|old| old["status"] == "True") {
-        let new = json!({"type": name, "status": "False", "reason": "NoLiveCopy",
-            "message": "no live site runs it: see `krakectl why objects`",
+        let new = json!({"type": name, "status": "False", "reason": Reason::NoLiveCopy,
+            "message": format!("no live site runs it: see {}", super::why_command(object)),
             "lastTransitionTime": now.to_seconds_string()});
         put_condition(status, new);
     }

@@ -1,6 +1,7 @@
 //! Problems that only an event shows: refused rights, optional objects that a site leaves out, and
 //! objects for which there is no site.
 
+use krake_model::condition::EventReason;
 use krake_model::decision::Filter;
 use krake_workload::custom::is_optional;
 use krake_workload::pods::spec_in;
@@ -16,7 +17,7 @@ pub struct Warning {
     /// The object's version, kind, name and UID.
     pub object: Value,
     /// The reason of the event.
-    pub reason: &'static str,
+    pub reason: EventReason,
     /// The message of the event.
     pub message: String,
 }
@@ -33,14 +34,14 @@ pub(super) fn of(namespace: Namespace<'_>) -> Vec<Warning> {
                 "uid": uid, "generation": generation}});
         let refused = is_right(manifest).then(|| refusal(&object, namespace.copies));
         let (reason, message) = if let Some(why) = refused.flatten() {
-            ("Refused", why)
+            (EventReason::Refused, why)
         } else if is_optional(manifest) {
-            ("LeftOut", refusal(&object, namespace.copies)?)
+            (EventReason::LeftOut, refusal(&object, namespace.copies)?)
         } else {
             let why = unplaced.as_ref().filter(|_| !is_refused(manifest))?;
             let live = seen(&object, namespace.copies)?.live;
             let is_missing = !live.iter().any(|report| is_current(report, &object));
-            is_missing.then(|| ("NoSuitableSite", why.clone()))?
+            is_missing.then(|| (EventReason::NoSuitableSite, why.clone()))?
         };
         Some(Warning {
             object,
@@ -65,7 +66,8 @@ fn why_unplaced(namespace: Namespace<'_>) -> Option<String> {
     let reasons = sites.filter_map(|site| Some((&site.target, site.rejections.first()?)));
     let (site, rejection) = reasons.min_by_key(|(_, one)| one.filter < Filter::Capacity)?;
     Some(format!(
-        "no site suits all objects of the namespace together (see `krakectl why objects`); {site}: {}",
+        "no site suits all objects of the namespace together (see {}); {site}: {}",
+        super::why_command(namespace.objects.first().unwrap_or(&Value::Null)),
         rejection.message
     ))
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use krake_answers::transfers::{self, failure, too_slow, transfer_of};
+use krake_model::command::Action;
+use krake_model::condition::{ConditionType, Reason};
 use krake_model::decision::Outcome as Decided;
-use krake_model::transfer::STARTED_FROM_STANDBY;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{AppKey, Timestamp};
 use krake_workload::needs::stays_at_drained_site;
@@ -20,7 +21,7 @@ use crate::cli::output::progress::Board;
 use crate::cli::report::{Failure, Outcome, Report};
 use crate::cli::session::Session;
 use crate::cli::status::LOOK_AGAIN;
-use crate::cli::wait::{Deadline, condition, summary};
+use crate::cli::wait::{Deadline, summary};
 use crate::client::{FederationStatus, GroupStatus, Resource, Watch, WatchEventKind};
 
 /// How long a drain waits by default, after the last progress of a copy.
@@ -40,7 +41,9 @@ type Rest = BTreeMap<AppKey, Value>;
 /// Whether `app` has a copy at `site`. A completed application does not count: it stays, and does
 /// not start again elsewhere.
 fn is_at(app: &Value, site: &str) -> bool {
-    let has_ended = condition(app, "Ready").is_some_and(|ready| ready["reason"] == "Completed");
+    let has_ended = ConditionType::Ready
+        .of(app)
+        .is_some_and(|ready| ready["reason"] == Reason::Completed);
     let copies = app["status"]["copies"].as_array();
     let mut copies = copies.into_iter().flatten();
     copies.any(|copy| copy["site"] == site && !(has_ended && copy["role"] == "active"))
@@ -102,7 +105,8 @@ fn is_leaving(app: &Value, site: &str) -> bool {
     let pin = &app["spec"]["placement"]["pin"];
     let time = |text: &Value| Timestamp::deserialize(text).ok();
     // A pin from before a failover moves nothing.
-    let is_stale = condition(app, STARTED_FROM_STANDBY)
+    let is_stale = ConditionType::StartedFromStandby
+        .of(app)
         .is_some_and(|started| time(&pin["requestedAt"]) < time(&started["lastTransitionTime"]));
     pin["site"]
         .as_str()
@@ -274,8 +278,10 @@ fn tell_why_they_stay(session: &Session, rest: &Rest, site: &str) {
         .iter()
         .filter_map(|(key, app)| Some((key, app["spec"]["placement"]["pin"]["site"].as_str()?)));
     for (key, at) in pinned.take(EXPLAINED_MAX) {
-        let name = key.argument();
-        session.ui.note(&format!("{key} is pinned to {at}, and stops with the site; `krakectl move {name} --auto` removes the pin"));
+        session.ui.note(&format!(
+            "{key} is pinned to {at}, and stops with the site; {unpin} removes the pin",
+            unpin = key.command(Action::Unpin)
+        ));
     }
     others.retain(|_, app| {
         let placement = app

@@ -1,7 +1,7 @@
 //! Finds the sites for `move --cancel` and `move --use-standby`.
 
 use krake_answers::transfers::{span, standby_of, standby_trouble, transfer_of};
-use krake_model::AppKey;
+use krake_model::command::Action;
 use krake_model::loss::looks_lost;
 use krake_model::transfer::Stage;
 use krake_workload::list;
@@ -21,7 +21,7 @@ fn active_site(app: &Value) -> Option<&str> {
 /// The site that an application is to leave with its data. Removing the pin would not do: an
 /// automatic move would go on, and an earlier pin would be lost.
 pub(super) fn origin(target: &Target, app: &Value) -> Outcome<String> {
-    let name = AppKey::new(&target.namespace, &target.name).argument();
+    let name = target.key().short_name();
     let pin = &app["spec"]["placement"]["pin"];
     let is_asked = pin["volumes"] == "copy" || pin["volumes"] == "standby";
     let waiting = active_site(app).filter(|site| is_asked && pin["site"] != *site);
@@ -45,7 +45,8 @@ pub(super) fn origin(target: &Target, app: &Value) -> Outcome<String> {
             "SITE".to_owned(),
         ),
     };
-    let help = format!("`krakectl move {name} --to {back} --copy-data` moves it back");
+    let copy_data = target.key().command(Action::CopyData(&back));
+    let help = format!("{copy_data} moves it back");
     Err(Report::new(Exit::Failed, "no-move", text).help(help).into())
 }
 

@@ -7,6 +7,7 @@ use clap::Args;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use jiff::Timestamp;
+use krake_model::condition::Reason;
 use krake_workload::list;
 use krake_workload::requests::is_sidecar;
 use serde_json::Value;
@@ -29,7 +30,7 @@ const LINE_BYTES_MAX: usize = 1024 * 1024;
 pub struct LogsArgs {
     /// The pods.
     #[command(flatten)]
-    choice: Choice,
+    pub(crate) choice: Choice,
     /// The container [default: the first of each pod]
     #[arg(short, long, value_name = "NAME")]
     container: Option<String>,
@@ -106,7 +107,7 @@ impl LogsArgs {
                 let mut conditions = list(&app["status"], "conditions").iter();
                 let is_job = |pod: &Pod| pod.text("/metadata/ownerReferences/0/kind") == "Job";
                 let has_failed = app["status"]["phase"] == "Degraded" && pods.iter().all(is_job);
-                is_narrow || has_failed || conditions.any(|one| one["reason"] == "Completed")
+                is_narrow || has_failed || conditions.any(|one| one["reason"] == Reason::Completed)
             }
         }
     }

@@ -2,6 +2,9 @@
 
 use std::str::FromStr;
 
+use krake_model::AppKey;
+use krake_model::command::KIND_WORDS;
+use krake_model::condition::ConditionType;
 use serde_json::Value;
 
 use super::status::{is_being_deleted, text};
@@ -56,7 +59,7 @@ impl FromStr for Goal {
             ("ready" | "running", _) => Ok(Self::Ready),
             ("delete" | "deleted", _) => Ok(Self::Deleted),
             ("create" | "created", _) => Ok(Self::Created),
-            ("placed", _) => Ok(condition("Placed", "True")),
+            ("placed", _) => Ok(condition(ConditionType::Placed.as_str(), "True")),
             (_, Some(("condition", rest))) if !rest.is_empty() => {
                 let (name, status) = rest.split_once('=').unwrap_or((rest, "True"));
                 Ok(condition(name, status))
@@ -114,9 +117,7 @@ pub struct Target {
 /// The namespace and the name in NAME, app/NAME or NAMESPACE/NAME.
 pub fn split_name(text: &str) -> (Option<&str>, &str) {
     match text.split_once('/') {
-        Some(("app" | "apps" | "application" | "applications" | "application.krake.dev", name)) => {
-            (None, name)
-        }
+        Some((kind, name)) if KIND_WORDS.contains(&kind) => (None, name),
         Some((namespace, name)) => (Some(namespace), name),
         None => (None, text),
     }
@@ -133,6 +134,11 @@ impl Target {
             name: name.to_owned(),
             uid: None,
         }
+    }
+
+    /// Its namespace and name.
+    pub fn key(&self) -> AppKey {
+        AppKey::new(&self.namespace, &self.name)
     }
 
     /// Its path in the API.

@@ -18,17 +18,10 @@ pub(super) fn is_current(object: &Value, part: &Value) -> bool {
     }
 }
 
-/// The condition of this type.
-pub fn condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
-    object
-        .pointer("/status/conditions")?
-        .as_array()?
-        .iter()
-        .find(|condition| text(condition, "/type").eq_ignore_ascii_case(name))
-}
-
 pub(super) fn has_condition(object: &Value, name: &str, status: &str) -> bool {
-    condition(object, name).is_some_and(|condition| {
+    let mut all = krake_workload::list(&object["status"], "conditions").iter();
+    let found = all.find(|one| text(one, "/type").eq_ignore_ascii_case(name));
+    found.is_some_and(|condition| {
         text(condition, "/status").eq_ignore_ascii_case(status) && is_current(object, condition)
     })
 }

@@ -2,11 +2,11 @@
 
 use krake_answers::traffic::address_of;
 use krake_answers::transfers::{activity, too_slow, transfer_of};
-use krake_model::loss::STARTED_WITHOUT_DATA;
-use krake_model::transfer::{COPYING, DATA_MOVED, Stage};
+use krake_model::condition::{ConditionType, Reason};
+use krake_model::transfer::Stage;
 use serde_json::Value;
 
-use super::status::{condition, is_current, text};
+use super::status::{is_current, text};
 
 /// The most copies that a progress line names.
 const COPIES_MAX: usize = 5;
@@ -47,7 +47,8 @@ pub fn summary(object: &Value) -> String {
         line.push_str("  ");
         line.push_str(&copies.join(", "));
     }
-    let message = condition(object, "Ready")
+    let message = ConditionType::Ready
+        .of(object)
         .filter(|condition| text(condition, "/status") != "True")
         .map(|condition| text(condition, "/message"))
         .unwrap_or_default();
@@ -56,11 +57,16 @@ pub fn summary(object: &Value) -> String {
     } else {
         ""
     };
-    let wishes = condition(object, "WishesMet")
+    let wishes = ConditionType::WishesMet
+        .of(object)
         .filter(|wishes| phase == "Running" && wishes["status"] == "False");
     let wishes = wishes.map_or("", |wishes| text(wishes, "/message"));
-    let loss = condition(object, STARTED_WITHOUT_DATA).map_or("", |_| "started without its data");
-    let copying = condition(object, DATA_MOVED).filter(|moved| moved["reason"] == COPYING);
+    let loss = ConditionType::StartedWithoutData
+        .of(object)
+        .map_or("", |_| "started without its data");
+    let copying = ConditionType::DataMoved
+        .of(object)
+        .filter(|moved| moved["reason"] == Reason::Copying);
     let (message, transfer) = match transfer_of(object) {
         Some(one) if one.stage == Stage::Precopy => (message, activity(&one)),
         // The transfer is the reason why the application is not ready.

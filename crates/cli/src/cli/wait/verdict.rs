@@ -3,10 +3,14 @@
 use std::time::Duration;
 
 use krake_answers::transfers::{excused, failure, too_slow};
+use krake_model::AppKey;
+use krake_model::command::Action;
+use krake_model::condition::ConditionType::{self, Placed, PolicyMet, Ready};
+use krake_model::condition::Reason;
 use serde_json::Value;
 
 use super::goal::{Goal, Target};
-use super::status::{condition, has_condition, is_being_deleted, is_current, text};
+use super::status::{has_condition, is_being_deleted, is_current, text};
 use super::summary::summary;
 use crate::cli::exit::Exit;
 use crate::cli::report::{Failure, Report};
@@ -40,16 +44,14 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
     if *goal == Goal::Deleted && target.uid.is_some() && !is_being_deleted(object) {
         return Progress::Failed(Box::new(called_off(target).into()));
     }
+    let is_ready = has_condition(object, Ready.as_str(), "True");
     let reached = match goal {
-        Goal::Ready => has_condition(object, "Ready", "True"),
+        Goal::Ready => is_ready,
         // While the application moves it is ready at its old site, which is not what was applied.
-        Goal::Running => {
-            has_condition(object, "Ready", "True") && text(object, "/status/phase") == "Running"
-        }
+        Goal::Running => is_ready && text(object, "/status/phase") == "Running",
         Goal::At(site) => {
             let mut copies = object["status"]["copies"].as_array().into_iter().flatten();
-            (has_condition(object, "Ready", "True")
-                || excused(object).is_some() && is_current(object, &Value::Null))
+            (is_ready || excused(object).is_some() && is_current(object, &Value::Null))
                 && copies.all(|copy| {
                     copy["site"] == *site
                         || (copy["role"] == "deleting" && copy["state"] == "Unknown")
@@ -73,9 +75,11 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
         Goal::Created => true,
         Goal::Deleted => false,
     };
-    let ready = condition(object, "Ready").filter(|ready| is_current(object, ready));
+    let ready = Ready.of(object).filter(|ready| is_current(object, ready));
     if matches!(goal, Goal::Running | Goal::At(_))
-        && ready.is_some_and(|ready| ready["reason"] == "RolledBack" || ready["reason"] == "Paused")
+        && ready.is_some_and(|ready| {
+            ready["reason"] == Reason::RolledBack || ready["reason"] == Reason::Paused
+        })
     {
         return Progress::Failed(Box::new(failed_report(target, Some(object)).into()));
     }
@@ -85,16 +89,16 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
         return Progress::Failed(Box::new(report.into()));
     }
     if *goal == Goal::Running {
-        let name = format!("{}/{}", target.namespace, target.name);
+        let name = target.key();
         let is_unplaceable = text(object, "/status/phase") == "Unplaceable";
         // The application stays where it was: no other site fits, or it may not move.
-        if reached && has_condition(object, "PolicyMet", "False") {
+        if reached && has_condition(object, PolicyMet.as_str(), "False") {
             let message = format!("{name} runs at a site that violates its constraints");
             return Progress::Failed(Box::new(no_site(
                 &name,
                 message,
                 object,
-                "PolicyMet",
+                PolicyMet,
                 "it moves as soon as another site fits, unless it has volumes without `spec.migration.data: copy`, or `spec.migration.enabled: false`",
             )));
         }
@@ -104,7 +108,7 @@ pub(super) fn judge(target: &Target, goal: &Goal, object: Option<&Value>) -> Pro
                 &name,
                 message,
                 object,
-                "Placed",
+                Placed,
                 "it is placed as soon as one fits",
             )));
         }
@@ -133,27 +137,35 @@ fn not_moved(target: &Target, site: &str, app: &Value) -> Option<Report> {
 }
 
 /// The failure for an application without a suitable site, with the message of a condition.
-fn no_site(name: &str, message: String, object: &Value, explained: &str, next: &str) -> Failure {
+fn no_site(
+    name: &AppKey,
+    message: String,
+    object: &Value,
+    by: ConditionType,
+    next: &str,
+) -> Failure {
     let report = Report::new(Exit::Unplaceable, "no-suitable-site", message);
-    let explained = condition(object, explained).map(|condition| text(condition, "/message"));
+    let explained = by.of(object).map(|condition| text(condition, "/message"));
     let report = match explained {
         Some(message) if !message.is_empty() => report.note(message),
         _ => report,
     };
+    let why = name.command(Action::Why);
     report
-        .help(format!(
-            "`krakectl why {name}` gives the reason for each site; {next}"
-        ))
+        .help(format!("{why} gives the reason for each site; {next}"))
         .into()
 }
 
 fn not_copied(target: &Target, site: &str, why: &str) -> Report {
-    let name = format!("{}/{}", target.namespace, target.name);
+    let name = target.key();
     let message = format!("{name} has not moved to {site} with its data");
     // `--cancel` would call off the copy back, and keep the application where it has failed.
-    Report::new(Exit::Failed, "copy-failed", message).note(why).help(format!(
-        "fix the cause and repeat the command, or withdraw it with `krakectl move {name} --auto`"
-    ))
+    Report::new(Exit::Failed, "copy-failed", message)
+        .note(why)
+        .help(format!(
+            "fix the cause and repeat the command, or withdraw it with {unpin}",
+            unpin = name.command(Action::Unpin)
+        ))
 }
 
 fn called_off(target: &Target) -> Report {
@@ -166,26 +178,31 @@ fn called_off(target: &Target) -> Report {
         .help("if no operator ran `krakectl site uncordon`, every site was about to leave: at least one must stay")
 }
 
+fn events_hint(target: &Target) -> String {
+    let (kind, key) = (&target.resource.singular_name, target.key());
+    match target.resource.kind == "Application" {
+        true => format!("{} shows its events", key.command(Action::Describe)),
+        false => format!("`krakectl describe {kind} {}` shows its events", key.name),
+    }
+}
+
 pub(super) fn failed_report(target: &Target, object: Option<&Value>) -> Report {
     let title = target.title();
-    let name = format!("{}/{}", target.namespace, target.name);
-    let events = format!(
-        "`krakectl describe {} {}` shows its events",
-        target.resource.singular_name, target.name
-    );
+    let resume = target.key().command(Action::Resume);
+    let events = events_hint(target);
     let (slug, problem, help) = match object
         .map_or("", |object| text(object, "/status/rollout/state"))
     {
         "Paused" => (
             "paused",
             format!("the rollout of {title} is paused"),
-            format!("`krakectl rollout resume {name}` continues it"),
+            format!("{resume} continues it"),
         ),
         "RolledBack" => (
             "rolled-back",
             format!("the newest revision of {title} has failed, and was rolled back"),
             format!(
-                "fix the cause and apply again, or try the same revision again with `krakectl rollout resume {name}`; {events}"
+                "fix the cause and apply again, or try the same revision again with {resume}; {events}"
             ),
         ),
         _ => (
@@ -196,7 +213,7 @@ pub(super) fn failed_report(target: &Target, object: Option<&Value>) -> Report {
     };
     let report = Report::new(Exit::Failed, slug, problem);
     let message = object
-        .and_then(|object| condition(object, "Ready"))
+        .and_then(|object| Ready.of(object))
         .map(|condition| text(condition, "/message"));
     let report = match message {
         Some(message) if !message.is_empty() => report.note(message),
@@ -245,7 +262,7 @@ pub(super) fn timed_out(
         }
     }
     report.help(format!(
-        "the federation continues in the background; `krakectl describe {} {}` shows its events",
-        target.resource.singular_name, target.name
+        "the federation continues in the background; {}",
+        events_hint(target)
     ))
 }

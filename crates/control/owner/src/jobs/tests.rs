@@ -131,7 +131,10 @@ fn a_late_start_is_one_warning() {
     let [event] = &events(&before, &after)[..] else {
         panic!("it is not one event");
     };
-    assert_eq!((event.kind, event.reason), ("Warning", "JobStartedLate"));
+    assert_eq!(
+        (event.reason.kind(), event.reason.as_str()),
+        ("Warning", "JobStartedLate")
+    );
     let mut ended = after.clone();
     ended.jobs[0].state = JobState::Ended;
     assert_eq!(events(&after, &ended), []);

@@ -135,7 +135,7 @@ impl Round<'_> {
         let view = slot.view.with_found_data(&slot.memory.planner);
         let problem = problem_for(&view, &slot.memory.planner, self.world, Trigger::Plan);
         let mut decision = decide(&problem).record;
-        volumes::explain(&view, &mut decision);
+        volumes::explain(&view, &problem, &mut decision);
         krake_placement::decide::shorten(&mut decision, None);
         decision.slot = Some(slot.number);
         decision

@@ -4,6 +4,7 @@
 //! that have the newest bundle for the whole time again.
 
 use krake_model::assignment::{CopyReport, ReportedState};
+use krake_model::condition::EventReason;
 use krake_model::decision::{Outcome, Target, Trigger};
 use krake_model::several::{FailedRollout, Variant};
 use krake_model::{Resources, Steady};
@@ -13,7 +14,7 @@ use super::Round;
 use super::state::SlotState;
 use crate::classify::{State, has_died, is_up};
 use crate::placement::problem_for;
-use crate::status::{EventDraft, ROLLED_BACK};
+use crate::status::EventDraft;
 use crate::world::Liveness;
 
 /// The longest reason of a failure that is stored.
@@ -161,8 +162,7 @@ impl Round<'_> {
             None if passed > 0 && (!is_paused || tried.len() == self.members().count()) => {
                 self.record.good.clone_from(&self.stored.newest.bundle);
                 self.tell(
-                    "Normal",
-                    "RolledOut",
+                    EventReason::RolledOut,
                     "the newest revision has reached all sites".to_owned(),
                 );
             }
@@ -178,8 +178,7 @@ impl Round<'_> {
                     (passed, rest.first().and_then(|at| self.slots[*at].place()))
                 {
                     self.tell(
-                        "Normal",
-                        "RolloutStarted",
+                        EventReason::RolloutStarted,
                         format!("{site} gets the newest revision first"),
                     );
                 }
@@ -190,12 +189,8 @@ impl Round<'_> {
         tried
     }
 
-    fn tell(&mut self, kind: &'static str, reason: &'static str, message: String) {
-        self.events.push(EventDraft {
-            kind,
-            reason,
-            message,
-        });
+    fn tell(&mut self, reason: EventReason, message: String) {
+        self.events.push(EventDraft { reason, message });
     }
 
     fn fail(&mut self, at: usize, mut why: String, resumed_at: Option<String>) {
@@ -205,8 +200,7 @@ impl Round<'_> {
             .map(Target::to_string)
             .unwrap_or_default();
         self.tell(
-            "Warning",
-            ROLLED_BACK,
+            EventReason::RolledBack,
             format!("the newest revision has failed at {site}: {why}"),
         );
         let bundle = self.stored.newest.bundle.clone();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use krake_model::NodeId;
 use krake_model::application::{CopyRole, FailoverMode};
+use krake_model::condition::EventReason;
 use krake_model::decision::Target;
 use krake_model::several::{SITES_MAX, SlotNumber};
 use krake_placement::appraisal::{Entry, appraise};
@@ -241,8 +242,7 @@ impl Round<'_> {
             slot.memory.leaving_since = None;
             self.events
                 .extend(slot.view.active().map(|copy| EventDraft {
-                    kind: "Normal",
-                    reason: "Retiring",
+                    reason: EventReason::Retiring,
                     message: format!(
                         "{}: {why}; this copy goes when the others are ready",
                         copy.target

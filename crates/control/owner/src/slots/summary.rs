@@ -4,33 +4,29 @@ use std::collections::BTreeMap;
 
 use krake_model::application::{AppPhase, ApplicationStatus, Condition, CopyStatus, LastReady};
 use krake_model::assignment::ReportedState;
+use krake_model::command::Action;
+use krake_model::condition::ConditionType::{
+    Available, JobsFailing, Placed, PolicyMet, Ready, StartedWithoutData, Synced, VolumesKept,
+};
+use krake_model::condition::{ConditionType, Reason};
 use krake_model::decision::Target;
-use krake_model::loss::STARTED_WITHOUT_DATA;
 use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
-use krake_workload::jobs::JOBS_FAILING;
 
 use super::Round;
 use super::state::SlotState;
-use crate::status::{
-    ENDED, ROLLED_BACK, VOLUMES, condition, has_completed, runs, says_the_same, status, traffic,
-    wishes_met,
-};
+use crate::status::{condition, has_completed, runs, says_the_same, status, traffic, wishes_met};
 use crate::{Memory, StoredApp, departed, losses};
 
 /// The most slots whose messages a condition repeats.
 const QUOTED_MAX: usize = 3;
-
-fn said<'a>(status: &'a ApplicationStatus, kind: &str) -> Option<&'a Condition> {
-    status.conditions.iter().find(|one| one.kind == kind)
-}
 
 fn serves(status: &ApplicationStatus) -> bool {
     matches!(status.phase, Some(AppPhase::Running | AppPhase::Moving))
 }
 
 /// The messages of the slots in which a condition does not hold, and the first reason.
-fn against<'a>(slots: &[&'a ApplicationStatus], kind: &str) -> Option<(&'a str, String)> {
-    let all = slots.iter().filter_map(|status| said(status, kind));
+fn against(slots: &[&ApplicationStatus], kind: &ConditionType) -> Option<(Reason, String)> {
+    let all = slots.iter().filter_map(|status| status.condition(kind));
     let broken: Vec<&Condition> = all.filter(|one| one.status != "True").collect();
     let mut messages: Vec<&str> = broken.iter().map(|one| &*one.message).collect();
     messages.dedup();
@@ -39,7 +35,7 @@ fn against<'a>(slots: &[&'a ApplicationStatus], kind: &str) -> Option<(&'a str, 
         more => format!("; and {more} more"),
     };
     messages.truncate(QUOTED_MAX);
-    Some((&broken.first()?.reason, messages.join("; ") + &more))
+    Some((broken.first()?.reason.clone(), messages.join("; ") + &more))
 }
 
 impl Round<'_> {
@@ -130,10 +126,10 @@ impl Round<'_> {
         merged.jobs.sort_by_key(|job| (job.state, job.start));
         merged.jobs.truncate(krake_model::jobs::LISTED_MAX);
         let lost = losses::said(app, &merged.losses);
-        let lost = lost.map(|said| condition(app, now, STARTED_WITHOUT_DATA, said));
+        let lost = lost.map(|said| condition(app, now, StartedWithoutData, said));
         merged.conditions.extend(lost);
         let failing = runs::said(&merged.copies);
-        let failing = failing.map(|said| condition(app, now, JOBS_FAILING, said));
+        let failing = failing.map(|said| condition(app, now, JobsFailing, said));
         merged.conditions.extend(failing);
         for status in all.values_mut() {
             (status.addresses, status.decision) = (Vec::new(), None);
@@ -168,7 +164,7 @@ impl Round<'_> {
                 .map(|copy| copy.target.to_string())
                 .collect::<Vec<_>>()
         });
-        let (name, count) = (&self.app.app.name, updated.len() + waiting.len());
+        let count = updated.len() + waiting.len();
         let progress = format!(
             "{} of {count} sites have the newest revision",
             updated.len()
@@ -185,17 +181,21 @@ impl Round<'_> {
             sites if sites.is_empty() => "the sites run the last good revision".to_owned(),
             sites => format!("the sites return to the last good revision (not ready yet: {sites})"),
         };
+        let resume = self.app.app.command(Action::Resume);
         let (state, message) = match &self.record.failed {
             Some(failed) => (
                 RolloutState::RolledBack,
                 format!(
-                    "{back}, because the newest one has failed at {} ({}). Apply a corrected version, or run `krakectl rollout undo {name}`; `krakectl rollout resume {name}` tries it again",
-                    failed.site, failed.why
+                    "{back}, because the newest one has failed at {} ({}). Apply a corrected version, or run {undo}; {resume} tries it again",
+                    failed.site,
+                    failed.why,
+                    undo = self.app.app.command(Action::Undo),
+                    resume = self.app.app.command(Action::Resume)
                 ),
             ),
             None if self.several.as_ref().is_some_and(|several| several.paused) => (
                 RolloutState::Paused,
-                format!("{progress}; `krakectl rollout resume {name}` continues"),
+                format!("{progress}; {resume} continues"),
             ),
             None => (RolloutState::Progressing, progress),
         };
@@ -235,68 +235,58 @@ impl Round<'_> {
             .collect();
         let slots = if placed.is_empty() { &unplaced } else { placed };
         let phase = self.phase(slots, !serving.is_empty(), is_searching, rollout);
-        let (word, troubles) = (
-            format!("{phase:?}"),
-            against(slots, "Ready").map(|(_, message)| message),
-        );
+        let troubles = against(slots, &Ready).map(|(_, message)| message);
         let ready = match (rollout, troubles) {
             (Some(rollout), troubles) => {
                 let reason = match rollout.state {
-                    RolloutState::Progressing => "RollingOut",
-                    RolloutState::Paused => "Paused",
-                    RolloutState::RolledBack => ROLLED_BACK,
+                    RolloutState::Progressing => Reason::RollingOut,
+                    RolloutState::Paused => Reason::Paused,
+                    RolloutState::RolledBack => Reason::RolledBack,
                 };
                 let troubles = troubles.map(|more| format!("; {more}")).unwrap_or_default();
                 (false, reason, format!("{}{troubles}", rollout.message))
             }
-            (None, Some(troubles)) => (false, &*word, troubles),
+            (None, Some(troubles)) => (false, phase.into(), troubles),
             _ if is_searching || slots.is_empty() => {
-                (false, &*word, "waiting for a decision".to_owned())
+                (false, phase.into(), "waiting for a decision".to_owned())
             }
             _ if slots.iter().all(|status| has_completed(status)) => {
-                (true, ENDED, format!("completed at {serving}"))
+                (true, Reason::Completed, format!("completed at {serving}"))
             }
-            _ => (true, &*word, format!("ready at {serving}")),
+            _ => (true, phase.into(), format!("ready at {serving}")),
         };
-        let sum = |kind: &str, reason: &'static str, message: String| {
-            against(slots, kind).map_or((!slots.is_empty(), reason, message), |(reason, why)| {
+        let sum = |kind: ConditionType, reason: Reason, message: String| {
+            against(slots, &kind).map_or((!slots.is_empty(), reason, message), |(reason, why)| {
                 (false, reason, why)
             })
         };
         let synced = match rollout {
             Some(rollout) if rollout.state == RolloutState::RolledBack => {
-                (false, ROLLED_BACK, rollout.message.clone())
+                (false, Reason::RolledBack, rollout.message.clone())
             }
-            Some(rollout) => (false, "NotApplied", rollout.message.clone()),
+            Some(rollout) => (false, Reason::NotApplied, rollout.message.clone()),
             None => sum(
-                "Synced",
-                "Applied",
+                Synced,
+                Reason::Applied,
                 "the spec is applied at its sites".to_owned(),
             ),
         };
         let available = match serving.is_empty() {
-            true => (false, "NoCopyReady", "no copy is ready".to_owned()),
-            false => (true, "Available", format!("serves at {serving}")),
+            true => (false, Reason::NoCopyReady, "no copy is ready".to_owned()),
+            false => (true, Reason::Available, format!("serves at {serving}")),
         };
+        let runs_at = format!("runs at {}", sites(&|_| true));
         let mut said = vec![
-            ("Ready", ready),
-            ("Available", available),
-            (
-                "Placed",
-                sum("Placed", "Placed", format!("runs at {}", sites(&|_| true))),
-            ),
-            ("Synced", synced),
+            (Ready, ready),
+            (Available, available),
+            (Placed, sum(Placed, Reason::Placed, runs_at)),
+            (Synced, synced),
         ];
-        said.extend(against(slots, VOLUMES).map(|(reason, why)| (VOLUMES, (false, reason, why))));
+        let left = against(slots, &VolumesKept);
+        said.extend(left.map(|(reason, why)| (VolumesKept, (false, reason, why))));
         if !placed.is_empty() {
-            said.push((
-                "PolicyMet",
-                sum(
-                    "PolicyMet",
-                    "ConstraintsHold",
-                    "its constraints hold at its sites".to_owned(),
-                ),
-            ));
+            let message = "its constraints hold at its sites".to_owned();
+            said.push((PolicyMet, sum(PolicyMet, Reason::ConstraintsHold, message)));
         }
         let conditions = said
             .into_iter()

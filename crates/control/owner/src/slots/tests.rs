@@ -178,7 +178,7 @@ impl Tour {
             .status
             .conditions
             .iter()
-            .find(|one| one.kind == kind)
+            .find(|one| one.kind.as_str() == kind)
             .unwrap();
         format!("{} {}: {}", found.status, found.reason, found.message)
     }

@@ -1,23 +1,21 @@
 //! The events that follow from changes of an application's assignment and status.
 
 use krake_model::DecisionRecord;
-use krake_model::application::{AppPhase, ApplicationStatus};
+use krake_model::application::{AppPhase, ApplicationStatus, CopyStatus};
 use krake_model::assignment::Assigned;
+use krake_model::cause::WarningKind;
+use krake_model::condition::{ConditionType, EventReason, Reason};
 use krake_model::decision::{Target, Trigger};
 use krake_model::phase::Phase;
-use krake_workload::shipped::WITHOUT_RIGHTS;
 
 use super::parts::Parts;
-use super::{ROLLED_BACK, VOLUMES};
 use crate::Memory;
 
 /// An event about an application, as Kubernetes has them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventDraft {
-    /// `Normal` or `Warning`.
-    pub kind: &'static str,
-    /// The reason, in CamelCase.
-    pub reason: &'static str,
+    /// The reason, which also determines the type.
+    pub reason: EventReason,
     /// The message for people.
     pub message: String,
 }
@@ -41,12 +39,11 @@ pub fn assign_event(
     }
     let site = current.or(parts.next)?;
     let reason = match decision.trigger {
-        Trigger::SiteLost => "FailedOver",
-        _ if before.is_some() => "Moving",
-        _ => "Placed",
+        Trigger::SiteLost => EventReason::FailedOver,
+        _ if before.is_some() => EventReason::Moving,
+        _ => EventReason::Placed,
     };
     Some(EventDraft {
-        kind: "Normal",
         reason,
         message: format!("{site}: {}", decision.reason),
     })
@@ -57,18 +54,17 @@ fn phase_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option<
     if before.phase == after.phase {
         return None;
     }
-    let (kind, reason) = match after.phase? {
-        AppPhase::Running => ("Normal", "Ready"),
-        AppPhase::Unplaceable => ("Warning", "NoSuitableSite"),
-        AppPhase::Degraded => ("Warning", "Degraded"),
-        AppPhase::Failed => ("Warning", "Failed"),
-        AppPhase::Lost => ("Warning", "SiteLost"),
-        AppPhase::Deleting => ("Normal", "Deleting"),
+    let reason = match after.phase? {
+        AppPhase::Running => EventReason::Ready,
+        AppPhase::Unplaceable => EventReason::NoSuitableSite,
+        AppPhase::Degraded => EventReason::Degraded,
+        AppPhase::Failed => EventReason::Failed,
+        AppPhase::Lost => EventReason::SiteLost,
+        AppPhase::Deleting => EventReason::Deleting,
         AppPhase::Pending | AppPhase::Progressing | AppPhase::Moving => return None,
     };
-    let ready = after.conditions.iter().find(|c| c.kind == "Ready")?;
+    let ready = after.condition(&ConditionType::Ready)?;
     Some(EventDraft {
-        kind,
         reason,
         message: ready.message.clone(),
     })
@@ -79,17 +75,10 @@ pub(super) fn volumes_event(
     before: &ApplicationStatus,
     after: &ApplicationStatus,
 ) -> Option<EventDraft> {
-    let said = |status: &ApplicationStatus| {
-        let mut conditions = status.conditions.iter();
-        let found = conditions.find(|condition| condition.kind == VOLUMES)?;
-        Some(found.message.clone())
-    };
-    let message = said(after)?;
-    (said(before).as_ref() != Some(&message)).then_some(EventDraft {
-        kind: "Warning",
-        reason: "NewVolumes",
-        message,
-    })
+    let [old, new] = [before, after].map(|status| status.condition(&ConditionType::VolumesKept));
+    let (reason, message) = (EventReason::NewVolumes, new?.message.clone());
+    let is_new = old.is_none_or(|old| old.message != message);
+    is_new.then_some(EventDraft { reason, message })
 }
 
 /// The event for a move whose new copy has failed.
@@ -103,8 +92,7 @@ fn called_off(
     parts
         .removes(new.copy_at(failed.node)?)
         .then(|| EventDraft {
-            kind: "Warning",
-            reason: "MoveCalledOff",
+            reason: EventReason::MoveCalledOff,
             message: format!("{failed}: {why}"),
         })
 }
@@ -112,35 +100,35 @@ fn called_off(
 /// The event for an application that has begun to run an earlier revision.
 fn fallback_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option<EventDraft> {
     let said = |status: &ApplicationStatus| {
-        let mut conditions = status.conditions.iter();
-        let found = conditions.find(|one| one.kind == "Synced" && one.reason == ROLLED_BACK)?;
-        Some(found.message.clone())
+        let found = status.condition(&ConditionType::Synced)?;
+        (found.reason == Reason::RolledBack).then(|| found.message.clone())
     };
     // The coordinator of several sites writes this event itself.
     let message = said(after).filter(|_| said(before).is_none() && after.rollout.is_none())?;
     Some(EventDraft {
-        kind: "Warning",
-        reason: ROLLED_BACK,
+        reason: EventReason::RolledBack,
         message,
+    })
+}
+
+/// The messages of the warnings of one kind, each with its site.
+pub(super) fn warnings_of<'a>(
+    copies: impl IntoIterator<Item = &'a CopyStatus>,
+    kind: WarningKind,
+) -> impl Iterator<Item = String> {
+    copies.into_iter().filter_map(move |copy| {
+        let all = copy.known_warnings();
+        let warning = all.iter().find(|one| one.kind == kind)?;
+        Some(format!("{}: {}", copy.site, warning.message))
     })
 }
 
 /// The event for a copy that has begun to run without rights that its site refuses.
 fn rights_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option<EventDraft> {
-    let warnings = |status: &ApplicationStatus| {
-        let warnings = status.copies.iter().filter_map(|copy| {
-            let message = copy.message.as_ref()?;
-            let is_warning = message.starts_with(WITHOUT_RIGHTS);
-            is_warning.then(|| format!("{}: {message}", copy.site))
-        });
-        warnings.collect::<Vec<_>>()
-    };
-    let known = warnings(before);
+    let known = Vec::from_iter(warnings_of(&before.copies, WarningKind::RoleRefused));
     Some(EventDraft {
-        kind: "Warning",
-        reason: "Refused",
-        message: warnings(after)
-            .into_iter()
+        reason: EventReason::Refused,
+        message: warnings_of(&after.copies, WarningKind::RoleRefused)
             .find(|one| !known.contains(one))?,
     })
 }

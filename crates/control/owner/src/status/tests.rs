@@ -377,7 +377,7 @@ fn an_application_that_left_its_data_behind_says_where_that_was() {
     play.settle();
     play.report(1, ReportedState::Ready);
     let running = shown(&play, &ApplicationStatus::default());
-    assert_eq!(condition(&running, VOLUMES), None);
+    assert_eq!(condition(&running, "VolumesKept"), None);
     // The site was removed from the federation.
     play.world.lost.insert(node(1));
     play.world.left.insert(node(1));
@@ -386,11 +386,14 @@ fn an_application_that_left_its_data_behind_says_where_that_was() {
     play.report(2, ReportedState::Ready);
     let moved = shown(&play, &running);
     assert_eq!(moved.phase, Some(AppPhase::Running));
-    let message = "its volumes are new and began empty; the old ones were at site1/default, and `krakectl get volumes` shows those that are kept";
+    let message = "its volumes are new and began empty; the old ones were at site1/default, and `krakectl get volumes -n default` shows those that are kept";
     let expected = ["False", "NewVolumes", message];
-    assert_eq!(condition(&moved, VOLUMES), Some(expected));
+    assert_eq!(condition(&moved, "VolumesKept"), Some(expected));
     let event = volumes_event(&running, &moved).unwrap();
-    assert_eq!((event.kind, event.message.as_str()), ("Warning", message));
+    assert_eq!(
+        (event.reason.kind(), event.message.as_str()),
+        ("Warning", message)
+    );
     // After a move that was given up, the application is where its data is.
     let outgoing = CopyStatus {
         role: CopyRole::Outgoing,
@@ -400,9 +403,9 @@ fn an_application_that_left_its_data_behind_says_where_that_was() {
         copies: vec![running.copies[0].clone(), outgoing],
         ..running.clone()
     };
-    assert_eq!(condition(&shown(&play, &tried), VOLUMES), None);
+    assert_eq!(condition(&shown(&play, &tried), "VolumesKept"), None);
     // It stays, and is told once.
     let later = shown(&play, &moved);
-    assert_eq!(condition(&later, VOLUMES), Some(expected));
+    assert_eq!(condition(&later, "VolumesKept"), Some(expected));
     assert_eq!(volumes_event(&moved, &later), None);
 }

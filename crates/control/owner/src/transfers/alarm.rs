@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use krake_model::command::Action;
 use krake_model::loss::Loss;
 use krake_model::transfer::{Alarm, Stage, Transfer};
 use krake_workload::digest;
@@ -26,7 +27,7 @@ pub(crate) fn open(app: &StoredApp) -> Option<(Loss, String)> {
     let (transfer, alarm) = all
         .clone()
         .find_map(|one| Some((one, one.alarm.as_ref().filter(|it| !it.is_accepted)?)))?;
-    let (Transfer { from, to, .. }, name) = (transfer, app.app.argument());
+    let Transfer { from, to, .. } = transfer;
     let earlier = match &transfer.succeeds {
         Some(left) if left.is_standby => app.carry_over()?.copied.as_ref().map(|moved| &moved.from),
         Some(_) => all
@@ -47,9 +48,11 @@ pub(crate) fn open(app: &StoredApp) -> Option<(Loss, String)> {
         volumes: BTreeMap::new(),
     };
     let text = format!(
-        "its data looks lost: the volumes of {} at {from} may have been emptied or replaced. The standby at {to} keeps the data of {}, and is not refreshed. Check the data. `krakectl move {name} --use-standby` restores the standby; `krakectl confirm {name}` accepts the volumes as they are, and overwrites the standby",
+        "its data looks lost: the volumes of {} at {from} may have been emptied or replaced. The standby at {to} keeps the data of {}, and is not refreshed. Check the data. {use_standby} restores the standby; {confirm} accepts the volumes as they are, and overwrites the standby",
         Vec::from_iter(alarm.claims.iter().map(String::as_str)).join(", "),
-        alarm.captured_at.to_seconds_string()
+        alarm.captured_at.to_seconds_string(),
+        confirm = app.app.command(Action::Confirm),
+        use_standby = app.app.command(Action::UseStandby)
     );
     Some((loss, text))
 }

@@ -1,6 +1,7 @@
 //! Whether a move takes the volumes along, and which sites can receive them.
 
 use krake_model::application::PinVolumes;
+use krake_model::command::Action;
 use krake_model::decision::{Target, Trigger};
 use krake_model::phase::Phase;
 use krake_model::transfer::{DataMigration, Motive, Stage};
@@ -31,16 +32,15 @@ pub(crate) fn is_guarded(app: &StoredApp) -> bool {
 
 /// Why the spec forbids a move with data that its user has not asked for.
 fn prohibition(app: &StoredApp) -> Option<String> {
-    let (policy, name) = (&app.policy, app.app.argument());
+    let policy = &app.policy;
     if policy.data.migration == Some(DataMigration::Never) {
         Some("its spec has `migration.data: never`".to_owned())
     } else if policy.migration_enabled == Some(false) {
         Some("its spec has `migration.enabled: false`".to_owned())
     } else {
         let site = &policy.pin.as_ref()?.site;
-        Some(format!(
-            "it is pinned to {site}, until `krakectl move {name} --auto`"
-        ))
+        let unpin = app.app.command(Action::Unpin);
+        Some(format!("it is pinned to {site}, until {unpin}"))
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use krake_model::application::{CopyRole, PinVolumes};
 use krake_model::assignment::{Assigned, AssignedCopy};
 use krake_model::decision::{Target, Trigger};
+use krake_model::legacy::CALLED_OFF;
 use krake_model::transfer::{Copied, Motive, Progress, Setback, Stage, Transfer};
 use krake_model::{Steady, Timestamp};
 use krake_placement::appraisal::may_stay;
@@ -32,8 +33,6 @@ const STOPS_MAX: u32 = 3;
 const SETBACKS_MAX: usize = 8;
 /// How often a move is checked without a report.
 const CHECK_MS: i64 = 1000;
-/// The message of a move that its user or its policy no longer asks for.
-pub(super) const CALLED_OFF: &str = "the move was called off";
 
 /// How one stage of a move gets on, as this owner has seen it.
 #[derive(Clone, Debug)]
@@ -115,6 +114,7 @@ pub(super) fn note_setback(
         generation: app.generation,
         message,
         was_stopped,
+        is_cancelled: false,
     });
 }
 
@@ -488,6 +488,9 @@ impl Step<'_> {
                 CALLED_OFF.to_owned(),
                 false,
             );
+            if let Some(noted) = self.next.carry_over.setbacks.last_mut() {
+                noted.is_cancelled = true;
+            }
         }
     }
 

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use krake_model::application::{ApplicationStatus, PinVolumes};
-use krake_model::transfer::{
-    COPY_FAILED, COPYING, Copied, DATA_LOOKS_LOST, DATA_MOVED, Motive, STANDBY_CURRENT,
-    STARTED_FROM_KEPT, STARTED_FROM_STANDBY, Stage, StandbyStatus, TOO_SLOW, Transfer,
-    TransferStatus,
-};
+use krake_model::command::Action;
+use krake_model::condition::{ConditionType, EventReason, Reason};
+use krake_model::transfer::{Copied, Motive, Stage, StandbyStatus, Transfer, TransferStatus};
 
-use super::moves::{CALLED_OFF, progress, too_slow};
+use super::moves::{progress, too_slow};
 use super::standby::{self, captured_at, is_within_loss, warning_age};
 use super::{alarm, asked, gate, is_alive, moving};
 use crate::status::{EventDraft, condition};
@@ -17,10 +15,7 @@ use crate::world::World;
 use crate::{Memory, StoredApp};
 
 /// The status, reason and message of a condition.
-type Said = (bool, &'static str, String);
-
-/// The reason of `StandbyCurrent` until the first refresh has ended.
-const FIRST_COPY: &str = "FirstCopy";
+type Said = (bool, Reason, String);
 
 /// Adds the fields and conditions about transfers.
 pub(crate) fn add(
@@ -80,15 +75,15 @@ pub(crate) fn add(
     let rewound = assign.carry_over.rewound.as_deref();
     status.data_from = copied.and_then(|copied| copied.captured_at);
     for (kind, said) in [
-        (DATA_MOVED, moved(app, memory, world)),
-        (STANDBY_CURRENT, current(app, memory, world)),
+        (ConditionType::DataMoved, moved(app, memory, world)),
+        (ConditionType::StandbyCurrent, current(app, memory, world)),
         (
-            STARTED_FROM_STANDBY,
-            copied.and_then(|one| started(app, one, "its standby", "StandbyUsed")),
+            ConditionType::StartedFromStandby,
+            copied.and_then(|one| started(app, one, "its standby", Reason::StandbyUsed)),
         ),
         (
-            STARTED_FROM_KEPT,
-            rewound.and_then(|one| started(app, one, "the kept volumes", "OlderData")),
+            ConditionType::StartedFromKeptVolumes,
+            rewound.and_then(|one| started(app, one, "the kept volumes", Reason::OlderData)),
         ),
     ] {
         let said = said.map(|said| condition(app, world.now(), kind, said));
@@ -159,7 +154,7 @@ fn moved(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
     let setback = past
         .setbacks
         .last()
-        .filter(|one| one.generation == app.generation && one.message != CALLED_OFF);
+        .filter(|one| one.generation == app.generation && one.is_failure());
     let failed = setback.map(|one| format!("the move to {} was given up: {}", one.to, one.message));
     if let Some(transfer) = moving(assign) {
         let report = memory.transfers.newest(transfer, &transfer.from);
@@ -167,20 +162,20 @@ fn moved(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
         let doing = doing(transfer);
         return Some(match (failed, too_slow(app, memory, transfer)) {
             (Some(why), _) if transfer.motive == Some(Motive::Return) => {
-                (false, COPY_FAILED, format!("{why}; {doing}"))
+                (false, Reason::CopyFailed, format!("{why}; {doing}"))
             }
             (_, Some([time, limit])) if has_settled => (
                 false,
-                TOO_SLOW,
+                Reason::DowntimeTooLong,
                 format!(
-                    "it keeps running at {}: the last pass would take {time:.1?}, and `migration.maxDowntime` is {limit:?}. The copying goes on; raise the limit, or run `krakectl move {} --cancel`",
+                    "it keeps running at {}: the last pass would take {time:.1?}, and `migration.maxDowntime` is {limit:?}. The copying goes on; raise the limit, or run {}",
                     transfer.from,
-                    app.app.argument()
+                    app.app.command(Action::Cancel)
                 ),
             ),
             _ => match awaited(app, memory, world, transfer) {
-                Some(why) => (false, COPYING, format!("{doing}: {why}")),
-                None => (false, COPYING, doing),
+                Some(why) => (false, Reason::Copying, format!("{doing}: {why}")),
+                None => (false, Reason::Copying, doing),
             },
         });
     }
@@ -199,7 +194,7 @@ fn moved(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
         let why = why.map_or_else(String::new, |one| format!(": {}", one.message));
         return Some((
             false,
-            COPYING,
+            Reason::Copying,
             format!("the move to {} has not begun{why}", pin.site),
         ));
     }
@@ -212,18 +207,18 @@ fn moved(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
             && decision.is_some_and(|one| one.previous.as_ref() == Some(&copied.from))
     });
     match failed.filter(|_| !is_superseded) {
-        Some(why) => Some((false, COPY_FAILED, why)),
+        Some(why) => Some((false, Reason::CopyFailed, why)),
         None => copied.map(|one| {
             (
                 true,
-                "Copied",
+                Reason::Copied,
                 format!("its volumes were copied from {} to {}", one.from, one.to),
             )
         }),
     }
 }
 
-fn started(app: &StoredApp, copied: &Copied, source: &str, reason: &'static str) -> Option<Said> {
+fn started(app: &StoredApp, copied: &Copied, source: &str, reason: Reason) -> Option<Said> {
     let (
         Copied {
             from, to, later, ..
@@ -246,7 +241,7 @@ fn started(app: &StoredApp, copied: &Copied, source: &str, reason: &'static str)
 fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> {
     let policy = app.policy.data.standby.as_ref()?;
     if let Some((_, text)) = alarm::open(app) {
-        return Some((false, DATA_LOOKS_LOST, text));
+        return Some((false, Reason::DataLooksLost, text));
     }
     let delay = match standby::refreshed(app, memory) {
         Some(standby) => delay(app, memory, world, standby),
@@ -255,14 +250,12 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
             .and_then(|copy| standby::choose(app, memory, world, &copy.target).err()),
     };
     let Some(standby) = &standby::newest(app, memory, world) else {
-        return Some(match delay {
-            Some(why) => (false, "NoStandby", format!("it has no standby: {why}")),
-            None => (
-                false,
-                FIRST_COPY,
-                "it gets a standby when it runs with its volumes".to_owned(),
-            ),
-        });
+        let waiting = "it gets a standby when it runs with its volumes";
+        let (reason, message) = match delay {
+            Some(why) => (Reason::NoStandby, format!("it has no standby: {why}")),
+            None => (Reason::FirstCopy, waiting.to_owned()),
+        };
+        return Some((false, reason, message));
     };
     let to = &standby.to;
     let why = delay
@@ -271,7 +264,7 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
     let Some(time) = captured_at(app, memory, standby) else {
         return Some((
             false,
-            FIRST_COPY,
+            Reason::FirstCopy,
             format!("the first copy to {to} has not ended{why}"),
         ));
     };
@@ -283,34 +276,25 @@ fn current(app: &StoredApp, memory: &Memory, world: &dyn World) -> Option<Said> 
         }
         None => format!("its standby at {to} has the data of {time}"),
     };
-    Some(if age > policy.max_loss {
-        (
-            false,
-            "TooOld",
-            format!("{has}, which is older than `standby.maxLoss`{why}"),
-        )
+    let (reason, trouble) = if age > policy.max_loss {
+        (Reason::TooOld, ", which is older than `standby.maxLoss`")
     } else if age > warning_age(policy) {
         (
-            false,
-            "Aging",
-            format!("{has}, and will soon be older than `standby.maxLoss`{why}"),
+            Reason::Aging,
+            ", and will soon be older than `standby.maxLoss`",
         )
     } else if standby.kept.is_some() {
         // Clients wait for this condition to know that refreshes work.
         (
-            false,
-            FIRST_COPY,
-            format!("{has}; the first copy for a new one has not ended{why}"),
+            Reason::FirstCopy,
+            "; the first copy for a new one has not ended",
         )
     } else if delay.is_some() {
-        (
-            false,
-            "RefreshFailed",
-            format!("{has}, and is not being refreshed{why}"),
-        )
+        (Reason::RefreshFailed, ", and is not being refreshed")
     } else {
-        (true, "Refreshed", has)
-    })
+        return Some((true, Reason::Refreshed, has));
+    };
+    Some((false, reason, format!("{has}{trouble}{why}")))
 }
 
 /// Whether `standby.failoverAfter` will start an application whose site is lost.
@@ -336,24 +320,18 @@ pub(crate) fn outlook(app: &StoredApp, world: &dyn World) -> Option<String> {
 /// The events for the conditions about transfers that have a new reason.
 pub(crate) fn events(before: &ApplicationStatus, after: &ApplicationStatus) -> Vec<EventDraft> {
     let told = [
-        (DATA_MOVED, COPYING, "Normal"),
-        (DATA_MOVED, "Copied", "Normal"),
-        (DATA_MOVED, COPY_FAILED, "Warning"),
-        (STANDBY_CURRENT, "TooOld", "Warning"),
-        (STARTED_FROM_STANDBY, "StandbyUsed", "Warning"),
-        (STARTED_FROM_KEPT, "OlderData", "Warning"),
+        (Reason::Copying, EventReason::Copying),
+        (Reason::Copied, EventReason::Copied),
+        (Reason::CopyFailed, EventReason::CopyFailed),
+        (Reason::TooOld, EventReason::TooOld),
+        (Reason::StandbyUsed, EventReason::StandbyUsed),
+        (Reason::OlderData, EventReason::OlderData),
     ];
-    let events = told.into_iter().filter_map(|(of, reason, kind)| {
-        let [old, new] = [before, after].map(|status| {
-            let mut all = status.conditions.iter();
-            all.find(|one| one.kind == of && one.reason == reason)
-        });
+    let events = told.into_iter().filter_map(|(of, reason)| {
+        let [old, new] =
+            [before, after].map(|status| status.conditions.iter().find(|one| one.reason == of));
         let message = new.filter(|_| old.is_none())?.message.clone();
-        Some(EventDraft {
-            kind,
-            reason,
-            message,
-        })
+        Some(EventDraft { reason, message })
     });
     events.collect()
 }

@@ -292,7 +292,7 @@ fn a_standby_starts_by_itself_only_after_its_time_and_within_its_loss() {
         assert_eq!(play.stage(), starts.then_some(Stage::Fencing));
         assert_eq!(
             play.says("Ready")
-                .contains("krakectl move shop --use-standby"),
+                .contains("krakectl move default/shop --use-standby"),
             !starts
         );
         play.world.restarting.clear();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use krake_driver::BackendError;
 use krake_model::Timestamp;
+use krake_model::command::Action;
 use krake_model::transfer::{Shape, Stage, TransferReport};
 use krake_mover::control::{DATA_PORT, Order, PAUSE_PORT, Task};
 use kube::api::ObjectMeta;
@@ -52,8 +53,8 @@ impl Round<'_> {
         if let Some((claim, _)) = replaced {
             task = Task::Wait;
             obstacle = Some(busy(format!(
-                "a new volume has replaced that of claim `{claim}`. `krakectl move {} --use-standby` goes back to the old data; to give that up, remove `spec.standby` and add it again",
-                order.workload.app
+                "a new volume has replaced that of claim `{claim}`. {} goes back to the old data; to give that up, remove `spec.standby` and add it again",
+                order.workload.app.command(Action::UseStandby)
             )));
         }
         pods.retain(|pod| transfer.refresh.is_some() && !writers(&pod["spec"], &[]).is_empty());

@@ -2,6 +2,7 @@
 //! value in one place.
 
 use krake_kube_api::Column;
+use krake_model::condition::ConditionType;
 use krake_model::jobs::{JobState, JobStatus};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -64,11 +65,12 @@ fn phase(application: &Value) -> Value {
     };
     let conditions = krake_workload::list(status, "conditions");
     let troubles = [
-        krake_model::loss::STARTED_WITHOUT_DATA,
-        krake_workload::jobs::JOBS_FAILING,
+        ConditionType::StartedWithoutData,
+        ConditionType::JobsFailing,
     ];
     let troubles = troubles
-        .into_iter()
+        .iter()
+        .map(ConditionType::as_str)
         .filter(|kind| conditions.iter().any(|one| one["type"] == *kind));
     let standby =
         krake_answers::transfers::standby_trouble(application).map(|_| "StandbyNotCurrent");

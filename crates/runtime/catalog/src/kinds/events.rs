@@ -23,7 +23,7 @@ pub fn event(app: &AppKey, uid: AppUid, draft: &EventDraft, name: &str) -> Value
             "name": app.name,
             "uid": uid,
         },
-        "type": draft.kind,
+        "type": draft.reason.kind(),
         "reason": draft.reason,
         "message": draft.message,
         "source": {"component": "krake"},

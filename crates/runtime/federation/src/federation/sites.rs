@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use krake_gossip::{Seen, View};
 use krake_model::NodeId;
 use krake_model::decision::Target;
+use krake_model::legacy::{self, Marker};
 use krake_model::real_names::RealNames;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::views;
@@ -17,7 +18,7 @@ use krake_spec::site::{labels_of, position_of};
 use serde_json::Value;
 
 use super::metrics::Measured;
-use super::{NOT_ASKED, traffic};
+use super::traffic;
 
 /// The parts of a committed site that decisions use.
 #[derive(Debug)]
@@ -154,7 +155,8 @@ pub(super) fn site_states(
         .iter()
         .map(|(name, backend)| {
             // The node has just started, so the state of the cluster is unknown.
-            let is_asked = backend.healthy || backend.message != NOT_ASKED;
+            let is_asked =
+                backend.healthy || legacy::read(&backend.message) != Some(Marker::NotAsked);
             let is_unhealthy = is_asked && !backend.healthy;
             let measured = measured(seen, name);
             SiteState {

@@ -2,6 +2,7 @@
 
 use krake_kube_api::{ApiError, Hold, Kind};
 use krake_kube_kinds::object::name;
+use krake_model::command::Action;
 use krake_model::kinds::{Storage, stored_as};
 use krake_model::plain::app_of;
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
@@ -67,7 +68,8 @@ impl Checks {
         namespaces::admit_delete(name, application_in(catalog, name).as_deref())?;
         if let Some(volume) = volumes::kept_in(catalog, name).next().map(|one| one.name()) {
             return Err(ApiError::forbidden(format!(
-                "the namespace {name} has kept volumes, such as {volume}: `krakectl get volumes -n {name}` lists them, and deleting them deletes their data"
+                "the namespace {name} has kept volumes, such as {volume}: {} lists them, and deleting them deletes their data",
+                app_of(name).command(Action::Volumes)
             )));
         }
         forbid(self.rights_left(name).map(|plural| {

@@ -4,6 +4,7 @@ use krake_kube_api::Cause;
 use krake_model::application::{
     ApplicationStatus, CopyRole, CopyState, FailoverMode, Pin, PinVolumes,
 };
+use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, ApplicationSpec, GroupId};
@@ -190,7 +191,7 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
     let Some(pin) = pin_of(object).filter(|pin| old.and_then(pin_of).as_ref() != Some(pin)) else {
         return Ok(());
     };
-    let (catalog, site, name) = (&federation.catalog, &pin.site, &app.argument());
+    let (catalog, site, name) = (&federation.catalog, &pin.site, &app.short_name());
     if catalog
         .get(GroupId::META, &records::object_key("sites", "", site))
         .is_none()
@@ -215,16 +216,18 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
         is_refused(status) && !Claims::of(manifests_of(object)).machines.is_empty();
     // An exported Application still has the pin of its last move, and can be created with it.
     let moves = old.is_some() && (left.is_some() || active.is_none());
-    if moves && let Some(why) = transfers::refusal(name, &pin, object, status) {
+    if moves && let Some(why) = transfers::refusal(app, &pin, object, status) {
         return Err(Cause::new("spec.placement.pin.volumes", why));
     }
     let message = match (pin.volumes, left) {
         // A plan may show a move before its user has decided about the data.
         (None, Some(left)) if is_at_stake && write.mode != Mode::Plan => {
-            let command = format!("krakectl move {name} --to {site}");
             let ways = match transfers::obstacle(object, status) {
-                Some(why) => format!(", and {why}. `{command} --abandon-data`"),
-                None => format!(". `{command} --copy-data` takes it along. `--abandon-data`"),
+                Some(why) => format!(", and {why}. {}", app.command(Action::AbandonData(site))),
+                None => format!(
+                    ". {} takes it along. `--abandon-data`",
+                    app.command(Action::CopyData(site))
+                ),
             };
             format!(
                 "{name} has data at {left}{ways} starts it with empty volumes, and `--use-kept-volumes` with older ones that {site} has kept. In each case, {left} keeps the present ones"
@@ -251,7 +254,8 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
         }
         (Some(PinVolumes::Kept), _) if !has_kept && (left.is_some() || active.is_none()) => {
             format!(
-                "{site} keeps no volume of {name} (`krakectl get volumes`); `--abandon-data` starts it with empty ones"
+                "{site} keeps no volume of {name} ({}); `--abandon-data` starts it with empty ones",
+                app.command(Action::Volumes)
             )
         }
         (Some(PinVolumes::Kept), None) if has_kept && active.is_some() && !lacks_machines => {
@@ -273,19 +277,23 @@ pub fn warnings(
     kept: &(impl Iterator<Item = VolumeSpec> + Clone),
 ) -> Vec<String> {
     let claims = &Claims::of(manifests_of(object));
+    let (namespace, name) = super::plain::names(object);
+    let list = AppKey::new(namespace, name).command(Action::Volumes);
     let mut warnings = Vec::new();
     let before = old
         .map(|old| Claims::of(manifests_of(old)))
         .unwrap_or_default();
     for claim in before.dropped_by(claims) {
-        warnings.push(format!("this version no longer has the claim {claim}. Its data is kept: see `krakectl get volumes`"));
+        warnings.push(format!(
+            "this version no longer has the claim {claim}. Its data is kept: see {list}"
+        ));
     }
     let status = status_of(old);
     warnings.extend(transfers::warning(old, object, &status));
     let found = status.claims;
     if !found.is_empty() {
         for source in before.custom.difference(&claims.custom) {
-            warnings.push(format!("this version no longer has {source}. If it has claims, their data is kept: see `krakectl get volumes`"));
+            warnings.push(format!("this version no longer has {source}. If it has claims, their data is kept: see {list}"));
         }
     }
     if sites.is_empty() {

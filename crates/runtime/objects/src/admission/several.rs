@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use krake_kube_api::Cause;
+use krake_model::command::Action;
 use krake_model::{AppKey, GroupId};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::{records, volumes};
@@ -163,12 +164,15 @@ pub fn warnings(
         sites => sites.as_u64().unwrap_or(u64::MAX),
     };
     if old.is_some_and(|old| has_data(old) && count(object) < count(old)) {
-        warnings.push("each site has data of its own. Those that are given up keep their volumes until you delete them: see `krakectl get volumes`".to_owned());
+        warnings.push(format!("each site has data of its own. Those that are given up keep their volumes until you delete them: see {}", app.command(Action::Volumes)));
     }
     if old.is_some_and(|old| count(object) > count(old))
         && !volumes::usable(catalog, app).is_empty()
     {
-        warnings.push("new sites start with empty volumes, also where older ones are kept (`krakectl get volumes`)".to_owned());
+        warnings.push(format!(
+            "new sites start with empty volumes, also where older ones are kept ({})",
+            app.command(Action::Volumes)
+        ));
     }
     warnings
 }

@@ -2,6 +2,7 @@
 
 use krake_answers::transfers::size;
 use krake_model::application::{ApplicationStatus, Pin, PinVolumes};
+use krake_model::command::Action;
 use krake_model::{AppKey, loss};
 use krake_node_catalog::kinds::manifests_of;
 use krake_owner::world::World;
@@ -46,11 +47,12 @@ pub fn obstacle(object: &Value, status: &ApplicationStatus) -> Option<String> {
 
 /// Why a new pin to another site cannot have the word `copy` or `standby`.
 pub(super) fn refusal(
-    name: &str,
+    app: &AppKey,
     pin: &Pin,
     object: &Value,
     status: &ApplicationStatus,
 ) -> Option<String> {
+    let name = app.short_name();
     let standby = status
         .standby
         .as_ref()
@@ -64,8 +66,9 @@ pub(super) fn refusal(
             format!("{name} has no standby: `spec.standby` creates one while it runs")
         }
         (PinVolumes::Standby, Some(one)) if one.site != pin.site => format!(
-            "the standby of {name} is at {}: `krakectl move {name} --use-standby` starts it there",
-            one.site
+            "the standby of {name} is at {}: {} starts it there",
+            one.site,
+            app.command(Action::UseStandby)
         ),
         (PinVolumes::Standby, Some(one)) if one.captured_at.is_none() => format!(
             "the standby of {name} at {} cannot be used before its first copy is complete",
@@ -82,9 +85,11 @@ pub(super) fn protection(object: &Value) -> Option<String> {
     let is_open = list(status, "losses")
         .iter()
         .any(|one| confirmed.iter().all(|id| one["id"] != *id));
-    let name = AppKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?).argument();
+    let app = AppKey::new(metadata["namespace"].as_str()?, metadata["name"].as_str()?);
+    let name = app.short_name();
+    let [restore, confirm] = [Action::UseStandby, Action::Confirm].map(|one| app.command(one));
     (is_open && loss::looks_lost(object)).then(|| format!(
-        "the standby of {name} may have the only copy of its data, and would be deleted. First restore it with `krakectl move {name} --use-standby`, or give it up with `krakectl confirm {name}`"
+        "the standby of {name} may have the only copy of its data, and would be deleted. First restore it with {restore}, or give it up with {confirm}"
     ))
 }
 
@@ -180,7 +185,12 @@ mod tests {
             ("standby", guarded, standby("lund", None), "first copy"),
         ] {
             let pin = from_value(json!({"site": "lund", "volumes": word})).unwrap();
-            let why = refusal("db", &pin, &db(spec.clone()), &from_value(status).unwrap());
+            let why = refusal(
+                &AppKey::new("default", "db"),
+                &pin,
+                &db(spec.clone()),
+                &from_value(status).unwrap(),
+            );
             assert!(
                 why.as_deref().unwrap_or("accepted").contains(words),
                 "{words}: {why:?}"

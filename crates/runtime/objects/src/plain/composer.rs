@@ -10,6 +10,7 @@ use futures::StreamExt as _;
 use krake_consensus::{Batch, Change, Entry, Expect, Operation};
 use krake_kube_api::store::revision_of;
 use krake_kube_api::{ApiError, Kind, marked};
+use krake_model::condition::EventReason;
 use krake_model::plain::{APP, app_of};
 use krake_model::{GroupId, Revision};
 use krake_node_catalog::catalog::{self, Catalog, put};
@@ -321,8 +322,7 @@ impl Composer {
         let (app, name) = (app_of(namespace), format!("{APP}.held-back"));
         let key = records::object("events", namespace, &name);
         let draft = EventDraft {
-            kind: "Warning",
-            reason: "HeldBack",
+            reason: EventReason::HeldBack,
             message: format!("the sites do not get the newest plain objects: {why}"),
         };
         let told = self.catalog.read(&key);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use krake_consensus::{Entry, Expect, Operation};
 use krake_model::application::CopyRole;
+use krake_model::command::Action;
 use krake_model::plain::{APP, app_of};
 use krake_model::{AppUid, GroupId, Revision};
 use krake_node_catalog::catalog::{PATIENCE, put};
@@ -262,8 +263,9 @@ impl Adoptions {
             > TAKEOVER_TIME;
         memory.problem = is_late.then(|| {
             format!(
-                "the namespace is adopted, but the site has not taken over {}. It keeps trying: `krakectl describe app {APP} -n {namespace}` says why, and `krake-node release {namespace}` undoes the adoption",
-                named(&lacking)
+                "the namespace is adopted, but the site has not taken over {}. It keeps trying: {} says why, and `krake-node release {namespace}` undoes the adoption",
+                named(&lacking),
+                app_of(namespace).command(Action::Describe)
             )
         });
         Ok(is_late)

@@ -10,6 +10,7 @@ use anyhow::{Context as _, anyhow};
 use krake_consensus::{Expect, Operation};
 use krake_driver::Release;
 use krake_model::application::{CopyRole, CopyState};
+use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_model::plain::APP;
@@ -183,7 +184,8 @@ impl Adoptions {
         match elsewhere.next() {
             _ if has_left => Plan::ending(Outcome::Done),
             Some((name, target)) => Plan::refused(format!(
-                "Application {name} runs at {target}. Only the operator there can release it, or move it here first: krakectl move {name} -n {namespace} --to {site}"
+                "Application {name} runs at {target}. Only the operator there can release it, or move it here first: {}",
+                AppKey::new(namespace, name).command(Action::Move(site))
             )),
             None => Plan::refused(format!(
                 "the federation runs no namespace {namespace} at {site}"

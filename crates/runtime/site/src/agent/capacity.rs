@@ -17,7 +17,6 @@ use krake_model::jobs::{JobState, JobStatus};
 use krake_model::{AppKey, AppUid, Epoch, Resources};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records::ReportedState;
-use krake_node_federation::federation::NOT_ASKED;
 use krake_node_federation::rpc::{Reply, Reserve};
 use krake_placement::trade::Terms;
 use krake_workload::jobs::JOB;
@@ -69,9 +68,9 @@ impl Capacity {
     /// Waits until every backend has answered or failed to. Returns after `patience` at the latest.
     pub async fn has_asked(&self, patience: Duration) {
         let mut changes = self.changes();
-        let is_asked = |backend: &Arc<SiteBackend>| match &*backend.inventory.lock() {
-            Ok(_) => true,
-            Err(why) => why != NOT_ASKED,
+        let is_asked = |backend: &Arc<SiteBackend>| {
+            let has_answered = backend.inventory.lock().is_ok();
+            has_answered || backend.silent_since.lock().is_some()
         };
         let all = async {
             while !self.context.backends.iter().all(is_asked) && changes.changed().await.is_ok() {}

@@ -53,9 +53,13 @@ fn a_standby_with_the_only_data_outlasts_drains_and_owners_until_the_confirmatio
     for kind in ["StandbyCurrent", "StartedWithoutData"] {
         let said = play.says(kind);
         assert!(
-            ["DataLooksLost", "move shop --use-standby", "confirm shop"]
-                .iter()
-                .all(|words| said.contains(words)),
+            [
+                "DataLooksLost",
+                "move default/shop --use-standby",
+                "confirm default/shop"
+            ]
+            .iter()
+            .all(|words| said.contains(words)),
             "{said}"
         );
     }

@@ -8,6 +8,7 @@ use krake_agent::volumes::Reuse;
 use krake_driver::{BackendError, Code, HeldTransfer, Side};
 use krake_model::AppKey;
 use krake_model::application::{Assignment, PinVolumes};
+use krake_model::command::Action;
 use krake_model::decision::Target;
 use krake_model::transfer::{Stage, TransferReport};
 use krake_model::volume::{KeptVolume, VolumeSpec};
@@ -104,9 +105,9 @@ impl Holder {
             others.push((site.to_string(), here.ok()));
         }
         starting.decide(signed, &others).map_err(|why| {
-            let name = app.argument();
+            let command = app.command(Action::Move(site));
             let why = format!(
-                "{why}. `krakectl move {name} --to {site}` starts it here with --abandon-data or --use-kept-volumes"
+                "{why}. {command} starts it here with --abandon-data or --use-kept-volumes"
             );
             refused(holding, app, "a start", &why)
         })

@@ -1,0 +1,83 @@
+//! The `krakectl` commands that messages suggest. Each one names its namespace, so that it acts on
+//! the right application whatever the user's current namespace is.
+
+use crate::AppKey;
+
+/// `krakectl` reads these words before a slash as the kind, and not as a namespace.
+pub const KIND_WORDS: [&str; 5] = [
+    "app",
+    "apps",
+    "application",
+    "applications",
+    "application.krake.dev",
+];
+
+/// What a command does with an application. The parameter of a move is its destination site.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the command lines below define the actions")]
+pub enum Action<'a> {
+    Why,
+    Describe,
+    Logs,
+    Start,
+    Confirm,
+    Undo,
+    Resume,
+    Unpin,
+    Cancel,
+    UseStandby,
+    Move(&'a str),
+    CopyData(&'a str),
+    AbandonData(&'a str),
+    UseKept(&'a str),
+    Volumes,
+    DeleteVolume(&'a str),
+}
+
+impl AppKey {
+    /// The command for an action on this application, in backticks.
+    pub fn command(&self, action: Action<'_>) -> String {
+        let Self { namespace, name } = self;
+        let app = match KIND_WORDS.contains(&namespace.as_str()) {
+            true => format!("{name} -n {namespace}"),
+            false => self.to_string(),
+        };
+        let arguments = match action {
+            Action::Why => format!("why {app}"),
+            Action::Describe => format!("describe app {name} -n {namespace}"),
+            Action::Logs => format!("logs {app}"),
+            Action::Start => format!("start {app}"),
+            Action::Confirm => format!("confirm {app}"),
+            Action::Undo => format!("rollout undo {app}"),
+            Action::Resume => format!("rollout resume {app}"),
+            Action::Unpin => format!("move {app} --auto"),
+            Action::Cancel => format!("move {app} --cancel"),
+            Action::UseStandby => format!("move {app} --use-standby"),
+            Action::Move(site) => format!("move {app} --to {site}"),
+            Action::CopyData(site) => format!("move {app} --to {site} --copy-data"),
+            Action::AbandonData(site) => format!("move {app} --to {site} --abandon-data"),
+            Action::UseKept(site) => format!("move {app} --to {site} --use-kept-volumes"),
+            Action::Volumes => format!("get volumes -n {namespace}"),
+            Action::DeleteVolume(volume) => format!("delete volume {volume} -n {namespace}"),
+        };
+        format!("`krakectl {arguments}`")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_names_its_namespace_in_a_form_that_its_verb_accepts() {
+        for (namespace, action, text) in [
+            ("default", Action::Unpin, "move default/db --auto"),
+            ("apps", Action::Unpin, "move db -n apps --auto"),
+            ("shop", Action::Describe, "describe app db -n shop"),
+            ("shop", Action::DeleteVolume("v"), "delete volume v -n shop"),
+        ] {
+            let app = AppKey::new(namespace, "db");
+            assert_eq!(app.command(action), format!("`krakectl {text}`"));
+        }
+    }
+}

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_driver::{BackendError, TransferOrder};
 use krake_model::Timestamp;
-use krake_model::transfer::Shape;
+use krake_model::transfer::{Left, Shape};
 use krake_model::volume::Keeping;
 use krake_workload::data::{CLAIM, Claims, is_numbered, mounted_by, templates_of};
 use krake_workload::pods::spec_in;
@@ -179,14 +179,21 @@ pub(crate) fn starts(pods: &[&Value]) -> BTreeSet<Timestamp> {
         .collect()
 }
 
-/// Whether one of these pods has restarted since their volumes arrived, or has replaced another.
-pub(crate) fn has_restarted(pods: &[&Value], arrived_at: Timestamp) -> bool {
-    /// The first pods are created within this time.
+/// Whether a pod has restarted, or has replaced another, since the data of `earlier` was here.
+pub(crate) fn has_restarted(
+    pods: &[&Value],
+    earlier: &Left,
+    arrived_at: Option<Timestamp>,
+) -> bool {
+    /// The first pods after a move are created within this time.
     const START_MILLIS: i64 = 6000;
+    let moved = arrived_at.or(earlier.is_standby.then_some(earlier.at));
+    // Kubernetes rounds its times down to a second.
+    let captured = Some(earlier.at.plus_millis(-1000));
+    let since = captured.max(moved.map(|at| at.plus_millis(START_MILLIS)));
     pods.iter().any(|pod| {
         let created = Timestamp::deserialize(&pod["metadata"]["creationTimestamp"]).ok();
-        created > Some(arrived_at.plus_millis(START_MILLIS))
-            || containers(pod).any(|one| one["restartCount"].as_u64() > Some(0))
+        created > since || containers(pod).any(|one| one["restartCount"].as_u64() > Some(0))
     })
 }
 
@@ -248,4 +255,31 @@ pub(crate) fn neighbour<'a>(pods: &'a [Value], claims: &[&Value]) -> Option<&'a 
             pod["metadata"]["creationTimestamp"].as_str(),
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_pods_after_a_move_are_no_restart() {
+        let at = Timestamp::from_millis(10_500);
+        for (second, is_standby, expected) in [
+            (9, false, false),
+            (10, false, true),
+            (14, false, true),
+            (14, true, false),
+            (17, true, true),
+        ] {
+            let created = Timestamp::from_millis(second * 1000);
+            let pod = serde_json::json!({"metadata": {"creationTimestamp": created}});
+            let earlier = Left {
+                at,
+                epoch: Default::default(),
+                claims: [].into(),
+                is_standby,
+            };
+            assert_eq!(has_restarted(&[&pod], &earlier, None), expected, "{second}");
+        }
+    }
 }

@@ -83,8 +83,7 @@ impl Round<'_> {
                 starts: transfer.refresh.map(|_| starts(&pods)),
                 arrived_at,
                 succeeds: transfer.succeeds.clone().filter(|left| {
-                    transfer.alarm.is_some()
-                        || has_restarted(&pods, left.at.max(arrived_at.unwrap_or_default()))
+                    transfer.alarm.is_some() || has_restarted(&pods, left, arrived_at)
                 }),
                 ..self.order_for(task)
             };

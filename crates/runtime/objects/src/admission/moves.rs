@@ -13,6 +13,7 @@ use krake_node_catalog::kinds::{PLACEMENT_DEFAULTS, keeps_volumes, manifests_of,
 use krake_node_catalog::level::Feature;
 use krake_node_catalog::{formats, records, volumes};
 use krake_node_federation::federation::Federation;
+use krake_owner::world::{Liveness, World as _};
 use krake_workload::data::{Claims, copying, guards_data};
 use krake_workload::machines;
 use serde::Deserialize as _;
@@ -219,6 +220,14 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
     if moves && let Some(why) = transfers::refusal(app, &pin, object, status) {
         return Err(Cause::new("spec.placement.pin.volumes", why));
     }
+    let is_up = active.is_some_and(|copy| copy.state == CopyState::Ready);
+    let is_lost = |site: &String| {
+        let (moment, mut members) = (federation.moment(), catalog.members().into_iter());
+        members.any(|one| {
+            one.site.name == *site
+                && moment.liveness(&one.node, federation.lost_after) == Liveness::Lost
+        })
+    };
     let message = match (pin.volumes, left) {
         // A plan may show a move before its user has decided about the data.
         (None, Some(left)) if is_at_stake && write.mode != Mode::Plan => {
@@ -231,6 +240,12 @@ fn check_pin(federation: &Federation, write: &Write<'_>) -> Result<(), Cause> {
             };
             format!(
                 "{name} has data at {left}{ways} starts it with empty volumes, and `--use-kept-volumes` with older ones that {site} has kept. In each case, {left} keeps the present ones"
+            )
+        }
+        // The owner would drop the request at once, because the application is up.
+        (Some(PinVolumes::Standby), Some(left)) if is_up && is_lost(site) && !is_lost(left) => {
+            format!(
+                "the standby of {name} is at {site}, which is lost: repeat this when that site is back"
             )
         }
         (Some(PinVolumes::Copy), Some(left)) if is_at_stake => {

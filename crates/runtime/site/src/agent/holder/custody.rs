@@ -165,6 +165,9 @@ impl Holder {
     ) -> Result<bool, BackendError> {
         let (transfer, app, uid) = (&duty.transfer, &duty.assignment.app, duty.assignment.uid);
         let refuse = |why: String| Err(refused(holding, app, "a transfer", &why));
+        // After a start from a standby, an honest owner orders a transfer before the sender has taken
+        // the data over. So that refusal is not reported.
+        let wait = |why: String| Err(busy(format_args!("the namespace is sealed, and {why}")));
         let (held, own) = (holding.held(), holding.custody(&app.name));
         if duty.side == Side::Sends {
             let newest = Claims::of(&self.signed(holding, app)?.spec.source.manifests);
@@ -176,7 +179,7 @@ impl Holder {
             } else if !held.seal.has(&transfer.to.node) {
                 return refuse(format!("{} is no holder", transfer.to));
             } else if !own.keeps_at(&backend.name) {
-                return refuse(format!("{} does not have the newest data", transfer.from));
+                return wait(format!("{} does not have the newest data", transfer.from));
             } else if transfer.stage == Stage::Final {
                 if backend.driver.observe_one(uid).await?.is_some() {
                     return Err(busy("its copy is still being removed"));
@@ -205,7 +208,7 @@ impl Holder {
                 Ok(sender) => {
                     let admitted = holding.save(&app.name, |own| own.admit(transfer, &sender));
                     if let Err(why) = admitted.await.map_err(busy)? {
-                        return refuse(why);
+                        return wait(why);
                     }
                 }
                 Err(why) if !is_known => {

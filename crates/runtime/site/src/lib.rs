@@ -3,6 +3,10 @@
 //! `ledger.rs` keeps the assignments on disk. `report.rs` publishes the site's report, with the
 //! metrics that `sources.rs` reads from other systems.
 
+#[allow(
+    clippy::disallowed_methods,
+    reason = "a sealed namespace is neither adopted nor released"
+)]
 pub mod adoption;
 pub mod agent;
 pub mod dependents;

@@ -112,7 +112,7 @@ impl Reconciler for Storage {
             self.refresh();
         };
         join_all(Vec::from_iter(
-            self.context.backends.iter().map(|one| follow(one)),
+            self.context.backends.iter().map(follow),
         ))
         .await;
         std::future::pending().await

@@ -380,7 +380,7 @@ impl World {
         }
     }
 
-    /// The site's part, as in `node/src/site`.
+    /// The site's part, as in `krake-node-site`.
     fn work_at_site(&mut self, site: usize) {
         let (alone, late) = (self.has(Mistake::ReadsAlone), self.has(Mistake::FromAnswer));
         let is_running = self.clusters[site].is_running;

@@ -10,6 +10,7 @@ use krake_model::application::Assignment;
 use krake_model::assignment::Assigned;
 use krake_model::command::Action;
 use krake_model::decision::Target;
+use krake_model::transfer::Left;
 use krake_model::volume::{Keeping, KeptReason, KeptVolume, VolumeSpec, Writes};
 use krake_model::{NodeId, Timestamp};
 use krake_workload::data::Claims;
@@ -246,13 +247,22 @@ pub enum Chore {
     Withdraw(VolumeSpec),
 }
 
+/// What the last move has left, if this volume at `node` is part of that.
+pub fn left_by<'a>(assign: &'a Assigned, node: NodeId, volume: &KeptVolume) -> Option<&'a Left> {
+    let copied = assign.carry_over.copied.as_ref()?;
+    let is_own = (copied.from.node, assign.uid) == (node, volume.keeping.uid);
+    copied
+        .left
+        .as_ref()
+        .filter(|left| is_own && left.has(&volume.keeping))
+}
+
 /// The chore for a volume at `node` whose writes the last move has taken along.
 pub fn mark_copied(node: NodeId, volume: &KeptVolume, assign: &Assigned) -> Option<Chore> {
-    let (copied, mut volume) = (assign.carry_over.copied.as_ref()?, volume.clone());
-    let is_copied = (copied.from.node, assign.uid) == (node, volume.keeping.uid)
-        && copied.left.as_ref()?.has(&volume.keeping);
+    left_by(assign, node, volume)?;
+    let mut volume = volume.clone();
     let before = volume.keeping.writes.replace(Writes::Copied);
-    (is_copied && before == Some(Writes::OnlyHere)).then_some(Chore::Renew(volume))
+    (before == Some(Writes::OnlyHere)).then_some(Chore::Renew(volume))
 }
 
 /// The chores for one backend. `is_needed` says whether an application at the site names a volume.

@@ -3,8 +3,10 @@
 //! The site that keeps a volume writes its object, in the shard of its application. A user who
 //! deletes the object tells the site to delete the volume.
 
-use krake_agent::volumes::Published;
+use krake_agent::volumes::{Published, left_by};
 use krake_consensus::{Entry, Expect, Operation, ProposeError};
+use krake_model::assignment::Assigned;
+use krake_model::command::Action;
 use krake_model::condition::EventReason;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{AppKey, plain};
@@ -76,12 +78,35 @@ pub fn kept_in(catalog: &Catalog, namespace: &str) -> impl Iterator<Item = Volum
     all.map(|one| one.spec).filter(|spec| !is_unowned(spec))
 }
 
+/// The assignment of the application whose standby is this volume, which a move has left.
+pub fn standby_of(
+    catalog: &Catalog,
+    VolumeSpec { target, volume }: &VolumeSpec,
+) -> Option<Assigned> {
+    let (assign, _) = catalog.read(&records::assign_key(&volume.keeping.app))?;
+    left_by(&assign, target.node, volume)?
+        .is_standby
+        .then_some(assign)
+}
+
 /// Why the object of a volume cannot be deleted.
-pub fn protection(object: &Value) -> Option<String> {
-    let VolumeSpec { target, volume } = Some(read(object)?.spec).filter(is_unowned)?;
+pub fn protection(catalog: &Catalog, object: &Value) -> Option<String> {
+    let spec = read(object)?.spec;
+    let VolumeSpec { target, volume } = &spec;
+    if is_unowned(&spec) {
+        return Some(format!(
+            "Krake has not created the claim {} at {target}, and does not delete it: delete it in that cluster",
+            volume.location
+        ));
+    }
+    let transfers = standby_of(catalog, &spec)?.transfers.into_iter();
+    transfers
+        .filter_map(|one| one.alarm)
+        .find(|alarm| !alarm.is_accepted)?;
+    let app = &volume.keeping.app;
+    let [restore, confirm] = [Action::UseStandby, Action::Confirm].map(|one| app.command(one));
     Some(format!(
-        "Krake has not created the claim {} at {target}, and does not delete it: delete it in that cluster",
-        volume.location
+        "this volume is the standby of {app}, and may have the only copy of its data. First restore it with {restore}, or give it up with {confirm}"
     ))
 }
 

@@ -363,7 +363,6 @@ impl Admission for Checks {
     }
 
     async fn admit_delete(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
-        frozen::check(self.catalog(), kind, object).await?;
         self.deletion(kind, object).await
     }
 

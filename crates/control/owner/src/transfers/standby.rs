@@ -372,9 +372,10 @@ impl Step<'_> {
             .next
             .copy(CopyRole::Active)
             .map(|copy| copy.target.clone());
+        let is_given_up = refresh.is_none() && alarm::open(app).is_none();
         for standby in standbys() {
             match &active {
-                Some(at) if refresh.is_none() && is_alive(app, self.world, at) => self.end(standby),
+                Some(at) if is_given_up && is_alive(app, self.world, at) => self.end(standby),
                 None if refresh.is_some() => {}
                 Some(at) if refresh.is_some() && at.is_same_place(&standby.from) => {
                     self.change(standby, |one| {

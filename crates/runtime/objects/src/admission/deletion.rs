@@ -12,7 +12,7 @@ use krake_plain::rights::is_for_accounts;
 use krake_workload::shipped;
 use serde_json::Value;
 
-use super::{Checks, Class, forbid, metrics, namespaces, plain, rbac, transfers};
+use super::{Checks, Class, forbid, frozen, metrics, namespaces, plain, rbac, transfers};
 use crate::namespaces::application_in;
 use crate::plain::stored;
 
@@ -46,6 +46,11 @@ pub fn hold(class: Class, object: &Value, options: &Value) -> Result<Hold, ApiEr
 impl Checks {
     pub(super) async fn deletion(&self, kind: &Kind, object: &Value) -> Result<(), ApiError> {
         let (catalog, name) = (self.catalog(), name(object));
+        if Class::of(kind) == Class::Namespace {
+            // Its plain objects may have been written or frozen a moment ago.
+            self.catch_up(&[catalog.group_of(&app_of(name))]).await?;
+        }
+        frozen::check(catalog, kind, object).await?;
         match Class::of(kind) {
             Class::Application => {
                 forbid(transfers::protection(object))?;
@@ -54,17 +59,15 @@ impl Checks {
             Class::Plain => plain::check_not_derived(catalog, kind, object),
             Class::Definition => self.require_unused(name, "Delete them first").await,
             Class::Access => rbac::built_in(kind, name),
-            Class::Namespace => self.namespace_deletion(name).await,
+            Class::Namespace => self.namespace_deletion(name),
             Class::Site => forbid(self.federation.may_leave(name).err()),
-            Class::Volume => forbid(volumes::protection(object)),
+            Class::Volume => forbid(volumes::protection(catalog, object)),
             Class::Custom | Class::Metric | Class::PlacementDefaults | Class::ReadOnly => Ok(()),
         }
     }
 
-    async fn namespace_deletion(&self, name: &str) -> Result<(), ApiError> {
+    fn namespace_deletion(&self, name: &str) -> Result<(), ApiError> {
         let catalog = self.catalog();
-        // Its plain objects may have been written a moment ago.
-        self.catch_up(&[catalog.group_of(&app_of(name))]).await?;
         namespaces::admit_delete(name, application_in(catalog, name).as_deref())?;
         if let Some(volume) = volumes::kept_in(catalog, name).next().map(|one| one.name()) {
             return Err(ApiError::forbidden(format!(

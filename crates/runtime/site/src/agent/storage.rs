@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::stream::StreamExt as _;
 use krake_agent::orders::{LAST, Run};
 use krake_agent::volumes::{Chore, Disposal, Published, Reuse, Volumes, chores, mark_copied};
 use krake_consensus::Batch;
@@ -111,10 +110,7 @@ impl Reconciler for Storage {
             tokio::time::sleep(SOON / 2).await;
             self.refresh();
         };
-        join_all(Vec::from_iter(
-            self.context.backends.iter().map(follow),
-        ))
-        .await;
+        join_all(Vec::from_iter(self.context.backends.iter().map(follow))).await;
         std::future::pending().await
     }
 
@@ -334,7 +330,11 @@ impl Storage {
                         .contains(&volume.keeping.claim)
             })
         };
-        chores(&target, kept, &published, now(), is_needed)
+        let mut chores = chores(&target, kept, &published, now(), is_needed);
+        // A volume does not expire while it is the standby.
+        let is_standby = |spec: &_| volumes::standby_of(&federation.catalog, spec).is_some();
+        chores.retain(|one| !matches!(one, Chore::Announce(spec) if is_standby(spec)));
+        chores
     }
 
     async fn do_chore(

@@ -78,6 +78,23 @@ fn a_standby_with_the_only_data_outlasts_drains_and_owners_until_the_confirmatio
 }
 
 #[test]
+fn a_standby_with_the_only_data_becomes_kept_volumes_when_its_field_is_removed() {
+    let mut play = database(json!({"standby": {}}));
+    let captured_at = play.world.now();
+    play.movers(|_| ());
+    play.movers(|report| {
+        report.alarm = Some(Alarm {
+            claims: ["data".to_owned()].into(),
+            captured_at,
+            is_accepted: false,
+        });
+    });
+    play.app.policy.data.standby = None;
+    play.runs_at(1);
+    assert_eq!(play.transfers()[0].stage, Stage::Promoting);
+}
+
+#[test]
 fn an_emptied_disk_does_not_replace_the_standby_at_a_lost_site() {
     let mut play = database(json!({"standby": {}}));
     let captured_at = play.world.now();

@@ -95,6 +95,7 @@ use self::request_metrics::RequestMetrics;
 use self::turns::Turns;
 
 /// The parts of a node that the API needs.
+#[derive(Clone)]
 pub struct ApiParts {
     /// The catalog, the network and the members.
     pub federation: Federation,

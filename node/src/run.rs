@@ -15,7 +15,6 @@ use krake_model::{AppKey, FederationId};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::records::Departure;
 use krake_node_catalog::sealed::{self, Seals};
-use krake_node_catalog::tasks::Tasks;
 use krake_node_catalog::{clock, level, restart};
 use krake_node_federation::audit::Trail;
 use krake_node_federation::datadir::{DataDir, Membership};
@@ -25,8 +24,9 @@ use krake_node_federation::rpc::client::NetworkTransport;
 use krake_node_federation::{built_in, health_log};
 use krake_node_objects::access::Access;
 use krake_node_objects::admission::Checks;
-use krake_node_objects::namespaces;
+use krake_node_objects::plain::composer;
 use krake_node_objects::store::CatalogStore;
+use krake_node_objects::{namespaces, reflect};
 use krake_node_owner::controller::Owner;
 use krake_node_owner::traffic;
 use krake_node_site::adoption::Adoptions;
@@ -321,7 +321,6 @@ struct Node {
     outdated: watch::Receiver<Option<&'static str>>,
     agent: Agent,
     sources: Arc<Sources>,
-    tasks: Tasks,
 }
 
 /// The kinds that the API serves, and those of Kubernetes that it only knows.
@@ -377,13 +376,22 @@ fn without_shells(config: &Config) -> BTreeSet<String> {
     closed.map(|backend| backend.name.clone()).collect()
 }
 
-/// Starts the loops that need only the federation.
-fn start_upkeep(tasks: &Tasks, federation: &Federation) {
+/// Starts the loops of all parts but the agent and the owner.
+fn start_upkeep(parts: &ApiParts, config: &Config) {
+    let (federation, catalog) = (&parts.federation, &parts.federation.catalog);
+    let tasks = &catalog.tasks;
     tasks.spawn("departure", departure::let_go(federation.clone()));
-    tasks.spawn("namespaces", namespaces::keep(federation.catalog.clone()));
+    tasks.spawn("namespaces", namespaces::keep(catalog.clone()));
     tasks.spawn("health_log", health_log::keep(federation.clone()));
-    sealed::start(&federation.seals, &federation.catalog);
+    tasks.spawn("issuers", parts.access.clone().keep_keys());
+    tasks.spawn("audit", parts.trail.clone().keep());
+    tasks.spawn("dependents", parts.dependents.clone().forget());
+    tasks.spawn("adoptions", parts.adoptions.clone().keep());
+    sealed::start(&federation.seals, catalog);
     built_in::start(federation);
+    composer::start(federation, &parts.store);
+    traffic::start(federation, &parts.owner);
+    savings::start(tasks, federation, &parts.agent, defaults(config), config);
 }
 
 #[allow(clippy::too_many_arguments, reason = "the parts of a node, once")]
@@ -405,8 +413,6 @@ async fn compose(
     let access = Access::start(federation.catalog.clone(), &id, &federation.seals);
     let (site, closed) = (Arc::clone(&federation.site), without_shells(config));
     let own_pods = SitePods::new(site, backends.clone(), closed, access.clone());
-    let dependents = Arc::new(Dependents::new(federation.clone(), own_pods.clone()));
-    let trail = Trail::new(federation.catalog.clone());
     let agent = Agent::new(
         federation.clone(),
         &identity.seed(),
@@ -418,10 +424,8 @@ async fn compose(
     );
     let defaults = defaults(config);
     let owner = Owner::new(federation.clone(), defaults.clone(), agent.clone());
-    let store = CatalogStore::new(
-        federation.catalog.clone(),
-        Arc::new(LiveStatus(federation.clone())),
-    );
+    let overlay = Arc::new(LiveStatus(federation.clone()));
+    let store = CatalogStore::new(federation.catalog.clone(), overlay);
     let reporter = Reporter::new(
         federation.clone(),
         agent.clone(),
@@ -432,30 +436,26 @@ async fn compose(
     let checks = checks(&federation, &store, &agent, &defaults);
     let service = service(&checks);
     let adoptions = Adoptions::new(&federation, &agent, &service, &store);
-    let api = Api::start(
-        config,
-        ApiParts {
-            host: host.clone(),
-            admin_token_file: data.admin_token_file(),
-            data_dir: data.path().to_owned(),
-            day_file: config.testnet.day_file.clone(),
-            federation: federation.clone(),
-            service,
-            checks,
-            adoptions: Arc::clone(&adoptions),
-            store: Arc::clone(&store),
-            owner: owner.clone(),
-            agent: agent.clone(),
-            identity: Arc::clone(identity),
-            reporter: Arc::clone(&reporter),
-            defaults,
-            access: access.clone(),
-            trail: trail.clone(),
-            dependents: Arc::clone(&dependents),
-        },
-        io,
-    )
-    .await?;
+    let parts = ApiParts {
+        host: host.clone(),
+        admin_token_file: data.admin_token_file(),
+        data_dir: data.path().to_owned(),
+        day_file: config.testnet.day_file.clone(),
+        federation: federation.clone(),
+        service,
+        checks,
+        adoptions,
+        store: Arc::clone(&store),
+        owner: owner.clone(),
+        agent: agent.clone(),
+        identity: Arc::clone(identity),
+        reporter: Arc::clone(&reporter),
+        defaults,
+        access,
+        trail: Trail::new(federation.catalog.clone()),
+        dependents: Arc::new(Dependents::new(federation.clone(), own_pods.clone())),
+    };
+    let api = Api::start(config, parts.clone(), io).await?;
     handler.complete(Services {
         host: host.clone(),
         federation: federation.clone(),
@@ -466,42 +466,20 @@ async fn compose(
         pods: own_pods,
         work: Handle::current(),
     });
-    let contacts = config.peers.contacts.clone();
-    let follower = Follower::start(
-        federation.clone(),
-        host.clone(),
-        Arc::clone(data),
-        stored,
-        contacts,
-    )
-    .await;
+    let (contacts, files) = (config.peers.contacts.clone(), Arc::clone(data));
+    let follower = Follower::start(federation.clone(), host.clone(), files, stored, contacts).await;
     let (left, outdated) = (follower.left(), follower.outdated());
-    let tasks = federation.catalog.tasks.clone();
+    let tasks = &federation.catalog.tasks;
     tasks.spawn("follower", follower.run());
-    start_upkeep(&tasks, &federation);
     let (marked, level) = watch::channel(level::FIRST);
     let marking = upgrade::follow(federation.catalog.clone(), Arc::clone(data), marked);
     tasks.spawn("level", marking);
-    tasks.spawn(
-        "own_record",
-        own_record::publish(
-            federation.clone(),
-            config.clone(),
-            agent.clone(),
-            api.published.clone(),
-            level,
-        ),
-    );
-    tasks.spawn("access", access.keep_keys());
-    tasks.spawn("audit", trail.keep());
-    tasks.spawn("dependents", dependents.forget());
-    tasks.spawn("adoptions", adoptions.keep());
+    let (own, published) = (config.clone(), api.published.clone());
+    let publishing = own_record::publish(federation.clone(), own, agent.clone(), published, level);
+    tasks.spawn("own_record", publishing);
     agent.start();
-    krake_node_objects::plain::composer::start(&federation, &store);
-    let reports = krake_node_objects::reflect::start(federation.catalog.clone(), owner_reports);
-    owner.start(reports);
-    traffic::start(&federation, &owner);
-    savings::start(&tasks, &federation, &agent, self::defaults(config), config);
+    owner.start(reflect::start(federation.catalog.clone(), owner_reports));
+    start_upkeep(&parts, config);
     // Before the first report, which waits for their answers.
     let sources = Arc::new(Sources::start(Arc::clone(&reporter), config));
     tasks.spawn("reporter", reporter.run());
@@ -514,7 +492,6 @@ async fn compose(
         outdated,
         agent,
         sources,
-        tasks,
     })
 }
 
@@ -526,7 +503,7 @@ async fn wait(node: &mut Node, directory: &Path) -> anyhow::Result<Option<Depart
     // From here on the API is served, and a signal stops the node in order.
     systemd::notify("READY=1");
     let task_ended = async {
-        let task = node.tasks.ended().await;
+        let task = node.federation.catalog.tasks.ended().await;
         // Tasks also end when the site has left or the catalog has failed, which says more.
         tokio::time::sleep(CAUSE_TIME).await;
         task

@@ -36,28 +36,34 @@ fn documents(text: &str) -> Result<Vec<Node>, ApiError> {
 }
 
 fn application(document: &Node) -> Result<Value, String> {
+    let advice = "apply it with `krakectl apply`";
     match (document.text("apiVersion"), document.text("kind")) {
-(Some("krake.dev/v1"), Some("Application")) => Ok(document.to_value()),
-_ => Err("an object of krake.dev is no Application of krake.dev/v1: apply it with `krakectl apply`".to_owned()),
-}
+        (Some("krake.dev/v1"), Some("Application")) => Ok(document.to_value()),
+        _ => Err(format!(
+            "an object of krake.dev is no Application of krake.dev/v1: {advice}"
+        )),
+    }
 }
 
 /// The Application with these plain manifests, as `krakectl apply --name` makes it.
-fn wrapped(mut plain: Vec<Node>, name: &str) -> Result<Value, String> {
+fn wrapped(mut plain: Vec<Node>, name: &str, notes: &mut Vec<String>) -> Result<Value, String> {
     if name.is_empty() {
         return Err(
             "these are plain manifests: give a name for the application that gets them".to_owned(),
         );
     }
-    let shared = select(&mut plain).map_err(|namespaces| { format!(
-            "the manifests are in the namespaces {}, and an application has one: apply those of each namespace apart",
-            Vec::from_iter(namespaces.into_keys()).join(", ")) })?;
+    let shared = select(&mut plain).map_err(|namespaces| {
+        let all = Vec::from_iter(namespaces.into_keys()).join(", ");
+        let advice = "apply those of each namespace apart";
+        format!("the manifests are in the namespaces {all}, and an application has one: {advice}")
+    })?;
+    notes.extend(shared.notes);
     let plain = Vec::from_iter(plain.iter().map(Node::to_value));
     Ok(json!({"apiVersion": "krake.dev/v1", "kind": "Application",
         "metadata": {"name": name, "namespace": shared.namespace}, "spec": {"source": {"manifests": plain}}}))
 }
 
-fn applications(documents: Vec<Node>, namespace: &str, name: &str) -> Result<Vec<Value>, String> {
+fn applications(documents: Vec<Node>, namespace: &str, name: &str) -> Result<Value, String> {
     if documents.is_empty() {
         return Err("the text has no object; `krakectl init -` prints an example".to_owned());
     }
@@ -66,8 +72,9 @@ fn applications(documents: Vec<Node>, namespace: &str, name: &str) -> Result<Vec
     }
     let (ours, plain): (Vec<_>, Vec<_>) = documents.into_iter().partition(is_of_federation);
     let mut documents: Vec<Value> = ours.iter().map(application).collect::<Result<_, _>>()?;
+    let mut notes = Vec::new();
     if !plain.is_empty() {
-        documents.push(wrapped(plain, name)?);
+        documents.push(wrapped(plain, name, &mut notes)?);
     }
     for (document, number) in documents.iter_mut().zip(1..) {
         if document["metadata"]["name"]
@@ -80,7 +87,7 @@ fn applications(documents: Vec<Node>, namespace: &str, name: &str) -> Result<Vec
             document["metadata"]["namespace"] = namespace.into();
         }
     }
-    Ok(documents)
+    Ok(json!({"applications": documents, "notes": notes}))
 }
 
 pub(super) async fn read(request: Request) -> Answer {
@@ -89,14 +96,14 @@ pub(super) async fn read(request: Request) -> Answer {
         namespace,
         name,
     } = body_of(request).await?;
-    let applications = applications(documents(&text)?, &namespace, &name).map_err(|why| {
+    let answer = applications(documents(&text)?, &namespace, &name).map_err(|why| {
         ProblemJson::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "krake::invalid-application",
             why,
         )
     })?;
-    Ok(Json(json!({"applications": applications})))
+    Ok(Json(answer))
 }
 
 #[cfg(test)]
@@ -111,6 +118,10 @@ mod tests {
         let read = applications(documents(text).unwrap(), "team", "cache").unwrap();
         let pod =
             json!({"kind": "Pod", "spec": {"args": ["--appendonly", "yes"], "hostPID": false}});
-        assert_eq!(read[0]["spec"]["source"]["manifests"], json!([pod]));
+        assert_eq!(read["notes"].as_array().unwrap().len(), 1);
+        assert_eq!(
+            read["applications"][0]["spec"]["source"]["manifests"],
+            json!([pod])
+        );
     }
 }

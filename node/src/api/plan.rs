@@ -221,9 +221,10 @@ async fn decide_one(parts: &ApiParts, question: &mut Question, memory: &Memory) 
     }
     let mut asked = 0;
     loop {
-        let mut decision = decide(&restricted(question, memory)).record;
+        let problem = restricted(question, memory);
+        let mut decision = decide(&problem).record;
         decision.trigger = Trigger::Plan;
-        krake_owner::explain(&question.app, &question.problem, &mut decision);
+        krake_owner::explain(&question.app, &problem, &mut decision);
         leases::explain(question.problem.policy.failover_mode, &mut decision);
         krake_owner::full_names::explain(&question.app, &question.problem, &mut decision);
         let chosen = decision.chosen.clone();

@@ -47,11 +47,13 @@
 
   async function makePlan() {
     const body = { text, namespace, name };
-    const { applications } = await ask<{ applications: AppObject[] }>('/v1/manifests', { body });
+    type Read = { applications: AppObject[]; notes: string[] };
+    const { applications, notes } = await ask<Read>('/v1/manifests', { body });
     planned = applications;
     const rehearsed = await apply(applications, '&dryRun=All');
     const diffs = await Promise.all(rehearsed.map(diffOf));
-    return { applications, diffs, ...(await planFor(applications)) };
+    const answer = await planFor(applications);
+    return { applications, diffs, ...answer, warnings: [...notes, ...(answer.warnings ?? [])] };
   }
 
   async function open(chosen?: File) {

@@ -1,6 +1,6 @@
 <!-- @component Accepts that an application has started without its data. -->
 <script lang="ts">
-  import { appPath, ask, keyOf, merge } from '../lib/api.svelte';
+  import { appPath, argument, ask, keyOf, merge } from '../lib/api.svelte';
   import type { AppObject } from '../lib/kubernetes';
   import type { AppKey, Loss } from '../lib/types';
   import Dialog from './Dialog.svelte';
@@ -21,7 +21,7 @@
   {plan}
   {run}
   {onclose}
-  command="krakectl confirm {keyOf(app)}"
+  command="krakectl confirm {argument(app)}"
 >
   {#snippet children(losses)}
     <p class="note">The application counts as healthy again. No volume is deleted.</p>
@@ -30,7 +30,7 @@
         <li>
           It has started at <b>{emptyAt.site}</b> with empty volumes. Its data was at
           <b>{dataAt.site}</b>. If that site has kept the data, you can go back instead:
-          <code>krakectl move {keyOf(app)} --to {dataAt.site} --use-kept-volumes</code>
+          <code>krakectl move {argument(app)} --to {dataAt.site} --use-kept-volumes</code>
         </li>
       {:else}
         <li>There is no loss of data to confirm.</li>

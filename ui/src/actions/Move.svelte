@@ -1,6 +1,6 @@
 <!-- @component Pins an application to a site, or lets the federation choose again. -->
 <script lang="ts">
-  import { appPath, keyOf, merge } from '../lib/api.svelte';
+  import { appPath, argument, keyOf, merge } from '../lib/api.svelte';
   import { live } from '../lib/live.svelte';
   import type { AppKey } from '../lib/types';
   import Dialog from './Dialog.svelte';
@@ -27,7 +27,7 @@
   {plan}
   {onclose}
   run={() => merge(appPath(app), patch())}
-  command="krakectl move {keyOf(app)} {site === AUTOMATIC ? '--auto' : flags}"
+  command="krakectl move {argument(app)} {site === AUTOMATIC ? '--auto' : flags}"
 >
   {#snippet form()}
     <label>

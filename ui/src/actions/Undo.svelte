@@ -1,6 +1,6 @@
 <!-- @component Goes back to the manifests and overrides of an earlier revision. -->
 <script lang="ts">
-  import { ask, keyOf, writeQuery } from '../lib/api.svelte';
+  import { argument, ask, keyOf, writeQuery } from '../lib/api.svelte';
   import type { AppObject } from '../lib/kubernetes';
   import type { AppKey, Revision } from '../lib/types';
   import { changes, ofRevision } from './changes';
@@ -28,7 +28,7 @@
   {plan}
   run={() => undo(false)}
   {onclose}
-  command="krakectl rollout undo {keyOf(app)} --to-revision {to.number}"
+  command="krakectl rollout undo {argument(app)} --to-revision {to.number}"
 >
   {#snippet children(plan)}
     <p>These fields change. The placement policy stays as it is.</p>

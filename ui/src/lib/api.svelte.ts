@@ -69,6 +69,10 @@ export const messageOf = (error: unknown) => (error instanceof Error ? error.mes
 
 export const keyOf = (app: AppKey) => `${app.namespace}/${app.name}`;
 
+/** An application in a command. Before a slash, krakectl reads a word such as `apps` as the kind. */
+export const argument = (app: AppKey) =>
+  /^app(lication)?s?$/.test(app.namespace) ? `${app.name} -n ${app.namespace}` : keyOf(app);
+
 export const appPath = ({ namespace, name }: AppKey) =>
   `/apis/krake.dev/v1/namespaces/${encodeURIComponent(namespace)}` +
   `/applications/${encodeURIComponent(name)}`;

@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use krake_driver::{Answered, BackendError, Code, Workload};
-use krake_model::AppUid;
 use krake_model::cause::Warning;
+use krake_model::command::Action;
 use krake_model::resources::parse_quantity;
+use krake_model::{AppKey, AppUid};
 use krake_workload::data::CLAIM;
 use krake_workload::machines::{MACHINE, why_not_checked};
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
@@ -21,7 +22,13 @@ use crate::kubevirt::{self, SOURCE, UNCHECKED_ANNOTATION, build_of, data_of, is_
 use crate::ledger::{Ledger, ObjectRef};
 
 /// Why an object that has had data is not ready when it does not exist.
-pub(super) const MISSING: &str = "it is missing. It had data, so it is not rebuilt: delete the application, or start it elsewhere with `krakectl move --abandon-data`";
+pub(super) fn missing(app: &AppKey) -> String {
+    format!(
+        "it is missing. It had data, so it is not rebuilt: delete the application, or start it elsewhere with {}",
+        app.command(Action::AbandonData("SITE"))
+    )
+}
+
 /// The most machines that one finding names.
 const NAMED_MAX: usize = 20;
 
@@ -123,7 +130,7 @@ impl Inner {
             if read(&api, &disk).await?.is_none() {
                 return Err(BackendError::new(
                     Code::Conflict,
-                    format!("{disk}: {MISSING}"),
+                    format!("{disk}: {}", missing(&workload.app)),
                 ));
             }
         }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use super::claims::{STATEFUL_SET, may_have_claims};
 use super::fingerprint::{fingerprint, uid};
-use super::machines::MISSING;
+use super::machines::missing;
 use super::{Inner, Known, STATUS_TIME, hooks, waiting};
 use crate::cache::Noticed;
 use crate::capacity::Changed;
@@ -215,7 +215,7 @@ impl Inner {
             } else if ledger.with_data.contains(object) && self.cache.is_synced(api, kind) {
                 Health {
                     broken: true,
-                    ..Health::waiting(MISSING)
+                    ..Health::waiting(missing(&ledger.app))
                 }
             } else if self.cache.is_synced(api, kind) {
                 Health::waiting("it is not there yet")

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use krake_consensus::{Batch, Expect, Operation, ProposeError};
-use krake_model::application::CopyState;
+use krake_model::application::{CopyState, CopyStatus};
 use krake_model::condition::EventReason;
 use krake_model::decision::Outcome;
 use krake_model::phase::Phase;
@@ -51,7 +51,14 @@ type Reports = BTreeMap<(NodeId, String), Arc<CopyReport>>;
 struct Application {
     metadata: views::Metadata,
     spec: Value,
-    status: views::Status,
+    status: Shown,
+}
+
+/// Unlike a view, this fails on a copy that it cannot read, so that no wrong status is written.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Shown {
+    copies: Vec<CopyStatus>,
 }
 
 struct Reflector {
@@ -179,8 +186,7 @@ impl Reconciler for Reflector {
             false => WRITE_PAUSE,
         };
         let (catalog, mut failed) = (&self.catalog, None);
-        for (is_new, operations) in commands(operations) {
-            let command = operations;
+        for (is_new, command) in commands(operations) {
             // A full shard still takes a status, but no further objects.
             let written = match is_new {
                 true if krake_node_catalog::shares::refusal(&self.catalog, group, namespace)

@@ -47,8 +47,8 @@ pub(super) type Later = String;
 
 impl Owner {
     async fn propose(&self, app: &AppKey, operations: Vec<Operation>) -> Result<Revision, Later> {
-        let (group, command) = (self.catalog().group_of(app), operations);
-        match self.catalog().propose(group, command).await {
+        let group = self.catalog().group_of(app);
+        match self.catalog().propose(group, operations).await {
             Ok(committed) => Ok(committed.revision),
             Err(ProposeError::Conflict { key, .. }) => Err(format!("{key} changed meanwhile")),
             Err(error) => Err(error.to_string()),

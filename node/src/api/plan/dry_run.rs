@@ -14,7 +14,7 @@ use krake_node_objects::access::Caller;
 use krake_node_objects::admission::rbac::reading_secrets;
 use krake_node_objects::admission::{Mode, Write};
 use krake_spec::validate;
-use krake_workload::{list, secrets};
+use krake_workload::{list, secrets, title};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
@@ -26,6 +26,29 @@ use crate::api::json::ProblemJson;
 pub(super) fn key_of(object: &Value) -> AppKey {
     let text = |field, default| object["metadata"][field].as_str().unwrap_or(default);
     AppKey::new(text("namespace", "default"), text("name", "unnamed"))
+}
+
+/// A stored application without its secret values. Those of its machines count as unchanged,
+/// because a change would rebuild a machine.
+fn hidden(stored: Value, planned: &Value) -> Value {
+    let mut stored = secrets::hide(&stored).unwrap_or(stored);
+    let manifests = stored
+        .pointer_mut("/spec/source/manifests")
+        .and_then(Value::as_array_mut);
+    for old in manifests.into_iter().flatten() {
+        let new = kinds::manifests_of(planned)
+            .iter()
+            .find(|new| title(new) == title(old));
+        if let (Some(new), Some(Value::Object(spec))) = (new, old.get_mut("spec")) {
+            for (field, value) in spec
+                .iter_mut()
+                .filter(|(_, value)| **value == secrets::HIDDEN)
+            {
+                *value = new["spec"][field].clone();
+            }
+        }
+    }
+    stored
 }
 
 /// The stored application as the caller may see it, and the one that a write would store. In a
@@ -46,7 +69,7 @@ pub(super) async fn admitted(
         }
         if !caller.may(&reading_secrets(&app.namespace)) {
             // The warnings about a change would tell whether a guessed value is the stored one.
-            stored = stored.map(|one| secrets::hide(&one).unwrap_or(one));
+            stored = stored.map(|one| hidden(one, &object));
         }
     }
     let opened = keys.zip(stored.clone()).map(|(keys, one)| keys.opened(one));
@@ -78,10 +101,11 @@ pub(super) async fn admitted(
                 causes.collect(),
             ));
         }
-        Ok(match keys {
-            Some(keys) => keys.sealed(object).unwrap_or_default(),
-            None => object,
-        })
+        let unsealed = || ApiError::bad_request("its secret values could not be sealed");
+        match keys {
+            Some(keys) => keys.sealed(object).ok_or_else(unsealed),
+            None => Ok(object),
+        }
     };
     let object = checked.await.map_err(|error| refusal(&app, index, error))?;
     Ok((stored, object))
@@ -141,5 +165,19 @@ fn refusal(app: &AppKey, index: usize, mut error: ApiError) -> ProblemJson {
         .listing(listed),
         409 => ProblemJson::new(StatusCode::CONFLICT, "krake::frozen", error.message),
         _ => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hidden_setup_of_a_machine_counts_as_unchanged() {
+        let with = |text| {
+            json!({"spec": {"source": {"manifests": [{"kind": krake_workload::machines::MACHINE,
+                "metadata": {"name": "db"}, "spec": {"userData": text}}]}}})
+        };
+        assert_eq!(hidden(with("stored"), &with("guess")), with("guess"));
     }
 }

@@ -2,7 +2,7 @@
 <script lang="ts">
   import type { Snippet } from 'svelte';
   import ScoreBars from '../../charts/ScoreBars.svelte';
-  import { keyOf } from '../../lib/api.svelte';
+  import { argument, keyOf } from '../../lib/api.svelte';
   import { addresses, moment } from '../../lib/format';
   import { ago, live } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
@@ -61,7 +61,7 @@
         </p>
         <p class="small muted">Waits for it: {app.rollout.waiting.join(', ') || 'no site'}</p>
         {#if app.rollout.state !== 'Progressing'}
-          <p class="small">To go on: <code>krakectl rollout resume {keyOf(app)}</code></p>
+          <p class="small">To go on: <code>krakectl rollout resume {argument(app)}</code></p>
         {/if}
       </Card>
     {/if}

@@ -182,6 +182,10 @@ fn events_hint(target: &Target) -> String {
     let (kind, key) = (&target.resource.singular_name, target.key());
     match target.resource.kind == "Application" {
         true => format!("{} shows its events", key.command(Action::Describe)),
+        false if target.resource.namespaced => format!(
+            "`krakectl describe {kind} {} -n {}` shows its events",
+            key.name, key.namespace
+        ),
         false => format!("`krakectl describe {kind} {}` shows its events", key.name),
     }
 }

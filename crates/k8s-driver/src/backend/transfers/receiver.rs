@@ -2,6 +2,7 @@
 
 use krake_driver::{BackendError, Code, Workload};
 use krake_model::Timestamp;
+use krake_model::command::Action;
 use krake_model::transfer::{Stage, TransferReport};
 use krake_mover::control::{FENCE, Order, Status, Task, common_capture};
 use krake_workload::data::Claims;
@@ -254,8 +255,9 @@ impl Round<'_> {
         volumes.retain(|one| locations.contains(&one.location));
         if let Some(volume) = volumes.iter().find(|one| one.bound && !one.can_set_aside) {
             return Err(refused(format!(
-                "claim `{}` is a kept volume with older data, and this site cannot set it aside; delete it (`krakectl get volumes`), or ask the site's operator to let the node patch persistentvolumes: see {MANUAL}",
-                volume.keeping.claim
+                "claim `{}` is a kept volume with older data, and this site cannot set it aside; delete it ({}), or ask the site's operator to let the node patch persistentvolumes: see {MANUAL}",
+                volume.keeping.claim,
+                volume.keeping.app.command(Action::Volumes)
             )));
         }
         let mut waits = busy("kept volumes of the same names are being set aside");

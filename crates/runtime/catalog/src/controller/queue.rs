@@ -122,6 +122,7 @@ impl<K: Clone + Hash + Ord> Queue<K> {
         loop {
             match self.next(Instant::now()) {
                 Ok(key) => return key,
+                Err(_) if self.state.lock().due.is_empty() => self.wake.notified().await,
                 Err(wait) => drop(tokio::time::timeout(wait, self.wake.notified()).await),
             }
         }

@@ -95,20 +95,23 @@ impl Verified<'_> {
     }
 
     fn verify(&self, key: &str, entry: Option<&Entry>) -> Result<Option<Value>, Refusal> {
+        let read = |entry: &Entry| {
+            let object = records::read(key, &entry.value);
+            let mut object = object.map_err(|error| Refusal::Unreadable(error.to_string()))?;
+            set_revision(&mut object, entry.modified.number());
+            Ok(object)
+        };
+        let unverified = || entry.map(read).transpose();
         let Some(view) = self.seal else {
-            let read = |entry: &Entry| {
-                let object = records::read(key, &entry.value);
-                let mut object = object.map_err(|error| Refusal::Unreadable(error.to_string()))?;
-                set_revision(&mut object, entry.modified.number());
-                Ok(object)
-            };
-            return entry.map(read).transpose();
+            return unverified();
         };
         match view.find(key) {
             Found::Signed(object) => Ok(Some(object)),
             Found::Absent => Ok(None),
-            Found::Unsigned(_) if view.held.keys.is_none() => Err(Refusal::NoHolder),
-            Found::Unsigned(_) => Err(Refusal::Unsigned),
+            Found::Unsigned(_) if view.held.keys.is_none() => {
+                unverified().and(Err(Refusal::NoHolder))
+            }
+            Found::Unsigned(_) => unverified().and(Err(Refusal::Unsigned)),
         }
     }
 

@@ -74,8 +74,11 @@ pub(crate) async fn claim(
     let (mut wanted, named) = (&exposed(new) - &exposed(old), newly_named(old, new));
     let (catalog, mut tried) = (&federation.catalog, 0);
     while !(wanted.is_empty() && named.is_empty()) {
-        let caught_up = catalog.catch_up(&[GroupId::META]).await;
-        caught_up.map_err(|error| read_error(&error))?;
+        // A plan needs no quorum.
+        if write.mode != Mode::Plan {
+            let caught_up = catalog.catch_up(&[GroupId::META]).await;
+            caught_up.map_err(|error| read_error(&error))?;
+        }
         let held = catalog.read_all(&records::claims());
         let held = (held.into_iter())
             .map(|(key, holder, _)| (key[records::CLAIMS.len()..].to_owned(), holder));

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::StreamExt as _;
 use krake_consensus::{Batch, Change, Entry, Expect, Operation};
 use krake_kube_api::store::revision_of;
 use krake_kube_api::{ApiError, Kind, marked};

@@ -125,7 +125,7 @@ impl Adoptions {
             apps: [(APP.to_owned(), uid)].into(),
             objects: (listed.filter_map(|(key, one)| Some((key.clone(), text(one)?)))).collect(),
         };
-        let (catalog, group) = (&self.catalog(), frozen::group(self.catalog(), namespace));
+        let (catalog, group) = (self.catalog(), frozen::group(self.catalog(), namespace));
         let record = frozen::key(namespace).put(&freeze, Expect::Absent);
         let begun = catalog.submit(group, vec![record]);
         let begun = begun.await?.revision;

@@ -414,7 +414,7 @@ impl Adoptions {
             records::bundle_key(app, "").into(),
             records::prefix_of("events", app),
         ];
-        let catalog = &self.catalog();
+        let catalog = self.catalog();
         let others = prefixes
             .iter()
             .flat_map(|prefix| catalog.list(group, prefix));

@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 const PROMOTION_TIME: Duration = Duration::from_secs(600);
 /// The default of `standby.every`.
 const EVERY: Duration = Duration::from_secs(300);
+/// How many numbers a promotion skips. Hand-overs that the standby has missed may have used them.
+const PROMOTION_GAP: u64 = 1 << 16;
 
 /// What a holder tells another one about the data of an application.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,7 +61,7 @@ pub struct Custody {
     /// The transfer that may write here, and its sender.
     pub source: Option<(String, NodeId)>,
     received: Option<Received>,
-    /// The transfer that has made this holder the keeper.
+    /// The transfer whose volumes this holder has last taken, as the keeper or only to keep them.
     pub taken: Option<String>,
     /// The `requestedAt` of the last pin whose word was carried out.
     spent: Option<String>,
@@ -179,6 +181,7 @@ impl Custody {
             return Err(format!("{} does not have the newest data", transfer.from));
         }
         (self.number, self.backend) = (sender.number, None);
+        self.taken.take_if(|id| *id == transfer.id);
         self.source = Some((transfer.id.clone(), transfer.from.node));
         if !sender.claims.is_empty() {
             self.claims.clone_from(&sender.claims);
@@ -249,6 +252,27 @@ impl Custody {
         });
     }
 
+    /// The volumes of a transfer and their sender, if all of them have arrived.
+    fn complete(&self, transfer: &str) -> Option<(&Received, NodeId)> {
+        let (received, (id, sender)) = self.received.as_ref().zip(self.source.as_ref())?;
+        let has_all = received.transfer == transfer && received.claims.is_superset(&self.claims);
+        (has_all && id == transfer).then_some((received, *sender))
+    }
+
+    /// Whether a transfer has brought a complete standby, and this holder is not the keeper.
+    pub fn has_standby(&self, transfer: &str) -> bool {
+        let complete = self.complete(transfer);
+        self.backend.is_none() && complete.is_some_and(|(one, _)| one.captured_at.is_some())
+    }
+
+    /// Notes that a standby has become kept volumes. No later commit promotes it, because a user
+    /// may have deleted them.
+    pub fn retire_standby(&mut self, transfer: String) {
+        if self.has_standby(&transfer) {
+            (self.source, self.received, self.taken) = (None, None, Some(transfer));
+        }
+    }
+
     /// Checks that the volumes of a committed transfer may be used. Returns the keeper that has to
     /// hand them over, unless they are a standby.
     ///
@@ -260,15 +284,11 @@ impl Custody {
         (spec, site): (&ApplicationSpec, &str),
         now: Timestamp,
     ) -> Result<Option<NodeId>, String> {
-        let received = self.received.as_ref().filter(|received| {
-            received.transfer == transfer && received.claims.is_superset(&self.claims)
-        });
-        let source = self.source.as_ref().filter(|(id, _)| id == transfer);
-        let Some((received, (_, sender))) = received.zip(source) else {
+        let Some((received, sender)) = self.complete(transfer) else {
             return Err("this site has not received all of its volumes".to_owned());
         };
         let Some(at) = received.captured_at else {
-            return Ok(Some(*sender));
+            return Ok(Some(sender));
         };
         let age = Duration::from_millis(now.millis_since(at));
         if self.word(spec, site) == Some(PinVolumes::Standby) || Some(age) <= age_allowed(spec) {
@@ -280,7 +300,7 @@ impl Custody {
         ))
     }
 
-    /// Checks that a standby may start without its user's word. Returns the last keeper's number.
+    /// Checks that a standby may start without confirmation. Returns the number for [`Self::keep`].
     ///
     /// # Errors
     /// When the keeper answers.
@@ -290,7 +310,12 @@ impl Custody {
             Some((keeper, _)) => Err(format!(
                 "{keeper} answers, and has newer data than the standby. `krakectl move --use-standby` starts that anyway"
             )),
-            None => Ok(highest(others)),
+            None => {
+                // The upper 32 bits order the keepers that users have chosen.
+                let last = highest(others).max(self.number);
+                let limit = last | u64::from(u32::MAX);
+                Ok(last.saturating_add(PROMOTION_GAP).min(limit))
+            }
         }
     }
 

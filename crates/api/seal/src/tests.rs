@@ -375,7 +375,7 @@ fn a_standby_takes_only_the_newest_data_and_starts_by_itself_only_while_young() 
     let promotes = |keeper| own.promote(&[("oslo".to_owned(), keeper)]).ok();
     assert_eq!(
         [Some(keeper(2)), Some(keeper(1)), None].map(promotes),
-        [None, Some(1), Some(0)]
+        [None, Some(65_538), Some(65_538)]
     );
     let starts = |spec: Value, minutes: i64| {
         let (spec, now) = (
@@ -392,4 +392,39 @@ fn a_standby_takes_only_the_newest_data_and_starts_by_itself_only_while_young() 
         json!({"source": {}, "standby": {}, "placement": {"pin": pin}}),
         1000
     ));
+}
+
+#[test]
+fn a_promotion_outranks_missed_hand_overs_but_not_a_users_choice() {
+    let promoted = |known| {
+        let (mut own, standby) = (Custody::default(), transfer(Stage::Standby, &[]));
+        own.admit(&standby, &keeper(known)).unwrap();
+        let after = own.promote(&[("oslo".to_owned(), None)]).unwrap();
+        own.keep("default", after);
+        own.number
+    };
+    let (known, floor, mut other) = ((1 << 32) + 1, 2 << 32, Custody::default());
+    for _ in 0..1000 {
+        other.keep("default", known);
+    }
+    assert!(other.number < promoted(known) && promoted(known) < floor);
+    other.keep("default", floor);
+    assert!(promoted(floor - 5) < other.number);
+}
+
+#[test]
+fn a_retired_standby_is_not_promoted() {
+    let (mut own, all) = (Custody::default(), transfer(Stage::Promoting, &["a", "b"]));
+    let spec = json!({"source": {}, "standby": {"failoverAfter": "1m"}});
+    let spec = serde_json::from_value(spec).unwrap();
+    own.admit(&all, &keeper(1)).unwrap();
+    own.note_received(&transfer(Stage::Promoting, &["a"]), &done(Some(NOW)));
+    assert!(!own.has_standby("t"));
+    own.note_received(&all, &done(Some(NOW)));
+    assert_eq!(own.commit("t", (&spec, "site"), NOW), Ok(None));
+    own.retire_standby("t".to_owned());
+    assert!(own.taken.is_some() && !own.keeps_at("default"));
+    assert!(own.commit("t", (&spec, "site"), NOW).is_err());
+    own.admit(&all, &keeper(1)).unwrap();
+    assert_eq!(own.taken, None);
 }

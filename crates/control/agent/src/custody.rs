@@ -53,7 +53,10 @@ impl Grant {
     pub fn apply(self, own: &mut Custody, backend: &str) {
         if let Some(after) = self.after {
             own.keep(backend, after);
-            own.taken = self.transfer;
+            // A commit can still be in the catalog after a start on other volumes.
+            own.taken = self.transfer.or(own.taken.take());
+        } else if let Some(transfer) = self.transfer {
+            own.retire_standby(transfer);
         }
         if self.spends {
             own.spend(&self.spec);

@@ -4,6 +4,7 @@ use krake_driver::{HeldTransfer, Side};
 use krake_model::application::Assignment;
 use krake_model::assignment::Assigned;
 use krake_model::transfer::{Stage, Transfer};
+use krake_seal::custody::Custody;
 
 use crate::orders::{Records, manifests};
 
@@ -16,12 +17,22 @@ pub struct Duty {
     pub side: Side,
     /// The application as it runs at the site, or would.
     pub assignment: Assignment,
+    /// Whether the application's last move with data was from this sender to this receiver.
+    pub is_last_move: bool,
 }
 
 impl Duty {
     /// Whether the received volumes have to become kept ones. No copy may start here before that.
     pub fn keeps(&self) -> bool {
         self.transfer.stage == Stage::Committed
+    }
+
+    /// Whether a holder keeps the committed volumes without becoming the next keeper. Either it has
+    /// taken them already, or they are a standby that the application has left behind. An owner
+    /// that lies about this gains no start, because a start on them needs a user's confirmation.
+    pub fn only_keeps(&self, own: &Custody) -> bool {
+        let id = &self.transfer.id;
+        own.taken.as_ref() == Some(id) || !self.is_last_move && own.has_standby(id)
     }
 }
 
@@ -54,9 +65,11 @@ impl Records {
                 variant,
                 ..assign.clone()
             };
+            let mut copied = assign.carry_over.copied.iter();
             Some(Duty {
                 transfer: transfer.clone(),
                 side,
+                is_last_move: copied.any(|one| one.from == transfer.from && one.to == transfer.to),
                 assignment: Assignment {
                     uid: assign.uid,
                     app: assign.app.clone(),

@@ -11,7 +11,7 @@ use krake_agent::volumes::Reuse;
 use krake_driver::{BackendError, Code, Side};
 use krake_model::application::{CopyRole, Pin, PinVolumes};
 use krake_model::assignment::{Assigned, AssignedCopy};
-use krake_model::transfer::{Problem, Stage, TransferReport};
+use krake_model::transfer::{Copied, Problem, Stage, TransferReport};
 use krake_model::{AppUid, Epoch, Steady};
 use krake_seal::custody::{Custody, Standing};
 use rand::RngExt as _;
@@ -235,7 +235,7 @@ impl<'a> Sealed<'a> {
         let (uid, id, name) = (duty.assignment.uid, &duty.transfer.id, &site.target.site);
         let (Signed { spec, floor, .. }, own) = (self.signed(), &site.holdings[&uid].custody);
         let taken = match own.commit(id, (&spec, name), wall(self.now)) {
-            _ if own.taken.as_ref() == Some(id) => None,
+            _ if duty.only_keeps(own) => None,
             Err(why) => return Err(why),
             Ok(Some(keeper)) => {
                 let mut others = self.others.iter_mut();
@@ -378,10 +378,8 @@ impl Simulation {
 
     /// At rest, no holder refuses an order of an honest owner.
     ///
-    /// A node never ends two kinds of standby, so this takes their movers out of the later checks.
-    /// The owner commits the first kind only to keep its volumes, and the holder takes that for a
-    /// promotion. The second kind has the last data of an application that was deleted without its
-    /// volumes.
+    /// A node never ends a standby with the last data of an application that was deleted without
+    /// its volumes. So this takes its mover out of the later checks.
     pub(crate) fn check_holders(&mut self) -> Result<(), String> {
         let apps = self.catalog.iter().filter_map(|versions| versions.last());
         for App { stored, .. } in apps.filter(|app| app.is_sealed) {
@@ -391,16 +389,10 @@ impl Simulation {
                 let holding = &site.holdings[&stored.uid];
                 self.checks.seen.extend(&holding.seen);
                 if let Some(why) = holding.refusal(self.now) {
-                    let is_active = stored
-                        .active()
-                        .is_some_and(|copy| copy.target == site.target);
-                    require(!is_active && why.contains(USE_STANDBY), || {
-                        format!("I5: {} still refuses {}: {why}", site.target, stored.app)
-                    })?;
-                    let transfers = stored.assigned().into_iter().flat_map(|one| &one.transfers);
-                    for transfer in transfers.filter(|one| one.stage == Stage::Committed) {
-                        site.cluster.movers.remove(&transfer.id);
-                    }
+                    return Err(format!(
+                        "I5: {} still refuses {}: {why}",
+                        site.target, stored.app
+                    ));
                 } else if stored.keeps_volumes && !has_keeper {
                     site.cluster
                         .movers
@@ -457,6 +449,16 @@ impl Simulation {
                         .unwrap(),
                 };
                 (target, runs) = (transfer.to.clone(), transfer.stage == Stage::Committed);
+                // Without this record, a holder only keeps the volumes of a standby.
+                if runs && !self.now.uptime().as_secs().is_multiple_of(2) {
+                    assign.carry_over.copied = Some(Box::new(Copied {
+                        from: transfer.from.clone(),
+                        to: target.clone(),
+                        captured_at: None,
+                        later: Vec::new(),
+                        left: None,
+                    }));
+                }
             }
             None => assign.transfers.clear(),
         }

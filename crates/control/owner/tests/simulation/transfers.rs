@@ -58,6 +58,7 @@ impl Cluster {
             transfer,
             side,
             assignment,
+            ..
         } = duty;
         let (claim, mut report) = (&assignment.app.name, TransferReport::default());
         report.id.clone_from(&transfer.id);
@@ -152,8 +153,13 @@ impl Cluster {
             return;
         };
         let name = assignment.app.name.clone();
+        let mut id = format!("{name}-{}", transfer.id);
+        // A lying owner can use the id of a transfer twice, but each volume has its own.
+        while self.volumes.iter().any(|one| one.id == id) {
+            id.push('x');
+        }
         self.volumes.push(Volume {
-            id: format!("{name}-{}", transfer.id),
+            id,
             uid: assignment.uid,
             version: mover.version,
             contents: mover.contents,

@@ -174,6 +174,7 @@ impl Movers {
             transfer,
             side,
             assignment,
+            ..
         } = duty;
         let refused = |why: String| BackendError::new(Code::Forbidden, why);
         let backend = self.context.backend(&assignment.backend);

@@ -127,7 +127,7 @@ impl Holder {
         let Signed { spec, floor, .. } = self.signed(holding, app)?;
         let own = holding.custody(&app.name);
         let after = match own.commit(id, (&spec, site), now()) {
-            _ if own.taken.as_ref() == Some(id) => None,
+            _ if duty.only_keeps(&own) => None,
             Err(why) => return Err(refused(holding, app, "the end of a transfer", &why)),
             Ok(Some(keeper)) if holding.held().seal.has(&keeper) => {
                 let (from, taken) = (

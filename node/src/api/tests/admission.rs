@@ -37,6 +37,8 @@ fn table() -> Vec<(String, Value, [u16; 7])> {
     application["metadata"]["namespace"] = "own".into();
     application["spec"]["migration"] = json!({"overlap": "5s"});
     let metric = json!({"unit": "1", "min": 0, "max": 1, "direction": "lowerIsBetter"});
+    let volume = json!({"site": "oslo", "claim": "data", "location": "own/data", "size": "1Gi",
+        "reason": "Moved", "since": "2026-01-01T00:00:00Z"});
     let defaults = json!(krake_model::metric::PlacementDefaultsSpec::founding());
     let mut for_account = binding("pods", "web", "view", true);
     for_account["subjects"][0]["kind"] = "ServiceAccount".into();
@@ -85,7 +87,7 @@ fn table() -> Vec<(String, Value, [u16; 7])> {
         ),
         (
             krake("namespaces/own/volumes"),
-            object("Volume", "web", &json!({})),
+            object("Volume", "web", &volume),
             [405, 403, 409, 405, 405, 405, 405],
         ),
     ]

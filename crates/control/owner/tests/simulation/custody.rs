@@ -345,7 +345,8 @@ impl Simulation {
     }
 
     /// A holder does not start from its standby if the pin was replaced before it saw the commit.
-    /// After the faults, the user repeats the command that the refusal names.
+    /// Nor does it go back to abandoned volumes when the copy that a user chose instead has failed.
+    /// After the faults, the user runs the command that the refusal names.
     pub(crate) fn confirm_again(&mut self, app: usize) {
         let (
             App {
@@ -361,13 +362,22 @@ impl Simulation {
         let Some(site) = site.map(|site| &self.sites[site]) else {
             return;
         };
-        if site.holdings[&stored.uid]
-            .refusal(now)
-            .is_some_and(|why| why.contains(USE_STANDBY))
-        {
+        let choice = |site: &Site| site.standing(stored.uid).number >> 32;
+        let data_at = stored
+            .assign
+            .iter()
+            .find_map(|(one, _)| one.carry_over.data_at.as_ref());
+        let is_abandoned = data_at == Some(&site.target)
+            && self.sites.iter().any(|other| choice(other) > choice(site));
+        let volumes = match site.holdings[&stored.uid].refusal(now) {
+            Some(why) if why.contains(USE_STANDBY) => Some(PinVolumes::Standby),
+            Some(_) if is_abandoned => Some(PinVolumes::Kept),
+            _ => None,
+        };
+        if volumes.is_some() {
             let pin = Pin {
                 site: site.target.site.clone(),
-                volumes: Some(PinVolumes::Standby),
+                volumes,
                 requested_at: format!("{now:?}"),
             };
             self.commit(app, |app| {

@@ -271,6 +271,8 @@ fn claims_that_no_manifest_has_hold_a_namespace_and_a_drain_names_them() {
         });
     };
     stays_for("shop", "shop.stockholm.data-db-0");
+    let plan = succeeded(&ctl_with(net, "plan -o json", &removed));
+    assert!(plan.contains(r#""basis": "Anchor""#), "{plan}");
     succeeded(&ctl_with(net, "apply --wait", &with("hub", &[])));
     net.site("stockholm")
         .cluster_put(&format!("{CLAIMS}/notebook"), &claim("notebook"));

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use krake_consensus::{Expect, Operation, ProposeError};
 use krake_model::kinds::{Storage, stored_as};
-use krake_model::plain::{APP, app_of};
+use krake_model::plain::app_of;
 use krake_model::{GroupId, Revision};
 use krake_node_catalog::catalog::{Catalog, put};
 use krake_node_catalog::clock::now;
@@ -71,15 +71,6 @@ pub fn one_in(catalog: &Catalog, plural: &str, namespace: &str) -> Option<String
     let groups = catalog.shard_groups().into_iter();
     let mut keys = groups.filter_map(|group| catalog.next_key(group, &prefix, None));
     keys.next().map(|key| records::object_names(&key).1)
-}
-
-/// The name of an application in a namespace, other than the one that runs its plain objects.
-pub(crate) fn application_in(catalog: &Catalog, namespace: &str) -> Option<String> {
-    let prefix = format!("{APPLICATIONS}{namespace}/");
-    let groups = catalog.shard_groups().into_iter();
-    let all = groups.flat_map(|group| catalog.list(group, &prefix));
-    let mut names = all.map(|(key, _)| records::object_names(&key).1);
-    names.find(|name| name != APP || !stored::has_application(catalog, namespace))
 }
 
 /// All namespaces with applications, volumes, accounts, roles or quotas. This looks at one object

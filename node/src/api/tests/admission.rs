@@ -1,5 +1,7 @@
 //! Each class of kind meets each check of admission, in a write, a dry run and a plan.
 
+use krake_model::transfer::Stage;
+
 use super::apart::{app, apps};
 use super::plain::{core, deployment};
 use super::rights::{binding, object};
@@ -38,7 +40,7 @@ fn table() -> Vec<(String, Value, [u16; 7])> {
     application["spec"]["migration"] = json!({"overlap": "5s"});
     let metric = json!({"unit": "1", "min": 0, "max": 1, "direction": "lowerIsBetter"});
     let volume = json!({"site": "oslo", "claim": "data", "location": "own/data", "size": "1Gi",
-        "reason": "Moved", "since": "2026-01-01T00:00:00Z"});
+        "reason": "Moved", "since": "2026-01-01T00:00:00Z", "canSetAside": true});
     let defaults = json!(krake_model::metric::PlacementDefaultsSpec::founding());
     let mut for_account = binding("pods", "web", "view", true);
     for_account["subjects"][0]["kind"] = "ServiceAccount".into();
@@ -263,4 +265,38 @@ async fn the_plan_of_a_viewer_does_not_confirm_a_guessed_secret() {
     node.plan_as('v', &labelled)
         .await
         .is_problem(422, "krake::invalid-application");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_volumes_with_the_only_data_cannot_be_deleted_before_the_confirmation() {
+    let node = Node::with_plain_objects().await;
+    let federation = &node.shared.parts.federation;
+    let (app, uid) = (
+        krake_model::AppKey::new("own", "db"),
+        "00000000-0000-4000-8000-000000000001",
+    );
+    let (at, epoch) = ("2026-01-01T00:00:00Z", krake_model::Epoch::default());
+    let site = json!({"node": federation.own, "site": "lund", "backend": "other"});
+    let volume = json!({"spec": {"node": federation.own, "site": "lund", "backend": "other", "app": app, "uid": uid,
+        "epoch": epoch, "claim": "data", "source": "StatefulSet/db", "reason": "Moved", "since": at,
+        "id": "1", "location": "own/data", "size": "", "bound": true, "canSetAside": true}});
+    for is_accepted in [false, true] {
+        let left = json!({"at": at, "epoch": epoch, "claims": ["data"], "isStandby": true});
+        let alarm = json!({"claims": ["data"], "capturedAt": at, "isAccepted": is_accepted});
+        let assign = json!({"uid": uid, "app": app, "generation": 1, "copies": [],
+            "legacy": {"copied": {"from": site, "to": site, "left": left}},
+            "transfers": [{"id": "1", "from": site, "to": site, "stage": Stage::Standby, "alarm": alarm}]});
+        let record =
+            records::assign_key(&app).put(&serde_json::from_value(assign).unwrap(), Expect::Any);
+        let catalog = &federation.catalog;
+        catalog
+            .propose(catalog.group_of(&app), vec![record])
+            .await
+            .unwrap();
+        let refusal = krake_node_catalog::volumes::protection(catalog, &volume);
+        assert_eq!(
+            refusal.map(|why| why.contains("confirm own/db")),
+            (!is_accepted).then_some(true)
+        );
+    }
 }

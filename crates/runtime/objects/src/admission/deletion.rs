@@ -4,7 +4,8 @@ use krake_kube_api::{ApiError, Hold, Kind};
 use krake_kube_kinds::object::name;
 use krake_model::command::Action;
 use krake_model::kinds::{Storage, stored_as};
-use krake_model::plain::app_of;
+use krake_model::plain::{APP, app_of};
+use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
 use krake_node_catalog::kinds::{FORCED, MEMBER_FINALIZER};
 use krake_node_catalog::{records, volumes};
@@ -13,7 +14,6 @@ use krake_workload::shipped;
 use serde_json::Value;
 
 use super::{Checks, Class, forbid, frozen, metrics, namespaces, plain, rbac, transfers};
-use crate::namespaces::application_in;
 use crate::plain::stored;
 
 fn is_forced(options: &Value) -> bool {
@@ -41,6 +41,15 @@ pub fn hold(class: Class, object: &Value, options: &Value) -> Result<Hold, ApiEr
         }),
         _ => Ok(Hold::default()),
     }
+}
+
+/// The name of an application in a namespace, other than the one that runs its plain objects.
+fn application_in(catalog: &Catalog, namespace: &str) -> Option<String> {
+    let prefix = format!("applications/{namespace}/");
+    let groups = catalog.shard_groups().into_iter();
+    let all = groups.flat_map(|group| catalog.list(group, &prefix));
+    let mut names = all.map(|(key, _)| records::object_names(&key).1);
+    names.find(|name| name != APP || !stored::has_application(catalog, namespace))
 }
 
 impl Checks {

@@ -358,8 +358,10 @@ async fn answer(parts: &ApiParts, mut question: Question) -> Planned {
         .iter()
         .map(|warning| escaped(&format!("{}: {warning}", app.name)));
     let moves = (question.is_why && slots.is_empty()).then(|| restricted(&question, &memory));
+    let alarm = krake_owner::transfers::open_alarm(&question.app);
+    let alarm = alarm.map(|(_, text)| format!("only when you decide, because {text}"));
     Planned {
-        moves: moves.as_ref().and_then(what_would_move),
+        moves: moves.and_then(|problem| alarm.or_else(|| what_would_move(&problem))),
         decision,
         slots,
         warnings: named.collect(),

@@ -169,11 +169,13 @@ impl<'a> Release<'a> {
         assert_eq!(current["reason"], LOOKS_LOST);
         let app = format!("{}/objects", self.name);
         let message = current["message"].as_str().unwrap();
+        let why = succeeded(&self.user.ctl(&format!("why {app} -o json")));
         for remedy in [
             format!("krakectl move {app} --use-standby"),
             format!("krakectl confirm {app}"),
         ] {
             assert!(message.contains(&remedy), "{message}");
+            assert!(why.contains(&remedy), "{why}");
         }
         refused(&self.user.ctl("doctor"), &[&app]);
         let later = self.app.runs_only_at(&self.site);

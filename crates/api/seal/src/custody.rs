@@ -295,7 +295,7 @@ impl Custody {
             return Ok(None);
         }
         Err(format!(
-            "its standby is from {}, and only `krakectl move --use-standby` starts it",
+            "its standby is from {}, and only --use-standby starts it",
             at.to_seconds_string()
         ))
     }
@@ -308,7 +308,7 @@ impl Custody {
         let is_newer = |one: &Standing| one.is_keeper && one.has_data && one.number >= self.number;
         match others.iter().find(|(_, one)| one.iter().any(is_newer)) {
             Some((keeper, _)) => Err(format!(
-                "{keeper} answers, and has newer data than the standby. `krakectl move --use-standby` starts that anyway"
+                "{keeper} answers, and has newer data than the standby. --use-standby starts that anyway"
             )),
             None => {
                 // The upper 32 bits order the keepers that users have chosen.

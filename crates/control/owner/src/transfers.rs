@@ -30,7 +30,7 @@ use krake_model::{Epoch, NodeId, Steady};
 use krake_workload::digest;
 use serde_json::json;
 
-pub use self::alarm::loss_id;
+pub use self::alarm::{loss_id, open as open_alarm};
 pub use self::choice::handover;
 pub(crate) use self::choice::{is_guarded, motive, refusal};
 pub(crate) use self::moves::{plan_move, turn_back};

@@ -1,5 +1,6 @@
 //! Whether an application is placed, stays or moves, and when.
 
+use krake_model::command::Action;
 use krake_model::decision::{Filter, Outcome, Rejection, Target, Trigger};
 use krake_model::several::Strict;
 use krake_model::time::Timestamp;
@@ -127,10 +128,11 @@ fn held_by_data(problem: &Problem, current: &Target, own: Option<&Judged<'_>>) -
         None => " although its site no longer has this backend".to_owned(),
     };
     let advice = match problem.policy.data.guards() {
-        true => "and a better score never moves data",
-        false => {
-            "which `krakectl move --copy-data` takes along; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`"
-        }
+        true => "and a better score never moves data".to_owned(),
+        false => format!(
+            "which {} takes along; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`",
+            problem.app.command(Action::CopyData("SITE"))
+        ),
     };
     Some(format!(
         "{current} stays{although}: it has volumes, {advice}"

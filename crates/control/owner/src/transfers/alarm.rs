@@ -18,7 +18,7 @@ pub fn loss_id(transfer: &str, alarm: &Alarm) -> String {
 }
 
 /// The loss about which the user has to decide, and the text that asks for that.
-pub(crate) fn open(app: &StoredApp) -> Option<(Loss, String)> {
+pub fn open(app: &StoredApp) -> Option<(Loss, String)> {
     let all = app
         .assigned()?
         .transfers

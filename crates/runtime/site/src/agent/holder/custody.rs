@@ -126,9 +126,16 @@ impl Holder {
         );
         let Signed { spec, floor, .. } = self.signed(holding, app)?;
         let own = holding.custody(&app.name);
+        let refuse = |why: String| {
+            let why = match own.has_standby(id) {
+                true => format!("{why}: {}", app.command(Action::UseStandby)),
+                false => why,
+            };
+            refused(holding, app, "the end of a transfer", &why)
+        };
         let after = match own.commit(id, (&spec, site), now()) {
             _ if duty.only_keeps(&own) => None,
-            Err(why) => return Err(refused(holding, app, "the end of a transfer", &why)),
+            Err(why) => return Err(refuse(why)),
             Ok(Some(keeper)) if holding.held().seal.has(&keeper) => {
                 let (from, taken) = (
                     &duty.transfer.from.site,
@@ -143,8 +150,7 @@ impl Holder {
             Ok(_) if own.word(&spec, site) == Some(PinVolumes::Standby) => Some(floor),
             Ok(_) => {
                 let others = self.standings(holding, app, duty.assignment.uid).await;
-                let after = own.promote(&others);
-                Some(after.map_err(|why| refused(holding, app, "the end of a transfer", &why))?)
+                Some(own.promote(&others).map_err(refuse)?)
             }
         };
         Ok(Grant {

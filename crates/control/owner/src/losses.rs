@@ -24,7 +24,7 @@ const LOSSES_MAX: usize = 8;
 const DESCRIBED_MAX: usize = 3;
 
 /// The oldest loss stays, because it has left the most data behind.
-fn add(losses: &mut Vec<Loss>, loss: Loss) {
+pub(crate) fn add(losses: &mut Vec<Loss>, loss: Loss) {
     losses.truncate(LOSSES_MAX - 1);
     losses.push(loss);
 }

@@ -372,7 +372,15 @@ impl Step<'_> {
             .next
             .copy(CopyRole::Active)
             .map(|copy| copy.target.clone());
-        let is_given_up = refresh.is_none() && alarm::open(app).is_none();
+        // An alarm ends with its standby, but the loss stays until the user decides.
+        let loss = alarm::open(app)
+            .map(|(loss, _)| loss)
+            .filter(|_| refresh.is_none());
+        let is_given_up = refresh.is_none() && loss.is_none();
+        let losses = &mut self.next.carry_over.losses;
+        if let Some(loss) = loss.filter(|loss| !losses.contains(loss)) {
+            crate::losses::add(losses, loss);
+        }
         for standby in standbys() {
             match &active {
                 Some(at) if is_given_up && is_alive(app, self.world, at) => self.end(standby),

@@ -145,6 +145,7 @@ pub(super) fn warning(
             "spec.standby copies the volumes ({}) to a second site. It adds a sidecar to the pods that write them, shares the process namespace in each of those, and restarts the pods once if they run already",
             volume_size(object, status)
         ),
+        (true, false) if old.is_some_and(loss::looks_lost) => "its data looks lost, so the copy at the second site becomes kept volumes".to_owned(),
         (true, false) => "without spec.standby, the copy at the second site is given up, and the pods restart once to drop their sidecar".to_owned(),
         _ => return None,
     })

@@ -92,6 +92,8 @@ fn a_standby_with_the_only_data_becomes_kept_volumes_when_its_field_is_removed()
     play.app.policy.data.standby = None;
     play.runs_at(1);
     assert_eq!(play.transfers()[0].stage, Stage::Promoting);
+    let said = play.says("StartedWithoutData");
+    assert!(said.contains("--to site3 --use-kept-volumes"), "{said}");
 }
 
 #[test]

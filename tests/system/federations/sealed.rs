@@ -417,6 +417,19 @@ impl World<'_> {
         assert_ne!(self.rogue.read("seals/other"), Value::Null);
     }
 
+    fn a_plan_confirms_no_guess(&self, viewer: &User) {
+        let mut vault = app("vault", "10m", "carbon");
+        vault["metadata"]["namespace"] = "shop".into();
+        add_manifest(&mut vault, secret("vault"));
+        self.apply(&vault);
+        for guess in [MARKER, "wrong"] {
+            viewer.file("guess.json", vault.to_string().replace(MARKER, guess));
+            let plan = succeeded(&viewer.ctl("plan -f guess.json -o json"));
+            assert!(plan.contains("an update starts where"), "{plan}");
+        }
+        succeeded(&self.user.ctl("-n shop delete app vault --wait"));
+    }
+
     fn tokens_have_roles_and_end(&self) {
         let (other, url) = (User::at(node(self.net)), node(self.net).api_address());
         let token = self.user.save("seal shop --token anna --role view", "anna");
@@ -427,6 +440,11 @@ impl World<'_> {
             succeeded(&with_token(&format!("login {url}"))).contains("view in the namespace shop")
         );
         succeeded(&other.ctl("get apps"));
+        refused(
+            &self.user.ctl("user grant bob --role view -n shop"),
+            &["seal shop --token bob --role view"],
+        );
+        self.a_plan_confirms_no_guess(&other);
         other.kubeconfig("shop");
         refused(
             &other.request(Method::GET, "/api/v1/namespaces/shop/secrets/one", None),

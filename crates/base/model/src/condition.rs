@@ -70,7 +70,7 @@ names! {
         StandbyCurrent(): "Its standby is recent enough.",
         StartedFromStandby(): "It has started from its standby.",
         StartedFromKeptVolumes(): "It has started on kept volumes, which lack later writes.",
-        JobsFailing(): "A CronJob fails. This lasts until a run succeeds.",
+        JobsFailing(): "A CronJob fails at its present site. This lasts until a run succeeds.",
         Exposed(): "Gateways serve its public names.",
         Https(): "Its public names have certificates.",
         ServicesOffered(): "False if other sites cannot call one of its Services.",
@@ -175,7 +175,7 @@ names! {
     EventReason(&str, &str) {
         Placed(NORMAL, APP): "it got a site",
         Moving(NORMAL, APP): "a move has begun",
-        Copying(NORMAL, APP): "a move with data has begun",
+        Copying(NORMAL, APP): "a move with data, or a start from a standby, has begun",
         Copied(NORMAL, APP): "a move with data is committed",
         FailedOver(NORMAL, APP): "it got another site, because its own is lost",
         Ready(NORMAL, APP): "its phase became `Running`",

@@ -375,7 +375,7 @@ pub struct PlanArgs {
     /// The manifests.
     #[command(flatten)]
     pub files: Files,
-    /// Exit with 10 if applying the manifests would change an application or move it
+    /// Exit with 10 if applying the manifests would change or move an application; needs `edit`
     #[arg(long)]
     pub exit_code: bool,
     /// Output format

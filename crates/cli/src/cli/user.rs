@@ -120,6 +120,15 @@ async fn binding(
         }
         (Some(role), None) => (role.to_owned(), role != roles::FEDERATION_ADMIN),
     };
+    if let Some(sealed) = session.sealed.as_ref().filter(|_| is_of_namespace) {
+        let command = format!(
+            "krakectl seal {} --token {name} --role {role}",
+            sealed.namespace
+        );
+        return usage(&format!(
+            "a sealed namespace has tokens instead of users: `{command}`"
+        ));
+    }
     let stored = Resource::named("ClusterRole", "clusterroles", false).object("", &role);
     if roles::built_in(&role).is_none()
         && session

@@ -107,7 +107,10 @@ impl Known {
             .take(NAMED_MAX)
             .map(|one| format!("CronJob/{}", one.name));
         let names = Vec::from_iter(names).join(", ");
-        let detail = format!("{names} (see `kubectl get jobs`)");
+        let detail = format!(
+            "{names} (see `kubectl get jobs -n {}`)",
+            self.ledger.app.namespace
+        );
         (!names.is_empty()).then(|| Warning::new(WarningKind::JobsFailing, &detail))
     }
 }

@@ -14,6 +14,7 @@ use krake_node_objects::access::Caller;
 use krake_node_objects::admission::rbac::reading_secrets;
 use krake_node_objects::admission::{Mode, Write};
 use krake_spec::validate;
+use krake_workload::machines::is_machine;
 use krake_workload::{list, secrets, title};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -51,6 +52,20 @@ fn hidden(stored: Value, planned: &Value) -> Value {
     stored
 }
 
+/// Makes the manifests with secret values differ from every stored revision. The decision compares
+/// digests, which would otherwise confirm a guessed value.
+fn make_new_revision(object: &mut Value) {
+    let manifests = object
+        .pointer_mut("/spec/source/manifests")
+        .and_then(Value::as_array_mut);
+    for one in manifests.into_iter().flatten() {
+        if one["kind"] == "Secret" || one["items"].is_array() || is_machine(one) {
+            let mark = json!({"metadata": {"annotations": {"plan": uuid::Uuid::new_v4()}}});
+            json_patch::merge(one, &mark);
+        }
+    }
+}
+
 /// The stored application as the caller may see it, and the one that a write would store. In a
 /// sealed namespace both have sealed values, because sites are asked with the manifests.
 pub(super) async fn admitted(
@@ -67,10 +82,21 @@ pub(super) async fn admitted(
         if !caller.may(&to("patch")) {
             caller.require(&to("get"))?;
         }
-        if !caller.may(&reading_secrets(&app.namespace)) {
-            // The warnings about a change would tell whether a guessed value is the stored one.
-            stored = stored.map(|one| hidden(one, &object));
-        }
+    }
+    let hides = caller
+        .iter()
+        .any(|one| !one.may(&reading_secrets(&app.namespace)));
+    if hides {
+        // The warnings about a change would tell whether a guessed value is the stored one.
+        stored = stored.map(|one| hidden(one, &object));
+    }
+    if stored.as_ref().is_some_and(krake_plain::is_deleted) {
+        let why = format!("{app} is being deleted, so an applied change would be lost");
+        return Err(ProblemJson::new(
+            StatusCode::CONFLICT,
+            "krake::being-deleted",
+            why,
+        ));
     }
     let opened = keys.zip(stored.clone()).map(|(keys, one)| keys.opened(one));
     let old = opened.as_ref().or(stored.as_ref());
@@ -100,6 +126,9 @@ pub(super) async fn admitted(
                 &app.name,
                 causes.collect(),
             ));
+        }
+        if hides && secrets::has_secrets(&object) {
+            make_new_revision(&mut object);
         }
         let unsealed = || ApiError::bad_request("its secret values could not be sealed");
         match keys {

@@ -1,7 +1,7 @@
 //! Charts of PostgreSQL and Redis with `fsGroup` and a standby scale up, move and lose a disk.
 
 use std::path::PathBuf;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use krake_tests::apps::node;
 use krake_tests::helm::Helm;
@@ -177,7 +177,11 @@ impl<'a> Release<'a> {
             assert!(message.contains(&remedy), "{message}");
             assert!(why.contains(&remedy), "{why}");
         }
-        refused(&self.user.ctl("doctor"), &[&app]);
+        // `doctor` reads the node's own list over all shards, which may be a second old.
+        let doctor = wait_for("doctor fails", Duration::from_secs(5), || {
+            Some(self.user.ctl("doctor")).filter(|one| !one.status.success())
+        });
+        refused(&doctor, &[&app]);
         let later = self.app.runs_only_at(&self.site);
         assert_eq!(captured_at(&later), captured_at(&status));
         status

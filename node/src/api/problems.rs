@@ -10,6 +10,10 @@ pub(super) const PATH: &str = "/docs/problems/{slug}";
 /// The meaning of each error and what to do, by its code without `krake::`.
 const PAGES: &[(&str, &str)] = &[
     (
+        "being-deleted",
+        "The application is being deleted. Apply it again when krakectl wait --for=deleted has ended.",
+    ),
+    (
         "busy",
         "Too many nodes join the federation at the same moment. krake-node join tries again by itself.",
     ),

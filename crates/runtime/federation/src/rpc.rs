@@ -139,7 +139,7 @@ pub enum Reply {
     Findings(Vec<(String, String)>),
     /// The highest level that the program of the node knows.
     NewestLevel(u32),
-    /// JSON of a [`krake_node_site::agent::gateways::usage::Counted`] for each gateway, by its name.
+    /// JSON of the agent's `usage::Counted` for each gateway, by its name.
     Traffic(Vec<u8>),
     /// The JSON of a holder's answer.
     Sealed(Vec<u8>),

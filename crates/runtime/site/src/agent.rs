@@ -1,6 +1,6 @@
 //! The agent: makes each backend run exactly what the catalog assigns to this site.
 //!
-//! [`Copies`] compares the catalog with the backends, acts, and reports the result. Each other part
+//! `Copies` compares the catalog with the backends, acts, and reports the result. Each other part
 //! has one concern with its own state, and uses only parts that [`Agent::new`] makes before it.
 //! [`krake_agent`] makes the decisions, and the parts carry them out.
 

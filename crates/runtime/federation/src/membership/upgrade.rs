@@ -1,4 +1,4 @@
-//! Raises the [level](krake_node_catalog::level) of the federation, and that of this node's data directory.
+//! Raises the [level] of the federation, and that of this node's data directory.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -55,6 +55,16 @@ async fn start(number: u8) -> Member {
     start_at(number, "127.0.0.1:0").await
 }
 
+/// A free address below the ephemeral ports, so that no other test gets it while it is closed.
+fn reserved_address() -> String {
+    let ports = 10_000 + std::process::id() % 5_000..16_000;
+    let mut addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+    let is_free = |address: &String| {
+        std::net::TcpListener::bind(address).is_ok() && std::net::UdpSocket::bind(address).is_ok()
+    };
+    addresses.find(is_free).unwrap()
+}
+
 async fn start_at(number: u8, listen: &str) -> Member {
     let key = SigningKey::from_bytes(&[number; 32]);
     let recorder = Arc::<Recorder>::default();
@@ -225,14 +235,9 @@ const AWAY: Duration = Duration::from_secs(6);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_returns_on_one_link_is_connected_over_tcp_again() {
     for away in [1, 2] {
-        let members = [start(1).await, start(2).await];
-        admit(&[&members[0], &members[1]]).await;
-        let [first, second] = members;
-        let (stays, leaves) = match away {
-            1 => (second, first),
-            _ => (first, second),
-        };
-        let address = leaves.peer.addresses[0].clone();
+        let address = reserved_address();
+        let (stays, leaves) = (start(3 - away).await, start_at(away, &address).await);
+        admit(&[&stays, &leaves]).await;
         drop(leaves);
         tokio::time::sleep(AWAY).await;
         let back = start_at(away, &address).await;

@@ -545,7 +545,7 @@ struct Arguments {
     scenarios: Vec<Scenario>,
     #[command(flatten)]
     catalog: catalog::Options,
-    /// restart, large: number of applications [default: 100000, 30000]
+    /// restart, large, rest: number of applications [default: 100000, 30000, 3000]
     #[arg(long, value_name = "N")]
     apps: Option<usize>,
     #[command(flatten)]
@@ -718,7 +718,7 @@ async fn main() {
             Scenario::Asleep => scale::asleep().await,
             Scenario::Crowd => assignment::run(&arguments.crowd).await,
             Scenario::Machine => machine::run().await,
-            Scenario::Rest => rest::run(arguments.before.as_deref()).await,
+            Scenario::Rest => rest::run(arguments.apps, arguments.before.as_deref()).await,
             Scenario::Large => large::run(arguments.apps).await,
             Scenario::Plain => plain::run().await,
             Scenario::Overload => overload::run().await,

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::measure::{median, processor, resident, spread};
 use super::{IDLE_TIME, deployment};
 
-/// The numbers of applications.
-const APPS: [usize; 2] = [300, 3000];
+/// The default for the larger number of applications. The smaller one is a tenth of it.
+const APPS: usize = 3000;
 /// How often each number is submitted.
 const ROUNDS: usize = 3;
 /// How long the nodes may take to submit and run them.
@@ -32,13 +32,17 @@ pub fn application(number: usize) -> Value {
 
 /// Measures both numbers of applications, each time in a new federation. The larger number goes in
 /// turn to this build, and to the `krake-node` in `before`.
-pub async fn run(before: Option<&Path>) {
+pub async fn run(most: Option<usize>, before: Option<&Path>) {
+    let most = most.unwrap_or(APPS);
+    let counts = [most.div_ceil(10), most];
     let mut medians = Vec::new();
-    for count in APPS {
-        let before = before.filter(|_| count == APPS[1]);
+    for count in counts {
+        let before = before.filter(|_| count == counts[1]);
         let (mut accepted, mut running, mut other) = (Vec::new(), Vec::new(), Vec::new());
         for round in 1..=ROUNDS {
-            other.extend(before.map(|node| submit_to(node, count)));
+            if let Some(node) = before {
+                other.push(submit_to(node, count, round == ROUNDS).await);
+            }
             let net = Testnet::up(&["--sites", "5"]);
             let times = submit(&net, "default", (0..count).map(application).collect());
             eprintln!(
@@ -48,7 +52,7 @@ pub async fn run(before: Option<&Path>) {
             accepted.push(times.0);
             running.push(times.1);
             if round == ROUNDS {
-                at_rest(&net, count).await;
+                at_rest(&net, count, "").await;
             }
         }
         let (accepted, running) = (median(accepted), median(running));
@@ -66,14 +70,14 @@ pub async fn run(before: Option<&Path>) {
     }
     println!(
         "| {} over {} applications, until all run (goal: at most 10) | {:.1} |",
-        APPS[1],
-        APPS[0],
+        counts[1],
+        counts[0],
         medians[1] / medians[0]
     );
 }
 
 /// Returns the seconds until the applications run in a federation of another `krake-node`.
-fn submit_to(node: &Path, count: usize) -> f64 {
+async fn submit_to(node: &Path, count: usize, measures_rest: bool) -> f64 {
     let build = tempfile::tempdir().unwrap();
     for name in ["krake-testnet", "krakectl"] {
         std::fs::copy(program(name), build.path().join(name)).unwrap();
@@ -83,6 +87,9 @@ fn submit_to(node: &Path, count: usize) -> f64 {
     let (_, took) = submit(&net, "default", (0..count).map(application).collect());
     let memory = spread(net.sites().iter().map(|site| resident(site.pid)).collect());
     eprintln!("the other build: they run after {took:.1} s, MiB of a node: {memory}");
+    if measures_rest {
+        at_rest(&net, count, " of the other build").await;
+    }
     took
 }
 
@@ -121,7 +128,7 @@ async fn shares(pids: &[u32]) -> String {
     spread(shares.collect())
 }
 
-async fn at_rest(net: &Testnet, count: usize) {
+async fn at_rest(net: &Testnet, count: usize, build: &str) {
     let pids = Vec::from_iter(net.sites().iter().map(|site| site.pid));
     let (begun, mut before) = (Instant::now(), places(net));
     // In a rush, applications take what is free. Later they move to better sites, a few at a time.
@@ -133,7 +140,7 @@ async fn at_rest(net: &Testnet, count: usize) {
         }
         if turn == 0 {
             println!(
-                "| {count} applications while some move to better sites, a node: % of a core p50 / p95 / p99 / max | {} |",
+                "| {count} applications while some move to better sites, a node{build}: % of a core p50 / p95 / p99 / max | {} |",
                 shares(&pids).await
             );
         }
@@ -143,7 +150,7 @@ async fn at_rest(net: &Testnet, count: usize) {
     eprintln!("at rest after {:.0} s", begun.elapsed().as_secs_f64());
     tokio::time::sleep(SETTLES).await;
     println!(
-        "| {count} applications at rest on five sites, a node: % of a core p50 / p95 / p99 / max (goal: at most {}) | {} |",
+        "| {count} applications at rest on five sites, a node{build}: % of a core p50 / p95 / p99 / max (goal: at most {}) | {} |",
         if count > 1000 { 2 } else { 1 },
         shares(&pids).await
     );

@@ -696,6 +696,7 @@ mod tests {
                     value,
                     at,
                     warning,
+                    is_too_old: false,
                     future: Vec::new(),
                 }),
             ),

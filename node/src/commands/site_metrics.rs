@@ -104,6 +104,7 @@ pub async fn test(config: &Config) -> Tested {
                 value,
                 at,
                 warning,
+                is_too_old: false,
                 future: Vec::new(),
             }),
         );

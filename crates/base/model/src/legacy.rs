@@ -101,6 +101,16 @@ impl FromText<'_> for Marker {
     }
 }
 
+/// An entry of a Job's savings, without the measured values that follow in parentheses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Saving<'a>(pub &'a str);
+
+impl<'a> FromText<'a> for Saving<'a> {
+    fn from_text(text: &'a str) -> Option<Self> {
+        text.split(" (").next().map(Self)
+    }
+}
+
 /// A site's refusal of a new copy because of one plain object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Blame<'a> {

@@ -237,7 +237,7 @@ impl Check {
         ] {
             if is_set {
                 self.error(path, format!(
-                    "the disk of {machine} is data, so it moves only by `krakectl move --abandon-data`. Leave this field out, or set `keep: false` if the disk may be lost"
+                    "the disk of {machine} is data, so it moves only by `krakectl move NAMESPACE/APP --to SITE --abandon-data`. Leave this field out, or set `keep: false` if the disk may be lost"
                 ));
             }
         }

@@ -338,7 +338,7 @@ impl Check {
     /// Refuses wishes that can never be met, or that choose nothing.
     fn wishes(&mut self, placement: &PlacementSpec, several: &Several) {
         if placement.pin.is_some() {
-            self.error(at("pin"), "names one site, but the application runs at several: use `home` or `require`. `krakectl move NAME --auto` removes the pin");
+            self.error(at("pin"), "names one site, but the application runs at several: use `home` or `require`. `krakectl move NAMESPACE/APP --auto` removes the pin");
         }
         let Sites::Count(count) = several.sites else {
             let is_wish =

@@ -169,7 +169,7 @@ data:
     }
 
     #[test]
-    fn what_helm_does_not_install_is_left_out() {
+    fn objects_that_helm_does_not_install_are_left_out() {
         let object = |name: &str, hook: &str| {
             format!(
                 "---\napiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\n  annotations: {{\"helm.sh/hook\": \"{hook}\"}}\n"

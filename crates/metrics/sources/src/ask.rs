@@ -52,6 +52,8 @@ pub struct Measured {
     pub at: Timestamp,
     /// What the source says about the value's quality.
     pub warning: Option<String>,
+    /// Whether the value is far older than its source's interval. The warning then says so.
+    pub is_too_old: bool,
     /// The values after this one, sorted, each with the time from which it holds. They reach at
     /// most 48 hours ahead, in at most [`STEPS_MAX`] steps.
     pub future: Vec<(Timestamp, f64)>,
@@ -103,6 +105,7 @@ impl Asker {
                 } else {
                     format!("{days} days")
                 };
+                measured.is_too_old = true;
                 measured.warning = Some(format!("{TOO_OLD}: it was measured {days} ago"));
             }
         }
@@ -251,6 +254,7 @@ fn convert(
         value,
         at: own.unwrap_or(at).min(latest),
         warning: sample.warning,
+        is_too_old: false,
         future: future.take(STEPS_MAX).collect(),
     })
 }

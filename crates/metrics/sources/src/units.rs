@@ -157,6 +157,7 @@ mod tests {
                 value,
                 at,
                 warning: None,
+                is_too_old: false,
                 future,
             };
             let accepted = accept(

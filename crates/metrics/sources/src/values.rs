@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
-use krake_model::legacy::{self, Marker};
 use krake_model::report::{METRICS_MAX, PUSHED, Reading};
 
 use crate::ask::{Answers, Measured};
@@ -197,15 +196,14 @@ impl Values {
                     value,
                     at,
                     warning,
+                    is_too_old,
                     future,
                 }) => {
                     // What the operator has sent later is newer than this.
                     if entry.origin == Origin::Pushed && entry.measured_at > Some(at) {
                         continue;
                     }
-                    let problem = warning
-                        .filter(|text| legacy::read(text) == Some(Marker::TooOld))
-                        .unwrap_or_default();
+                    let problem = warning.filter(|_| is_too_old).unwrap_or_default();
                     news.is_urgent |= entry.value != Some(value)
                         || entry.problem != problem
                         || entry.future != future;
@@ -322,6 +320,7 @@ mod tests {
             value,
             at,
             warning: None,
+            is_too_old: false,
             future: Vec::new(),
         });
         Answers::from([(name.to_owned(), answer)])

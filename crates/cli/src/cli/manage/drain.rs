@@ -293,7 +293,7 @@ fn tell_why_they_stay(session: &Session, rest: &Rest, site: &str) {
     if !others.is_empty() {
         let names = names(&others, site);
         session.ui.note(&format!(
-            "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move APP --to SITE --copy-data` moves one with its volumes, and `migration.data: copy` lets a drain do that"
+            "still there, because their data or their spec keeps them: {names}. They stop with the site; `krakectl move NAMESPACE/APP --to SITE --copy-data` moves one with its volumes, and `migration.data: copy` lets a drain do that"
         ));
     }
 }

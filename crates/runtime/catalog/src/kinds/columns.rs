@@ -4,6 +4,7 @@
 use krake_kube_api::Column;
 use krake_model::condition::ConditionType;
 use krake_model::jobs::{JobState, JobStatus};
+use krake_model::legacy::{self, Saving};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -87,7 +88,11 @@ fn next_job(application: &Value) -> Value {
         return Value::Null;
     };
     let text = format!("{} at {}", job.start.to_seconds_string(), job.site);
-    let saves = job.saves.iter().filter_map(|one| one.split(" (").next());
+    let saves = job
+        .saves
+        .iter()
+        .filter_map(|one| legacy::read(one))
+        .map(|Saving(short)| short);
     match krake_model::jobs::benefits(saves) {
         saves if saves.is_empty() => text.into(),
         saves => format!("{text}, {saves}").into(),

@@ -66,7 +66,8 @@
   {/if}
   {#if keeps || data.some((one) => one.outlasts)}
     <p class="small muted">
-      <code>krakectl get volumes -n {app.namespace}</code> lists kept volumes, and when their site deletes them.
+      <code>krakectl get volumes -n {app.namespace}</code> lists kept volumes, and when their site deletes
+      them.
     </p>
   {/if}
 </Dialog>

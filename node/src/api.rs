@@ -250,6 +250,8 @@ fn guarded_routes(way: Way) -> Routes {
             seals::PATH,
             get(seals::show).post(seals::create).patch(seals::change),
         ),
+        (seals::CHECK, post(seals::check)),
+        (seals::RESTORED, post(seals::restored)),
         (operators::PATH, post(operators::set)),
         (
             "/v1/tokens",

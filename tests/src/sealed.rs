@@ -51,6 +51,17 @@ impl User {
         run_within(command.args(line.split(' ')), LIMIT)
     }
 
+    /// Waits until `doctor` suggests a command for a sealed namespace with this flag, and runs it.
+    pub fn follows_doctor(&self, net: &Testnet, namespace: &str, flag: &str) -> String {
+        let begin = format!("krakectl seal {namespace} {flag}");
+        let line = wait_for(&format!("doctor suggests `{begin}`"), LIMIT, || {
+            let said = String::from_utf8(net.krakectl(&["doctor"]).stdout).ok()?;
+            let command = said.split('`').find(|part| part.starts_with(&begin))?;
+            Some(command["krakectl ".len()..].replace("KEY_FILE", namespace))
+        });
+        succeeded(&self.ctl(&line))
+    }
+
     /// The same on a terminal.
     pub fn on_terminal(&self, line: &str) -> Terminal {
         let command = format!("{} {line}", program("krakectl").display());
@@ -83,6 +94,37 @@ pub fn holders(net: &Testnet, sites: &[&str]) -> String {
         .iter()
         .map(|site| id(site).expect("text").trim().to_owned())
         .join(",")
+}
+
+/// Kills a site's node, and empties its data directory except for these files.
+pub fn lose_disk(net: &Testnet, site: &str, saved: &[&str]) {
+    net.run(&["chaos", "kill", site, "--node-only"]);
+    for entry in std::fs::read_dir(&net.site(site).data_dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        // The gateway keeps running.
+        if !saved
+            .iter()
+            .chain(&["gateways"])
+            .any(|name| path.ends_with(name))
+        {
+            let removed = std::fs::remove_dir_all(&path).or_else(|_| std::fs::remove_file(&path));
+            removed.expect("it can be removed");
+        }
+    }
+}
+
+/// Waits until all three sites of a testnet vote in each group.
+pub fn all_vote(net: &Testnet) {
+    wait_for("all sites vote", LIMIT, || {
+        let votes = |site: &Site| {
+            let status: Value = serde_json::from_slice(&site.raw("/v1/status").stdout).ok()?;
+            let mut groups = status["groups"].as_array()?.iter();
+            groups
+                .all(|one| one["voters"][2].is_string() && one["leader"].is_string())
+                .then_some(())
+        };
+        net.sites().iter().try_for_each(votes)
+    });
 }
 
 /// Waits until a holder has reported a refusal with this text.

@@ -37,8 +37,10 @@ mod quotas;
 mod refusals;
 mod release;
 mod removal;
+mod restricted;
 mod rewriting;
 mod roles;
+mod seals;
 mod traffic;
 mod transfers;
 mod unready;
@@ -69,6 +71,7 @@ pub(crate) use self::connection::client_of;
 use self::demand::Promised;
 use self::fingerprint::Fingerprint;
 use self::refusals::Podless;
+pub use self::seals::sealed_peers;
 pub(crate) use self::transfers::TransferPolicy;
 pub(crate) use self::volumes::KEEPING_ANNOTATION;
 use crate::cache::{Cache, Noticed};
@@ -134,6 +137,10 @@ pub struct Config {
     pub cluster_scoped_kinds: Vec<String>,
     /// Kinds that applications may not bring, in the same forms.
     pub denied_kinds: Vec<String>,
+    /// The addresses that Services may have in `externalIPs`. `*` stands for all.
+    pub allowed_external_ips: Vec<String>,
+    /// The system priority classes that pods may have. `*` stands for all.
+    pub allowed_priority_classes: Vec<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -208,6 +215,8 @@ struct Inner {
     cache: Arc<Cache>,
     known: Mutex<BTreeMap<AppUid, Known>>,
     withheld: Mutex<roles::Withheld>,
+    /// The finding about each application that has an earlier use of a restricted field.
+    tolerated: Mutex<BTreeMap<AppUid, String>>,
     namespaces: Mutex<BTreeSet<String>>,
     places: Mutex<places::Places>,
     /// Since when objects have been seen in deletion, by UID.
@@ -540,10 +549,23 @@ impl Backend for KubernetesBackend {
         let inner = self.inner();
         [
             self.roles_in_use(),
+            inner.tolerated_uses(),
             inner.kinds_without_rights(),
             inner.machines_at_risk(),
         ]
         .concat()
+    }
+
+    async fn seal_marks(&self) -> Result<BTreeMap<String, String>, BackendError> {
+        self.inner().seal_marks().await
+    }
+
+    async fn mark_seal(&self, namespace: &str, mark: &str) -> Result<bool, BackendError> {
+        self.inner().mark_seal(namespace, mark).await
+    }
+
+    async fn isolation_gap(&self) -> Option<String> {
+        self.inner().isolation_gap().await
     }
 
     fn adoption(&self) -> Option<&dyn krake_driver::Adoption> {

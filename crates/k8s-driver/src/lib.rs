@@ -40,7 +40,7 @@ mod settings;
 mod testing;
 mod trouble;
 
-pub use crate::backend::{Config, KubernetesBackend, PodSecurity};
+pub use crate::backend::{Config, KubernetesBackend, PodSecurity, sealed_peers};
 pub use crate::fit::Growth;
 pub use crate::guard::ClusterGuard;
 pub use crate::install::Installer;

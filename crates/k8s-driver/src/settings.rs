@@ -61,6 +61,13 @@ pub struct Settings {
     /// Kinds that the operator refuses, such as `Secret`, `apps/Deployment` or `deployments.apps`.
     #[serde(default)]
     pub denied_kinds: Vec<String>,
+    /// The addresses that Services may have in `externalIPs`, or `*`. By default there are none.
+    #[serde(default)]
+    pub allowed_external_ips: Vec<String>,
+    /// The system priority classes that pods may have, such as `system-cluster-critical`, or `*`.
+    /// By default there are none.
+    #[serde(default)]
+    pub allowed_priority_classes: Vec<String>,
     /// How far the cluster grows by itself. Room up to there counts.
     #[serde(default)]
     pub grows_to: Option<Growth>,
@@ -115,6 +122,12 @@ impl Settings {
         if let Some(name) = self.reserved_names.iter().find(|name| !is_name(name)) {
             return Err(format!(
                 "reserved_names: `{name}` must be the name of a namespace, such as `dev`, or its beginning and `*`, such as `team-*`"
+            ));
+        }
+        let is_no_address = |one: &&String| *one != "*" && one.parse::<std::net::IpAddr>().is_err();
+        if let Some(text) = self.allowed_external_ips.iter().find(is_no_address) {
+            return Err(format!(
+                "allowed_external_ips: `{text}` must be one address, such as 203.0.113.7, or `*` for all"
             ));
         }
         if self.grows_to.as_ref().is_some_and(Growth::is_too_small) {
@@ -181,6 +194,8 @@ impl Settings {
             pod_security: self.pod_security,
             cluster_scoped_kinds: self.cluster_scoped_kinds.clone(),
             denied_kinds: self.denied_kinds.clone(),
+            allowed_external_ips: self.allowed_external_ips.clone(),
+            allowed_priority_classes: self.allowed_priority_classes.clone(),
         });
         Ok(backend
             .await?

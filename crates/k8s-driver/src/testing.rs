@@ -83,6 +83,8 @@ pub(crate) fn config_of(directory: &Path, address: &str, user: &Value) -> Config
         pod_security: PodSecurity::default(),
         cluster_scoped_kinds: Vec::new(),
         denied_kinds: Vec::new(),
+        allowed_external_ips: Vec::new(),
+        allowed_priority_classes: Vec::new(),
     }
 }
 

@@ -183,6 +183,12 @@ async fn routes(cluster: &Cluster, driver: &dyn Backend) -> Result<()> {
 }
 
 async fn projects(cluster: &Cluster, driver: &dyn Backend) -> Result<()> {
+    ensure!(
+        driver
+            .isolation_gap()
+            .await
+            .is_some_and(|gap| gap.contains("requests OpenShift projects"))
+    );
     let other = json!({"apiVersion": "project.openshift.io/v1", "kind": "Project", "metadata": {"name": "shift-team"}});
     cluster.create(PROJECTS, other).await?;
     let mut app = workload("web", vec![deployment("web", 1)]);

@@ -168,7 +168,9 @@ fn right_for_path(request: &Request) -> Wanted {
         Some(seals::PATH) if request.method().is_safe() => {
             Wanted::new("get", "", "namespaces").of(&part(3), &part(3))
         }
-        Some(seals::PATH) => Wanted::new("create", rbac::GROUP, ROLE_BINDINGS).of(&part(3), ""),
+        Some(seals::PATH | seals::CHECK | seals::RESTORED) => {
+            Wanted::new("create", rbac::GROUP, ROLE_BINDINGS).of(&part(3), "")
+        }
         Some(LEAVING) => Wanted::new("patch", GROUP, "sites").of("", &part(3)),
         _ if request.method() == Method::HEAD => Wanted::new("get", "", path),
         _ => Wanted::new(&request.method().as_str().to_lowercase(), "", path),

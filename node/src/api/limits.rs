@@ -177,7 +177,7 @@ pub async fn limit(State(limits): State<Limits>, request: Request, next: Next) -
     };
     let admitted = request.extensions().get::<Arc<Admitted>>().cloned();
     let caller = admitted.as_ref().map(|one| &one.caller);
-    let user = (caller.filter(|one| !one.is_shared())).map(|one| &*one.principal.name);
+    let user = (caller.filter(|one| !one.is_shared())).map(|one| one.share());
     let too_many = |what: &'static str, lack| {
         limits.refused.get_or_create(&[("class", what)]).inc();
         let why = match (lack, user) {

@@ -83,7 +83,7 @@ pub(super) async fn enter(call: Call<'_>, request: Request) -> Result<Response, 
         let text = "pods have log, exec, attach and portforward here, and cannot be changed";
         return Err(ApiError::method_not_allowed(text));
     }
-    let place = shared.streams.open(&admitted.caller.principal.name)?;
+    let place = shared.streams.open(admitted.caller.share())?;
     call.mirror
         .refresh(Some(&wanted.namespace), Instant::now())
         .await;

@@ -1,6 +1,7 @@
 //! `/v1/seals`: sealing a namespace, and changing its holders and tokens. Also the way of its
 //! users' requests to its own store.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
@@ -12,15 +13,20 @@ use krake_consensus::Expect;
 use krake_kube_api::service::asked::Hide;
 use krake_kube_api::{ApiError, Freshness, Service};
 use krake_model::GroupId;
+use krake_model::command::Action;
+use krake_model::decision::Target;
+use krake_model::volume::Writes;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
 use krake_node_catalog::level::Feature;
-use krake_node_catalog::records;
 use krake_node_catalog::sealed::{self, Holding};
+use krake_node_catalog::{records, volumes};
 use krake_node_objects::namespaces::may_seal;
-use krake_node_objects::store::sealed::SealedStore;
+use krake_node_objects::store::sealed::{SealedStore, Verb};
 use krake_node_objects::store::{notes, write_error};
-use krake_seal::seal::{Change, Draft, Seal};
+use krake_node_site::agent::{Intent, Untaken};
+use krake_seal::recovery::Difference;
+use krake_seal::seal::{Change, Draft, HOLDERS_MAX, Holders, Seal};
 use krake_seal::signed::Signed;
 use serde_json::{Value, json};
 
@@ -29,6 +35,8 @@ use super::json::{Answer, Path, ProblemJson, body_of, unavailable, unread};
 use super::{ApiState, Shared};
 
 pub(super) const PATH: &str = "/v1/seals/{namespace}";
+pub(super) const CHECK: &str = "/v1/seals/{namespace}/check";
+pub(super) const RESTORED: &str = "/v1/seals/{namespace}/restored";
 
 fn refused(why: impl Into<String>) -> ProblemJson {
     ProblemJson::new(StatusCode::CONFLICT, "krake::seal", why)
@@ -46,17 +54,27 @@ impl Shared {
         (asked.namespace.as_ref() == Some(&holding.namespace)).then(|| SealedStore {
             inner: Arc::clone(&self.parts.store),
             holding: Arc::clone(holding),
-            is_deletion: asked.verb.starts_with("delete"),
+            verb: if asked.verb.starts_with("delete") {
+                Verb::Delete
+            } else {
+                Verb::Other
+            },
         })
     }
 
     /// Answers a request for objects of the catalog.
     pub(super) async fn handle(&self, admitted: &Admitted, mut request: Request) -> Response {
         let service = &self.parts.service;
-        let (Some(store), Some(asked)) = (self.sealed_store(admitted), admitted.asked.clone())
+        let (Some(mut store), Some(asked)) = (self.sealed_store(admitted), admitted.asked.clone())
         else {
             return service.handle(request).await;
         };
+        let media = request.headers().get(http::header::CONTENT_TYPE);
+        if asked.verb == "patch"
+            && media.is_some_and(|it| it.as_bytes().starts_with(b"application/apply-patch"))
+        {
+            store.verb = Verb::Apply;
+        }
         let (own, hidden) = (store.clone(), request.extensions().get::<Hide>().cloned());
         let show = move |object: &Value| {
             let shown = || own.reader().shown(&asked.resource, object);
@@ -112,6 +130,7 @@ pub(super) async fn create(
     request: Request,
 ) -> Answer {
     let (parts, catalog) = (&shared.parts, &shared.parts.federation.catalog);
+    let intent = admission(request.uri().query() == Some("force=true"));
     // This node may be a holder, whose word the others take: so it passes on no holder's seal.
     let is_meant =
         |seal: &Seal| (seal.namespace(), seal.signed().signer) == (&namespace, seal.id());
@@ -126,9 +145,9 @@ pub(super) async fn create(
         return Err(ProblemJson::new(StatusCode::CONFLICT, "krake::level", text));
     }
     let known = sealed::recorded(catalog, &namespace).and_then(Seal::read);
-    match known {
+    match &known {
         None => may_seal(catalog, &namespace).map_err(refused)?,
-        Some(known) if seal.follows(&known, None) => {}
+        Some(known) if seal.follows(known) => {}
         Some(known) => {
             let holders = itertools::join(known.holders().keys(), ", ");
             return Err(refused(format!(
@@ -139,44 +158,152 @@ pub(super) async fn create(
     if let Some(why) = krake_node_catalog::shares::refusal(catalog, GroupId::META, &namespace) {
         return Err(ApiError::forbidden(why).into());
     }
-    let unreached = offer(&shared, &seal, seal.holders().keys()).await;
+    let unreached = offer(&shared, &seal, seal.holders(), intent).await;
     if unreached.len() == seal.holders().len() {
-        return Err(refused(unreached.join("; ")));
+        return Err(not_taken(&unreached));
     }
+    let mut removed = known
+        .map(|known| known.holders().clone())
+        .unwrap_or_default();
+    removed.retain(|site, _| !seal.holders().contains_key(site));
     let record = records::seal_key(&namespace).put(seal.signed(), Expect::Any);
     let command = krake_node_federation::audit::command(vec![record], &namespace);
     let written = catalog.propose(GroupId::META, command).await;
     written.map_err(|error| write_error(&error))?;
-    Ok(Json(json!({"unreached": unreached})))
+    // They are usually lost, so their silence needs no warning.
+    offer(&shared, &seal, &removed, Intent::Update).await;
+    Ok(Json(json!({"unreached": reasons(&unreached)})))
 }
 
-/// Brings a seal to these holders. Returns why some of them do not have it.
-async fn offer<'a>(
-    shared: &Shared,
-    seal: &Seal,
-    sites: impl Iterator<Item = &'a String>,
-) -> Vec<String> {
-    let offers = sites.map(|site| async move {
-        let taken = shared
-            .parts
-            .agent
-            .holder
-            .offer_seal(*seal.holders().get(site)?, seal);
-        Some(format!("{site}: {}", taken.await.err()?))
+fn reasons(all: &[Untaken]) -> Vec<&str> {
+    all.iter().map(|one| &*one.why).collect()
+}
+
+/// A site that has not answered may spread the seal, so the client must keep its key and its token.
+fn not_taken(all: &[Untaken]) -> ProblemJson {
+    let why = reasons(all).join("; ");
+    match all.iter().any(|one| one.is_unknown) {
+        true => ProblemJson::new(StatusCode::GATEWAY_TIMEOUT, "krake::seal", why),
+        false => refused(why),
+    }
+}
+
+const fn admission(force: bool) -> Intent {
+    if force { Intent::Force } else { Intent::Admit }
+}
+
+/// Brings a seal to these sites. Returns why some of them do not have it.
+async fn offer(shared: &Shared, seal: &Seal, sites: &Holders, intent: Intent) -> Vec<Untaken> {
+    let offers = sites.iter().map(|(site, node)| async move {
+        let taken = shared.parts.agent.holder.offer_seal(*node, seal, intent);
+        let untaken = taken.await.err()?;
+        Some(Untaken {
+            why: format!("{site}: {}", untaken.why),
+            ..untaken
+        })
     });
     let offers = Vec::from_iter(offers);
     join_all(offers).await.into_iter().flatten().collect()
 }
 
-/// An application of the namespace that has a copy or a standby at one of these sites.
-fn staying_at(catalog: &Catalog, namespace: &str, sites: &[String]) -> Option<String> {
+/// Says what one of these sites has of the namespace: a copy, a standby, or data of its own.
+fn staying_at(catalog: &Catalog, namespace: &str, sites: &[String]) -> Result<(), String> {
+    let refuse = |what: String, remedy: String| {
+        Err(format!(
+            "{what}, and no data leaves a removed holder: {remedy}, or give --force to do without it"
+        ))
+    };
     let prefix = records::assignments().join(namespace).join("/");
-    let mut all = catalog.read_all(&prefix).into_iter();
-    all.find_map(|(_, assign, _)| {
-        let mut copies = assign.copies.iter().map(|copy| &copy.target.site);
-        let site = copies.find(|site| sites.contains(site))?;
-        Some(format!("{} runs at {site}", assign.app))
+    for (_, assign, _) in catalog.read_all(&prefix) {
+        let (app, is_meant) = (&assign.app, |at: &&Target| sites.contains(&at.site));
+        let copies = assign.copies.iter().map(|copy| &copy.target);
+        if let Some(at) = copies.chain(&assign.carry_over.data_at).find(is_meant) {
+            let command = app.command(Action::Move("SITE"));
+            return refuse(
+                format!("{app} runs at {}", at.site),
+                format!("move it first with {command}"),
+            );
+        } else if let Some(at) = assign.transfers.iter().map(|one| &one.to).find(is_meant) {
+            return refuse(
+                format!("{app} has its standby at {}", at.site),
+                "exclude that site in its spec first".to_owned(),
+            );
+        }
+    }
+    let mut kept =
+        volumes::kept_in(catalog, namespace).filter(|one| sites.contains(&one.target.site));
+    match kept.find(|one| one.volume.bound && one.volume.keeping.writes != Some(Writes::Copied)) {
+        Some(one) => {
+            let command = (one.volume.keeping.app).command(Action::DeleteVolume(&one.name()));
+            let what = format!(
+                "{} has the kept volume {}, whose data may exist nowhere else",
+                one.target.site,
+                one.name()
+            );
+            refuse(what, format!("use it or delete it first with {command}"))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Says what would prevent a list of holders: at each of them, and at those that it leaves out.
+pub(super) async fn check(
+    State(shared): State<ApiState>,
+    Path(namespace): Path<String>,
+    request: Request,
+) -> Answer {
+    let (parts, wanted): (_, Holders) = (&shared.parts, body_of(request).await?);
+    if wanted.len() > HOLDERS_MAX {
+        return Err(refused(format!(
+            "a namespace has 1 to {HOLDERS_MAX} holders"
+        )));
+    }
+    let (namespace, catalog) = (&namespace, &parts.federation.catalog);
+    parts.access.catch_up().await;
+    let mut going = parts.federation.seals.sites(catalog, namespace);
+    if going.is_empty() {
+        may_seal(catalog, namespace).map_err(refused)?;
+    }
+    going.retain(|site| !wanted.contains_key(site));
+    let asked = wanted.into_iter().map(|(site, node)| async move {
+        (site, parts.agent.holder.check_at(node, namespace).await)
+    });
+    let sites = BTreeMap::from_iter(join_all(asked).await);
+    Ok(Json(
+        json!({"sites": sites, "left": staying_at(catalog, namespace, &going).err()}),
+    ))
+}
+
+/// The holding of a caller with a token of the namespace, and the hash of that token.
+fn own_user<'a>(
+    shared: &Shared,
+    admitted: &'a Admitted,
+    namespace: &str,
+) -> Result<(&'a Arc<Holding>, &'a str), ProblemJson> {
+    let (federation, caller) = (&shared.parts.federation, &admitted.caller);
+    (caller.holding().zip(caller.proof.sealed_hash())).ok_or_else(|| {
+        let text = format!("only a token of the sealed namespace {namespace} changes its seal");
+        match federation.seals.holders(&federation.catalog, namespace) {
+            Some(_) => ApiError::forbidden(text).into(),
+            None => unsealed(namespace),
+        }
     })
+}
+
+/// Accepts the differences in the body, unless that is null. Answers with the remaining ones.
+pub(super) async fn restored(
+    State(shared): State<ApiState>,
+    Extension(admitted): Extension<Arc<Admitted>>,
+    Path(namespace): Path<String>,
+    request: Request,
+) -> Answer {
+    let (holding, _) = own_user(&shared, &admitted, &namespace)?;
+    let accepted: Option<Vec<Difference>> = body_of(request).await?;
+    let left = shared
+        .parts
+        .store
+        .accept_restored(holding, accepted.as_deref());
+    Ok(Json(json!(left.await?)))
 }
 
 /// Makes a change in the next version of a seal. `hash` is that of the caller's token.
@@ -189,6 +316,7 @@ fn apply(
     let held = holding.held();
     let mut holders = held.seal.holders().clone();
     draft.tokens().retain(|hash, _| held.token(hash).is_some());
+    let own = held.token(hash).cloned().ok_or("the token was revoked");
     match change {
         Change::Grant(hash, token) if krake_access::token::is_hash(hash) => {
             draft.tokens().insert(hash.clone(), token.clone());
@@ -207,15 +335,24 @@ fn apply(
             hash: new,
             force,
         } => {
-            if let Some(why) = staying_at(catalog, &holding.namespace, sites).filter(|_| !force) {
-                return Err(format!(
-                    "{why}, and no data leaves a removed holder: move it first with `krakectl move`, or give --force if that site is lost"
-                ));
+            if !force {
+                staying_at(catalog, &holding.namespace, sites)?;
             }
             holders.retain(|site, _| !sites.contains(site));
             draft.set_holders(holders, rand::random())?;
-            let own = held.token(hash).cloned().ok_or("the token was revoked")?;
-            draft.tokens().insert(new.clone(), own);
+            draft.tokens().insert(new.clone(), own?);
+        }
+        Change::Readmit {
+            site,
+            node,
+            hash: new,
+            ..
+        } => {
+            let old = holders.insert(site.clone(), *node);
+            if old != Some(*node) {
+                draft.set_holders(holders, rand::random())?;
+                draft.tokens().extend(old.and(Some((new.clone(), own?))));
+            }
         }
     }
     Ok(())
@@ -229,21 +366,14 @@ pub(super) async fn change(
     Path(namespace): Path<String>,
     request: Request,
 ) -> Answer {
-    let (federation, caller) = (&shared.parts.federation, &admitted.caller);
-    let catalog = &federation.catalog;
-    let Some((holding, hash)) = caller.holding().zip(caller.proof.sealed_hash()) else {
-        federation
-            .seals
-            .holders(catalog, &namespace)
-            .ok_or_else(|| unsealed(&namespace))?;
-        let text = format!("only a token of the sealed namespace {namespace} changes its seal");
-        return Err(ApiError::forbidden(text).into());
-    };
+    let (federation, catalog) = (&shared.parts.federation, &shared.parts.federation.catalog);
+    let (holding, hash) = own_user(&shared, &admitted, &namespace)?;
     let change: Change = body_of(request).await?;
     let _changing = holding.changing.lock().await;
     shared.parts.access.catch_up().await;
     holding.follow(catalog).await;
-    if matches!(change, Change::Remove { .. }) {
+    let may_remove = matches!(change, Change::Remove { .. } | Change::Readmit { .. });
+    if may_remove {
         // Without a majority, the wholes that this node knows are all that it can keep.
         let _ = holding.gather(catalog).await;
     }
@@ -253,29 +383,33 @@ pub(super) async fn change(
     apply((catalog, holding), &mut draft, &change, hash).map_err(refused)?;
     let seal = draft.sign(now()).map_err(refused)?;
     // A site that has not stored the seal would trust the catalog, and so must not count yet.
-    if let Change::Add(site, _) = &change
-        && let [why] = &offer(&shared, &seal, std::iter::once(site)).await[..]
+    let newcomer = match change {
+        Change::Add(site, node) => Some((site, node, false)),
+        Change::Readmit {
+            site, node, force, ..
+        } => Some((site, node, force)),
+        _ => None,
+    };
+    if let Some((site, node, force)) = newcomer
+        && let untaken @ [_] =
+            &offer(&shared, &seal, &[(site, node)].into(), admission(force)).await[..]
     {
-        return Err(refused(why));
+        return Err(not_taken(untaken));
     }
-    if !holding
-        .take(seal.clone(), None)
-        .await
-        .map_err(unavailable)?
-    {
+    if !holding.take(&seal, None).await.map_err(unavailable)? {
         return Err(refused("the seal has changed meanwhile: try again"));
     }
-    let others = seal
-        .holders()
-        .keys()
-        .filter(|site| ***site != *federation.site);
-    let unreached = offer(&shared, &seal, others).await;
+    // A removed holder is told too, so that it refuses the revoked tokens.
+    let mut others = held.seal.holders().clone();
+    others.extend(seal.holders().clone());
+    others.remove(&*federation.site);
+    let unreached = offer(&shared, &seal, &others, Intent::Update).await;
     // If this fails, each holder tries again.
-    if holding.publish(catalog).await.is_ok() && matches!(change, Change::Remove { .. }) {
+    if holding.publish(catalog).await.is_ok() && may_remove {
         let _ = holding.renew(catalog).await;
     }
     if let Some(record) = admitted.audit.clone() {
         shared.parts.trail.note(record);
     }
-    Ok(Json(json!({"unreached": unreached})))
+    Ok(Json(json!({"unreached": reasons(&unreached)})))
 }

@@ -109,10 +109,7 @@ pub(super) async fn take(State(turns): State<Turns>, request: Request, next: Nex
     let Some(admitted) = admitted.filter(|one| may_be_slow(&request, one)) else {
         return next.run(request).await;
     };
-    let (own, path) = (
-        turns.of(&admitted.caller.principal.name),
-        request.uri().path(),
-    );
+    let (own, path) = (turns.of(admitted.caller.share()), request.uri().path());
     let is_queued = QUEUED.iter().any(|begin| path.starts_with(begin));
     let _place = OptionFuture::from(is_queued.then(|| own.queueing.acquire())).await;
     own.compute(next.run(request)).await

@@ -76,6 +76,8 @@ pub fn workload(name: &str, components: Vec<Value>) -> Workload {
         is_copied: false,
         holds_jobs: false,
         holds_runs: false,
+        is_sealed: false,
+        earlier_uses: Vec::new(),
     }
 }
 

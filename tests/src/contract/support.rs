@@ -51,6 +51,8 @@ impl Site {
             pod_security: PodSecurity::default(),
             cluster_scoped_kinds: Vec::new(),
             denied_kinds: Vec::new(),
+            allowed_external_ips: Vec::new(),
+            allowed_priority_classes: Vec::new(),
         }
     }
 
@@ -70,6 +72,8 @@ impl Site {
             is_copied: false,
             holds_jobs: false,
             holds_runs: false,
+            is_sealed: false,
+            earlier_uses: Vec::new(),
         }
     }
 

@@ -5,6 +5,7 @@ mod charts;
 mod continuity;
 mod database;
 mod handover;
+mod recovery;
 mod sealed;
 mod victims;
 

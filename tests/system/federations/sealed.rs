@@ -338,11 +338,12 @@ impl World<'_> {
     }
 
     /// While the keeper is down, its user abandons one application's data, and it loses its note
-    /// about another one.
+    /// about another one, and its mark.
     fn a_keeper_that_returns_starts_on_no_old_or_empty_volumes(&self) {
         let earlier = self.rogue.read("assign/shop/store");
         self.net.run(&["chaos", "kill", "stockholm", "--node-only"]);
         std::fs::remove_file(self.first.data_dir.join("seals/shop/apps/db.json")).unwrap();
+        (self.first).delete_in_cluster("/api/v1/namespaces/shop/configmaps/krake-seal-stockholm");
         wait_for("it starts anew", SOON, || {
             let line = "-n shop move store --to paris --abandon-data --yes --wait";
             self.user.ctl(line).status.success().then_some(())

@@ -65,6 +65,11 @@ pub struct Custody {
     pub taken: Option<String>,
     /// The `requestedAt` of the last pin whose word was carried out.
     spent: Option<String>,
+    /// Set if this holder has lost its files, and no mark says whether its volumes are the newest.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unsure: bool,
+    /// Rises with each change, so that an old copy of the holder's files is recognised.
+    pub serial: u64,
 }
 
 /// The volumes with which a copy starts.
@@ -144,12 +149,17 @@ impl Custody {
     /// Why it would start without data that may exist.
     pub fn start(&self, question: &Question<'_>) -> Result<Start, String> {
         let others = question.others;
+        let has_no_newer = |(_, one): &(String, Option<Standing>)| {
+            one.as_ref()
+                .is_some_and(|one| !(one.is_keeper && one.has_data))
+        };
         match question.word {
             Some(PinVolumes::Empty) => return Ok(Start::Empty),
             Some(PinVolumes::Kept) => return Ok(Start::Kept),
             _ if self.keeps_at(question.backend) && highest(others) <= self.number => {
                 return Ok(Start::Own);
             }
+            _ if self.is_unsure && others.iter().all(has_no_newer) => return Ok(Start::Own),
             _ => {}
         }
         let has_data = |one: &Option<Standing>| one.as_ref().is_some_and(|one| one.has_data);
@@ -168,7 +178,7 @@ impl Custody {
     pub fn keep(&mut self, backend: &str, after: u64) {
         self.number = self.number.max(after).saturating_add(1);
         self.backend = Some(backend.to_owned());
-        (self.source, self.received) = (None, None);
+        (self.source, self.received, self.is_unsure) = (None, None, false);
     }
 
     /// Lets the sender of a transfer write here.
@@ -180,7 +190,7 @@ impl Custody {
         if !sender.is_keeper || sender.number < self.number || is_rival {
             return Err(format!("{} does not have the newest data", transfer.from));
         }
-        (self.number, self.backend) = (sender.number, None);
+        (self.number, self.backend, self.is_unsure) = (sender.number, None, false);
         self.taken.take_if(|id| *id == transfer.id);
         self.source = Some((transfer.id.clone(), transfer.from.node));
         if !sender.claims.is_empty() {

@@ -18,7 +18,8 @@ const PREFIX: &str = "krake+sealed+v1+";
 const WAS_BASE64: u8 = 0;
 const KEY_BYTES: usize = 32;
 
-/// The keys of a namespace, oldest first. A key's position is its *epoch*.
+/// The keys of a namespace, oldest first. A key's position is its *epoch*. Values and tags name
+/// theirs in one byte, which is only a hint: a merge moves the keys of one side.
 #[derive(Clone)]
 pub struct Keys(Vec<[u8; KEY_BYTES]>);
 
@@ -37,9 +38,33 @@ impl Keys {
         self.0.push(next);
     }
 
-    /// The epoch of the newest key. The steps of a seal are limited, so it fits.
-    pub(crate) const fn epoch(&self) -> u8 {
-        (self.0.len() - 1) as u8
+    /// Adds the keys that only `other` has. The newest one stays the newest.
+    pub(crate) fn absorb(&mut self, other: &Self) {
+        let more = other.0.iter().filter(|key| !self.0.contains(key));
+        let (more, newest) = (Vec::from_iter(more.copied()), self.0[self.epoch()]);
+        if !more.is_empty() {
+            self.0.extend(more.into_iter().chain([newest]));
+        }
+    }
+
+    pub(crate) fn includes(&self, other: &Self) -> bool {
+        other.0.iter().all(|key| self.0.contains(key))
+    }
+
+    /// The epoch of the newest key.
+    pub(crate) const fn epoch(&self) -> usize {
+        self.0.len() - 1
+    }
+
+    /// Whether the key of an epoch is the newest one, which no removed holder knows.
+    pub(crate) fn is_newest(&self, epoch: usize) -> bool {
+        self.0.get(epoch) == self.0.last()
+    }
+
+    /// All epochs, the named one first.
+    pub(crate) fn epochs(&self, named: u8) -> impl Iterator<Item = usize> {
+        let count = self.0.len();
+        (0..count).map(move |offset| (usize::from(named) + offset) % count)
     }
 
     /// Encrypts the keys with HPKE (RFC 9180), for the X25519 form of an Ed25519 key.
@@ -62,18 +87,18 @@ impl Keys {
         (!keys.is_empty()).then_some(Self(keys))
     }
 
-    fn derived(&self, epoch: u8, purpose: &str) -> Option<[u8; KEY_BYTES]> {
-        Some(blake3::derive_key(purpose, self.0.get(usize::from(epoch))?))
+    fn derived(&self, epoch: usize, purpose: &str) -> Option<[u8; KEY_BYTES]> {
+        Some(blake3::derive_key(purpose, self.0.get(epoch)?))
     }
 
-    fn cipher(&self, epoch: u8) -> Option<LessSafeKey> {
+    fn cipher(&self, epoch: usize) -> Option<LessSafeKey> {
         let key = self.derived(epoch, "krake sealed values 1")?;
         let key = UnboundKey::new(&AES_256_GCM_SIV, &key);
         key.ok().map(LessSafeKey::new)
     }
 
     /// A keyed hash for the tags of objects.
-    pub(crate) fn tagger(&self, epoch: u8) -> Option<blake3::Hasher> {
+    pub(crate) fn tagger(&self, epoch: usize) -> Option<blake3::Hasher> {
         let key = self.derived(epoch, "krake sealed tags 1")?;
         Some(blake3::Hasher::new_keyed(&key))
     }
@@ -92,20 +117,25 @@ impl Keys {
         let once = Nonce::assume_unique_for_key(nonce);
         let cipher = self.cipher(epoch)?;
         (cipher.seal_in_place_append_tag(once, Aad::empty(), &mut text)).ok()?;
-        let all = [&[epoch][..], &nonce, &text].concat();
+        let all = [&[epoch as u8][..], &nonce, &text].concat();
         Some(format!("{PREFIX}{}", STANDARD.encode(all)))
     }
 
     /// Opens what [`Self::seal`] has made. `None` for any other value.
     pub(crate) fn open(&self, value: &Value) -> Option<Value> {
-        let mut all = STANDARD
+        let all = STANDARD
             .decode(value.as_str()?.strip_prefix(PREFIX)?)
             .ok()?;
-        let (epoch, rest) = all.split_first_mut()?;
-        let (nonce, text) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
-        let once = Nonce::assume_unique_for_key(*nonce);
-        let text = self.cipher(*epoch)?.open_in_place(once, Aad::empty(), text);
-        match &*text.ok()? {
+        let (named, rest) = all.split_first()?;
+        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
+        let text = self.epochs(*named).find_map(|epoch| {
+            let (once, mut text) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+            let opened = self
+                .cipher(epoch)?
+                .open_in_place(once, Aad::empty(), &mut text);
+            opened.ok().map(|opened| opened.to_vec())
+        });
+        match &*text? {
             [WAS_BASE64, bytes @ ..] => Some(STANDARD.encode(bytes).into()),
             json => serde_json::from_slice(json).ok(),
         }

@@ -7,10 +7,12 @@
 //! - [`values`]: which values of an object are sealed
 //! - [`whole`]: what a holder signs at each write
 //! - [`custody`]: which holder has the newest data of an application
+//! - [`recovery`]: what a holder that has lost its files, or a restored catalog, needs
 //! - [`token`]: the texts that users keep
 
 pub mod custody;
 pub mod keys;
+pub mod recovery;
 pub mod seal;
 pub mod signed;
 #[cfg(test)]

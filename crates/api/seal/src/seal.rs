@@ -3,7 +3,9 @@
 //! A seal proves itself. Its id is the public recovery key, which signs the first list of holders.
 //! Each later list is signed by a holder of the one before, or by the recovery key.
 
-use std::collections::BTreeMap;
+mod merge;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::ids::is_dns_label;
 use krake_model::{NodeId, Timestamp};
@@ -17,15 +19,20 @@ pub const PATH: &str = "/v1/seals";
 /// The roles that a token can have.
 pub const ROLES: [&str; 3] = ["admin", "edit", "view"];
 /// The most holders. A first start with volumes asks all of them.
-const HOLDERS_MAX: usize = 16;
-/// The most changes of the holders. A seal has all of them, and a sealed value names its key in one
-/// byte.
+pub const HOLDERS_MAX: usize = 16;
+/// The most changes of the holders after a use of the recovery key, because a seal has all of them.
+/// Removals are possible beyond that.
 const STEPS_MAX: usize = 200;
 /// The most tokens.
 const TOKENS_MAX: usize = 200;
+/// The most revoked tokens that have not expired. Beyond that, no token is added.
+const REVOKED_MAX: usize = 2000;
 
 /// The node of each holder, by the name of its site.
 pub type Holders = BTreeMap<String, NodeId>;
+
+/// The end of each revoked token, by its hash.
+pub type Revoked = BTreeMap<String, Timestamp>;
 
 /// One list of holders.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -34,6 +41,30 @@ struct Step {
     /// The signature of the step before. Empty in the first one.
     after: String,
     holders: Holders,
+    /// Set if a merge has made this list: the removals that it has taken from the other side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    merges: Option<BTreeSet<String>>,
+}
+
+/// Whether each node of `some` is among `all`.
+fn is_within(some: &Holders, all: &Holders) -> bool {
+    some.values()
+        .all(|node| all.values().any(|one| one == node))
+}
+
+fn only_removes(before: &Holders, after: &Holders) -> bool {
+    after.len() < before.len() && is_within(after, before)
+}
+
+/// Whether holders have signed as many steps in a row as they may.
+fn is_used_up(steps: &[Signed], id: NodeId) -> bool {
+    steps
+        .iter()
+        .rev()
+        .take_while(|one| one.signer != id)
+        .count()
+        + 1
+        >= STEPS_MAX
 }
 
 /// A token, without its secret.
@@ -54,6 +85,9 @@ struct Terms {
     version: u64,
     /// By their hashes.
     tokens: BTreeMap<String, Token>,
+    /// The tokens that were revoked since the last removal. Version 0.6.0 drops this field.
+    #[serde(default)]
+    revoked: Option<Revoked>,
     /// The keys of the namespace, for each holder and for the recovery key.
     wrapped: BTreeMap<NodeId, String>,
 }
@@ -74,7 +108,18 @@ pub enum Change {
         sites: Vec<String>,
         /// The hash of the token that replaces the caller's.
         hash: String,
-        /// Also if an application of the namespace is there.
+        /// Also if an application of the namespace is there, or its data.
+        force: bool,
+    },
+    /// Let a site that has lost its files hold the seal again, with its volumes.
+    Readmit {
+        /// Its name.
+        site: String,
+        /// Its node. A new one replaces the old one, which counts as a removal.
+        node: NodeId,
+        /// The hash of the token that replaces the caller's after a removal.
+        hash: String,
+        /// Also if the site has no mark of the seal.
         force: bool,
     },
 }
@@ -96,6 +141,8 @@ pub struct Draft<'a> {
     step: Step,
     terms: Terms,
     keys: Keys,
+    /// The tokens that count as revoked if the draft lacks them.
+    granted: BTreeMap<String, Token>,
 }
 
 impl Seal {
@@ -107,9 +154,12 @@ impl Seal {
             *by == id || step.is_some_and(|step| step.holders.values().any(|one| one == by))
         };
         let mut after = "";
-        for one in terms.steps.iter().take(STEPS_MAX) {
+        for (at, one) in terms.steps.iter().enumerate() {
             let step: Step = one.read(Purpose::Step)?;
             let is_valid = may_sign(&one.signer, steps.last())
+                && (one.signer == id
+                    || !is_used_up(&terms.steps[..at], id)
+                    || only_removes(&steps.last()?.holders, &step.holders))
                 && step.after == after
                 && steps.iter().all(|it| it.namespace == step.namespace)
                 && is_dns_label(&step.namespace)
@@ -118,8 +168,7 @@ impl Seal {
             steps.push(is_valid.then_some(step)?);
             after = &one.signature;
         }
-        let is_valid = steps.len() == terms.steps.len() && may_sign(&signed.signer, steps.last());
-        is_valid.then_some(Self {
+        may_sign(&signed.signer, steps.last()).then_some(Self {
             signed,
             terms,
             steps,
@@ -155,6 +204,29 @@ impl Seal {
     /// Whether a node is a holder.
     pub fn has(&self, node: &NodeId) -> bool {
         self.holders().values().any(|one| one == node)
+    }
+
+    /// Whether this node is or was the holder at a site.
+    pub fn has_had(&self, site: &str, node: &NodeId) -> bool {
+        (self.steps.iter()).any(|step| step.holders.get(site) == Some(node))
+    }
+
+    /// The present node of the site at which this one is or was a holder.
+    pub fn successor(&self, node: &NodeId) -> Option<NodeId> {
+        let mut all = self.holders().iter();
+        Some(*all.find(|(site, _)| self.has_had(site, node))?.1)
+    }
+
+    /// The node that this one has replaced at its site in the last change of holders.
+    pub fn predecessor(&self, node: &NodeId) -> Option<NodeId> {
+        let (site, _) = self.holders().iter().find(|(_, one)| *one == node)?;
+        self.steps.iter().nth_back(1)?.holders.get(site).copied()
+    }
+
+    /// Whether a site was a holder before the last change of holders.
+    pub fn had_before(&self, site: &str) -> bool {
+        let mut earlier = self.steps.iter().rev().skip(1);
+        earlier.any(|step| step.holders.contains_key(site))
     }
 
     /// The number of lists of holders that it has had.
@@ -197,20 +269,13 @@ impl Seal {
         Keys::unwrap(self.terms.wrapped.get(&own.id())?, own, &self.id())
     }
 
-    /// Whether it replaces `known`. A removed holder can continue an earlier list of holders, so a
-    /// seal that lacks a known one counts only if a present holder has brought it itself.
-    pub fn follows(&self, known: &Self, brought_by: Option<&NodeId>) -> bool {
-        let rank = |seal: &Self| {
-            (
-                seal.step(),
-                seal.terms.version,
-                seal.signed.signature.clone(),
-            )
-        };
-        (self.id(), self.namespace()) == (known.id(), known.namespace())
-            && rank(self) > rank(known)
-            && (self.terms.steps.starts_with(&known.terms.steps)
-                || brought_by.is_some_and(|node| known.has(node)))
+    fn rank(&self) -> (usize, u64, &str) {
+        (self.step(), self.terms.version, &self.signed.signature)
+    }
+
+    /// Whether it is a later version of `known`, with all of its lists of holders.
+    pub fn follows(&self, known: &Self) -> bool {
+        self.rank() > known.rank() && self.terms.steps.starts_with(&known.terms.steps)
     }
 
     /// Begins the next version. `None` if the key is neither a holder's nor the recovery key.
@@ -221,6 +286,7 @@ impl Seal {
             id: self.id(),
             step: self.steps.last()?.clone(),
             terms: self.terms.clone(),
+            granted: self.terms.tokens.clone(),
         })
     }
 }
@@ -235,9 +301,11 @@ impl<'a> Draft<'a> {
                 namespace: namespace.to_owned(),
                 after: String::new(),
                 holders: Holders::new(),
+                merges: None,
             },
             terms: Terms::default(),
             keys: Keys::new(key),
+            granted: BTreeMap::new(),
         }
     }
 
@@ -254,16 +322,26 @@ impl<'a> Draft<'a> {
         if !(1..=HOLDERS_MAX).contains(&holders.len()) {
             return Err(format!("a namespace has 1 to {HOLDERS_MAX} holders"));
         }
-        if self.terms.steps.len() >= STEPS_MAX {
+        if self.signer.id() != self.id
+            && is_used_up(&self.terms.steps, self.id)
+            && !only_removes(&self.step.holders, &holders)
+        {
             return Err(format!(
-                "the holders of a namespace can change {STEPS_MAX} times: use another namespace"
+                "the holders of a namespace can change {STEPS_MAX} times: repeat this with --recover, which allows as many again"
             ));
         }
-        let stays = |node: &NodeId| holders.values().any(|one| one == node);
-        if !self.step.holders.values().all(stays) {
+        if !is_within(&self.step.holders, &holders) {
             self.keys.push(key);
-            self.terms.tokens.clear();
+            (self.terms.tokens, self.terms.revoked, self.granted) = Default::default();
         }
+        self.add_step(holders, None)
+    }
+
+    fn add_step(
+        &mut self,
+        holders: Holders,
+        merges: Option<BTreeSet<String>>,
+    ) -> Result<(), String> {
         let wrap = |node: &NodeId| match self.keys.wrap(node, &self.id) {
             Some(wrapped) => Ok((*node, wrapped)),
             None => Err(format!("{node} is not the id of a node")),
@@ -272,7 +350,7 @@ impl<'a> Draft<'a> {
         self.terms.wrapped = wrapped.collect::<Result<_, _>>()?;
         let last = self.terms.steps.last();
         self.step.after = last.map(|last| last.signature.clone()).unwrap_or_default();
-        self.step.holders = holders;
+        (self.step.holders, self.step.merges) = (holders, merges);
         let step = Signed::new(self.signer, Purpose::Step, &self.step);
         self.terms.steps.push(step);
         Ok(())
@@ -286,8 +364,22 @@ impl<'a> Draft<'a> {
         let tokens = &mut self.terms.tokens;
         tokens.retain(|_, token| now < token.expires_at);
         let is_valid = |one: &Token| is_dns_label(&one.name) && ROLES.contains(&&*one.role);
-        if tokens.len() > TOKENS_MAX {
+        let revoked = self.terms.revoked.get_or_insert_default();
+        let gone = self
+            .granted
+            .iter()
+            .filter(|(hash, _)| !tokens.contains_key(*hash));
+        revoked.extend(gone.map(|(hash, token)| (hash.clone(), token.expires_at)));
+        revoked.retain(|_, end| now < *end);
+        // No limit may prevent a revocation, or the use of the recovery key.
+        let adds = self.signer.id() != self.id
+            && tokens.keys().any(|hash| !self.granted.contains_key(hash));
+        if adds && tokens.len() > TOKENS_MAX {
             return Err(format!("a namespace has at most {TOKENS_MAX} tokens"));
+        } else if adds && revoked.len() > REVOKED_MAX {
+            return Err(format!(
+                "a namespace has at most {REVOKED_MAX} revoked tokens: wait until some have expired"
+            ));
         } else if !tokens.values().all(is_valid) {
             let roles = ROLES.join(", ");
             return Err(format!(
@@ -296,7 +388,11 @@ impl<'a> Draft<'a> {
         } else if tokens.values().all(|one| one.role != ROLES[0]) {
             return Err("no token with the role admin would be left: add another first".to_owned());
         }
-        self.terms.version += 1;
+        self.finish()
+    }
+
+    fn finish(mut self) -> Result<Seal, String> {
+        self.terms.version = self.terms.version.saturating_add(1);
         Seal::read(Signed::new(self.signer, Purpose::Seal, &self.terms)).ok_or_else(|| {
             "the names of the namespace and of its sites must be lower-case letters, digits and `-`, and a holder cannot remove itself".to_owned()
         })

@@ -19,6 +19,8 @@ pub enum Purpose {
     Api,
     /// The key and the addresses of a gateway.
     Gateway,
+    /// What a holder notes in its own cluster.
+    Mark,
 }
 
 impl Purpose {
@@ -29,6 +31,7 @@ impl Purpose {
             Self::Whole => "whole",
             Self::Api => "api",
             Self::Gateway => "gateway",
+            Self::Mark => "mark",
         };
         format!("krake sealed {name} 1\0{message}").into_bytes()
     }

@@ -7,9 +7,12 @@ use serde_json::{Value, json};
 
 use crate::custody::{Custody, Question, Standing, Start};
 use crate::keys::Keys;
+use crate::recovery::Mark;
 use crate::seal::{Draft, Holders, Seal, Token};
 use crate::signed::{Purpose, Signed, Signer};
 use crate::token;
+use crate::values::open_hashes;
+use crate::whole::Tagged;
 use crate::whole::Whole;
 
 const NOW: Timestamp = Timestamp::from_millis(1_800_000_000_000);
@@ -76,14 +79,14 @@ fn only_holders_and_the_recovery_key_have_the_keys_and_sign_a_seal() {
         assert_eq!(signed_by(3, Purpose::Seal, &longer).is_some(), is_valid);
     }
     let other = with_holders(Draft::first(&signer(3), "shop", [1; 32]), &[1, 3]).unwrap();
-    assert!(!changed(&other, 3, &[1, 2, 3]).follows(&seal, Some(&signer(1).id())));
+    assert!(!seal.trusts(&changed(&other, 3, &[1, 2, 3]), Some(&signer(1).id())));
 }
 
 #[test]
 fn a_removed_holder_gets_no_new_key_and_cannot_come_back() {
     let first = seal_of(&[1, 2]);
     let removed = changed(&first, 1, &[1]);
-    assert!(removed.follows(&first, None) && !first.follows(&removed, None));
+    assert!(removed.follows(&first) && !first.follows(&removed));
     assert_eq!(Vec::from_iter(removed.tokens().keys()), ["[1]"]);
     assert!(removed.has_lost_a_holder_since(1) && !removed.has_lost_a_holder_since(2));
     let (old, new) = (first.keys(&signer(2)), removed.keys(&signer(1)));
@@ -94,7 +97,7 @@ fn a_removed_holder_gets_no_new_key_and_cannot_come_back() {
     assert_ne!(old.opened(after.unwrap()), secret(MARKER));
 
     let fork = changed(&changed(&first, 2, &[1, 2, 3]), 2, &[1, 2, 3, 4]);
-    assert!(!fork.follows(&removed, None) && !fork.follows(&removed, Some(&signer(2).id())));
+    assert!(!removed.trusts(&fork, None) && !removed.trusts(&fork, Some(&signer(2).id())));
     let mut forged = secret("theirs");
     whole().write(&old, KEY, &mut forged, true).unwrap();
     assert_eq!(whole().believe(&new, KEY, forged, true), None);
@@ -136,6 +139,8 @@ fn a_secret_is_sealed_in_every_place_and_always_alike() {
         {"kind": "Secret", "metadata": {"name": "typos", "password": MARKER, "annotations": {"a": MARKER}},
             "data": {"a": "bWFya2Vy", "b": ""}, "stringdata": {"pin": 1234}},
         {"kind": "List", "items": [secret(MARKER)]},
+            {"apiVersion": "v1", "kind": "secret", "data": {"a": MARKER}},
+            {"apiVersion": "v1", "kind": "Secert", "stringData": {"a": MARKER}},
         {"apiVersion": "krake.dev/v1", "kind": "VirtualMachine", "spec": {"userData": MARKER}},
         {"apiVersion": "krake.dev/v1", "kind": "HeatStack", "spec": {"parameters": {"a": [MARKER]}, "template": MARKER}},
     ]}, "overrides": [{"patch": {"kind": "Secret", "stringData": {"password": MARKER, "gone": null}}}]}});
@@ -427,4 +432,76 @@ fn a_retired_standby_is_not_promoted() {
     assert!(own.commit("t", (&spec, "site"), NOW).is_err());
     own.admit(&all, &keeper(1)).unwrap();
     assert_eq!(own.taken, None);
+}
+
+#[test]
+fn hashes_that_stay_readable_are_found() {
+    let notes = json!({"checksum/secret": "a".repeat(64), "example.org/secret-hash": "x",
+        "rollme": "b".repeat(40), "prometheus.io/port": "80"});
+    let object = json!({"kind": "List", "items": [
+        {"kind": "Deployment", "spec": {"template": {"metadata": {"annotations": notes}}}},
+        {"kind": "Secret", "metadata": {"name": "db-7hk29fmt4c", "annotations": {"hash": "x"}}},
+        {"kind": "Secret", "metadata": {"name": "db-postgresql"}},
+    ]});
+    let expected = [
+        "the annotation example.org/secret-hash",
+        "the annotation rollme",
+        "the name of the Secret db-7hk29fmt4c",
+    ];
+    assert_eq!(Vec::from_iter(open_hashes(&object)), expected);
+}
+
+#[test]
+fn an_accepted_version_replaces_the_newest_one_also_after_a_new_key() {
+    let (first, mut whole) = (seal_of(&[1, 2]), whole());
+    let [old, new] = [&first, &changed(&first, 1, &[1])].map(|seal| seal.keys(&signer(1)).unwrap());
+    let (mut restored, mut newest) = (secret("a"), secret("b"));
+    whole.write(&old, KEY, &mut restored, true).unwrap();
+    whole.write(&new, KEY, &mut newest, true).unwrap();
+    let tagged = Tagged::read(&new, KEY, restored.clone()).unwrap();
+    assert!(tagged.has_old_key);
+    whole.accept(&new, KEY, tagged, true).unwrap();
+    assert_eq!(whole.believe(&new, KEY, restored, false), Some(secret("a")));
+    assert_eq!(whole.believe(&new, KEY, newest, false), None);
+}
+
+#[test]
+fn only_a_holder_or_the_recovery_key_brings_a_seal_back() {
+    let first = seal_of(&[1, 2, 3]);
+    let seal = changed(&first, 1, &[1, 2]);
+    let text = |by| Mark::write(&signer(by), &seal, [].into());
+    assert!(Mark::read(&text(2), "site-1").is_none());
+    let mark = Mark::read(&text(1), "site-1").unwrap();
+    let admits = |seal: &Seal, from| mark.admits("site-1", seal, &signer(from).id());
+    assert!(admits(&seal, 2) && admits(&changed(&seal, 0, &[1]), 9));
+    assert!(!admits(&seal, 9) && !admits(&first, 9) && !admits(&changed(&first, 3, &[1, 3]), 3));
+    let body = json!({"custody": {}, "seal": seal.signed()}).to_string();
+    assert_eq!(
+        serde_json::from_str::<Value>(&text(1)).unwrap()["body"],
+        body
+    );
+}
+
+#[test]
+fn volumes_without_a_mark_are_the_newest_only_if_no_other_holder_has_started() {
+    let own: Custody = serde_json::from_value(json!({"isUnsure": true})).unwrap();
+    let start = |other| {
+        let others = &[("oslo".to_owned(), other)];
+        own.start(&Question {
+            backend: "default",
+            word: None,
+            others,
+            is_certain: true,
+            is_orphaned: true,
+        })
+        .ok()
+    };
+    let standby = Standing {
+        is_keeper: false,
+        ..keeper(1)
+    };
+    assert_eq!(
+        [Some(standby), Some(keeper(2)), None].map(start),
+        [Some(Start::Own), None, None]
+    );
 }

@@ -1,7 +1,10 @@
 //! The values of an object that are sealed. Each text is sealed by itself, so names and structure
 //! stay, and overrides are merged as in the clear.
 
+use std::collections::BTreeSet;
+
 use krake_workload::machines::{API_VERSION, MACHINE, STACK};
+use krake_workload::secrets::means_secret;
 use serde_json::Value;
 
 use crate::keys::Keys;
@@ -96,7 +99,7 @@ fn secrets(object: &mut Value, visit: &mut Visitor<'_>) {
     // A patch need not name its `apiVersion`.
     let is_ours = object["apiVersion"].is_null() || object["apiVersion"] == API_VERSION;
     let (of_spec, is_application): (&[&str], bool) = match object["kind"].as_str() {
-        Some("Secret") => {
+        _ if means_secret(object) => {
             annotations(object, visit);
             for (at, open) in [("", &OF_SECRETS[..]), ("/metadata", &OF_METADATA[..])] {
                 let all = fields(object.pointer_mut(at));
@@ -123,8 +126,49 @@ fn secrets(object: &mut Value, visit: &mut Visitor<'_>) {
 
 /// Whether a manifest has values that a site needs in the clear.
 pub fn has_secrets(manifest: &Value) -> bool {
-    let mut found = manifest["kind"] == "Secret";
+    let mut found = means_secret(manifest);
     secrets(&mut manifest.clone(), &mut |_, _| found = true);
+    found
+}
+
+/// The names, labels and annotations of an object that every member reads, and that look like a
+/// hash. If one follows from a Secret, guesses can be tested against it.
+pub fn open_hashes(object: &Value) -> BTreeSet<String> {
+    /// The hexadecimal digits of MD5.
+    const DIGITS_MIN: usize = 32;
+    let (mut open, mut found) = (object.clone(), BTreeSet::new());
+    secrets(&mut open, &mut |_, value| *value = Value::Null);
+    notes(&mut open, &mut |_, value| *value = Value::Null);
+    let mut left = vec![&open];
+    while let Some(one) = left.pop() {
+        left.extend(one.as_object().into_iter().flat_map(|all| all.values()));
+        left.extend(one.as_array().into_iter().flatten());
+        for (field, word) in [("annotations", "annotation"), ("labels", "label")] {
+            for (key, value) in one["metadata"][field].as_object().into_iter().flatten() {
+                let is_named = ["hash", "checksum"]
+                    .iter()
+                    .any(|it| key.to_lowercase().contains(it));
+                let mut runs = value
+                    .as_str()
+                    .into_iter()
+                    .flat_map(|text| text.split(|c: char| !c.is_ascii_hexdigit()));
+                if !key.starts_with(READ_BY_OWNERS[0])
+                    && runs.any(|run| is_named || run.len() >= DIGITS_MIN)
+                {
+                    found.insert(format!("the {word} {key}"));
+                }
+            }
+        }
+        // Kustomize appends ten characters of this alphabet.
+        let name = one["metadata"]["name"].as_str().unwrap_or_default();
+        let end = name.rsplit_once('-').unwrap_or_default().1;
+        if one["kind"] == "Secret"
+            && end.len() == 10
+            && end.chars().all(|c| "2456789bcdfghkmt".contains(c))
+        {
+            found.insert(format!("the name of the Secret {name}"));
+        }
+    }
     found
 }
 

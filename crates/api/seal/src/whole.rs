@@ -12,7 +12,6 @@ use krake_model::volume::{KEEP_VOLUMES, VolumeSpec};
 use krake_model::{AppKey, AppUid, NodeId};
 use krake_workload::data::Claims;
 use krake_workload::history::History;
-use krake_workload::ignored::leaves_replicas;
 use krake_workload::shipped::{self, ASSIGNED, REFUSED, REVISION};
 use krake_workload::{list, title};
 use serde::{Deserialize, Serialize};
@@ -76,6 +75,9 @@ pub struct Whole {
     revisions: Vec<String>,
     /// The applications and volumes whose data a user has deleted.
     deletions: Vec<String>,
+    /// Its number when a user last accepted a restored catalog.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub accepted: Option<u64>,
 }
 
 /// Hashes JSON. A fraction may change its last digit each time that it is read and written.
@@ -152,9 +154,57 @@ fn written(object: &Value) -> Option<Value> {
     Some(own)
 }
 
-fn tag(keys: &Keys, epoch: u8, key: &str, object: &Value) -> Option<String> {
-    let hash = digest(keys.tagger(epoch)?, [&key.into(), &written(object)?]);
-    Some(format!("{epoch}.{hash}"))
+fn hash(keys: &Keys, epoch: usize, key: &str, written: &Value) -> Option<String> {
+    Some(digest(keys.tagger(epoch)?, [&key.into(), written]))
+}
+
+fn tag(keys: &Keys, key: &str, object: &Value) -> Option<String> {
+    let hash = hash(keys, keys.epoch(), key, &written(object)?)?;
+    Some(format!("{}.{hash}", keys.epoch() as u8))
+}
+
+/// A stored object whose tag is valid, so a holder has accepted it at some time.
+#[derive(Clone, Debug)]
+pub struct Tagged {
+    /// The object without its tag, and with the replicas that its user has written.
+    pub object: Value,
+    /// That tag.
+    pub tag: String,
+    /// Whether a removed holder knows the key of the tag, and could have made it.
+    pub has_old_key: bool,
+}
+
+impl Tagged {
+    /// Verifies the tag of the object that is stored under `key`.
+    pub fn read(keys: &Keys, key: &str, mut object: Value) -> Option<Self> {
+        let stamp = take(&mut object, "/metadata", FIELD)?;
+        let tag = stamp["tag"].as_str()?;
+        let (named, claimed) = tag.split_once('.')?;
+        if let Some(shown) = object.pointer_mut("/spec/replicas") {
+            shown.clone_from(&stamp["replicas"]);
+        }
+        let epoch_of = |object: &Value| {
+            let written = written(object)?;
+            keys.epochs(named.parse().ok()?).find(|epoch| {
+                // The comparison of hashes takes constant time.
+                hash(keys, *epoch, key, &written).is_some_and(|own| {
+                    blake3::hash(own.as_bytes()) == blake3::hash(claimed.as_bytes())
+                })
+            })
+        };
+        // An owner adds this annotation when it deletes an application whose Jobs have ended.
+        let epoch = epoch_of(&object).or_else(|| {
+            let mut before =
+                (is_application(&object) && is_deleted(&object)).then(|| object.clone())?;
+            take(&mut before, "/metadata/annotations", KEEP_VOLUMES);
+            epoch_of(&before)
+        })?;
+        Some(Self {
+            object,
+            tag: tag.to_owned(),
+            has_old_key: !keys.is_newest(epoch),
+        })
+    }
 }
 
 /// The digest of what `kubectl rollout undo` takes from a ReplicaSet or a ControllerRevision.
@@ -199,6 +249,12 @@ pub fn has_tag(object: &Value) -> bool {
     object["metadata"].get(FIELD).is_some()
 }
 
+/// The replicas that a user has written, if the tag of this stored object is valid.
+pub fn signed_replicas(object: &Value) -> Option<u64> {
+    object["spec"].get("replicas")?;
+    object["metadata"][FIELD]["replicas"].as_u64()
+}
+
 /// Removes the tag of an object.
 pub fn untag(object: &mut Value) {
     take(object, "/metadata", FIELD);
@@ -217,6 +273,7 @@ impl Whole {
             objects: BTreeMap::new(),
             revisions: Vec::new(),
             deletions: Vec::new(),
+            accepted: None,
         }
     }
 
@@ -230,7 +287,7 @@ impl Whole {
     ) -> Option<()> {
         let before = self.objects.get(key).cloned();
         let mut listed = Listed {
-            tag: tag(keys, keys.epoch(), key, object)?,
+            tag: tag(keys, key, object)?,
             is_needed: is_sent && object["spec"]["ttlSecondsAfterFinished"].is_null(),
             scales: None,
             templates: before.map(|before| before.templates).unwrap_or_default(),
@@ -260,6 +317,29 @@ impl Whole {
         object["metadata"][FIELD] = stamp;
         self.objects.insert(key.to_owned(), listed);
         Some(())
+    }
+
+    /// Lists a stored object again, in place of what users have written or deleted since.
+    pub fn accept(
+        &mut self,
+        keys: &Keys,
+        key: &str,
+        mut stored: Tagged,
+        is_sent: bool,
+    ) -> Option<()> {
+        self.write(keys, key, &mut stored.object, is_sent)?;
+        self.objects.get_mut(key)?.tag = stored.tag;
+        if is_application(&stored.object) && !is_deleted(&stored.object) {
+            let confirmation = of_application(self.uid?);
+            self.deletions.retain(|one| *one != confirmation);
+        }
+        Some(())
+    }
+
+    /// The key of the autoscaler of an object.
+    pub fn scaler_of(&self, object: &Value) -> Option<&String> {
+        let (own, mut all) = (Some(title(object)), self.objects.iter());
+        Some(all.find(|(_, one)| one.scales == own)?.0)
     }
 
     fn take_application(&mut self, object: &Value) -> Option<()> {
@@ -297,28 +377,19 @@ impl Whole {
         &self,
         keys: &Keys,
         key: &str,
-        mut object: Value,
+        object: Value,
         may_be_older: bool,
     ) -> Option<Value> {
-        let stamp = take(&mut object, "/metadata", FIELD)?;
-        let claimed = stamp["tag"].as_str()?;
-        let epoch = claimed.split_once('.')?.0.parse().ok()?;
-        let is_listed = self.objects.get(key).is_some_and(|one| one.tag == claimed);
-        let is_allowed = is_listed || (may_be_older && epoch == keys.epoch());
-        let signed = &stamp["replicas"];
-        let shown = object.pointer_mut("/spec/replicas");
-        let shown = shown.map(|shown| std::mem::replace(shown, signed.clone()));
-        let is_valid = |object: &Value| {
-            let own = tag(keys, epoch, key, object).unwrap_or_default();
-            // The comparison of hashes takes constant time.
-            blake3::hash(own.as_bytes()) == blake3::hash(claimed.as_bytes())
-        };
-        // An owner adds this annotation when it deletes an application whose Jobs have ended.
-        let was_valid = || {
-            let mut before = object.clone();
-            take(&mut before, "/metadata/annotations", KEEP_VOLUMES);
-            is_application(&object) && is_deleted(&object) && is_valid(&before)
-        };
+        let shown = object["spec"]["replicas"]
+            .as_u64()
+            .filter(|shown| *shown > 0);
+        let Tagged {
+            mut object,
+            tag,
+            has_old_key,
+        } = Tagged::read(keys, key, object)?;
+        let is_listed = self.objects.get(key).is_some_and(|one| one.tag == tag);
+        let is_allowed = is_listed || (may_be_older && !has_old_key);
         // A member can bring a deleted application back. If it ran, the word for its deletion
         // would cost it its later data.
         let is_revived = || {
@@ -327,14 +398,14 @@ impl Whole {
                 .is_some_and(|uid| self.deletes(&of_application(uid)));
             !may_be_older && has_word && is_application(&object) && !is_deleted(&object)
         };
-        if !is_allowed || is_revived() || !(is_valid(&object) || was_valid()) {
+        if !is_allowed || is_revived() {
             return None;
         }
-        let (own, mut all) = (Some(title(&object)), self.objects.values());
-        if let Some(shown) = shown.filter(|shown| shown.as_u64() > Some(0) && *signed != 0)
-            && (leaves_replicas(&object) || all.any(|one| one.scales == own))
+        if let Some(shown) = shown
+            && object["spec"]["replicas"] != 0
+            && self.scaler_of(&object).is_some()
         {
-            object["spec"]["replicas"] = shown;
+            object["spec"]["replicas"] = shown.into();
         }
         Some(object)
     }

@@ -36,6 +36,8 @@ pub struct Call {
     pub is_prefixed: bool,
     /// Whether the name may well mean something else, as `https://example.shop` does.
     pub is_doubtful: bool,
+    /// The key and the Secret that have the name. Messages show this instead of the name.
+    pub secret: Option<String>,
 }
 
 impl Call {
@@ -50,6 +52,7 @@ impl Call {
             pod: pod.filter(|pod| has_ordinal(pod)).map(str::to_owned),
             is_prefixed: unprefixed.is_some(),
             is_doubtful,
+            secret: None,
         })
     }
 }
@@ -62,26 +65,36 @@ fn has_ordinal(label: &str) -> bool {
 /// The calls in the settings of manifests of `namespace`, and in Services of the type ExternalName.
 pub fn calls(manifests: &[Value], namespace: &str) -> BTreeSet<Call> {
     let mut calls = BTreeSet::new();
-    settings(manifests, |key, text| {
-        find(key, text, namespace, &mut calls)
-    });
+    for manifest in manifests {
+        settings(std::slice::from_ref(manifest), |key, text| {
+            let secret = (manifest["kind"] == "Secret")
+                .then(|| format!("key {key:.253} of {:.300}", crate::title(manifest)));
+            find(key, text, namespace, secret.as_ref(), &mut calls);
+        });
+    }
     for service in manifests.iter().filter(|one| one["kind"] == "Service") {
         let name = service["spec"]["externalName"].as_str().unwrap_or_default();
-        find("host", name, namespace, &mut calls);
+        find("host", name, namespace, None, &mut calls);
     }
     calls
 }
 
 /// Adds the calls in `text`, which is the value of `key`. Files and settings have dots in their
 /// names, too. So a name without `.svc` needs a port, a URL around it, or a word such as `host`.
-fn find(key: &str, text: &str, namespace: &str, calls: &mut BTreeSet<Call>) {
+fn find(
+    key: &str,
+    text: &str,
+    namespace: &str,
+    secret: Option<&String>,
+    calls: &mut BTreeSet<Call>,
+) {
     let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
     let (mut before, mut at) = (key, 0);
     for piece in text.split_inclusive(|c| !is_part(c)) {
         let word = piece.trim_end_matches(|c| !is_part(c));
         let (ahead, behind) = (&text[..at], &text[at + word.len()..]);
         at += piece.len();
-        if word.contains('.') && calls.len() < NAMED_MAX {
+        if word.contains('.') && calls.len() < NAMED_MAX && !is_credential(ahead, behind) {
             let mut labels: Vec<&str> = word.trim_end_matches('.').split('.').collect();
             if ahead.ends_with(['$', '%', '}', ')']) {
                 // A variable is a part of the first label.
@@ -89,13 +102,25 @@ fn find(key: &str, text: &str, namespace: &str, calls: &mut BTreeSet<Call>) {
             }
             let is_host = is_host(&announcement(before), ahead, behind);
             let is_public = ahead.ends_with("https://") || ahead.ends_with("mailto:");
-            calls.extend(read(&labels, namespace, is_host, is_public));
+            let found = read(&labels, namespace, is_host, is_public).into_iter();
+            calls.extend(found.map(|call| Call {
+                secret: secret.cloned(),
+                ..call
+            }));
         }
         // An option does not part a program from its host.
         if !word.is_empty() && (!word.starts_with('-') || word == "-h" || word.starts_with("--")) {
             before = word;
         }
     }
+}
+
+/// Whether the word between `ahead` and `behind` is the user of a URL.
+fn is_credential(ahead: &str, behind: &str) -> bool {
+    const PASSWORD_MAX: usize = 256;
+    let mut rest = behind.chars().take(PASSWORD_MAX);
+    ahead.ends_with("://")
+        && rest.find(|c| c.is_whitespace() || "@/,;?\"".contains(*c)) == Some('@')
 }
 
 /// Whether the word between `ahead` and `behind` is used as a host. It follows the word `before`.
@@ -169,7 +194,7 @@ mod tests {
             ("X", "https://example.shop", "shop/example?"),
         ] {
             let mut calls = BTreeSet::new();
-            find(key, text, "front", &mut calls);
+            find(key, text, "front", None, &mut calls);
             assert_eq!(shown(calls), expected, "{text}");
         }
         let alias = json!({"kind": "Service", "spec": {"externalName": "db.shop.svc"}});
@@ -189,7 +214,7 @@ mod tests {
             ("X", "https://index.eu1.svc.example.io"),
         ] {
             let mut calls = BTreeSet::new();
-            find(key, text, "front", &mut calls);
+            find(key, text, "front", None, &mut calls);
             assert_eq!(shown(calls), "", "{text}");
         }
     }

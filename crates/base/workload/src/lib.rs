@@ -21,6 +21,7 @@ pub mod pods;
 pub mod possible;
 pub mod requests;
 pub mod reserved;
+pub mod restricted;
 pub mod scalers;
 pub mod secrets;
 pub mod services;

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 const PREFIX: &str = "krake.dev/";
 /// The keys, without their prefix.
-const RESERVED: [&str; 31] = [
+const RESERVED: [&str; 32] = [
     "app",
     "app-uid",
     "arrived",
@@ -28,6 +28,7 @@ const RESERVED: [&str; 31] = [
     "received",
     "refused",
     "reused",
+    "seal",
     "selector",
     "site",
     "source",
@@ -37,6 +38,9 @@ const RESERVED: [&str; 31] = [
     "unchecked",
     "waiting",
 ];
+
+/// The beginning of the names of the NetworkPolicies and ConfigMaps that holders create.
+pub const OF_SEALS: &str = "krake-seal-";
 
 /// Whether only Krake may write a label or an annotation.
 pub fn is_reserved(key: &str) -> bool {

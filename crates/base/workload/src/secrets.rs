@@ -36,6 +36,18 @@ const QUOTED_BYTES_MIN: usize = 4;
 /// The most bytes that are kept of a message about a Secret. It is searched once for each value.
 const MESSAGE_BYTES_MAX: usize = 8 * 1024;
 
+/// Whether a manifest is a Secret, also with a typo in its kind.
+pub fn means_secret(manifest: &Value) -> bool {
+    let kind = manifest["kind"].as_str().unwrap_or_default();
+    let is_core = !manifest["apiVersion"]
+        .as_str()
+        .is_some_and(|it| it.contains('/'));
+    let is_alike = ["secret", "secrets"]
+        .iter()
+        .any(|it| kind.eq_ignore_ascii_case(it));
+    kind == "Secret" || is_core && (is_alike || manifest["stringData"].is_object())
+}
+
 fn is_secret(manifest: &Value) -> bool {
     let is_set = |field: &&str| !manifest["spec"][field].is_null();
     // A patch need not name its `apiVersion`.
@@ -43,7 +55,7 @@ fn is_secret(manifest: &Value) -> bool {
         && [MACHINE, STACK]
             .iter()
             .any(|kind| manifest["kind"] == *kind);
-    manifest["kind"] == "Secret"
+    means_secret(manifest)
         || ((is_machine(manifest) || is_patch) && OF_MACHINES.iter().any(is_set))
         || list(manifest, "items").iter().any(is_secret)
 }
@@ -114,7 +126,7 @@ fn hide_in(manifest: &mut Value) {
             *value = HIDDEN.into();
         }
     }
-    if manifest["kind"] != "Secret" {
+    if !means_secret(manifest) {
         return;
     }
     for (field, value) in manifest.as_object_mut().into_iter().flatten() {

@@ -185,8 +185,8 @@ pub enum Command {
     /// Make a namespace trust only the sites that you name, or show its holders and tokens
     ///
     /// Only these holders read its Secrets and run its applications, and only its own tokens change
-    /// it. It must be empty, and stays sealed. The first call prints the recovery key. A later one
-    /// with --to adds and removes holders.
+    /// it. It must be empty, and stays sealed. The first call makes the recovery key. A later one
+    /// with --to adds and removes holders, and readmits those that have lost their files.
     Seal(super::seal::SealArgs),
     /// Show who wrote what, opened a shell, or was refused
     Audit(AuditArgs),

@@ -363,6 +363,8 @@ impl From<ClientError> for Report {
                 };
                 let why = if tried.iter().any(is_closed) {
                     "only root and the user that runs the node may use its socket: run `sudo krakectl …`, or use a token: --server http://127.0.0.1:7443 --token-file FILE"
+                } else if tried.iter().any(|one| one.reason.contains("invalid peer certificate")) {
+                    "the node runs, but this context does not trust its certificate. A node that has lost its disk has a new CA: log in again with `krakectl login`, and write a new kubeconfig"
                 } else {
                     "is a node running here? `systemctl status krake-node`; or start a playground: `krake-testnet up`"
                 };

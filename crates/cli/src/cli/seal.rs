@@ -1,18 +1,22 @@
 //! `seal`: seals a namespace, and shows or changes its holders and tokens.
 
-use std::path::PathBuf;
+mod holders;
+mod restored;
+
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueHint};
 use http::Method;
-use krake_access::identity::Entrance;
 use krake_access::token::hash;
 use krake_model::{NodeId, Timestamp};
 use krake_seal::seal::{Change, Draft, Holders, ROLES, Seal, Token};
 use krake_seal::signed::Signer;
 use krake_seal::token;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::args::{Global, duration};
@@ -21,7 +25,7 @@ use super::login::{entrance, untrusted};
 use super::output::{Table, Ui};
 use super::pins::{Door, path_of, seal_at, signer};
 use super::report::{Failure, Outcome, Report};
-use super::session::{Consent, Session};
+use super::session::Session;
 use crate::client::{Client, ClientError, Request};
 
 /// How long the first token is valid.
@@ -45,8 +49,19 @@ pub struct SealArgs {
     /// With --to: use the recovery key in this file, because the holders or all tokens are lost
     #[arg(long, value_name = "FILE", requires = "to", value_hint = ValueHint::FilePath)]
     recover: Option<PathBuf>,
-    /// With --to: also remove a holder at which an application runs
-    #[arg(long, requires = "to")]
+    /// With --to: write the recovery key to this new file before anything is sealed, instead of
+    /// printing it
+    #[arg(long, value_name = "FILE", requires = "to", conflicts_with = "recover", value_hint = ValueHint::FilePath)]
+    recovery_file: Option<PathBuf>,
+    /// After a restore of the catalog: list the objects that go back, and accept them
+    #[arg(long, group = "change")]
+    accept: bool,
+    /// With --accept: only list them
+    #[arg(long, requires = "accept", conflicts_with_all = ["to", "token", "revoke"])]
+    dry_run: bool,
+    /// With --to: also remove a holder that has applications or data, or readmit one without a mark.
+    /// With --accept: also accept objects from before the removal of a holder
+    #[arg(long, requires = "change")]
     force: bool,
     /// Print a new token for the user with this name
     #[arg(long, value_name = "NAME", group = "change", requires = "role")]
@@ -66,9 +81,14 @@ fn holder(text: &str) -> Result<(String, Option<NodeId>), String> {
     let Some((site, id)) = text.split_once('=') else {
         return Ok((text.trim().to_owned(), None));
     };
-    let id = id.trim().parse();
+    // `krake-node id` prints the site too.
+    let id = id
+        .strip_prefix(&format!("{site}="))
+        .unwrap_or(id)
+        .trim()
+        .parse();
     let id = id.map_err(
-        |_| "this is no whole node id: the site's operator gets it with `krake-node id`",
+        |_| "this is no whole node id: give the line that `krake-node id` prints at the site, which is SITE=NODE_ID",
     )?;
     Ok((site.trim().to_owned(), Some(id)))
 }
@@ -97,51 +117,35 @@ fn listed(holders: &Holders) -> String {
     Vec::from_iter(holders.keys().cloned()).join(", ")
 }
 
-/// The holders that `--to` names. An id counts if the user has given it, pinned it or confirmed it.
-async fn wanted(session: &Session, arguments: &SealArgs, entrance: &Entrance) -> Outcome<Holders> {
-    let (mut all, mut unconfirmed) = (Holders::new(), String::new());
-    for (site, given) in &arguments.to {
-        let pinned = session
-            .sealed
-            .as_ref()
-            .and_then(|own| own.holders.get(site));
-        let member = entrance.nodes.iter().find(|(name, _)| name == site);
-        let node = match (given.or(pinned.copied()), member.map(signer)) {
-            (Some(node), claimed) if pinned == Some(&node) || claimed == Some(Some(node)) => node,
-            (_, None) => {
-                let sites = Vec::from_iter(entrance.nodes.iter().map(|(name, _)| name.as_str()));
-                let text = format!(
-                    "the federation has no site {site:?}: it has {}",
-                    sites.join(", ")
-                );
-                return Err(Report::new(Exit::NotFound, "unknown-site", text).into());
-            }
-            (_, Some(None)) => {
-                let text = format!("{site} has not signed its address: upgrade its krake-node");
-                return Err(Report::new(Exit::Conflict, "level", text).into());
-            }
-            (Some(node), Some(Some(claimed))) => {
-                let text = format!("the federation has the node {claimed} for {site}, not {node}");
-                return Err(untrusted(text).help("ask the site's operator").into());
-            }
-            (None, Some(Some(claimed))) => {
-                unconfirmed += &format!("  {site}={claimed}\n");
-                claimed
-            }
+/// A request to the path of a seal, followed by `rest`.
+fn post(namespace: &str, rest: &str, body: &impl Serialize) -> Request {
+    Request::write(
+        Method::POST,
+        path_of(namespace) + rest,
+        "application/json",
+        json!(body).to_string(),
+    )
+}
+
+/// Writes a recovery key durably. A file that exists may have the only copy of another one.
+fn write_key(path: &Path, seed: &[u8; 32]) -> Outcome {
+    let write = || {
+        let mut file = std::fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path)?;
+        writeln!(file, "{}", token::recovery_text(seed))?;
+        file.sync_all()
+    };
+    write().map_err(|error| {
+        let help = match error.kind() {
+            std::io::ErrorKind::AlreadyExists => "choose another name. If an interrupted run has sealed the namespace with this key, give the file to --recover",
+            _ => "choose a file that you can create",
         };
-        all.insert(site.clone(), node);
-    }
-    if !unconfirmed.is_empty() {
-        if session.consent != Consent::Open {
-            let help = "write SITE=NODE_ID: each operator gets its id with `krake-node id`";
-            return Err(usage("--to lacks the id of a node").help(help).into());
-        }
-        let effect = format!(
-            "The catalog has these ids, and any member can write it:\n{unconfirmed}Each must be the one that its operator has told you"
-        );
-        session.confirm(&effect).await?;
-    }
-    Ok(all)
+        let text = format!("nothing was sealed, because {} cannot be created: {error}", path.display());
+        Report::new(Exit::Invalid, "seal", text).help(help).into()
+    })
 }
 
 #[derive(Deserialize)]
@@ -180,85 +184,14 @@ fn may_be_done(sent: &Result<(), ClientError>) -> bool {
     refusal.is_none_or(|refusal| refusal.code >= 500)
 }
 
-/// Adds the wanted holders whose names are free, one by one. Each has to answer.
-async fn add(ui: Ui, door: &Door<'_>, mut seal: Seal, wanted: &Holders) -> Outcome<Seal> {
-    let client = door.client(seal.holders().values())?;
-    for (site, node) in wanted {
-        if !seal.holders().contains_key(site) {
-            change(
-                ui,
-                &client,
-                door.namespace,
-                Change::Add(site.clone(), *node),
-            )
-            .await?;
-            seal = seal_at(&client, door.namespace).await?;
-            door.remember(&seal, false)?;
-        }
-    }
-    Ok(seal)
-}
-
-/// Makes the wanted sites the holders. A holder that goes is not asked, and sees no new token.
-async fn set_holders(
-    (session, mut door): (&Session, Door<'_>),
-    seal: Seal,
-    wanted: &Holders,
-    force: bool,
-) -> Outcome<Seal> {
-    let (ui, namespace) = (session.ui, door.namespace);
-    let seal = add(ui, &door, seal, wanted).await?;
-    let is_wanted = |(site, node): &(String, NodeId)| wanted.get(site) == Some(node);
-    let (staying, going): (Holders, Holders) =
-        seal.holders().clone().into_iter().partition(is_wanted);
-    if going.is_empty() {
-        return Ok(seal);
-    }
-    let Some(first) = staying.values().next() else {
-        return Err(usage("one holder must stay: add another site first, or use --recover").into());
-    };
-    let effect = format!(
-        "Removing {} revokes all tokens of {namespace}, and replaces yours",
-        listed(&going)
-    );
-    session.confirm(&effect).await?;
-    let (client, new) = (
-        door.client(staying.values())?,
-        token::new(namespace, first, rand::random()),
-    );
-    let removal = Change::Remove {
-        sites: going.keys().cloned().collect(),
-        hash: hash(&new),
-        force,
-    };
-    let sent = change(ui, &client, namespace, removal).await;
-    if sent.is_err() && may_be_done(&sent) {
-        ui.out(&format!(
-            "If your token is refused from now on, log in with this one: {new}"
-        ))?;
-    }
-    sent?;
-    client.set_token(new.clone());
-    door.token = new;
-    let seal = seal_at(&client, namespace).await.inspect_err(|_| {
-        let _ = ui.out(&format!("Log in with your new token: {}", door.token));
-    })?;
-    door.remember(&seal, false)?;
-    ui.note(&format!(
-        "{} has seen all Secrets: change them. Give the other users new tokens.",
-        listed(&going)
-    ));
-    add(ui, &door, seal, wanted).await
-}
-
 /// The next version of a seal that is lost, with the holders that it keeps.
 async fn recovered<'a>(
     session: &Session,
+    seal: &Seal,
     recovery: &'a Signer,
     wanted: &Holders,
 ) -> Outcome<(Draft<'a>, Holders)> {
     let namespace = &session.namespace;
-    let seal = seal_at(&session.client, namespace).await?;
     let draft = seal.draft(recovery).filter(|_| seal.id() == recovery.id());
     let draft =
         draft.ok_or_else(|| untrusted(format!("this is not the recovery key of {namespace}")))?;
@@ -273,7 +206,7 @@ async fn recovered<'a>(
     );
     session.confirm(&effect).await?;
     let mut kept = wanted.clone();
-    kept.retain(|site, node| seal.holders().get(site) == Some(node));
+    kept.retain(|site, _| seal.holders().contains_key(site));
     Ok((draft, kept))
 }
 
@@ -283,6 +216,7 @@ async fn found(
     session: &Session,
     arguments: &SealArgs,
     door: &mut Door<'_>,
+    lost: Option<&Seal>,
     wanted: &Holders,
 ) -> Outcome<Seal> {
     let (ui, namespace, seed) = (session.ui, door.namespace, rand::random());
@@ -296,12 +230,12 @@ async fn found(
             token::recovery_key(&bytes).ok_or_else(|| unusable(&why))?
         }
     };
-    let (mut draft, mut holders) = match &arguments.recover {
+    let (mut draft, mut holders) = match lost {
         None => (
             Draft::first(&recovery, namespace, rand::random()),
             Holders::new(),
         ),
-        Some(_) => recovered(session, &recovery, wanted).await?,
+        Some(lost) => recovered(session, lost, &recovery, wanted).await?,
     };
     if holders.is_empty() {
         holders.extend(wanted.clone().pop_first());
@@ -321,12 +255,27 @@ async fn found(
         valid_for("admin", ROLES[0], FIRST_TOKEN_TIME),
     )]
     .into();
-    let body = json!(draft.sign(now()).map_err(invalid)?.signed()).to_string();
-    let request = Request::write(Method::POST, path_of(namespace), "application/json", body);
+    let query = if arguments.force { "?force=true" } else { "" };
+    let request = post(
+        namespace,
+        query,
+        draft.sign(now()).map_err(invalid)?.signed(),
+    );
+    let file = arguments.recovery_file.as_deref();
+    file.map_or(Ok(()), |file| write_key(file, &seed))?;
     let sent = send(ui, &session.client, request).await;
-    if arguments.recover.is_none() && may_be_done(&sent) {
-        ui.note("This recovery key opens the namespace when its holders or its tokens are lost. It is shown once:");
-        ui.out(&token::recovery_text(&seed))?;
+    let purpose = "opens the namespace when its holders or its tokens are lost";
+    match (file, lost.is_none() && may_be_done(&sent)) {
+        (Some(file), true) => ui.note(&format!(
+            "The recovery key in {} {purpose}. Keep it offline.",
+            file.display()
+        )),
+        (Some(file), false) => drop(std::fs::remove_file(file)),
+        (None, true) => {
+            ui.note(&format!("This recovery key {purpose}. It is shown once:"));
+            ui.out(&token::recovery_text(&seed))?;
+        }
+        (None, false) => ui.note("This run prints no recovery key."),
     }
     match sent {
         Err(error) if error.is_not_found() => {
@@ -404,7 +353,9 @@ pub async fn run(global: &Global, ui: Ui, arguments: &SealArgs) -> Outcome {
         ..global.clone()
     };
     let session = &Session::open(global, ui, arguments.recover.is_none()).await?;
-    if arguments.to.is_empty() {
+    if arguments.accept {
+        return restored::accept(session, arguments).await;
+    } else if arguments.to.is_empty() {
         return change_tokens(
             session,
             arguments,
@@ -417,8 +368,13 @@ pub async fn run(global: &Global, ui: Ui, arguments: &SealArgs) -> Outcome {
             usage("--recover needs a login at the federation: choose it with --context").into(),
         );
     }
+    if session.sealed.is_some() {
+        ui.note(&format!(
+            "{namespace} is sealed already, so this run prints and writes no recovery key: the one of the first run stays valid."
+        ));
+    }
     let entrance = entrance(&session.client).await?;
-    let wanted = wanted(session, arguments, &entrance).await?;
+    let wanted = holders::wanted(session, arguments, &entrance).await?;
     let known = std::iter::once(session.client.current_address()).chain(session.client.addresses());
     let mut door = Door {
         global,
@@ -427,11 +383,28 @@ pub async fn run(global: &Global, ui: Ui, arguments: &SealArgs) -> Outcome {
         known: known.map(str::to_owned).collect(),
         entrance,
     };
-    let seal = match session.sealed {
-        Some(_) => seal_at(&session.client, namespace).await?,
-        None => found(session, arguments, &mut door, &wanted).await?,
+    let present = match session.sealed.is_some() || arguments.recover.is_some() {
+        true => Some(seal_at(&session.client, namespace).await?),
+        false => None,
     };
-    let seal = set_holders((session, door), seal, &wanted, arguments.force).await?;
+    let mut lost = holders::check(session, arguments, present.as_ref(), &wanted).await?;
+    let seal = match present {
+        Some(seal) if session.sealed.is_some() => seal,
+        present => {
+            let seal = found(session, arguments, &mut door, present.as_ref(), &wanted).await?;
+            lost.retain(|_, node| !seal.has(node));
+            seal
+        }
+    };
+    let steps = holders::Steps {
+        session,
+        door,
+        seal,
+        wanted: &wanted,
+        lost,
+        force: arguments.force,
+    };
+    let seal = steps.run().await?;
     ui.note(&format!(
         "{namespace} is sealed to {}",
         listed(seal.holders())

@@ -295,6 +295,11 @@ async fn revoke(session: &Session, name: &str, ids: &[String]) -> Outcome {
     } else {
         ids.join(", ")
     };
+    if ids.is_empty() {
+        session.ui.note(&format!(
+            "tokens of sealed namespaces stay valid: their admins run `krakectl seal NAMESPACE --revoke {name}`"
+        ));
+    }
     session.ui.out(&format!("revoked {which} of {name}"))
 }
 

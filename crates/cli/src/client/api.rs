@@ -401,7 +401,7 @@ impl Client {
         let path = resource.object(namespace, text("/metadata/name").unwrap_or_default());
         let before = match self.get(&path).await {
             Ok(before) => Some(before),
-            Err(error) if error.is_not_found() => None,
+            Err(error) if error.is_not_found() || error.is_unverified() => None,
             Err(error) => return Err(error),
         };
         let force = if options.force { "&force=true" } else { "" };

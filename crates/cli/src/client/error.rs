@@ -121,6 +121,12 @@ impl ClientError {
         self.refusal().is_some_and(|refusal| refusal.code == 404)
     }
 
+    /// Whether a holder of a sealed namespace answered that it cannot verify the object.
+    pub fn is_unverified(&self) -> bool {
+        self.refusal()
+            .is_some_and(|refusal| refusal.reason == krake_seal::recovery::UNVERIFIED)
+    }
+
     /// Whether a node answered that the user lacks a right.
     pub fn is_forbidden(&self) -> bool {
         self.refusal().is_some_and(|refusal| refusal.code == 403)

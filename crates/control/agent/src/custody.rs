@@ -113,7 +113,7 @@ impl Starting<'_> {
             (Ok(Start::Empty), _) => Reuse::Nothing,
             (Err(why), _) => return Err(why.clone()),
         };
-        let is_own = start == Ok(Start::Own) && reuse != Reuse::Nothing;
+        let is_own = start == Ok(Start::Own) && reuse != Reuse::Nothing && !self.own.is_unsure;
         let after = highest(others).max(confirmed.map_or(0, |_| signed.floor));
         let grant = Grant {
             spec,

@@ -435,6 +435,14 @@ impl Move<'_> {
     /// the application goes back to where it ran, unless it cannot run there any more. Then another
     /// site is chosen.
     fn recreate(&mut self, new: &AssignedCopy, back: &Target) {
+        if transfers::handing_over(self.app, self.memory).is_some() {
+            // The new copy has not been tried yet, so its time has not begun.
+            let now = self.world.steady();
+            self.memory
+                .copies
+                .start_of(new, self.next.generation, now)
+                .at = now;
+        }
         match self.arrival(new, None) {
             Arrival::Up(_) => self.next.back = None,
             Arrival::Starting => {}

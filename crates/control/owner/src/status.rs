@@ -597,6 +597,11 @@ fn phase(inputs: Inputs<'_>, copies: &[Shown<'_>], world: &dyn World) -> (AppPha
     }
     let current = status_of(copies, parts.current);
     let previous = status_of(copies, parts.previous);
+    if let Some(why) = transfers::shown::stalled(app, memory)
+        && current.is_some_and(|copy| copy.state == CopyState::Pending)
+    {
+        return (AppPhase::Progressing, why);
+    }
     if let Some(transfer) = app.assigned().and_then(transfers::moving) {
         let doing = transfers::shown::doing(transfer);
         match current.map(|copy| copy.state) {

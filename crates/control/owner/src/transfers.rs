@@ -96,6 +96,24 @@ pub(crate) fn moving(assign: &Assigned) -> Option<&Transfer> {
     assign.transfers.iter().find(|one| one.motive.is_some())
 }
 
+/// The committed move whose volumes the new site has not taken yet. In a sealed namespace, it needs
+/// the old site's node for that.
+pub(crate) fn handing_over<'a>(app: &'a StoredApp, memory: &Memory) -> Option<&'a Transfer> {
+    let (assign, active) = (app.assigned()?, app.active()?);
+    let copied = assign
+        .carry_over
+        .copied
+        .as_ref()
+        .filter(|one| one.to == active.target)?;
+    assign.transfers.iter().find(|one| {
+        let waits = match memory.transfers.current(app, one, &one.to) {
+            Some(report) => !report.is_done && report.problem.iter().all(|it| !it.is_permanent),
+            None => app.status.transfer.is_some() && memory.copies.current(app, &one.to).is_none(),
+        };
+        waits && (one.stage, &one.from, &one.to) == (Stage::Committed, &copied.from, &copied.to)
+    })
+}
+
 /// Whether the application is down for a transfer. Only that transfer starts it again.
 pub(crate) fn has_stopped(assign: &Assigned) -> bool {
     moving(assign).is_some_and(|transfer| transfer.stage != Stage::Precopy)

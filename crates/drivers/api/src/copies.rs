@@ -42,6 +42,10 @@ pub struct Workload {
     pub holds_jobs: bool,
     /// Whether its CronJobs are suspended, because a move waits for the Jobs that run.
     pub holds_runs: bool,
+    /// Whether its namespace is sealed, so that no other namespace may reach its machines.
+    pub is_sealed: bool,
+    /// Its uses of restricted fields that every site admits, because they predate the restriction.
+    pub earlier_uses: Vec<String>,
 }
 
 /// The state of an application at a backend.

@@ -195,6 +195,27 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
         Vec::new()
     }
 
+    /// The marks of this site's sealed namespaces, by namespace.
+    ///
+    /// # Errors
+    /// When the backend does not answer.
+    async fn seal_marks(&self) -> Result<BTreeMap<String, String>, BackendError> {
+        Ok(BTreeMap::new())
+    }
+
+    /// Stores such a mark beside the namespace's objects. Returns `false` if there is no such place.
+    ///
+    /// # Errors
+    /// When the backend does not answer, or refuses.
+    async fn mark_seal(&self, _namespace: &str, _mark: &str) -> Result<bool, BackendError> {
+        Ok(false)
+    }
+
+    /// Why the NetworkPolicy of a sealed namespace admits the pods of other namespaces here.
+    async fn isolation_gap(&self) -> Option<String> {
+        None
+    }
+
     /// How it adopts and releases namespaces, if it has any.
     fn adoption(&self) -> Option<&dyn Adoption> {
         None

@@ -236,6 +236,7 @@ impl Inner {
     async fn try_to_take(&self, workload: &Workload, manifest: &Value) -> Result<(), BackendError> {
         let (object, namespace) = (reference(manifest)?, &workload.app.namespace);
         self.admit_kind(&object, true)?;
+        self.admit_uses(workload, manifest)?;
         let (api, what) = (self.api_for(&object, namespace).await?, object.to_string());
         let next = (self.prepare(workload, manifest, &api, namespace, true)).await?;
         let before = json!(call(&what, api.get_opt(&object.name)).await?);

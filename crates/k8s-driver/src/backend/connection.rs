@@ -95,6 +95,7 @@ impl Inner {
             cache: Arc::new(Cache::new(noticed)),
             known: parking_lot::Mutex::default(),
             withheld: parking_lot::Mutex::default(),
+            tolerated: parking_lot::Mutex::default(),
             namespaces: parking_lot::Mutex::default(),
             places: parking_lot::Mutex::default(),
             empty_since: parking_lot::Mutex::default(),

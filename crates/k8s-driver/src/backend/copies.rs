@@ -116,6 +116,7 @@ impl Copies for KubernetesBackend {
             inner.require_disks(workload).await?;
             inner.apply(workload).await
         };
+        inner.note_tolerated(workload);
         if !Arc::ptr_eq(inner, &self.inner()) {
             return Err(BackendError::new(
                 Code::Busy,
@@ -362,6 +363,7 @@ impl KubernetesBackend {
                 (Err(error), _) => return Err(error),
             };
             let admitted = inner.admit_kind(&object, namespaced);
+            let admitted = admitted.and_then(|()| inner.admit_uses(workload, manifest));
             admitted.map_err(|error| plain::blamed(Some(manifest), error))?;
             let checked = inner.check_custom_kind(manifest, &mut usable).await;
             checked.map_err(|error| plain::blamed(Some(manifest), error))?;

@@ -88,6 +88,8 @@ mod tests {
             is_copied: false,
             holds_jobs: false,
             holds_runs: false,
+            is_sealed: false,
+            earlier_uses: Vec::new(),
         }
     }
 

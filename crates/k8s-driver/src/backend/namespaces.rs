@@ -12,6 +12,7 @@ use tracing::{debug, info, warn};
 use super::adoption::adopted;
 use super::places::MANAGED_BY;
 use super::projects::{created_for, is_of_template};
+use super::seals::SEAL_LABEL;
 use super::{Inner, MANAGER};
 use crate::cluster::{call, call_unless};
 use crate::ledger::{LEDGER_LABEL, NAMESPACE_LABEL, POD_SECURITY_LABEL, UID_LABEL};
@@ -181,7 +182,7 @@ impl Inner {
                 found => found?,
             };
             let api = self.api(&resource, namespace.metadata.name.as_deref());
-            let params = ListParams::default().labels(&format!("!{UID_LABEL}"));
+            let params = ListParams::default().labels(&format!("!{UID_LABEL},!{SEAL_LABEL}"));
             let list = call(
                 "looking at what is in a namespace",
                 api.list_metadata(&params),

@@ -44,6 +44,7 @@ impl Inner {
                 _ => error,
             })?;
         self.admit_kind(&object, namespaced)?;
+        self.admit_uses(workload, manifest)?;
         let api = self.api(&resource, namespaced.then_some(namespace));
         let what = object.to_string();
         let ended = (object.clone(), digest(manifest));

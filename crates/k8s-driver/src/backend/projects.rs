@@ -55,7 +55,7 @@ pub(super) fn is_of_template(namespace: &DynamicObject, kind: &str, object: &Obj
 }
 
 impl Inner {
-    fn project_api(&self, kind: &str) -> Option<Api<DynamicObject>> {
+    pub(super) fn project_api(&self, kind: &str) -> Option<Api<DynamicObject>> {
         let (resource, _) = self.cluster.known(VERSION, kind)?;
         Some(self.api(&resource, None))
     }

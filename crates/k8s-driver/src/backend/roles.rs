@@ -20,7 +20,7 @@ use crate::ledger::{Ledger, ObjectRef};
 use crate::rights::{Refusals, is_about_rights, role_of};
 
 /// The most applications that the findings of a backend name.
-const NAMED_MAX: usize = 50;
+pub(super) const NAMED_MAX: usize = 50;
 
 /// The refused objects of the version of each application that was applied last.
 pub(super) type Withheld = BTreeMap<AppUid, Refusals>;

@@ -75,7 +75,7 @@ pub(crate) fn rendered<'a>(
             );
             return Err(refused(Code::Unsupported, &why));
         };
-        for object in objects(&machine, workload.uid, image, user_data) {
+        for object in objects(&machine, workload, image, user_data) {
             let own = ObjectRef::of(&object);
             if plain
                 .components
@@ -103,7 +103,7 @@ const fn protocol(port: &Port) -> &'static str {
     if port.is_udp { "UDP" } else { "TCP" }
 }
 
-fn objects(machine: &Machine, uid: AppUid, image: &str, user_data: &str) -> Vec<Value> {
+fn objects(machine: &Machine, workload: &Workload, image: &str, user_data: &str) -> Vec<Value> {
     let name = &machine.name;
     let user_data = if user_data.is_empty() {
         NO_USER_DATA
@@ -113,7 +113,7 @@ fn objects(machine: &Machine, uid: AppUid, image: &str, user_data: &str) -> Vec<
     let mut objects = vec![
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": format!("{name}-user-data")},
             "stringData": {"userdata": user_data}}),
-        firewall(machine),
+        firewall(machine, workload.is_sealed),
     ];
     objects.extend((!machine.ports.is_empty()).then(|| service(machine)));
     if machine.keeps_disk {
@@ -123,17 +123,20 @@ fn objects(machine: &Machine, uid: AppUid, image: &str, user_data: &str) -> Vec<
     }
     for instance in machine.instances() {
         objects.extend(machine.keeps_disk.then(|| disk(machine, &instance)));
-        objects.push(virtual_machine(machine, &instance, uid, image));
+        objects.push(virtual_machine(machine, &instance, workload.uid, image));
     }
     objects
 }
 
-fn firewall(machine: &Machine) -> Value {
+fn firewall(machine: &Machine, is_sealed: bool) -> Value {
     let port = |port: &Port| json!({"port": port.port, "protocol": protocol(port)});
     let mut spec = json!({"podSelector": {"matchLabels": {MACHINE_LABEL: machine.name}}, "policyTypes": ["Ingress"]});
     // A rule without ports would open all of them.
     if !machine.ports.is_empty() {
         spec["ingress"] = json!([{"ports": Vec::from_iter(machine.ports.iter().map(port))}]);
+        if is_sealed {
+            spec["ingress"][0]["from"] = crate::sealed_peers();
+        }
     }
     json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": {"name": format!("{}-ports", machine.name)}, "spec": spec})
@@ -211,6 +214,14 @@ mod tests {
         Ok(rendered(&workload("app", components), &images)?
             .into_owned()
             .components)
+    }
+
+    #[test]
+    fn a_sealed_machine_opens_its_ports_to_no_other_namespace() {
+        let db = Machine::read(&machine("db", 2, true)).unwrap();
+        let rule =
+            json!({"ports": [{"port": 5432, "protocol": "TCP"}], "from": crate::sealed_peers()});
+        assert_eq!(firewall(&db, true)["spec"]["ingress"], json!([rule]));
     }
 
     #[test]

@@ -71,6 +71,8 @@ pub(crate) fn order(components: Vec<Value>) -> TransferOrder {
             is_copied: false,
             holds_jobs: false,
             holds_runs: false,
+            is_sealed: false,
+            earlier_uses: Vec::new(),
         },
         secret: [0; 32],
         doors: [].into(),

@@ -23,12 +23,25 @@ struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
+    /// Where the name is, if only Secrets have it. Viewers read statuses, but no Secrets.
+    fn secret(&self) -> Option<&String> {
+        self.names.iter().map(|name| name.secret.as_ref()).min()?
+    }
+
+    /// The subject of a message, and the names of the Service and the namespace in it.
+    fn shown(&self) -> (&str, &str, &str) {
+        match self.secret() {
+            Some(secret) => (secret, "SERVICE", "NAMESPACE"),
+            None => ("it", self.service, self.namespace),
+        }
+    }
+
     /// What to tell the namespace `caller` if it has no offer. `None` if the name may mean anything.
     fn advice(&self, caller: &str) -> Option<String> {
-        let (service, namespace) = (self.service, self.namespace);
+        let (subject, service, namespace) = self.shown();
         self.names.iter().any(|name| !name.is_doubtful).then(|| {
             format!(
-                "it names {service}.{namespace}, but no such Service is offered to this namespace: if Service {service} of namespace {namespace} is meant, add {caller} to its annotation {OFFER_TO}, as in {OFFER_TO}: \"{caller}\". If a controller creates that Service, offer and call one of your own for its pods"
+                "{subject} names {service}.{namespace}, but no such Service is offered to this namespace: if Service {service} of namespace {namespace} is meant, add {caller} to its annotation {OFFER_TO}, as in {OFFER_TO}: \"{caller}\". If a controller creates that Service, offer and call one of your own for its pods"
             )
         })
     }
@@ -130,8 +143,8 @@ impl Directory {
         from: &str,
         there: Option<&str>,
     ) -> Option<String> {
-        let (service, namespace) = (wanted.service, wanted.namespace);
-        let is_real = (self.real_names.get(from)).is_some_and(|real| real.has(namespace));
+        let (_, service, namespace) = wanted.shown();
+        let is_real = (self.real_names.get(from)).is_some_and(|real| real.has(wanted.namespace));
         if !wanted.resolves(is_real) {
             return Some(match is_real {
                 true => {
@@ -145,10 +158,16 @@ impl Directory {
         if there == Some(from) {
             return None;
         }
-        let pods = Vec::from_iter(wanted.names.iter().filter_map(|name| name.pod.as_deref()));
+        let pods = Vec::from_iter(
+            wanted
+                .names
+                .iter()
+                .copied()
+                .filter(|name| name.pod.is_some()),
+        );
         let gap = self.gap(callee.offer(), &pods, from, there);
         gap.or_else(|| self.outdated(from, there)).or_else(|| {
-            if !self.hosts(namespace, from) {
+            if !self.hosts(wanted.namespace, from) {
                 return Some(format!("{from} does not admit namespace {namespace}"));
             }
             let kept = kept_at(&callee.namesakes, callee.apps, from);
@@ -159,9 +178,9 @@ impl Directory {
     /// The problem of a call from the backend `from` to the copy that is the easiest to reach.
     fn problem(&self, wanted: &Wanted<'_>, callee: &Callee<'_>, from: &str) -> Option<String> {
         let why = self.why_not(wanted, callee, from, self.called(callee.offer(), from))?;
+        let (subject, service, namespace) = wanted.shown();
         Some(format!(
-            "it names Service {} of namespace {}, which cannot be reached from {from}: {why}",
-            wanted.service, wanted.namespace
+            "{subject} names Service {service} of namespace {namespace}, which cannot be reached from {from}: {why}"
         ))
     }
 
@@ -184,10 +203,20 @@ impl Directory {
                     problems.push(problem);
                     continue;
                 }
-                reached.push(format!("{}.{}", wanted.service, wanted.namespace));
+                let hidden = wanted
+                    .secret()
+                    .map(|secret| format!("the Service in {secret}"));
+                reached.push(
+                    hidden
+                        .clone()
+                        .unwrap_or_else(|| format!("{}.{}", wanted.service, wanted.namespace)),
+                );
                 let works = |from: &str| self.problem(&wanted, &callee, from).is_none();
                 if let Some(allowed) = self.backends_where(callee.offer(), at, works) {
-                    reach.tie_to(format!("namespace {}", wanted.namespace), allowed);
+                    reach.tie_to(
+                        hidden.unwrap_or_else(|| format!("namespace {}", wanted.namespace)),
+                        allowed,
+                    );
                 }
             }
         }

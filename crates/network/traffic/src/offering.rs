@@ -27,8 +27,8 @@ pub struct Offering {
     pub(crate) named: BTreeSet<String>,
     /// Those of their own Services that they name.
     pub(crate) named_own: BTreeSet<String>,
-    /// The pods of their namespace that they name, each after its Service.
-    pub(crate) named_pods: BTreeSet<(String, String)>,
+    /// The pods of their namespace that they name.
+    pub(crate) named_pods: BTreeSet<Call>,
     /// What they name in other namespaces.
     pub(crate) calls: BTreeSet<Call>,
     /// The Services that their Ingresses lead to.
@@ -73,12 +73,12 @@ impl Offering {
         let (own, calls): (BTreeSet<Call>, _) =
             (calls(manifests, namespace).into_iter()).partition(|call| call.namespace == namespace);
         named.extend(own.iter().map(|call| call.service.clone()));
-        let pod = |call: Call| Some((call.service, call.pod?));
+
         let is_own = |host: &String| services.iter().any(|own| own.name == *host);
         let (named_own, named) = named.into_iter().partition(is_own);
         Self {
             named_own,
-            named_pods: own.into_iter().filter_map(pod).collect(),
+            named_pods: own.into_iter().filter(|call| call.pod.is_some()).collect(),
             calls,
             services,
             policies: services::policies(manifests),

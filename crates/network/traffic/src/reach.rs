@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use krake_model::AppKey;
 use krake_model::condition::ConditionType::{Exposed, Https, NeighboursReachable, ServicesOffered};
 use krake_model::condition::{ConditionType, Reason};
+use krake_workload::calls::Call;
 use krake_workload::offers::PODS_MAX;
 
 use crate::directory::{App, Apps, Directory};
@@ -329,7 +330,7 @@ impl Directory {
             "an Ingress leads only to Services at its own site".to_owned()
         } else {
             let named = caller.offered.named_pods.iter();
-            let pods = named.filter(|(of, _)| of == service).map(|(_, pod)| &**pod);
+            let pods = named.filter(|call| call.service == *service);
             self.gap(offer, &Vec::from_iter(pods), from, there)?
         };
         Some(format!(
@@ -342,14 +343,15 @@ impl Directory {
     pub(crate) fn gap(
         &self,
         offer: &Offer<'_>,
-        pods: &[&str],
+        pods: &[&Call],
         from: &str,
         there: Option<&str>,
     ) -> Option<String> {
         let (service, names) = (offer.service, &offer.service.pod_names);
         // A pod that cannot exist has no name at its own site either.
-        let lacks_name = |pod: &&&str| {
-            !names.offered.contains(**pod) && (names.has_more || service.direct_ports.is_none())
+        let lacks_name = |call: &&&Call| {
+            call.pod.iter().any(|pod| !names.offered.contains(pod))
+                && (names.has_more || service.direct_ports.is_none())
         };
         let cut_off = there.filter(|at| self.working(at).is_none());
         match (&offer.withheld, self.working(from), cut_off) {
@@ -361,9 +363,13 @@ impl Directory {
             (None, Some(_), Some(there)) => Some(format!("{there} has no gateway")),
             (None, Some(_), None) if pods.is_empty() => None,
             (None, Some(_), None) => match pods.iter().find(lacks_name) {
-                Some(pod) => Some(format!(
-                    "pod {pod} has no name at other sites, because only the first {PODS_MAX} pods of a headless Service have one"
-                )),
+                Some(Call { pod, secret, .. }) => {
+                    let hidden = secret.as_ref().map(|secret| format!("the pod in {secret}"));
+                    let pod = hidden.or_else(|| Some(format!("pod {}", pod.as_ref()?)))?;
+                    Some(format!(
+                        "{pod} has no name at other sites, because only the first {PODS_MAX} pods of a headless Service have one"
+                    ))
+                }
                 None => self.outdated(from, there),
             },
         }

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use krake_model::{AppKey, AppUid};
+use krake_seal::custody::Custody;
+use krake_seal::recovery::{Mark, accept_command};
 use krake_seal::seal::{Holders, Seal};
 use krake_seal::signed::{Signed, Signer};
 use krake_spec::ResolvedPolicy;
@@ -23,7 +25,7 @@ use tokio::sync::watch;
 use crate::catalog::Catalog;
 use crate::records;
 
-pub use self::holding::{Found, Holding, View};
+pub use self::holding::{Found, Holding, View, title_of};
 pub use self::upkeep::start;
 pub use self::verified::{Refusal, Verified};
 
@@ -51,6 +53,8 @@ pub struct Seals {
     pub labels: Labels,
     directory: PathBuf,
     held: RwLock<BTreeMap<String, Arc<Holding>>>,
+    /// The marks in each backend, of the namespaces that this node did not hold when it read them.
+    marks: RwLock<BTreeMap<String, Vec<Mark>>>,
     /// Held while a namespace is added.
     pub adding: tokio::sync::Mutex<()>,
 }
@@ -75,6 +79,7 @@ impl Seals {
             labels,
             directory,
             held: RwLock::new(held),
+            marks: RwLock::default(),
             adding: tokio::sync::Mutex::default(),
         })
     }
@@ -109,23 +114,62 @@ impl Seals {
     }
 
     /// Stores the seal of a namespace that this node does not hold yet.
-    pub async fn add(&self, seal: Seal) -> anyhow::Result<Arc<Holding>> {
+    pub async fn add(
+        &self,
+        catalog: &Catalog,
+        seal: Seal,
+        custody: BTreeMap<String, Custody>,
+    ) -> anyhow::Result<Arc<Holding>> {
         anyhow::ensure!(
             self.held.read().len() < HELD_MAX,
             "a site holds at most {HELD_MAX} sealed namespaces"
         );
         let place = self.directory.join(seal.namespace());
-        let holding = Arc::new(Holding::create(&self.own, place, seal).await?);
+        let holding = Arc::new(Holding::create(&self.own, place, seal, custody).await?);
+        // Without a quorum, it learns the indexes when another holder has signed them again.
+        if holding.held().seal.step() > 1 {
+            let _ = holding.gather(catalog).await;
+        }
         (self.held.write()).insert(holding.namespace.clone(), Arc::clone(&holding));
         self.own.changed.send_replace(());
         Ok(holding)
+    }
+
+    /// Notes the marks that a backend has of namespaces that this node does not hold.
+    pub fn note_marks(&self, backend: &str, marks: Vec<Mark>) {
+        let count = marks.len();
+        let before = self.marks.write().insert(backend.to_owned(), marks);
+        if before.unwrap_or_default().len() != count {
+            self.own.changed.send_replace(());
+        }
+    }
+
+    /// The marks of the seals that this node has lost.
+    pub fn lost(&self) -> Vec<Mark> {
+        let marks = self.marks.read();
+        let all = marks.values().flatten();
+        all.filter(|mark| self.get(mark.seal.namespace()).is_none())
+            .cloned()
+            .collect()
+    }
+
+    /// The mark of a namespace, if this node has lost its seal.
+    pub fn mark(&self, namespace: &str) -> Option<Mark> {
+        let marks = self.marks.read();
+        let found = marks
+            .values()
+            .flatten()
+            .find(|mark| mark.seal.namespace() == namespace);
+        found.filter(|_| self.get(namespace).is_none()).cloned()
     }
 
     /// The holders of a namespace, if it is sealed. Other nodes know them only from the catalog.
     pub fn holders(&self, catalog: &Catalog, namespace: &str) -> Option<Holders> {
         match self.get(namespace) {
             Some(holding) => Some(holding.held().seal.holders().clone()),
-            None => Seal::claimed_holders(&recorded(catalog, namespace)?),
+            None => recorded(catalog, namespace)
+                .and_then(|signed| Seal::claimed_holders(&signed))
+                .or_else(|| Some(self.mark(namespace)?.seal.holders().clone())),
         }
     }
 
@@ -143,10 +187,15 @@ impl Seals {
 
     /// What holders have refused lately, each with what to do.
     pub fn findings(&self, site: &str) -> Vec<(String, String)> {
-        let all = self.all().into_iter().flat_map(|one| one.reports());
-        let help = "unless an administrator has deleted something or restored a backup, a member runs a changed program: see docs/trust.md";
-        all.map(|what| (format!("{site} has refused {what}"), help.to_owned()))
-            .collect()
+        let of = |holding: Arc<Holding>| {
+            let help = format!(
+                "after a restore, or a deletion by an administrator, an admin of the namespace runs {}. Otherwise a member runs a changed binary: see docs/trust.md",
+                accept_command(&holding.namespace)
+            );
+            let all = holding.reports().into_iter();
+            all.map(move |what| (format!("{site} has refused {what}"), help.clone()))
+        };
+        self.all().into_iter().flat_map(of).collect()
     }
 }
 

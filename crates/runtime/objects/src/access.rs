@@ -18,6 +18,7 @@ use krake_access::token;
 use krake_kube_api::{ApiError, Rights};
 use krake_login::sessions::{End, Sessions, is_session};
 use krake_login::{Vouched, certificates, oidc};
+use krake_model::plain::is_custom_group;
 use krake_model::{GroupId, Timestamp};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
@@ -361,6 +362,8 @@ impl Caller {
             error.message += &format!(
                 ". The namespace is sealed: this needs one of its own tokens, at one of its holders ({holders})"
             );
+        } else if self.holding.is_some() && is_custom_group(&wanted.group) {
+            error.message += ". A sealed namespace has no custom resources as plain objects: put them among the manifests of an Application";
         } else if self.proof == Proof::Socket {
             error.message.push_str(". This federation limits each socket to its own site: give the token of a user who has this right with --token-file");
         }

@@ -42,6 +42,7 @@ use krake_node_federation::federation::Federation;
 use krake_spec::Defaults;
 use krake_workload::data::Claims;
 use krake_workload::hosts;
+use krake_workload::restricted;
 use serde_json::Value;
 
 use self::schema::Rules;
@@ -270,6 +271,7 @@ impl Checks {
                 if let Some(caller) = Caller::current().filter(|_| self.federation.has_access()) {
                     rbac::sign(write.object, write.old, &caller.principal.name);
                 }
+                restricted::note_earlier(write.old.unwrap_or(&Value::Null), write.object);
                 write.refuse(moves::check(&self.federation, write).err())?;
                 write.refuse(jobs::new_fault(
                     self.catalog(),

@@ -6,6 +6,7 @@ pub mod derived;
 mod follow;
 pub mod history;
 pub mod notes;
+pub mod restored;
 mod room;
 pub mod sealed;
 #[cfg(test)]

@@ -12,8 +12,8 @@ use krake_consensus::{Batch, Change};
 use krake_model::{AppKey, GroupId};
 use krake_node_catalog::controller::{self, ALL, Queue, Reconciler, Requeue};
 use krake_node_catalog::records::{self, APPLICATIONS, ASSIGN, WHOLES};
-use krake_node_catalog::sealed::Holding;
 use krake_node_federation::federation::Federation;
+use krake_seal::seal::Seal;
 use krake_seal::signed::Purpose;
 use krake_traffic::routes::Sealed;
 use krake_traffic::{Directory, Gateway};
@@ -60,8 +60,8 @@ struct Changed {
 
 /// The gateways that the holders of each sealed namespace have signed for it.
 fn trusted(federation: &Federation) -> Sealed {
-    let all = federation.seals.all();
-    if all.is_empty() {
+    let (all, lost) = (federation.seals.all(), federation.seals.lost());
+    if all.is_empty() && lost.is_empty() {
         return Sealed::new();
     }
     let mut gateways = federation.gateways();
@@ -78,15 +78,15 @@ fn trusted(federation: &Federation) -> Sealed {
         }
         is_signed
     });
-    let of = |holding: &Arc<Holding>| {
-        let (held, namespace) = (holding.held(), &holding.namespace);
+    let of = |seal: &Seal| {
         let own = gateways.iter().filter(|(_, (target, one))| {
-            held.seal.has(&target.node) && one.announcement.sealed.contains(namespace)
+            seal.has(&target.node) && one.announcement.sealed.contains(seal.namespace())
         });
         let own = own.map(|(name, (_, one))| (name.clone(), one.announcement.key.clone()));
-        (namespace.clone(), own.collect())
+        (seal.namespace().to_owned(), own.collect())
     };
-    all.iter().map(of).collect()
+    let held = all.iter().map(|holding| of(&holding.held().seal));
+    held.chain(lost.iter().map(|mark| of(&mark.seal))).collect()
 }
 
 /// Reads what has changed. Returns the namespaces whose reach may be another one, or `None` if the

@@ -43,6 +43,7 @@ use self::context::Context;
 use self::copies::Copies;
 use self::gateways::Gateways;
 use self::holder::Holder;
+pub use self::holder::offers::{Intent, Untaken};
 use self::jobs::Jobs;
 use self::leases::Leases;
 use self::movers::Movers;
@@ -85,6 +86,8 @@ pub struct SiteBackend {
     /// The volumes that it keeps, unless they have changed since they were read. Held while they
     /// are changed or published.
     kept: tokio::sync::Mutex<Option<Vec<KeptVolume>>>,
+    /// The marks of sealed namespaces that it has. `None` until they are read.
+    marks: Mutex<Option<BTreeMap<String, String>>>,
 }
 
 impl SiteBackend {
@@ -106,6 +109,7 @@ impl SiteBackend {
             has_settled: Notify::new(),
             keep_volumes_for,
             kept: tokio::sync::Mutex::default(),
+            marks: Mutex::default(),
         }
     }
 
@@ -229,6 +233,7 @@ impl Agent {
         }
         controller::start(catalog, &self.copies);
         controller::start(catalog, &self.storage);
+        controller::start(catalog, &self.holder);
         tasks.spawn("outbox", self.outbox.clone().send_reports());
         tasks.spawn("leases", self.leases.clone().keep_leases());
     }
@@ -246,7 +251,7 @@ impl Agent {
     /// What this site has refused, and what is wrong at its backends, each with what to do.
     pub async fn backend_findings(&self) -> Vec<(String, String)> {
         let site = &self.context.federation.site;
-        let (mut findings, mut rights) = (self.context.federation.seals.findings(site), Vec::new());
+        let (mut findings, mut rights) = (self.holder.findings().await, Vec::new());
         findings.extend(self.context.federation.catalog.tasks.findings(site));
         let backends = self.context.backends.iter();
         for backend in backends.filter(|one| one.inventory.lock().is_ok()) {

@@ -253,6 +253,13 @@ impl Site {
                 "the namespace {namespace} is sealed: this needs one of its own tokens, at a holder"
             )));
         }
+        if self.access.seals.mark(namespace).is_some()
+            || principal.name.starts_with(&users_of(namespace))
+        {
+            return Err(ApiError::forbidden(format!(
+                "the namespace {namespace} is sealed, and this site has lost its seal: see `krakectl doctor`"
+            )));
+        }
         let directory = self.access.directory();
         let wanted =
             shown_names(name, &self.name, backend).map(|name| right.clone().of(namespace, &name));

@@ -88,9 +88,7 @@ pub(in crate::api) async fn stream(
     Extension(admitted): Extension<Arc<Admitted>>,
     request: Request,
 ) -> Result<Response, ProblemJson> {
-    let place = shared
-        .dashboard
-        .stream_of(&admitted.caller.principal.name)?;
+    let place = shared.dashboard.stream_of(admitted.caller.share())?;
     let stopped = shared.dashboard.stop.clone().cancelled_owned();
     let last = request.headers().get("last-event-id");
     let mut ticks = tokio::time::interval(INTERVAL);

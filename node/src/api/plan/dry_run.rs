@@ -59,7 +59,7 @@ fn make_new_revision(object: &mut Value) {
         .pointer_mut("/spec/source/manifests")
         .and_then(Value::as_array_mut);
     for one in manifests.into_iter().flatten() {
-        if one["kind"] == "Secret" || one["items"].is_array() || is_machine(one) {
+        if secrets::means_secret(one) || one["items"].is_array() || is_machine(one) {
             let mark = json!({"metadata": {"annotations": {"plan": uuid::Uuid::new_v4()}}});
             json_patch::merge(one, &mark);
         }

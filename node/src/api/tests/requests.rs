@@ -1,5 +1,8 @@
 //! What one user does, or could once do, does not reach the others.
 
+use krake_seal::seal::{Draft, Token};
+use krake_seal::signed::Signer;
+
 use super::rights::{binding, object};
 use super::*;
 
@@ -80,6 +83,44 @@ async fn a_user_gets_only_a_share_of_the_watches() {
     let refusal = watches.remove(2).into_body().collect().await.unwrap();
     assert!(
         String::from_utf8_lossy(&refusal.to_bytes()).contains("its share of this node's watches")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_tokens_of_a_sealed_namespace_have_one_share() {
+    let node = Node::with_users_and(Limits::new(8, 8, 8, 4)).await;
+    let (federation, now) = (
+        &node.shared.parts.federation,
+        krake_node_catalog::clock::now(),
+    );
+    let (recovery, holder) = (Signer::new(&[9; 32]), federation.seals.own.signer.id());
+    let mut draft = Draft::first(&recovery, "own", [0; 32]);
+    draft
+        .set_holders([("oslo".to_owned(), holder)].into(), [0; 32])
+        .unwrap();
+    let tokens = [1, 2, 3].map(|number| {
+        let text = krake_seal::token::new("own", &holder, [number; 32]);
+        let token = Token {
+            name: format!("user{number}"),
+            role: "admin".to_owned(),
+            expires_at: now.plus_millis(600_000),
+        };
+        draft
+            .tokens()
+            .insert(krake_access::token::hash(&text), token);
+        text
+    });
+    let added = federation
+        .seals
+        .add(&federation.catalog, draft.sign(now).unwrap(), [].into());
+    added.await.unwrap();
+    let mut watches = Vec::new();
+    for token in tokens.into_iter().chain([node.token_of('v')]) {
+        watches.push(node.watch_with(&token).await);
+    }
+    assert_eq!(
+        Vec::from_iter(watches.iter().map(Response::status)),
+        [200, 200, 429, 200]
     );
 }
 

@@ -51,6 +51,8 @@ pub(super) const ROUTES: &[(&str, &str, &str)] = &[
     (seals::PATH, "GET", "veaf"),
     (seals::PATH, "POST", "af"),
     (seals::PATH, "PATCH", "af"),
+    (seals::CHECK, "POST", "af"),
+    (seals::RESTORED, "POST", "af"),
     ("/v1/upgrade/finish", "POST", "f"),
     ("/v1/operators", "POST", "f"),
     (LEAVING, "DELETE", "sf"),

@@ -105,8 +105,15 @@ pub fn of_transfers(app: &Value) -> Vec<Finding> {
             )
             .rated(Severity::Critical)
         });
-    let unmoved =
-        [failed, slow, fencing].map(|one| Some(one?.since(changed(ConditionType::DataMoved))));
+    let handover = transfer_of(app).filter(|one| one.stage == Stage::Committed).and_then(|one| {
+        let finding = Finding::new(
+            format!("{name} is down until its data is handed over at {}", one.message?),
+            format!("{} has all of the data. In a sealed namespace, start the node of {}, or see docs/trust.md#a-move-waits-for-its-handover", one.to, one.from),
+        );
+        Some(finding.rated(Severity::Critical))
+    });
+    let unmoved = [failed, slow, fencing, handover]
+        .map(|one| Some(one?.since(changed(ConditionType::DataMoved))));
     let all = [old].into_iter().chain(unmoved).flatten();
     all.map(|finding| finding.of(&name.to_string())).collect()
 }

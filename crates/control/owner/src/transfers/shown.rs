@@ -27,15 +27,17 @@ pub(crate) fn add(
     let Some(assign) = app.assigned().filter(|_| !app.deleting) else {
         return;
     };
-    status.transfer = moving(assign).map(|transfer| {
-        Box::new(TransferStatus {
-            from: transfer.from.site.clone(),
-            to: transfer.to.site.clone(),
-            stage: transfer.stage,
-            progress: progress(app, memory, transfer),
-            message: awaited(app, memory, world, transfer),
-        })
-    });
+    status.transfer = moving(assign)
+        .or_else(|| super::handing_over(app, memory))
+        .map(|transfer| {
+            Box::new(TransferStatus {
+                from: transfer.from.site.clone(),
+                to: transfer.to.site.clone(),
+                stage: transfer.stage,
+                progress: progress(app, memory, transfer),
+                message: awaited(app, memory, world, transfer),
+            })
+        });
     let standby = standby::newest(app, memory, world).zip(app.policy.data.standby.as_ref());
     status.standby = standby.map(|(transfer, policy)| {
         let (shown, captured_at) = (
@@ -125,8 +127,21 @@ fn awaited(
             let old = memory.copies.current(app, &transfer.from);
             old.and_then(|old| old.message.clone()).or(delay)
         }
+        // An ordinary application does not need its old site any more.
+        Stage::Committed => Some(memory.transfers.problem(app, transfer)?.message),
         _ => delay,
     }
+}
+
+/// Says why the new site of a committed move does not start the application.
+pub(crate) fn stalled(app: &StoredApp, memory: &Memory) -> Option<String> {
+    let problem = memory
+        .transfers
+        .problem(app, super::handing_over(app, memory)?)?;
+    Some(format!(
+        "waits for the handover of its data at {}",
+        problem.message
+    ))
 }
 
 /// What a transfer that changes the application's site is doing.

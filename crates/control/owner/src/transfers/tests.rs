@@ -117,6 +117,44 @@ fn a_move_with_data_ends_without_a_loss_in_the_status() {
 }
 
 #[test]
+fn a_move_that_waits_for_its_handover_says_so_and_does_not_turn_back() {
+    let mut play = database(json!({}));
+    play.ask("site2", "copy");
+    play.reach_last_pass();
+    play.movers(|_| ());
+    let shown = |play: &Play| {
+        play.app
+            .status
+            .transfer
+            .as_ref()
+            .map(|one| (one.stage, one.from.clone()))
+    };
+    for _ in 0..2 {
+        assert_eq!(shown(&play), Some((Stage::Committed, "site1".to_owned())));
+        play.pass(3_600_000);
+        play.movers(|report| {
+            let message = "site1 has not handed the data over".into();
+            (report.is_done, report.problem) = (
+                false,
+                Some(Problem {
+                    message,
+                    is_permanent: false,
+                }),
+            );
+        });
+        assert!(
+            play.says("Ready")
+                .ends_with("site1 has not handed the data over")
+        );
+    }
+    play.movers(|_| ());
+    assert_eq!(
+        (shown(&play), play.stage(), &*play.copies()),
+        (None, None, "site2:active")
+    );
+}
+
+#[test]
 fn a_better_score_moves_no_data_but_a_drain_does_until_it_ends() {
     let mut play = database(json!({"migration": {"data": "copy"}}));
     play.world.sites[0].metrics.insert("carbon".into(), 1500.0);

@@ -166,3 +166,31 @@ fn an_offer_counts_despite_a_policy_and_not_for_a_copy_that_ends() {
     directory.set(&key, Some(app));
     assert!(said(&directory).contains("no such Service is offered"));
 }
+
+#[test]
+fn no_message_quotes_a_secret() {
+    let told = |value: &str, at| {
+        let (mut directory, mut web) = (with_real_names(), spec("web", ""));
+        web["source"]["manifests"][1] =
+            json!({"kind": "Secret", "metadata": {"name": "mq"}, "stringData": {"k": value}});
+        run(&mut directory, "store", &offered_to("front"), at);
+        run(&mut directory, "front/web", &web, "paris");
+        of_caller(&directory)
+    };
+    assert!(told("amqp://anna.meier:pw@mq/", "oslo").findings.is_empty());
+    for (value, at) in [
+        ("blue.horse:77", "oslo"),
+        ("db.shop:80", "oslo"),
+        ("db.shop:80", "rome"),
+        ("db.krake-shop:80", "oslo"),
+    ] {
+        let text = format!("{:?}", told(value, at));
+        assert!(text.contains("key k of Secret/mq"), "{text}");
+        assert!(
+            ["blue", "horse", "db", "shop"]
+                .iter()
+                .all(|word| !text.contains(word)),
+            "{text}"
+        );
+    }
+}

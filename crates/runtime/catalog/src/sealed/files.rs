@@ -1,13 +1,12 @@
 //! The files of a sealed namespace: `seals/NAMESPACE/seal.json`, and `apps/NAME.json` beside it.
 
-use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use krake_model::Timestamp;
 use krake_seal::custody::Custody;
+use krake_seal::seal::Revoked;
 use krake_seal::signed::Signed;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,9 +17,9 @@ const APPS: &str = "apps";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct SealFile {
     pub(super) seal: Signed,
-    /// The hashes of revoked tokens, with their ends. A holder that has not seen a revocation may
-    /// sign the token again.
-    pub(super) revoked: BTreeMap<String, Timestamp>,
+    /// The hashes of revoked tokens, with their ends. A holder of version 0.6.0 drops them from the
+    /// seal, and may sign such a token again.
+    pub(super) revoked: Revoked,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

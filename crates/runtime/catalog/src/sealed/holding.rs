@@ -9,12 +9,13 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use krake_consensus::{Entry, ReadError};
 use krake_kube_api::store::set_revision;
-use krake_model::{AppKey, AppUid, GroupId, NodeId, Revision, Timestamp};
+use krake_model::{AppKey, AppUid, GroupId, NodeId, Revision};
 use krake_seal::custody::Custody;
 use krake_seal::keys::Keys;
-use krake_seal::seal::{Seal, Token};
+use krake_seal::seal::{Revoked, Seal, Token};
 use krake_seal::signed::{Purpose, Signed};
-use krake_seal::whole::Whole;
+use krake_seal::whole::{Whole, signed_replicas};
+use krake_workload::scalers::Scaler;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 use tracing::{info, warn};
@@ -37,7 +38,7 @@ pub struct Held {
     pub seal: Seal,
     /// `None` after this node was removed from the holders.
     pub keys: Option<Keys>,
-    revoked: BTreeMap<String, Timestamp>,
+    revoked: Revoked,
     /// When this process has taken it.
     pub(super) since: Option<Instant>,
 }
@@ -117,15 +118,27 @@ impl View<'_> {
             };
         };
         let object = serde_json::from_slice(&entry.value).ok();
+        let signed = object.as_ref().and_then(signed_replicas);
         let believed = (object.zip(self.held.keys.as_ref()))
             .and_then(|(object, keys)| self.whole.believe(keys, key, object, false));
         match believed {
             Some(mut object) => {
                 set_revision(&mut object, entry.modified.number());
+                if let Some(signed) = signed.filter(|signed| object["spec"]["replicas"] != *signed)
+                {
+                    object["spec"]["replicas"] = self.scaled(&object).unwrap_or(signed).into();
+                }
                 Found::Signed(object)
             }
             None => Found::Unsigned(Some(entry)),
         }
+    }
+
+    /// The replicas that the leader shows for an autoscaler, within its signed limits.
+    fn scaled(&self, object: &Value) -> Option<u64> {
+        let scaler = self.signed(self.whole.scaler_of(object)?)?;
+        let Scaler { least, most, .. } = Scaler::read(&scaler)?;
+        Some(object["spec"]["replicas"].as_u64()?.max(least).min(most))
     }
 
     /// An object, if it is signed.
@@ -158,6 +171,8 @@ pub struct Holding {
     saving: tokio::sync::Mutex<()>,
     /// Held while a user's change of the seal is made.
     pub changing: tokio::sync::Mutex<()>,
+    /// The keys of the unverified objects that have last kept the plain objects from their sites.
+    pub blocking: Mutex<Vec<String>>,
     reports: Mutex<BTreeMap<String, Instant>>,
 }
 
@@ -183,6 +198,7 @@ impl Holding {
             turns: Turns::default(),
             saving: tokio::sync::Mutex::default(),
             changing: tokio::sync::Mutex::default(),
+            blocking: Mutex::default(),
             reports: Mutex::default(),
         }
     }
@@ -204,13 +220,36 @@ impl Holding {
         Ok(holding)
     }
 
-    pub(super) async fn create(own: &Arc<Own>, place: PathBuf, seal: Seal) -> anyhow::Result<Self> {
+    pub(super) async fn create(
+        own: &Arc<Own>,
+        place: PathBuf,
+        seal: Seal,
+        custody: BTreeMap<String, Custody>,
+    ) -> anyhow::Result<Self> {
         let file = SealFile {
             seal: seal.signed().clone(),
             revoked: BTreeMap::new(),
         };
         files::write_seal(&place, &file).await?;
-        Ok(Self::new(own, place, seal, file, Some(Instant::now())))
+        let holding = Self::new(own, place, seal, file, Some(Instant::now()));
+        holding.recover(custody).await?;
+        Ok(holding)
+    }
+
+    /// Takes the custodies of a mark that are newer than those in this node's files.
+    pub async fn recover(&self, marked: BTreeMap<String, Custody>) -> anyhow::Result<()> {
+        for (name, marked) in marked {
+            self.apps.lock().entry(name.clone()).or_default();
+            let take = |own: &mut Custody| {
+                if *own == Custody::default()
+                    || (marked.number, marked.serial) > (own.number, own.serial)
+                {
+                    *own = marked;
+                }
+            };
+            self.save(&name, take).await?;
+        }
+        Ok(())
     }
 
     /// The present seal.
@@ -218,12 +257,16 @@ impl Holding {
         Arc::clone(&self.held.read())
     }
 
-    /// Takes a seal if it follows the present one. Returns whether this node has it now.
-    pub async fn take(&self, seal: Seal, brought_by: Option<&NodeId>) -> anyhow::Result<bool> {
+    /// Merges another version into the present seal. Returns whether this node trusts that version.
+    pub async fn take(&self, other: &Seal, brought_by: Option<&NodeId>) -> anyhow::Result<bool> {
         let _saving = self.saving.lock().await;
         let old = self.held();
-        if !seal.follows(&old.seal, brought_by) {
-            return Ok(seal.signed() == old.seal.signed());
+        if !old.seal.trusts(other, brought_by) {
+            return Ok(false);
+        }
+        let seal = (old.seal).merged(other, &self.own.signer, &old.revoked, now(), rand::random());
+        if seal.signed() == old.seal.signed() {
+            return Ok(true);
         }
         let (tokens, mut revoked) = (old.seal.tokens().iter(), old.revoked.clone());
         let gone = tokens.filter(|(hash, _)| !seal.tokens().contains_key(*hash));
@@ -248,7 +291,7 @@ impl Holding {
         Ok(true)
     }
 
-    /// Takes a newer seal from this node's replica. Returns whether both have the same one.
+    /// Merges the seal in this node's replica. Returns whether both have the same one.
     pub async fn follow(&self, catalog: &Catalog) -> bool {
         let recorded = recorded(catalog, &self.namespace);
         if recorded.as_ref() == Some(self.held().seal.signed()) {
@@ -257,10 +300,10 @@ impl Holding {
         let Some(seal) = recorded.and_then(Seal::read) else {
             return false;
         };
-        self.take(seal, None).await.unwrap_or_else(|error| {
+        if let Err(error) = self.take(&seal, None).await {
             warn!(error = format!("{error:#}"), "a newer seal is not taken");
-            false
-        })
+        }
+        seal.signed() == self.held().seal.signed()
     }
 
     /// Takes the whole in a record if it is not lower than the known one, and `trusts` its signer.
@@ -279,6 +322,9 @@ impl Holding {
             let mut apps = self.apps.lock();
             let app = apps.entry(name.to_owned()).or_default();
             if whole.number >= app.number() {
+                if whole.accepted > Some(app.number()) {
+                    self.reports.lock().clear();
+                }
                 (app.known, app.is_unsaved) = (Some(Known::new(&signed, whole)), true);
             }
         }
@@ -344,7 +390,17 @@ impl Holding {
         (apps.get(name).map(|app| app.custody.clone())).unwrap_or_default()
     }
 
-    /// Changes that. When this returns, the change and the highest whole are on disk.
+    /// The same for all applications that have had data here.
+    pub fn custodies(&self) -> BTreeMap<String, Custody> {
+        let apps = self.apps.lock();
+        let all = apps
+            .iter()
+            .filter(|(_, app)| app.custody != Custody::default());
+        all.map(|(name, app)| (name.clone(), app.custody.clone()))
+            .collect()
+    }
+
+    /// Changes a custody. When this returns, the change and the highest whole are on disk.
     pub async fn save<T>(
         &self,
         name: &str,
@@ -353,6 +409,7 @@ impl Holding {
         let _saving = self.saving.lock().await;
         let mut custody = self.custody(name);
         let result = change(&mut custody);
+        custody.serial += u64::from(custody != self.custody(name));
         let known = match self.apps.lock().get(name) {
             Some(app) if app.is_unsaved || app.custody != custody => app.known.clone(),
             // An application without a whole has no data to speak of.
@@ -393,11 +450,9 @@ impl Holding {
 
     /// Reports that the catalog has an object that the whole does not list, or lacks one.
     pub fn report_object(&self, key: &str) {
-        let plural = records::plain_resource(key).map(|(_, plural)| plural);
-        let plural = plural.or(key.split('/').next()).unwrap_or_default();
-        let name = records::object_names(key).1;
         self.report(format_args!(
-            "{plural}/{name}, which the catalog does not have as its users wrote it. Apply or delete it again"
+            "{}, which the catalog does not have as its users wrote it",
+            title_of(key)
         ));
     }
 
@@ -408,4 +463,11 @@ impl Holding {
             .filter(|(_, at)| at.elapsed() < REPORTED_TIME);
         recent.map(|(what, _)| what.clone()).collect()
     }
+}
+
+/// The object with this key, as `plural/name`.
+pub fn title_of(key: &str) -> String {
+    let plural = records::plain_resource(key).map(|(_, plural)| plural);
+    let plural = plural.or(key.split('/').next()).unwrap_or_default();
+    format!("{plural}/{}", records::object_names(key).1)
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use krake_consensus::{Batch, Change, Expect};
 use krake_model::backoff::Backoff;
 use krake_model::{AppKey, GroupId};
+use krake_seal::seal::Seal;
 use tokio::time::Instant;
 
 use super::{Found, Holding, Seals};
@@ -22,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 impl Holding {
     /// The applications of which this node or its replica knows.
-    fn names(&self, catalog: &Catalog) -> BTreeSet<String> {
+    pub fn names(&self, catalog: &Catalog) -> BTreeSet<String> {
         let mut names = BTreeSet::from_iter(self.apps.lock().keys().cloned());
         for kind in [WHOLES, APPLICATIONS] {
             let prefix = format!("{kind}{}/", self.namespace);
@@ -33,12 +34,13 @@ impl Holding {
         names
     }
 
-    /// Takes the newest wholes, also of the holders that the recovery key has just replaced. Once a
-    /// holder is removed, nothing new counts that it has signed.
+    /// Takes the newest wholes, also of the holders that the recovery key or this node has just
+    /// replaced. Once a holder is removed, nothing new counts that it has signed.
     pub async fn gather(&self, catalog: &Catalog) -> anyhow::Result<()> {
         let groups = catalog.shard_groups();
         catalog.catch_up(&groups).await?;
-        let replaced = self.held().seal.replaced();
+        let mut replaced = self.held().seal.replaced();
+        replaced.extend(self.held().seal.predecessor(&self.own.signer.id()));
         for name in self.names(catalog) {
             let app = AppKey::new(&self.namespace, &name);
             if let (None, Some(entry)) = self.known(catalog, &app) {
@@ -73,26 +75,35 @@ impl Holding {
     async fn check_seal(&self, catalog: &Catalog) -> anyhow::Result<()> {
         // A change is on this node's disk before the catalog has it.
         let _changing = self.changing.lock().await;
+        let held = self.held();
+        if held
+            .seal
+            .tokens()
+            .keys()
+            .any(|hash| held.token(hash).is_none())
+        {
+            // Version 0.6.0 has noted this revocation only in this node's file.
+            self.take(&held.seal, None).await?;
+        }
         if self.follow(catalog).await || self.held().keys.is_none() {
             return Ok(());
         }
         (catalog.catch_up(&[GroupId::META])).await?;
-        if !self.follow(catalog).await && !self.is_just_changed(catalog) {
+        if !self.follow(catalog).await && !self.is_only_behind(catalog) {
             self.report("the catalog's record of the seal, which is missing or differs");
         }
         self.publish(catalog).await
     }
 
-    /// Whether the catalog has an earlier version of this seal, as it does for a moment after each
-    /// change. A seal has none before its first holder has taken it.
-    fn is_just_changed(&self, catalog: &Catalog) -> bool {
+    /// Whether the catalog has a version of this seal that lacks a change, as it does for a moment
+    /// after each one, and after a partition. A seal has none before its first holder has taken it.
+    fn is_only_behind(&self, catalog: &Catalog) -> bool {
         let held = self.held();
-        let recorded = super::recorded(catalog, &self.namespace);
-        let is_earlier = |signed| {
-            krake_seal::seal::Seal::read(signed).is_some_and(|seal| held.seal.follows(&seal, None))
-        };
-        held.since.is_some_and(|since| since.elapsed() < PATIENCE)
-            && recorded.is_none_or(is_earlier)
+        match super::recorded(catalog, &self.namespace) {
+            Some(signed) => Seal::read(signed)
+                .is_some_and(|seal| held.seal.follows(&seal) || held.seal.trusts(&seal, None)),
+            None => held.since.is_some_and(|since| since.elapsed() < PATIENCE),
+        }
     }
 
     /// Whether the catalog has the known whole, and a present holder has signed it.

@@ -8,6 +8,7 @@ use krake_access::rbac::{Policy, Wanted};
 use krake_access::{roles, token};
 use krake_kube_api::ApiError;
 use krake_node_catalog::sealed::Holding;
+use krake_seal::recovery::readmit_command;
 
 use super::{Access, Caller, Proof, unauthorized};
 
@@ -37,7 +38,18 @@ impl Access {
     ) -> Result<Caller, ApiError> {
         let holding = self.seals.get(namespace);
         let Some(holding) = holding.filter(|holding| holding.held().keys.is_some()) else {
-            let holders = self.seals.sites(&self.catalog, namespace).join(", ");
+            let holders = self
+                .seals
+                .holders(&self.catalog, namespace)
+                .unwrap_or_default();
+            let (own, mut all) = (self.seals.own.signer.id(), holders.iter());
+            if let Some((site, _)) = all.find(|(_, node)| **node == own) {
+                return Err(ApiError::unavailable(format!(
+                    "{site} has lost the seal of {namespace}: an admin of the namespace runs {}",
+                    readmit_command(namespace, holders.clone(), site, own)
+                )));
+            }
+            let holders = itertools::join(holders.keys(), ", ");
             return Err(unauthorized(format!(
                 "this site is no holder of the sealed namespace {namespace:?}, and has now seen its token: revoke that. The holders are [{holders}]"
             )));
@@ -65,6 +77,14 @@ impl Caller {
     /// The sealed namespace whose user it is.
     pub const fn holding(&self) -> Option<&Arc<Holding>> {
         self.holding.as_ref()
+    }
+
+    /// The name under which its requests count against a node's limits. The tokens of a sealed
+    /// namespace have one together, because its admin can make any number of them.
+    pub fn share(&self) -> &str {
+        let name = &self.principal.name;
+        let sealed = self.holding.as_ref().and_then(|_| name.rsplit_once(':'));
+        sealed.map_or(name, |(namespace, _)| namespace)
     }
 
     /// The holders of the seal that keeps a principal of the federation from a right.

@@ -1,15 +1,26 @@
-//! Refuses what would not work in a sealed namespace.
+//! Refuses what would not work in a sealed namespace, and warns of what it does not protect.
 
 use krake_kube_api::Cause;
+use krake_model::plain::app_of;
+use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::manifests_of;
+use krake_node_catalog::records::object_names;
+use krake_node_catalog::sealed::Found;
+use krake_plain::is_composed;
 use krake_plain::is_deleted;
-use krake_workload::machines;
+use krake_seal::values::open_hashes;
 use krake_workload::offers::{self, OFFER_TO};
 use krake_workload::possible::Content;
+use krake_workload::reserved::OF_SEALS;
+use krake_workload::{machines, title};
 use serde_json::Value;
 
 use super::{Class, Write};
 use crate::access::Caller;
+use crate::store::restored::why_unverified;
+
+/// The most hashes that one write is warned of.
+const NAMED_MAX: usize = 5;
 
 /// The fault in a write by a user of a sealed namespace.
 pub(super) fn fault(write: &Write<'_>) -> Option<Cause> {
@@ -30,6 +41,21 @@ pub(super) fn fault(write: &Write<'_>) -> Option<Cause> {
         );
         return Some(Cause::new("metadata.annotations", why));
     }
+    let is_taken = |one: &Value| {
+        let mut before = manifests_of(write.before()).iter().chain([write.before()]);
+        one["metadata"]["name"]
+            .as_str()
+            .is_some_and(|name| name.starts_with(OF_SEALS))
+            && before.all(|old| title(old) != title(one))
+    };
+    let mut own = content.objects(|kind| matches!(kind, "ConfigMap" | "NetworkPolicy"));
+    if let Some(one) = own.find(|one| is_taken(&one.object)) {
+        let why = format!(
+            "holders use the names that begin with {OF_SEALS}: rename {}",
+            title(&one.object)
+        );
+        return Some(Cause::new("metadata.name", why));
+    }
     let (held, pin) = (holding.held(), &object["spec"]["placement"]["pin"]);
     let holders = held.seal.holders();
     if let Some(site) = pin["site"].as_str().filter(|_| is_application)
@@ -44,4 +70,32 @@ pub(super) fn fault(write: &Write<'_>) -> Option<Cause> {
     let why = "sealed user data grows by a third, and is then too long: keep it below 22,000 bytes";
     (count(object) != count(&keys.sealed(object.clone())?))
         .then(|| Cause::new("spec.source.manifests", why))
+}
+
+/// The warnings about an object that a user of a sealed namespace has written.
+pub(super) fn warnings(catalog: &Catalog, object: &Value) -> Vec<String> {
+    let caller = Caller::current();
+    let Some(holding) = caller.as_ref().and_then(|caller| caller.holding()) else {
+        return Vec::new();
+    };
+    let (mut warnings, own) = (Vec::new(), title(object));
+    let hashes = open_hashes(object).into_iter().take(NAMED_MAX);
+    warnings.extend(hashes.filter(|_| !is_composed(object)).map(|hash| format!(
+        "{own}: {hash} looks like a hash, and is not sealed. If it follows from a Secret, every member can test guesses: use a long random secret, or an annotation that begins with `checksum`"
+    )));
+    let mut keys = holding.blocking.lock().clone();
+    keys.retain(|key| object["metadata"]["name"] != object_names(key).1);
+    if (object["kind"] != "Application" || is_composed(object))
+        && !keys.is_empty()
+        && let Some(why) = holding.view(catalog, &app_of(&holding.namespace), |view| {
+            keys.iter()
+                .find(|key| matches!(view.find(key), Found::Unsigned(_)))
+                .map(|key| why_unverified(key))
+        })
+    {
+        warnings.push(format!(
+            "{own} is stored, but held back from the sites: {why}"
+        ));
+    }
+    warnings
 }

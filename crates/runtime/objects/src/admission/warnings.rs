@@ -58,6 +58,7 @@ impl Checks {
             Class::Definition => of_spec.extend(definitions::warning(object)),
             _ => {}
         }
+        of_spec.extend(super::sealed::warnings(self.catalog(), object));
         warnings.extend(of_spec.into_iter().map(|text| Cause::new("spec", text)));
         warnings
     }

@@ -26,11 +26,13 @@ use krake_plain::{bundle, is_deleted};
 use krake_spec::{MANIFEST_BYTES_MAX, PLAIN_OBJECTS_MAX};
 use krake_workload::custom::OPTIONAL;
 use krake_workload::possible::Content;
+use krake_workload::restricted;
 use krake_workload::shipped::manifest_of;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{sealed, stored};
+use crate::store::restored::why_unverified;
 use crate::store::{CatalogStore, Writer};
 
 /// How long no object must have changed. Clients write the objects of one version one by one.
@@ -241,12 +243,21 @@ impl Composer {
     }
 
     async fn sync_sealed(&self, namespace: &str) -> anyhow::Result<()> {
-        if let Some(holding) = self.holding(namespace)
-            && let Some(contents) = sealed::contents(&self.seals, &self.catalog, &holding).await?
-        {
-            self.compose(namespace, &contents, Some(&holding)).await?;
+        let Some(holding) = self.holding(namespace) else {
+            return Ok(());
+        };
+        if let Some(contents) = sealed::contents(&self.seals, &self.catalog, &holding).await? {
+            return self.compose(namespace, &contents, Some(&holding)).await;
         }
-        Ok(())
+        let why = holding
+            .blocking
+            .lock()
+            .last()
+            .map(|key| why_unverified(key));
+        match why.zip(stored::application(&self.catalog, namespace)) {
+            Some((why, application)) => self.tell(namespace, &application, &why).await,
+            None => Ok(()),
+        }
     }
 
     async fn compose(
@@ -303,6 +314,7 @@ impl Composer {
         if old.is_none_or(|old| old["spec"] != new["spec"]) {
             new["metadata"]["annotations"][CHANGED_BY] = USER.into();
         }
+        restricted::note_earlier(old.unwrap_or(&Value::Null), &mut new);
         let replaces = old.map(|old| Revision::from_number(revision_of(old)));
         let (store, kind) = (&self.store, &self.applications);
         let written = match holding {

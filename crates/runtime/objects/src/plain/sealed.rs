@@ -19,7 +19,7 @@ fn read(catalog: &Catalog, view: &View<'_>) -> (Option<Contents>, Vec<String>) {
             .map(|(key, _)| key)
             .filter(|key| !listed.contains_key(key)),
     );
-    let mut is_complete = true;
+    let mut is_complete = view.whole.number > 0 || wrong.is_empty();
     for (key, one) in listed {
         match (view.find(key), key.split('/').next().unwrap_or_default()) {
             (Found::Signed(object), "applications") => contents.application = Some(object),
@@ -38,7 +38,7 @@ fn read(catalog: &Catalog, view: &View<'_>) -> (Option<Contents>, Vec<String>) {
 }
 
 /// The signed contents of a namespace. `None` while the catalog lacks a part of them: the sites
-/// keep what they have.
+/// keep what they have, and the holding names that part.
 pub(super) async fn contents(
     seals: &Seals,
     catalog: &Catalog,
@@ -56,11 +56,13 @@ pub(super) async fn contents(
         (contents, wrong) = read();
     }
     wrong.iter().for_each(|key| holding.report_object(key));
+    wrong.retain(|_| contents.is_none());
+    *holding.blocking.lock() = wrong;
     Ok(contents)
 }
 
 /// The roles and bindings of a sealed namespace, which are in the shard of its plain objects.
-pub(super) fn rights(catalog: &Catalog, namespace: &str) -> Vec<(String, krake_consensus::Entry)> {
+pub(crate) fn rights(catalog: &Catalog, namespace: &str) -> Vec<(String, krake_consensus::Entry)> {
     let group = catalog.group_of(&app_of(namespace));
     let prefixes = [ROLES, ROLE_BINDINGS].map(|plural| records::object_key(plural, namespace, ""));
     (prefixes.iter())

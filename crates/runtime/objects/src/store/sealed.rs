@@ -22,9 +22,10 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::restored::unverified;
 use super::{CatalogStore, Writer, account, derived, names, read_error, write_error};
 
-const APPLICATIONS: &str = "applications";
+pub(super) const APPLICATIONS: &str = "applications";
 /// The reason of a write that another holder has preceded.
 pub(super) const OVERTAKEN: &str = "Overtaken";
 /// The most objects of a whole. Each write has all their tags.
@@ -37,13 +38,13 @@ fn is_right(plural: &str) -> bool {
 }
 
 /// Whether users write the objects of a kind.
-fn is_signed(plural: &str) -> bool {
+pub(super) fn is_signed(plural: &str) -> bool {
     let is_plain = plain::kind_of_plural(plural).is_some_and(|kind| kind.is_written);
     is_plain || plural == APPLICATIONS || is_right(plural)
 }
 
 /// The application in whose whole an object is, and the key of the object.
-fn place(plural: &str, namespace: &str, name: &str) -> (AppKey, String) {
+pub(super) fn place(plural: &str, namespace: &str, name: &str) -> (AppKey, String) {
     let app = match plural {
         APPLICATIONS | volumes::PLURAL => records::app_of(namespace, name),
         _ => plain::app_of(namespace),
@@ -74,7 +75,7 @@ fn kept_revisions(catalog: &Catalog, app: &AppKey) -> Vec<(Vec<Value>, Vec<Overr
 impl CatalogStore {
     /// Commits the next whole of an application. `change` makes it, and `write` commits it together
     /// with an object. Both run again if another holder was faster.
-    async fn with_whole<T, R, F: Future<Output = Result<(Revision, R), ApiError>>>(
+    pub(super) async fn with_whole<T, R, F: Future<Output = Result<(Revision, R), ApiError>>>(
         &self,
         (holding, app): (&Holding, &AppKey),
         change: impl Fn(&mut Whole, &Keys) -> Result<T, ApiError>,
@@ -246,8 +247,19 @@ pub struct SealedStore {
     pub inner: Arc<CatalogStore>,
     /// The namespace.
     pub holding: Arc<Holding>,
-    /// Whether its user deletes. A deletion that is only in the catalog is no user's word.
-    pub is_deletion: bool,
+    /// What its user does.
+    pub verb: Verb,
+}
+
+/// The requests that a sealed store tells apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    /// A server-side apply. It has the whole object, so it replaces one that cannot be verified.
+    Apply,
+    /// A deletion. One that is only in the catalog is not confirmed by a user.
+    Delete,
+    /// Any other request.
+    Other,
 }
 
 impl SealedStore {
@@ -285,8 +297,8 @@ impl SealedStore {
             .sealed(object.clone());
         let sealed = sealed.ok_or_else(|| ApiError::internal("the object cannot be sealed"))?;
         let word = match kind.plural.as_str() {
-            volumes::PLURAL if self.is_deletion => volume_word(&object),
-            APPLICATIONS if self.is_deletion && !keeps_volumes(&object) => {
+            volumes::PLURAL if self.verb == Verb::Delete => volume_word(&object),
+            APPLICATIONS if self.verb == Verb::Delete && !keeps_volumes(&object) => {
                 let uid = object["metadata"]["uid"].as_str();
                 uid.and_then(|uid| uid.parse().ok())
                     .map(whole::of_application)
@@ -349,12 +361,23 @@ impl Store for SealedStore {
         inner.freshen(&[group], freshness).await?;
         let found = match inner.find_signed(&self.holding, &place).await? {
             Found::Signed(object) => self.reader().opened(object),
+            // Its copies would keep running without it.
+            Found::Unsigned(Some(_))
+                if self.verb == Verb::Delete
+                    && plural == APPLICATIONS
+                    && self
+                        .holding
+                        .view(&inner.catalog, &place.0, |view| view.whole.uid.is_some()) =>
+            {
+                return Err(unverified(&place.1));
+            }
             // Without a UID, it is removed from the catalog and from the whole.
-            Found::Unsigned(_) if self.is_deletion => {
+            Found::Unsigned(_) if self.verb == Verb::Delete => {
                 Some(json!({"apiVersion": kind.api_version(), "kind": kind.kind,
                     "metadata": {"name": name, "namespace": namespace}}))
             }
-            Found::Unsigned(_) => None,
+            Found::Unsigned(_) if self.verb == Verb::Apply => None,
+            Found::Unsigned(_) => return Err(unverified(&place.1)),
             Found::Absent => {
                 let origin = || derived::origin(&inner.catalog, kind, namespace, name);
                 let origin = derived::has(kind).then(origin).flatten();
@@ -372,7 +395,13 @@ impl Store for SealedStore {
         freshness: Freshness,
     ) -> Result<Listing, ApiError> {
         let groups = self.groups(kind, scope);
-        self.inner.list_in(groups, (kind, scope), freshness).await
+        let listing = self.inner.list_in(groups, (kind, scope), freshness).await?;
+        if self.verb != Verb::Delete && scope.after.is_none() {
+            self.inner
+                .verify_list(&self.holding, &kind.plural, scope.name)
+                .await?;
+        }
+        Ok(listing)
     }
 
     async fn list_as_of(
@@ -392,6 +421,13 @@ impl Store for SealedStore {
     }
 
     async fn create(&self, kind: &Kind, object: Value) -> Result<Arc<Value>, ApiError> {
+        let place = self.place(&kind.plural, &names(&object).1);
+        if self.verb != Verb::Apply
+            && is_signed(&kind.plural)
+            && let Found::Unsigned(Some(_)) = self.inner.find_signed(&self.holding, &place).await?
+        {
+            return Err(unverified(&place.1));
+        }
         self.put(kind, object, None).await
     }
 

@@ -183,6 +183,7 @@ impl Adoptions {
         let admitted = self.rehearse(&kind, namespace, &settings).await?;
         Ok(admitted.map(|mut application| {
             application["spec"]["source"]["manifests"] = manifests.into();
+            krake_workload::restricted::note_earlier(&Value::Null, &mut application);
             application
         }))
     }
@@ -255,6 +256,8 @@ impl Adoptions {
             is_copied: false,
             holds_jobs: false,
             holds_runs: false,
+            is_sealed: false,
+            earlier_uses: Vec::new(),
         };
         obstacles.extend(adoption_of(backend)?.obstacles(&workload).await?);
         if obstacles.is_empty() {

@@ -208,6 +208,29 @@ impl Capacity {
         })
     }
 
+    /// The workload with which a backend tries out a new copy.
+    fn candidate(
+        &self,
+        app: AppKey,
+        uid: AppUid,
+        manifests: Vec<Value>,
+    ) -> Result<Workload, BackendError> {
+        Ok(Workload {
+            uid,
+            exclusive: self.is_exclusive(&app).then_some(0),
+            earlier_uses: self.context.earlier_uses(&app, &manifests),
+            components: self.holder.for_trial(&app, manifests)?,
+            app,
+            epoch: Epoch::default(),
+            has_started: false,
+            pause_token: None,
+            is_copied: false,
+            holds_jobs: false,
+            holds_runs: false,
+            is_sealed: false,
+        })
+    }
+
     /// Checks that a backend would take this generation of an application, if it had room.
     async fn admit(
         &self,
@@ -255,18 +278,7 @@ impl Capacity {
         let components: Vec<Value> = serde_json::from_slice(&request.manifests)
             .map_err(|_| refused("the manifests cannot be read".to_owned()))?;
         let described = needs_of(&components).unwrap_or_default().resources;
-        let workload = Arc::new(Workload {
-            uid: request.uid,
-            exclusive: self.is_exclusive(&app).then_some(0),
-            components: self.holder.for_trial(&app, components)?,
-            app,
-            epoch: Epoch::default(),
-            has_started: false,
-            pause_token: None,
-            is_copied: false,
-            holds_jobs: false,
-            holds_runs: false,
-        });
+        let workload = Arc::new(self.candidate(app, request.uid, components)?);
         self.admit(backend, &workload, terms, request.generation)
             .await?;
         let silent = |reason| refused(format!("its cluster does not answer: {reason}"));

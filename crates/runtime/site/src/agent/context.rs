@@ -9,6 +9,8 @@ use krake_model::AppKey;
 use krake_model::application::Assignment;
 use krake_node_catalog::controller::Queue;
 use krake_node_federation::federation::Federation;
+use krake_workload::restricted;
+use serde_json::Value;
 
 use super::SiteBackend;
 use crate::ledger::Ledger;
@@ -65,6 +67,16 @@ impl Context {
         }
     }
 
+    /// The uses of restricted fields among these manifests that predate the restriction.
+    pub(super) fn earlier_uses(&self, app: &AppKey, manifests: &[Value]) -> Vec<String> {
+        if manifests.iter().all(|one| restricted::uses(one).is_empty()) {
+            return Vec::new();
+        }
+        let stored = (self.federation)
+            .application(app, |one| one.application().ok()?.map(restricted::earlier));
+        stored.unwrap_or_default()
+    }
+
     /// Waits until no such application is being reconciled.
     pub(super) async fn until_idle(&self, is_meant: impl Fn(&AppKey) -> bool + Copy) {
         while self.queue.is_busy(is_meant) {
@@ -85,5 +97,7 @@ pub(super) fn workload_of(assignment: &Assignment) -> Workload {
         is_copied: false,
         holds_jobs: false,
         holds_runs: false,
+        is_sealed: false,
+        earlier_uses: Vec::new(),
     }
 }

@@ -92,6 +92,15 @@ impl Reconciler for Copies {
         self.queue().extend(self.assignments.concerned(batch));
     }
 
+    async fn triggers(&self) {
+        let seals = &self.context.federation.seals;
+        let requeue = || {
+            let apps = self.assignments.all_apps().into_iter();
+            (self.queue()).extend(apps.filter(|app| seals.get(&app.namespace).is_some()));
+        };
+        seals.on_changes(requeue).await;
+    }
+
     /// Reports everything again to new owners, which know nothing yet. A leader in a new term
     /// counts as new, since its node may have restarted.
     ///
@@ -105,7 +114,9 @@ impl Reconciler for Copies {
     }
 
     async fn reconcile(&self, app: &AppKey) -> anyhow::Result<Requeue> {
-        Ok(self.sync(app).await.into())
+        let pause = self.sync(app).await;
+        self.holder.renew_marks(&app.namespace);
+        Ok(pause.into())
     }
 }
 
@@ -346,7 +357,15 @@ impl Copies {
             );
             return None;
         };
-        let answer = observe(backend, uid).await;
+        let marks = self.holder.read_marks(backend).await;
+        if let Some(why) = self.holder.loss(&app.namespace) {
+            self.tell_unread(&run.assignment, why).await;
+            return None;
+        }
+        let answer = match marks {
+            Ok(()) => observe(backend, uid).await,
+            Err(error) => Err(error),
+        };
         let observed = answer
             .as_ref()
             .ok()
@@ -437,6 +456,8 @@ impl Copies {
                     pause_token: run.has_standby.then(|| self.movers.pause_token(uid)),
                     is_copied: run.is_copied,
                     holds_runs: run.holds_runs,
+                    is_sealed: self.context.federation.seals.get(&app.namespace).is_some(),
+                    earlier_uses: self.context.earlier_uses(app, &assignment.manifests),
                     holds_jobs: Feature::WaitingJobs.is_allowed(&self.context.federation.catalog),
                     ..workload_of(assignment)
                 })

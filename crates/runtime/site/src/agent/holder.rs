@@ -2,7 +2,10 @@
 //! agent decides. An owner still chooses the sites, the times and one of the signed revisions.
 
 pub(super) mod custody;
+mod marks;
+pub(super) mod offers;
 mod questions;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -16,14 +19,17 @@ use krake_model::assignment::Assigned;
 use krake_model::several::{JobsAt, Variant};
 use krake_model::volume::KeptReason;
 use krake_model::{AppKey, AppUid, loss};
+use krake_node_catalog::controller::Queue;
 use krake_node_catalog::kinds::manifests_of;
 use krake_node_catalog::sealed::{Refusal, View, recorded};
 use krake_owner::transfers::loss_id;
+use krake_seal::signed::Signed;
 use krake_seal::values::has_secrets;
 use krake_seal::whole::of_application;
 use krake_spec::home::Home;
 use krake_workload::jobs::has_end;
 use krake_workload::machines::is_machine;
+use krake_workload::reserved::OF_SEALS;
 use krake_workload::scalers::scalers_of;
 use krake_workload::shipped::{self, is_shipped};
 use krake_workload::title;
@@ -34,17 +40,12 @@ use serde_json::{Value, json};
 use super::assignments::Read;
 use super::context::{Context, part};
 
-/// The label of the namespaces that a driver has created or adopted.
-const NAMESPACE_LABEL: &str = "krake.dev/namespace";
-
 /// Closes the namespace to the pods of other applications. Those of the site's operator pass.
 fn policy(app: &AppKey, manifests: &[Value]) -> Value {
-    let of_site =
-        json!({"matchExpressions": [{"key": NAMESPACE_LABEL, "operator": "DoesNotExist"}]});
     let mut policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
-        "metadata": {"name": format!("krake-seal-{}", app.name)},
+        "metadata": {"name": format!("{OF_SEALS}{}", app.name)},
         "spec": {"podSelector": {}, "policyTypes": ["Ingress"],
-            "ingress": [{"from": [{"podSelector": {}}, {"namespaceSelector": of_site}]}]}});
+            "ingress": [{"from": krake_k8s_driver::sealed_peers()}]}});
     if manifests.iter().all(is_shipped) {
         policy["metadata"]["annotations"][shipped::OBJECT] = "seal".into();
     }
@@ -79,6 +80,9 @@ part! {
         state {
             /// The namespace that is being sealed. Nothing may start in it meanwhile.
             sealing: Mutex<Weak<String>>,
+            queue: Queue<upkeep::Task>,
+            /// The version of each seal that all of its holders have answered with.
+            agreed: Mutex<BTreeMap<String, Signed>>,
         }
     }
 }
@@ -123,9 +127,14 @@ impl Holder {
         let jobs = all.iter().filter(|one| has_end(one));
         let jobs = Vec::from_iter(jobs.map(source_digest));
         assign.carry_over.completed.retain(|one| jobs.contains(one));
-        assign.replicas.retain(|name, _| {
-            let mut named = all.iter().filter(|one| title(one) == *name);
-            named.any(|one| scalers_of(one, &all).next().is_some())
+        assign.replicas.retain(|name, count| {
+            let named = all.iter().filter(|one| title(one) == *name);
+            let most = named
+                .flat_map(|one| scalers_of(one, &all))
+                .map(|one| one.most)
+                .max();
+            *count = u64::from(*count).min(most.unwrap_or(0)) as u32;
+            *count > 0
         });
         if let Some(copy) = assign.copies.iter_mut().find(|one| one.target.node == own) {
             copy.target.site = site.to_string();
@@ -219,7 +228,8 @@ impl Holder {
             duties.clear();
             for (_, order) in orders {
                 if let Order::Run(run) = order {
-                    let why = unread.map_or_else(|| Refusal::NoHolder.to_string(), str::to_owned);
+                    let why = (self.loss(&app.namespace)).or_else(|| unread.map(str::to_owned));
+                    let why = why.unwrap_or_else(|| Refusal::NoHolder.to_string());
                     *order = Order::Refuse(Box::new(run.assignment.clone()), why);
                 }
                 if let (Order::Refuse(..), Some(Refusal::Unsigned), Some(holding)) =
@@ -265,8 +275,12 @@ impl Holder {
         };
         let holding = federation.seals.get(&app.namespace);
         let holding = holding.filter(|_| holders.values().any(|node| *node == federation.own));
-        let holding = holding
-            .ok_or_else(|| BackendError::new(Code::Forbidden, Refusal::NoHolder.to_string()))?;
+        let holding = holding.ok_or_else(|| {
+            let why = self
+                .loss(&app.namespace)
+                .unwrap_or_else(|| Refusal::NoHolder.to_string());
+            BackendError::new(Code::Forbidden, why)
+        })?;
         let (signed, held) = holding.view(&federation.catalog, app, |view| {
             (
                 view.application().unwrap_or_default(),

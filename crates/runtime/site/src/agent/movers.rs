@@ -183,6 +183,7 @@ impl Movers {
         let driver = backend.driver.transfers();
         let driver = driver.ok_or_else(|| backend.driver.lacks("transfers"))?;
         let (id, state) = (&transfer.id, &backend.transfers);
+        self.holder.may_change(backend, &assignment.app).await?;
         let seals = &self.context.federation.seals;
         if !seals.is_empty() {
             state.check_id(driver, duty).await?;
@@ -211,6 +212,8 @@ impl Movers {
         let mut workload = workload_of(assignment);
         // Unlike a move, a standby has no reservation that has checked the site's policy.
         if known.is_none() && *side == Side::Receives && transfer.stage == Stage::Standby {
+            workload.earlier_uses =
+                (self.context).earlier_uses(&assignment.app, &assignment.manifests);
             backend.driver.admit(&workload).await?;
         }
         let held = HeldTransfer {
@@ -289,6 +292,8 @@ impl Movers {
     }
 
     async fn end_transfer(&self, backend: &SiteBackend, held: &HeldTransfer) -> Result<(), String> {
+        let allowed = self.holder.may_change(backend, &held.app).await;
+        allowed.map_err(|error| error.message)?;
         let catalog = &self.context.federation.catalog;
         let read = catalog.catch_up(&[catalog.group_of(&held.app)]).await;
         read.map_err(|error| error.to_string())?;

@@ -208,6 +208,7 @@ impl Storage {
         is_new: bool,
     ) -> Result<(), BackendError> {
         let (federation, assignment) = (&self.context.federation, &run.assignment);
+        self.holder.may_change(backend, &assignment.app).await?;
         let holding = federation.seals.get(&assignment.app.namespace);
         if let Some(holding) = &holding {
             self.holder
@@ -343,6 +344,9 @@ impl Storage {
         chore: &Chore,
     ) -> Result<(), BackendError> {
         let catalog = &self.context.federation.catalog;
+        if let (Chore::Delete(volume) | Chore::Renew(volume), Some(backend)) = (chore, backend) {
+            self.holder.may_change(backend, &volume.keeping.app).await?;
+        }
         let written = match (chore, backend) {
             (Chore::Publish(spec), _) => volumes::publish(catalog, spec, false).await,
             (Chore::Announce(spec), _) => volumes::publish(catalog, spec, true).await,

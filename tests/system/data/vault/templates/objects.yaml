@@ -1,7 +1,9 @@
+{{- $old := dig "data" "password" "" (lookup "v1" "Secret" .Release.Namespace "vault") | b64dec }}
+{{- $password := .Values.password | default $old | default (randAlphaNum 24) }}
 apiVersion: v1
 kind: Secret
-metadata: {name: vault}
-data: {password: {{ .Values.password | b64enc }}}
+metadata: {name: vault, labels: {revision: "{{ .Release.Revision }}"}}
+data: {password: {{ $password | b64enc }}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -12,7 +14,7 @@ spec:
   template:
     metadata:
       labels: {app: vault}
-      annotations: {checksum/secret: {{ .Values.password | sha256sum | quote }}}
+      annotations: {checksum/secret: {{ $password | sha256sum | quote }}}
     spec:
       terminationGracePeriodSeconds: 1
       containers:

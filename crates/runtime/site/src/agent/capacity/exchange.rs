@@ -300,5 +300,7 @@ fn newcomer(size: &Resources) -> Workload {
         is_copied: false,
         holds_jobs: false,
         holds_runs: false,
+        is_sealed: false,
+        earlier_uses: Vec::new(),
     }
 }

@@ -102,6 +102,16 @@ impl Copies {
         before: Option<&Assignment>,
         removal: &Removal,
     ) -> Result<Deletion, BackendError> {
+        if let Err(error) = self.holder.may_change(backend, &noted.app).await {
+            let is_here = before.is_some()
+                || error.code == Code::Unreachable
+                || backend.driver.observe_one(noted.uid).await?.is_some();
+            return if is_here {
+                Err(error)
+            } else {
+                Ok(Deletion::Gone)
+            };
+        }
         if let Some(before) = before {
             backend.driver.adopt(&workload_of(before)).await?;
         }

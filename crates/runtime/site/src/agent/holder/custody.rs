@@ -22,7 +22,7 @@ use krake_workload::data::Claims;
 use super::Holder;
 use crate::agent::SiteBackend;
 
-fn busy(why: impl std::fmt::Display) -> BackendError {
+pub(super) fn busy(why: impl std::fmt::Display) -> BackendError {
     BackendError::new(Code::Busy, format!("{why:#}"))
 }
 
@@ -136,7 +136,7 @@ impl Holder {
         let after = match own.commit(id, (&spec, site), now()) {
             _ if duty.only_keeps(&own) => None,
             Err(why) => return Err(refuse(why)),
-            Ok(Some(keeper)) if holding.held().seal.has(&keeper) => {
+            Ok(Some(keeper)) if let Some(keeper) = holding.held().seal.successor(&keeper) => {
                 let (from, taken) = (
                     &duty.transfer.from.site,
                     self.take_over(keeper, app, id).await,

@@ -169,6 +169,8 @@ async fn a_promise_ends_when_a_later_owner_has_placed_the_application_elsewhere(
             is_copied: false,
             holds_jobs: false,
             holds_runs: false,
+            is_sealed: false,
+            earlier_uses: Vec::new(),
         };
         assert_eq!(
             site.capacity.is_overtaken(&workload, term - 1),

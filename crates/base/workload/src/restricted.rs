@@ -1,0 +1,124 @@
+//! The fields that reach beyond a namespace, and that a site admits only if its operator does.
+//!
+//! `externalIPs` draws the traffic of all pods for an address, and a system priority class evicts
+//! other pods. Nodes up to 0.6.0 admitted both, so what they have stored stays admitted.
+
+use serde_json::{Value, json};
+
+use crate::possible::Content;
+use crate::title;
+
+/// The annotation of an Application with the uses that predate the restriction. Without it, all do.
+const EARLIER: &str = "krake.dev/earlier-uses";
+
+/// A restricted field.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Field {
+    /// An entry of `externalIPs`.
+    ExternalIp,
+    /// A `priorityClassName` that begins with `system-`.
+    PriorityClass,
+}
+
+/// A value of a restricted field in an object. Applications store its text.
+#[derive(Clone, Copy, Debug)]
+pub struct Use<'a> {
+    /// The field.
+    pub field: Field,
+    /// The value.
+    pub value: &'a str,
+    object: &'a Value,
+}
+
+impl std::fmt::Display for Use<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let field = match self.field {
+            Field::ExternalIp => "externalIPs",
+            Field::PriorityClass => "priorityClassName",
+        };
+        write!(
+            f,
+            "{field} {:.253} in {:.300}",
+            self.value,
+            title(self.object)
+        )
+    }
+}
+
+/// The uses in an object. They count anywhere in a spec, because operators pass such fields on.
+pub fn uses(object: &Value) -> Vec<Use<'_>> {
+    let (mut left, mut found) = (vec![&object["spec"], &object["items"]], Vec::new());
+    while let Some(one) = left.pop() {
+        let mut add = |field, value| {
+            found.push(Use {
+                field,
+                value,
+                object,
+            })
+        };
+        let addresses = one["externalIPs"].as_array().into_iter().flatten();
+        (addresses.filter_map(Value::as_str)).for_each(|address| add(Field::ExternalIp, address));
+        if let Some(class) = one["priorityClassName"]
+            .as_str()
+            .filter(|it| it.starts_with("system-"))
+        {
+            add(Field::PriorityClass, class);
+        }
+        left.extend(one.as_object().into_iter().flat_map(|all| all.values()));
+        left.extend(one.as_array().into_iter().flatten());
+    }
+    found
+}
+
+/// The uses of a stored Application that predate the restriction.
+pub fn earlier(application: &Value) -> Vec<String> {
+    if let Some(noted) = application["metadata"]["annotations"][EARLIER].as_str() {
+        return serde_json::from_str(noted).unwrap_or_default();
+    }
+    let mut all = Vec::new();
+    for one in Content::of(application).objects(|_| true) {
+        all.extend(uses(&one.object).iter().map(Use::to_string));
+    }
+    all
+}
+
+/// Keeps a write of an Application from adding to its earlier uses. `old` may be null.
+pub fn note_earlier(old: &Value, new: &mut Value) {
+    let (earlier, is_noted) = (earlier(old), |one: &Value| {
+        !one["metadata"]["annotations"][EARLIER].is_null()
+    });
+    let has_uses = || (Content::of(new).objects(|_| true)).any(|one| !uses(&one.object).is_empty());
+    if is_noted(old) || is_noted(new) || !earlier.is_empty() || has_uses() {
+        new["metadata"]["annotations"][EARLIER] = json!(earlier).to_string().into();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_keeps_the_earlier_uses_and_adds_none() {
+        let app = |addresses: &[&str], class: &str| {
+            let service = json!({"kind": "Service", "metadata": {"name": "a"}, "spec": {"externalIPs": addresses}});
+            let pod = json!({"kind": "Pod", "metadata": {"name": "b"}, "spec": {"priorityClassName": class}});
+            json!({"spec": {"source": {"manifests": [service, pod]}}})
+        };
+        let written = |old: &Value, mut new: Value| {
+            note_earlier(old, &mut new);
+            new
+        };
+        let stored = app(&["192.0.2.1"], "system-node-critical");
+        let known = [
+            "externalIPs 192.0.2.1 in Service/a",
+            "priorityClassName system-node-critical in Pod/b",
+        ];
+        assert_eq!(earlier(&stored), known);
+        let more = written(&stored, app(&["192.0.2.1", "192.0.2.2"], "high"));
+        assert_eq!(earlier(&written(&more, app(&["192.0.2.2"], "high"))), known);
+        for copied in [stored, more] {
+            assert!(earlier(&written(&Value::Null, copied)).is_empty());
+        }
+        assert_eq!(written(&Value::Null, app(&[], "high")), app(&[], "high"));
+    }
+}

@@ -113,6 +113,23 @@ pub fn lose_disk(net: &Testnet, site: &str, saved: &[&str]) {
     }
 }
 
+/// Restores a backup at the first of three sites, and lets the others rejoin.
+pub fn restore(net: &Testnet, backup: &str) {
+    for site in net.sites() {
+        net.run(&["chaos", "kill", &site.name, "--node-only"]);
+    }
+    std::fs::remove_dir_all(net.sites()[0].data_dir.join("catalog")).expect("a catalog");
+    for (site, command) in
+        net.sites()
+            .iter()
+            .zip([&["restore", backup][..], &["rejoin"], &["rejoin"]])
+    {
+        succeeded(&site.node(command, LIMIT));
+        net.run(&["chaos", "restart", &site.name]);
+    }
+    all_vote(net);
+}
+
 /// Waits until all three sites of a testnet vote in each group.
 pub fn all_vote(net: &Testnet) {
     wait_for("all sites vote", LIMIT, || {

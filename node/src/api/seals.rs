@@ -217,7 +217,11 @@ fn staying_at(catalog: &Catalog, namespace: &str, sites: &[String]) -> Result<()
     for (_, assign, _) in catalog.read_all(&prefix) {
         let (app, is_meant) = (&assign.app, |at: &&Target| sites.contains(&at.site));
         let copies = assign.copies.iter().map(|copy| &copy.target);
-        if let Some(at) = copies.chain(&assign.carry_over.data_at).find(is_meant) {
+        if let Some(at) = copies
+            .chain(&assign.carry_over.data_at)
+            .chain(&assign.back)
+            .find(is_meant)
+        {
             let command = app.command(Action::Move("SITE"));
             return refuse(
                 format!("{app} runs at {}", at.site),

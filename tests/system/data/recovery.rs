@@ -5,7 +5,7 @@ use std::process::Output;
 use itertools::Itertools as _;
 use krake_tests::apps::{ctl, node};
 use krake_tests::helm::Helm;
-use krake_tests::sealed::{User, all_vote, holders, lose_disk};
+use krake_tests::sealed::{User, all_vote, holders, lose_disk, restore};
 use krake_tests::{Testnet, program, refused, run_within, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -96,17 +96,7 @@ impl World<'_> {
         for namespace in NAMESPACES {
             succeeded(&self.upgrade(namespace));
         }
-        for site in net.sites() {
-            net.run(&["chaos", "kill", &site.name, "--node-only"]);
-        }
-        std::fs::remove_dir_all(first.data_dir.join("catalog")).unwrap();
-        succeeded(&first.node(&["restore", &backup], SOON));
-        net.run(&["chaos", "restart", &first.name]);
-        for site in [FIRST, SECOND] {
-            succeeded(&net.site(site).node(&["rejoin"], SOON));
-            net.run(&["chaos", "restart", site]);
-        }
-        all_vote(net);
+        restore(net, &backup);
         refused(&self.upgrade(SEALED), &["krakectl seal vault --accept"]);
         let listed = succeeded(&self.user.ctl("seal vault --accept --dry-run"));
         assert!(

@@ -23,7 +23,10 @@ fn web(cpu: &str, address: &str) -> Value {
 #[test]
 fn only_new_uses_of_restricted_fields_are_refused() {
     let net = &Testnet::small(&["--sites=3"]);
-    succeeded(&ctl_with(net, "apply", &web("10m", "192.0.2.1")));
+    assert!(
+        succeeded(&ctl_with(net, "apply", &web("10m", "192.0.2.1")))
+            .contains("unless its operator")
+    );
     says(net, "web", "allowed_priority_classes");
 
     let (catalog, key) = (Rogue::at(net, "dresden"), "applications/default/web");

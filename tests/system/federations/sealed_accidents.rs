@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::Method;
 use krake_tests::apps::{add_manifest, app, ctl, node, serving_at};
-use krake_tests::sealed::{Rogue, User, all_vote, holders, lose_disk};
+use krake_tests::sealed::{Rogue, User, all_vote, holders, lose_disk, restore};
 use krake_tests::{Testnet, refused, succeeded, wait_for};
 use serde_json::{Value, json};
 
@@ -258,4 +258,52 @@ fn a_seal_outlasts_a_failed_command_a_partition_and_a_deletion() {
     a_revocation_outlasts_a_partition(net, user);
     a_deleted_namespace_is_used_again(net, user);
     an_unverified_application_is_not_deleted(net, user);
+}
+
+#[test]
+fn an_application_that_is_newer_than_the_backup_gets_its_volume_back() {
+    let net = &Testnet::small(&["--sites=3"]);
+    let (user, backup) = (
+        &User::at(node(net)),
+        net.directory().join("backup").display().to_string(),
+    );
+    succeeded(&seal(net, user, "shop", &[FIRST, SECOND]));
+    succeeded(&node(net).node(&["backup", &backup], SOON));
+    let claim = database(net, user, "shop", "db", "10m");
+    let stored = user.ctl("-n shop get app db -o json").stdout;
+    restore(net, &backup);
+    wait_for("doctor names it", SOON, || {
+        let said = String::from_utf8(ctl(net, "doctor").stdout).ok()?;
+        said.contains("shop/db runs at stockholm unknown")
+            .then_some(())
+    });
+    let mut db: Value = serde_json::from_slice(&stored).unwrap();
+    (db["metadata"], db["status"]) = (json!({"name": "db"}), Value::Null);
+    db["spec"]["placement"]["pin"]["site"] = SECOND.into();
+    user.file("app.json", db.to_string());
+    succeeded(&user.ctl("-n shop apply -f app.json"));
+    let says = |text: &str| {
+        node(net).watch(&["applications", "db", "-n", "shop"], text, SOON, |app| {
+            app["status"].to_string().contains(text).then_some(())
+        })
+    };
+    says("`krakectl move shop/db --to stockholm --use-kept-volumes`");
+    let patch = json!({"spec": {"placement": {"pin": {"volumes": "kept", "requestedAt": "2030-01-01T00:00:00Z"}}}});
+    user.kubeconfig("shop");
+    succeeded(&user.request(
+        Method::PATCH,
+        "/apis/krake.dev/v1/namespaces/shop/applications/db",
+        Some(&patch),
+    ));
+    says("paris keeps no volume");
+    wait_for("its volume is kept", SOON, || {
+        succeeded(&user.ctl("-n shop get volumes"))
+            .contains("db.stockholm")
+            .then_some(())
+    });
+    succeeded(&user.ctl("move shop/db --to stockholm --use-kept-volumes --wait --timeout 40s"));
+    assert_eq!(
+        at_first(net, "persistentvolumeclaims", "shop", "db").unwrap()["metadata"]["uid"],
+        claim
+    );
 }

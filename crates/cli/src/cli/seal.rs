@@ -272,7 +272,7 @@ async fn found(
         )),
         (Some(file), false) => drop(std::fs::remove_file(file)),
         (None, true) => {
-            ui.note(&format!("This recovery key {purpose}. It is shown once:"));
+            ui.note(&format!("This recovery key {purpose}. It is shown once, and a second run with `> FILE` would empty that file, unlike --recovery-file:"));
             ui.out(&token::recovery_text(&seed))?;
         }
         (None, false) => ui.note("This run prints no recovery key."),

@@ -29,10 +29,14 @@ impl Wanted<'_> {
     }
 
     /// The subject of a message, and the names of the Service and the namespace in it.
-    fn shown(&self) -> (&str, &str, &str) {
+    fn shown(&self) -> (String, &str, &str) {
         match self.secret() {
-            Some(secret) => (secret, "SERVICE", "NAMESPACE"),
-            None => ("it", self.service, self.namespace),
+            Some(secret) => (
+                format!("{secret}, whose value is not shown,"),
+                "SERVICE",
+                "NAMESPACE",
+            ),
+            None => ("it".to_owned(), self.service, self.namespace),
         }
     }
 

@@ -189,13 +189,16 @@ impl Seals {
     pub fn findings(&self, site: &str) -> Vec<(String, String)> {
         let of = |holding: Arc<Holding>| {
             let help = format!(
-                "after a restore, or a deletion by an administrator, an admin of the namespace runs {}. Otherwise a member runs a changed binary: see docs/trust.md",
+                "after a restore, or a deletion by an administrator, an admin of the namespace runs {}. Without such a cause, a member may run a changed binary: see docs/trust.md",
                 accept_command(&holding.namespace)
             );
-            let all = holding.reports().into_iter();
-            all.map(move |what| (format!("{site} has refused {what}"), help.clone()))
+            let (namespace, what) = (&holding.namespace, holding.reports()?);
+            Some((
+                format!("{site} has refused in the sealed namespace {namespace}: {what}"),
+                help,
+            ))
         };
-        self.all().into_iter().flat_map(of).collect()
+        self.all().into_iter().filter_map(of).collect()
     }
 }
 

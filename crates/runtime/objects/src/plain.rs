@@ -1,7 +1,7 @@
 //! Plain objects in the catalog, and the composer that hands them to their Application.
 
 pub mod composer;
-pub(crate) mod sealed;
+mod sealed;
 pub(crate) mod stored;
 
 use krake_kube_api::{ApiError, Hold};

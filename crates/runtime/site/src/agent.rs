@@ -261,6 +261,7 @@ impl Agent {
             let help = format!(
                 "correct it at the backend, or under [[backends]] in the configuration of {site}"
             );
+            findings.extend(self.copies.findings(backend).await);
             let problems = driver.problems().await.into_iter();
             findings.extend(problems.map(|why| (format!("{site}/{name}: {why}"), help.clone())));
         }

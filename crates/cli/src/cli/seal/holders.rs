@@ -57,7 +57,7 @@ pub(super) async fn wanted(
     }
     if !unconfirmed.is_empty() {
         if session.consent != Consent::Open {
-            let help = "write SITE=NODE_ID: each operator gets its id with `krake-node id`";
+            let help = "write SITE=NODE_ID: each operator gets its id with `krake-node id`. If the namespace is sealed already, log in with its token, or choose its --context";
             return Err(usage("--to lacks the id of a node").help(help).into());
         }
         let effect = format!(

@@ -12,7 +12,7 @@ const fn effect(one: &Difference) -> &'static str {
     match one.found {
         Restored::Earlier => "goes back to an earlier version",
         Restored::Deleted => "comes back after its deletion",
-        Restored::Missing => "is gone; its volumes are kept",
+        Restored::Missing => "is dropped",
         Restored::Forged => "is not signed, and stays refused",
     }
 }
@@ -46,6 +46,9 @@ pub(super) async fn accept(session: &Session, arguments: &SealArgs) -> Outcome {
         true => format!("the catalog has all objects of {namespace} as its users wrote them"),
         false => table.to_string(),
     })?;
+    if all.iter().any(|one| one.found == Restored::Missing) {
+        ui.note("warning: sites delete dropped objects, and keep only their volumes. The site may have the only copy of a dropped Secret: let its operator save that first");
+    }
     if arguments.dry_run {
         return Ok(());
     }

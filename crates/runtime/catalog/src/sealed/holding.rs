@@ -32,6 +32,26 @@ const REPORTED_TIME: Duration = Duration::from_secs(3600);
 /// The most refusals that a namespace shows.
 const REPORTS_MAX: usize = 32;
 
+/// Something that a holder has refused.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Report {
+    /// An object that differs from the signed index, as `plural/name`.
+    Object(String),
+    Other(String),
+}
+
+impl std::fmt::Display for Report {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Object(names) => write!(
+                f,
+                "{names}, which the catalog does not have as its users wrote last"
+            ),
+            Self::Other(what) => f.write_str(what),
+        }
+    }
+}
+
 /// A seal as this node has it.
 #[derive(Debug)]
 pub struct Held {
@@ -173,7 +193,7 @@ pub struct Holding {
     pub changing: tokio::sync::Mutex<()>,
     /// The keys of the unverified objects that have last kept the plain objects from their sites.
     pub blocking: Mutex<Vec<String>>,
-    reports: Mutex<BTreeMap<String, Instant>>,
+    reports: Mutex<BTreeMap<Report, Instant>>,
 }
 
 impl Holding {
@@ -433,35 +453,46 @@ impl Holding {
 
     /// Notes a refusal for `doctor`, and logs it once. The text follows "has refused".
     pub fn report(&self, what: impl std::fmt::Display) {
-        let what = what.to_string();
-        let what = format!(
-            "in the sealed namespace {}: {:.300}",
-            self.namespace,
-            krake_kube_api::error::escaped(&what)
-        );
+        self.note(Report::Other, &what.to_string());
+    }
+
+    fn note(&self, kind: fn(String) -> Report, text: &str) {
+        let what = kind(format!("{:.400}", krake_kube_api::error::escaped(text)));
         let mut reports = self.reports.lock();
         reports.retain(|_, at| at.elapsed() < REPORTED_TIME);
         if (reports.len() < REPORTS_MAX || reports.contains_key(&what))
             && reports.insert(what.clone(), Instant::now()).is_none()
         {
-            warn!("this site has refused {what}");
+            warn!(
+                "this site has refused in the sealed namespace {}: {what}",
+                self.namespace
+            );
         }
     }
 
     /// Reports that the catalog has an object that the whole does not list, or lacks one.
     pub fn report_object(&self, key: &str) {
-        self.report(format_args!(
-            "{}, which the catalog does not have as its users wrote it",
-            title_of(key)
-        ));
+        self.note(Report::Object, &title_of(key));
     }
 
-    pub(super) fn reports(&self) -> Vec<String> {
-        let reports = self.reports.lock();
-        let recent = reports
+    /// The recent refusals in one text.
+    pub(super) fn reports(&self) -> Option<String> {
+        let (mut objects, mut all) = (Vec::new(), Vec::new());
+        for (report, _) in self
+            .reports
+            .lock()
             .iter()
-            .filter(|(_, at)| at.elapsed() < REPORTED_TIME);
-        recent.map(|(what, _)| what.clone()).collect()
+            .filter(|(_, at)| at.elapsed() < REPORTED_TIME)
+        {
+            match report.clone() {
+                Report::Object(name) => objects.push(name),
+                Report::Other(what) => all.push(what),
+            }
+        }
+        if !objects.is_empty() {
+            all.insert(0, Report::Object(objects.join(", ")).to_string());
+        }
+        (!all.is_empty()).then(|| all.join("; "))
     }
 }
 

@@ -140,9 +140,7 @@ impl Holding {
             && entry.is_none_or(|entry| entry.value != known.record)
         {
             let name = &app.name;
-            self.report(format_args!(
-                "the catalog's whole of {name}, which is missing, older or not signed"
-            ));
+            self.report(format_args!("an old or invalid index of {name}"));
         }
         let (_, write) = self.sign(self.next(catalog, app)?);
         let (group, command) = (catalog.group_of(app), vec![write]);

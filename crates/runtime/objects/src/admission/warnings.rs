@@ -12,6 +12,7 @@ use krake_spec::is_cluster_scoped;
 use krake_workload::custom::{OPTIONAL, is_marked_optional};
 use krake_workload::data::Claims;
 use krake_workload::machines::ignored_user_data;
+use krake_workload::restricted;
 use serde_json::{Value, json};
 
 use super::{Checks, Class, definitions, full_names, ingresses, moves, plain, several, traffic};
@@ -58,6 +59,7 @@ impl Checks {
             Class::Definition => of_spec.extend(definitions::warning(object)),
             _ => {}
         }
+        of_spec.extend(of_restricted(old.unwrap_or(&Value::Null), object));
         of_spec.extend(super::sealed::warnings(self.catalog(), object));
         warnings.extend(of_spec.into_iter().map(|text| Cause::new("spec", text)));
         warnings
@@ -83,6 +85,14 @@ impl Checks {
         ]
         .concat()
     }
+}
+
+/// Warnings about the restricted fields that a write adds. Only the sites know what they allow.
+fn of_restricted(old: &Value, object: &Value) -> Vec<String> {
+    let [before, after] = [old, object]
+        .map(|one| BTreeSet::from_iter(restricted::uses(one).iter().map(ToString::to_string)));
+    let new = after.difference(&before).take(WARNINGS_MAX);
+    new.map(|one| format!("{one} affects other namespaces, so a site refuses it unless its operator has allowed it")).collect()
 }
 
 /// The warnings for a write of an application that follow from the object alone.

@@ -62,7 +62,7 @@ pub(super) async fn contents(
 }
 
 /// The roles and bindings of a sealed namespace, which are in the shard of its plain objects.
-pub(crate) fn rights(catalog: &Catalog, namespace: &str) -> Vec<(String, krake_consensus::Entry)> {
+pub(super) fn rights(catalog: &Catalog, namespace: &str) -> Vec<(String, krake_consensus::Entry)> {
     let group = catalog.group_of(&app_of(namespace));
     let prefixes = [ROLES, ROLE_BINDINGS].map(|plural| records::object_key(plural, namespace, ""));
     (prefixes.iter())

@@ -9,6 +9,7 @@ use krake_consensus::{Expect, Operation, ProposeError};
 use krake_kube_api::ApiError;
 use krake_model::{AppKey, plain};
 use krake_node_catalog::catalog::Catalog;
+use krake_node_catalog::kinds::access::{ROLE_BINDINGS, ROLES};
 use krake_node_catalog::records;
 use krake_node_catalog::sealed::{Found, Holding, View, title_of};
 use krake_plain::{bundle, is_deleted};
@@ -18,7 +19,6 @@ use krake_seal::whole::{Tagged, Whole, of_application};
 
 use super::sealed::{APPLICATIONS, is_signed, overtaken, place};
 use super::{CatalogStore, read_error, write_error};
-use crate::plain::{sealed, stored};
 
 /// Says that the object with this key cannot be verified, and what to do.
 pub(crate) fn why_unverified(key: &str) -> String {
@@ -48,12 +48,17 @@ fn keys_of(catalog: &Catalog, whole: &Whole) -> BTreeSet<String> {
     );
     keys.insert(records::object_key(APPLICATIONS, &app.namespace, &app.name));
     if app.name == plain::APP {
-        let entries = stored::written(catalog, &app.namespace).into_iter();
-        keys.extend(
-            entries
-                .chain(sealed::rights(catalog, &app.namespace))
-                .map(|(key, _)| key),
-        );
+        let plurals = plain::KINDS
+            .iter()
+            .map(|kind| kind.plural)
+            .chain([ROLES, ROLE_BINDINGS]);
+        for plural in plurals.filter(|plural| is_signed(plural)) {
+            let entries = catalog.list(
+                catalog.group_of(app),
+                &records::object_key(plural, &app.namespace, ""),
+            );
+            keys.extend(entries.into_iter().map(|(key, _)| key));
+        }
     }
     keys
 }

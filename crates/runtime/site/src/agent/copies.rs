@@ -63,6 +63,8 @@ part! {
             /// Copies outside the federation's view that were logged once. The restored catalog does not know
             /// them here, or they are in a former cluster of the site.
             pub(super) unknown: Mutex<BTreeSet<AppUid>>,
+            /// The copies of applications that are newer than the restored catalog.
+            forgotten: Mutex<BTreeSet<AppUid>>,
         }
     }
 }
@@ -151,7 +153,7 @@ impl Copies {
                 Order::Run(run) => pauses.extend(self.run_with_lease(*run).await),
                 Order::Remove(removal) => pauses.extend(self.remove(app, uid, removal).await),
                 Order::Report => pauses.extend(self.tell(app, uid).await),
-                Order::Leave => self.leave(app, uid),
+                Order::Leave => pauses.extend(self.leave(app, uid)),
                 Order::Refuse(assignment, why) => {
                     self.tell_unread(&assignment, why).await;
                     // A signature may arrive without a new assignment.
@@ -202,14 +204,34 @@ impl Copies {
         Ok((orders, duties))
     }
 
-    fn leave(&self, app: &AppKey, uid: AppUid) {
-        if self.unknown.lock().insert(uid) {
+    fn leave(&self, app: &AppKey, uid: AppUid) -> Option<Duration> {
+        if self.forgotten.lock().insert(uid) {
             warn!(
                 %app,
                 "the catalog was restored from a backup that is older than this application: it keeps running here, unknown to the federation. Its objects in the cluster have the label {}={uid}",
                 krake_k8s_driver::UID_LABEL
             );
         }
+        // The successor of a sealed application may be assigned to another site.
+        (self.context.federation.seals.get(&app.namespace)).map(|_| FAILED_PAUSE)
+    }
+
+    /// The findings about the copies at a backend that run unknown to a restored catalog.
+    pub(super) async fn findings(&self, backend: &SiteBackend) -> Vec<(String, String)> {
+        let (site, forgotten) = (&self.context.federation.site, self.forgotten.lock().clone());
+        let mut findings = Vec::new();
+        for uid in forgotten {
+            if let Ok(Some(Observed {
+                app, ready: 1.., ..
+            })) = backend.driver.observe_one(uid).await
+            {
+                findings.push((
+                    format!("{app} runs at {site} unknown to the federation, because it is newer than the restored backup"),
+                    format!("its objects there have the label {}={uid}: see docs/operate/recovery.md#an-application-is-newer-than-the-backup", krake_k8s_driver::UID_LABEL),
+                ));
+            }
+        }
+        findings
     }
 
     /// Reports a copy that the restored catalog has at another site. It keeps running until its

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use krake_agent::custody::is_at_several;
-use krake_agent::orders::{Application, Order, Records};
+use krake_agent::orders::{Application, LAST, Order, Records, Removal};
 use krake_agent::transfers::Duty;
 use krake_agent::volumes::Disposal;
 use krake_driver::{BackendError, Code};
@@ -246,6 +246,15 @@ impl Holder {
         let open = |all: &mut Vec<Value>| all.iter_mut().for_each(|one| keys.open_for_site(one));
         (duties.iter_mut()).for_each(|duty| open(&mut duty.assignment.manifests));
         for (_, order) in orders {
+            // The restored catalog does not know this copy, and no holder would start its successor
+            // without its data.
+            if *order == Order::Leave && read.records.application.is_some() {
+                *order = Order::Remove(Removal {
+                    epoch: LAST,
+                    backend: None,
+                    disposal: Disposal::Keep(KeptReason::Deleted),
+                });
+            }
             if let Order::Run(run) = order {
                 let manifests = &mut run.assignment.manifests;
                 open(manifests);

@@ -224,7 +224,7 @@ impl Storage {
         }
         let (mut reuse, mut grant) = (run.reuse, None);
         if let Some(holding) = &holding {
-            let allowed = self.holder.may_start(holding, run, is_new).await?;
+            let allowed = self.holder.may_start(holding, backend, run, is_new).await?;
             (reuse, grant) = (allowed.0, Some(allowed.1));
         }
         let reuse = match reuse {

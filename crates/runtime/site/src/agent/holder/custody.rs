@@ -32,6 +32,11 @@ fn refused(holding: &Holding, app: &AppKey, what: &str, why: &str) -> BackendErr
     busy(format_args!("the namespace is sealed, and {why}"))
 }
 
+async fn keeps_volume(backend: &SiteBackend, app: &AppKey) -> Result<bool, BackendError> {
+    let kept = backend.driver.kept_volumes().await?;
+    Ok(kept.iter().any(|one| one.bound && one.keeping.app == *app))
+}
+
 /// Stores a grant on the holder's disk.
 pub(crate) async fn note_grant(
     holding: &Holding,
@@ -83,6 +88,7 @@ impl Holder {
     pub(crate) async fn may_start(
         &self,
         holding: &Holding,
+        at: &SiteBackend,
         run: &Run,
         is_new: bool,
     ) -> Result<(Reuse, Grant), BackendError> {
@@ -104,13 +110,25 @@ impl Holder {
             let here = self.standing(holding, app, *uid, except).await;
             others.push((site.to_string(), here.ok()));
         }
-        starting.decide(signed, &others).map_err(|why| {
-            let command = app.command(Action::Move(site));
-            let why = format!(
-                "{why}. {command} starts it here with --abandon-data or --use-kept-volumes"
-            );
-            refused(holding, app, "a start", &why)
-        })
+        let why = match starting.decide(signed, &others) {
+            Ok((Reuse::Any, _)) if !keeps_volume(at, app).await? => {
+                format!("{site} keeps no volume of it")
+            }
+            Ok(allowed) => return Ok(allowed),
+            Err(why) => why,
+        };
+        let has_data = others
+            .iter()
+            .find(|(_, one)| one.iter().any(|it| it.is_keeper && it.has_data));
+        let [kept, empty] = [
+            Action::UseKept(has_data.map_or("SITE", |(site, _)| site)),
+            Action::AbandonData(site),
+        ]
+        .map(|action| app.command(action));
+        let why = format!(
+            "{why}. {kept} starts it with the volumes that are kept there, and {empty} with empty ones"
+        );
+        Err(refused(holding, app, "a start", &why))
     }
 
     /// Checks that the volumes of a committed transfer are the newest, and takes them over.

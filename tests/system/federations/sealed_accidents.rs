@@ -250,6 +250,44 @@ fn an_unverified_application_is_not_deleted(net: &Testnet, user: &User) {
     assert_eq!(at_first(net, "deployments", "shop", "db"), None);
 }
 
+fn replicas_from_the_catalog_stay_within_signed_limits(net: &Testnet, user: &User) {
+    succeeded(&seal(net, user, "scaled", &[FIRST]));
+    user.kubeconfig("scaled");
+    // It fits nowhere, so no site reports another number.
+    let mut web = app("web", "9999", "carbon")["spec"]["source"]["manifests"][0].take();
+    web["metadata"]["annotations"] = json!({"krake.dev/ignore-fields": "spec.replicas"});
+    let (all, key) = (
+        "/apis/apps/v1/namespaces/scaled/deployments",
+        "objects/apps/deployments/scaled/web",
+    );
+    succeeded(&user.request(Method::POST, all, Some(&web)));
+    let rogue = Rogue::at(net, "dresden");
+    let mut forged = wait_for("dresden has it", SOON, || {
+        Some(rogue.read(key)).filter(Value::is_object)
+    });
+    forged["spec"]["replicas"] = 99.into();
+    rogue.write(
+        &json!({"namespace": "scaled", "name": "objects"}),
+        key,
+        &forged,
+    );
+    let replicas = || {
+        let shown = user
+            .request(Method::GET, &format!("{all}/web"), None)
+            .stdout;
+        serde_json::from_slice::<Value>(&shown).unwrap()["spec"]["replicas"].take()
+    };
+    assert_eq!(replicas(), 1);
+    let scaler = json!({"metadata": {"name": "web"}, "spec": {"maxReplicas": 3,
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}}});
+    succeeded(&user.request(
+        Method::POST,
+        "/apis/autoscaling/v2/namespaces/scaled/horizontalpodautoscalers",
+        Some(&scaler),
+    ));
+    assert_eq!(replicas(), 3);
+}
+
 #[test]
 fn a_seal_outlasts_a_failed_command_a_partition_and_a_deletion() {
     let net = &Testnet::small(&["--sites=3"]);
@@ -258,6 +296,7 @@ fn a_seal_outlasts_a_failed_command_a_partition_and_a_deletion() {
     a_revocation_outlasts_a_partition(net, user);
     a_deleted_namespace_is_used_again(net, user);
     an_unverified_application_is_not_deleted(net, user);
+    replicas_from_the_catalog_stay_within_signed_limits(net, user);
 }
 
 #[test]

@@ -59,8 +59,8 @@ pub struct SealArgs {
     /// With --accept: only list them
     #[arg(long, requires = "accept", conflicts_with_all = ["to", "token", "revoke"])]
     dry_run: bool,
-    /// With --to: also remove a holder that has applications or data, or readmit one without a mark.
-    /// With --accept: also accept objects from before the removal of a holder
+    /// With --to: also remove a holder that has applications or data, or readmit one without a
+    /// mark. With --accept: also accept objects from before the removal of a holder
     #[arg(long, requires = "change")]
     force: bool,
     /// Print a new token for the user with this name

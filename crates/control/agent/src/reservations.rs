@@ -362,20 +362,11 @@ mod tests {
     }
 
     fn workload(n: u128) -> Arc<Workload> {
-        Arc::new(Workload {
-            uid: uid(n),
-            app: krake_model::AppKey::new("default", format!("app-{n}")),
-            epoch: krake_model::Epoch::default(),
-            components: Vec::new(),
-            exclusive: None,
-            has_started: false,
-            pause_token: None,
-            is_copied: false,
-            holds_jobs: false,
-            holds_runs: false,
-            is_sealed: false,
-            earlier_uses: Vec::new(),
-        })
+        Arc::new(Workload::new(
+            uid(n),
+            krake_model::AppKey::new("default", format!("app-{n}")),
+            Vec::new(),
+        ))
     }
 
     fn cpu(millis: u64) -> Resources {

@@ -48,6 +48,26 @@ pub struct Workload {
     pub earlier_uses: Vec<String>,
 }
 
+impl Workload {
+    /// A new copy without an epoch, a lease or a standby.
+    pub fn new(uid: AppUid, app: AppKey, components: Vec<Value>) -> Self {
+        Self {
+            uid,
+            app,
+            epoch: Epoch::default(),
+            components,
+            exclusive: None,
+            has_started: false,
+            pause_token: None,
+            is_copied: false,
+            holds_jobs: false,
+            holds_runs: false,
+            is_sealed: false,
+            earlier_uses: Vec::new(),
+        }
+    }
+}
+
 /// The state of an application at a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {

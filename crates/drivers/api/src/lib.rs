@@ -203,7 +203,7 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
         Ok(BTreeMap::new())
     }
 
-    /// Stores such a mark beside the namespace's objects. Returns `false` if there is no such place.
+    /// Stores such a mark beside the namespace's objects. `false`: there is no such place.
     ///
     /// # Errors
     /// When the backend does not answer, or refuses.

@@ -65,7 +65,7 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use krake_driver::{Backend as _, Code};
-    use krake_model::{AppKey, Epoch};
+    use krake_model::AppKey;
     use serde_json::json;
 
     use super::*;
@@ -75,22 +75,13 @@ mod tests {
     fn app(number: u8, namespace: &str, object: &str) -> Workload {
         let component =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": object}});
-        Workload {
-            uid: format!("00000000-0000-0000-0001-{number:012}")
+        Workload::new(
+            format!("00000000-0000-0000-0001-{number:012}")
                 .parse()
                 .unwrap(),
-            app: AppKey::new(namespace, format!("app{number}")),
-            epoch: Epoch::default(),
-            components: vec![component],
-            exclusive: None,
-            has_started: false,
-            pause_token: None,
-            is_copied: false,
-            holds_jobs: false,
-            holds_runs: false,
-            is_sealed: false,
-            earlier_uses: Vec::new(),
-        }
+            AppKey::new(namespace, format!("app{number}")),
+            vec![component],
+        )
     }
 
     #[tokio::test]

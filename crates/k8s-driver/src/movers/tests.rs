@@ -6,7 +6,7 @@ mod pods;
 use krake_driver::{Side, TransferOrder, Workload};
 use krake_model::decision::Target;
 use krake_model::transfer::{Stage, Transfer};
-use krake_model::{AppKey, Epoch, NodeId};
+use krake_model::{AppKey, NodeId};
 use serde_json::{Value, json};
 
 use super::volumes::shapes;
@@ -61,18 +61,8 @@ pub(crate) fn order(components: Vec<Value>) -> TransferOrder {
         transfer: serde_json::from_value::<Transfer>(transfer).unwrap(),
         side: Side::Sends,
         workload: Workload {
-            uid: uid(),
-            app: AppKey::new("default", "shop"),
-            epoch: Epoch::default(),
-            components,
-            exclusive: None,
             has_started: true,
-            pause_token: None,
-            is_copied: false,
-            holds_jobs: false,
-            holds_runs: false,
-            is_sealed: false,
-            earlier_uses: Vec::new(),
+            ..Workload::new(uid(), AppKey::new("default", "shop"), components)
         },
         secret: [0; 32],
         doors: [].into(),

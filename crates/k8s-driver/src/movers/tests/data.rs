@@ -1,5 +1,6 @@
 //! Volumes, claims and reports.
 
+use krake_model::Epoch;
 use krake_model::Timestamp;
 use krake_model::transfer::{Progress, Shape};
 use krake_mover::control::{Status, Task};

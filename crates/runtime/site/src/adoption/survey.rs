@@ -9,7 +9,6 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use http::{Request, header};
 use krake_driver::{Contents, Workload};
 use krake_kube_api::Kind;
-use krake_model::Epoch;
 use krake_model::plain::{APP, KINDS, app_of};
 use krake_model::volume::KEEP_VOLUMES;
 use krake_node_catalog::kinds::access::{QUOTAS, ROLE_BINDINGS, ROLES};
@@ -245,20 +244,11 @@ impl Adoptions {
             Err(why) => return Ok((Plan::refused(why), adoptee)),
         }
         let uid = adoptee.application["metadata"]["uid"].as_str();
-        let workload = Workload {
-            uid: uid.unwrap_or_default().parse()?,
-            app: app_of(namespace),
-            epoch: Epoch::default(),
-            components: manifests_of(&adoptee.application).to_vec(),
-            exclusive: None,
-            has_started: false,
-            pause_token: None,
-            is_copied: false,
-            holds_jobs: false,
-            holds_runs: false,
-            is_sealed: false,
-            earlier_uses: Vec::new(),
-        };
+        let workload = Workload::new(
+            uid.unwrap_or_default().parse()?,
+            app_of(namespace),
+            manifests_of(&adoptee.application).to_vec(),
+        );
         obstacles.extend(adoption_of(backend)?.obstacles(&workload).await?);
         if obstacles.is_empty() {
             obstacles.extend(self.excess(namespace, &adoptee));

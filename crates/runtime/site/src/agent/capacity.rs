@@ -14,7 +14,7 @@ use krake_agent::reservations::{Room, UNLIMITED, shown};
 use krake_driver::{BackendError, Code, Inventory, Observed, Workload};
 use krake_model::application::Assignment;
 use krake_model::jobs::{JobState, JobStatus};
-use krake_model::{AppKey, AppUid, Epoch, Resources};
+use krake_model::{AppKey, AppUid, Resources};
 use krake_node_catalog::clock::now;
 use krake_node_catalog::records::ReportedState;
 use krake_node_federation::rpc::{Reply, Reserve};
@@ -216,18 +216,9 @@ impl Capacity {
         manifests: Vec<Value>,
     ) -> Result<Workload, BackendError> {
         Ok(Workload {
-            uid,
             exclusive: self.is_exclusive(&app).then_some(0),
             earlier_uses: self.context.earlier_uses(&app, &manifests),
-            components: self.holder.for_trial(&app, manifests)?,
-            app,
-            epoch: Epoch::default(),
-            has_started: false,
-            pause_token: None,
-            is_copied: false,
-            holds_jobs: false,
-            holds_runs: false,
-            is_sealed: false,
+            ..Workload::new(uid, app.clone(), self.holder.for_trial(&app, manifests)?)
         })
     }
 

@@ -87,17 +87,12 @@ impl Context {
 
 pub(super) fn workload_of(assignment: &Assignment) -> Workload {
     Workload {
-        uid: assignment.uid,
-        app: assignment.app.clone(),
         epoch: assignment.epoch,
-        components: assignment.manifests.clone(),
-        exclusive: None,
         has_started: assignment.cluster.is_some(),
-        pause_token: None,
-        is_copied: false,
-        holds_jobs: false,
-        holds_runs: false,
-        is_sealed: false,
-        earlier_uses: Vec::new(),
+        ..Workload::new(
+            assignment.uid,
+            assignment.app.clone(),
+            assignment.manifests.clone(),
+        )
     }
 }

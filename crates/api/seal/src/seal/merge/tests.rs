@@ -181,7 +181,11 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
-    #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
+    #![proptest_config(Config {
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..Config::default()
+    })]
 
     #[test]
     fn holders_agree_and_no_revoked_token_or_removed_holder_returns(
@@ -202,7 +206,8 @@ proptest! {
                 prop_assert_eq!(keys.open(&json!(value)), Some(json!(1)));
             }
             let newest = json!(keys.seal("a", &json!(1)));
-            for gone in world.nodes.keys().filter(|one| facts.removed.contains(&signer(**one).id())) {
+            let is_removed = |one: &&u8| facts.removed.contains(&signer(**one).id());
+            for gone in world.nodes.keys().filter(is_removed) {
                 let mut known = world.past.iter().filter_map(|(old, _)| old.keys(&signer(*gone)));
                 prop_assert!(known.all(|keys| keys.open(&newest).is_none()));
             }

@@ -8,7 +8,7 @@ use krake_agent::market::{Applicant, sizes};
 use krake_agent::reservations::UNLIMITED;
 use krake_driver::{BackendError, Code, Survey, Trial, Workload};
 use krake_model::report::Price;
-use krake_model::{AppKey, AppUid, Epoch, Resources, Timestamp};
+use krake_model::{AppKey, AppUid, Resources, Timestamp};
 use krake_node_catalog::clock::now;
 use krake_node_federation::rpc::Release;
 use krake_placement::exchange::{Leaver, REACH, Stake, Ways};
@@ -289,18 +289,5 @@ fn newcomer(size: &Resources) -> Workload {
     });
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "krake-newcomer"},
         "spec": {"containers": [{"name": "c", "resources": {"requests": requests}}]}});
-    Workload {
-        uid: NOBODY,
-        app: AppKey::new("krake", "newcomer"),
-        epoch: Epoch::default(),
-        components: vec![pod],
-        exclusive: None,
-        has_started: false,
-        pause_token: None,
-        is_copied: false,
-        holds_jobs: false,
-        holds_runs: false,
-        is_sealed: false,
-        earlier_uses: Vec::new(),
-    }
+    Workload::new(NOBODY, AppKey::new("krake", "newcomer"), vec![pod])
 }

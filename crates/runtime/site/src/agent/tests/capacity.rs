@@ -158,20 +158,7 @@ async fn a_promise_ends_when_a_later_owner_has_placed_the_application_elsewhere(
         let (catalog, key) = (&federation.catalog, records::assign_key(&app()));
         let assign = catalog.read(&key);
         let term = assign.unwrap().1.epoch().term;
-        let workload = Workload {
-            uid: UID.parse().unwrap(),
-            app: app(),
-            epoch: Epoch::default(),
-            components: Vec::new(),
-            exclusive: None,
-            has_started: false,
-            pause_token: None,
-            is_copied: false,
-            holds_jobs: false,
-            holds_runs: false,
-            is_sealed: false,
-            earlier_uses: Vec::new(),
-        };
+        let workload = Workload::new(UID.parse().unwrap(), app(), Vec::new());
         assert_eq!(
             site.capacity.is_overtaken(&workload, term - 1),
             is_elsewhere

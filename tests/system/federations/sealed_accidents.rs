@@ -346,3 +346,28 @@ fn an_application_that_is_newer_than_the_backup_gets_its_volume_back() {
         claim
     );
 }
+
+#[test]
+fn an_application_that_a_restore_brings_back_waits_at_its_kept_volume() {
+    let net = &Testnet::small(&["--sites=3"]);
+    let (user, backup) = (
+        &User::at(node(net)),
+        net.directory().join("backup").display().to_string(),
+    );
+    succeeded(&seal(net, user, "shop", &[FIRST, SECOND]));
+    let claim = database(net, user, "shop", "db", "10m");
+    succeeded(&user.ctl("move shop/db --auto"));
+    until(net, "shop", "db", "\"claims\"");
+    succeeded(&node(net).node(&["backup", &backup], SOON));
+    succeeded(&user.ctl("-n shop delete app db --keep-volumes --wait"));
+    restore(net, &backup);
+    until(net, "shop", "db", "cannot run at stockholm");
+    user.follows_doctor(net, "shop", "--accept");
+    until(net, "shop", "db", "ready at stockholm");
+    let shown = succeeded(&user.ctl("-n shop describe app db"));
+    assert!(!shown.contains("empty"), "{shown}");
+    assert_eq!(
+        at_first(net, "persistentvolumeclaims", "shop", "db").unwrap()["metadata"]["uid"],
+        claim
+    );
+}

@@ -3,10 +3,13 @@
 //! `externalIPs` draws the traffic of all pods for an address, and a system priority class evicts
 //! other pods. Nodes up to 0.6.0 admitted both, so what they have stored stays admitted.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
+use crate::history::History;
 use crate::possible::Content;
-use crate::title;
+use crate::{list, title};
 
 /// The annotation of an Application with the uses that predate the restriction. Without it, all do.
 const EARLIER: &str = "krake.dev/earlier-uses";
@@ -70,26 +73,36 @@ pub fn uses(object: &Value) -> Vec<Use<'_>> {
     found
 }
 
-/// The uses of a stored Application that predate the restriction.
-pub fn earlier(application: &Value) -> Vec<String> {
+/// The uses that predate the restriction, in all revisions of a stored Application.
+pub fn earlier(application: &Value, history: impl FnOnce() -> Option<History>) -> Vec<String> {
     if let Some(noted) = application["metadata"]["annotations"][EARLIER].as_str() {
         return serde_json::from_str(noted).unwrap_or_default();
     }
-    let mut all = Vec::new();
-    for one in Content::of(application).objects(|_| true) {
-        all.extend(uses(&one.object).iter().map(Use::to_string));
+    let mut all = uses_in(&Content::of(application));
+    let newest = list(&application["spec"]["source"], "manifests");
+    if let Some(history) = application.is_object().then(history).flatten() {
+        for revision in &history.revisions {
+            let manifests = history.manifests(revision, newest).unwrap_or_default();
+            all.extend(uses_in(&Content::new(&manifests, &revision.overrides)));
+        }
     }
-    all
+    Vec::from_iter(all)
+}
+
+fn uses_in(content: &Content<'_>) -> BTreeSet<String> {
+    let objects = content.objects(|_| true);
+    objects
+        .flat_map(|one| Vec::from_iter(uses(&one.object).iter().map(Use::to_string)))
+        .collect()
 }
 
 /// Keeps a write of an Application from adding to its earlier uses. `old` may be null.
-pub fn note_earlier(old: &Value, new: &mut Value) {
-    let (earlier, is_noted) = (earlier(old), |one: &Value| {
-        !one["metadata"]["annotations"][EARLIER].is_null()
-    });
-    let has_uses = || (Content::of(new).objects(|_| true)).any(|one| !uses(&one.object).is_empty());
-    if is_noted(old) || is_noted(new) || !earlier.is_empty() || has_uses() {
-        new["metadata"]["annotations"][EARLIER] = json!(earlier).to_string().into();
+pub fn note_earlier(old: &Value, new: &mut Value, history: impl FnOnce() -> Option<History>) {
+    let is_affected = |one: &Value| {
+        !one["metadata"]["annotations"][EARLIER].is_null() || !uses_in(&Content::of(one)).is_empty()
+    };
+    if is_affected(old) || is_affected(new) {
+        new["metadata"]["annotations"][EARLIER] = json!(earlier(old, history)).to_string().into();
     }
 }
 
@@ -98,14 +111,33 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_rollback_may_bring_back_a_use_from_the_history() {
+        let app = |addresses: &[&str]| {
+            let service = json!({"kind": "Service", "metadata": {"name": "a"}, "spec": {"externalIPs": addresses}});
+            json!({"spec": {"source": {"manifests": [service]}}})
+        };
+        let (mut first, second, mut history) = (app(&["192.0.2.1"]), app(&[]), History::default());
+        let [before, after] =
+            [&first, &second].map(|one| serde_json::from_value(one["spec"].clone()).unwrap());
+        history.push(&Default::default(), &before, Default::default(), None);
+        history.push(&before, &after, Default::default(), None);
+        note_earlier(&second, &mut first, || Some(history));
+        assert_eq!(
+            earlier(&first, || None),
+            ["externalIPs 192.0.2.1 in Service/a"]
+        );
+    }
+
+    #[test]
     fn a_write_keeps_the_earlier_uses_and_adds_none() {
         let app = |addresses: &[&str], class: &str| {
             let service = json!({"kind": "Service", "metadata": {"name": "a"}, "spec": {"externalIPs": addresses}});
             let pod = json!({"kind": "Pod", "metadata": {"name": "b"}, "spec": {"priorityClassName": class}});
             json!({"spec": {"source": {"manifests": [service, pod]}}})
         };
+        let earlier = |app: &Value| earlier(app, || None);
         let written = |old: &Value, mut new: Value| {
-            note_earlier(old, &mut new);
+            note_earlier(old, &mut new, || None);
             new
         };
         let stored = app(&["192.0.2.1"], "system-node-critical");

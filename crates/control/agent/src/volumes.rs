@@ -170,7 +170,10 @@ impl Volumes<'_> {
         for volume in namesakes.clone().filter(|volume| volume.is_in_place()) {
             let is_allowed = match reuse {
                 Reuse::Nothing | Reuse::Undecided => false,
-                Reuse::Inherited => volume.keeping.is_left_to(*uid),
+                // A restore can bring back the deleted application itself.
+                Reuse::Inherited => {
+                    volume.keeping.is_left_to(*uid) || volume.keeping.reason == KeptReason::Deleted
+                }
                 Reuse::Last | Reuse::Required | Reuse::Any => true,
             };
             let volume = volume.clone();

@@ -145,7 +145,10 @@ fn give_up(
 /// Whether a copy that does not come up can be given up without a loss. A refused change does not
 /// stop the earlier version, which may run and have its data there.
 fn is_free(app: &StoredApp, report: &CopyReport) -> bool {
-    let had_disks = app.keeps_machines() && !app.status.claims.is_empty();
+    // A site that refuses a copy which it does not have may still keep the volumes.
+    let is_unseen =
+        report.namespace.is_none() && app.carry_over().is_none_or(|past| past.data_at.is_none());
+    let had_disks = (app.keeps_machines() || is_unseen) && !app.status.claims.is_empty();
     app.may_move() || (!had_disks && !report.has_data && report.ready == 0)
 }
 

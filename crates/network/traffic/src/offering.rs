@@ -25,6 +25,8 @@ pub struct Offering {
     pub(crate) policies: Vec<Policy>,
     /// The hosts that the manifests name, without their own Services.
     pub(crate) named: BTreeSet<String>,
+    /// Those of these that only a Secret names. No message quotes them.
+    pub(crate) hidden: BTreeSet<String>,
     /// Those of their own Services that they name.
     pub(crate) named_own: BTreeSet<String>,
     /// The pods of their namespace that they name.
@@ -67,16 +69,34 @@ fn widen(service: &mut Service, other: &Service) {
 impl Offering {
     pub(crate) fn new(manifests: &[Value], expose: &[Expose], namespace: &str) -> Self {
         let services = services::services(manifests);
-        let mut named = services::named_hosts(manifests, namespace);
+        let (mut named, mut hidden) = (BTreeSet::new(), BTreeSet::new());
+        let is_secret = |one: &Value| one["kind"] == "Secret";
+        for some in manifests.chunk_by(|one, next| is_secret(one) == is_secret(next)) {
+            let hosts = if is_secret(&some[0]) {
+                &mut hidden
+            } else {
+                &mut named
+            };
+            hosts.extend(services::named_hosts(some, namespace));
+        }
         let [ingress_hosts, routed] = services::ingress_ends(manifests);
         named.extend(routed.iter().cloned());
         let (own, calls): (BTreeSet<Call>, _) =
             (calls(manifests, namespace).into_iter()).partition(|call| call.namespace == namespace);
-        named.extend(own.iter().map(|call| call.service.clone()));
+        for call in &own {
+            let hosts = if call.secret.is_some() {
+                &mut hidden
+            } else {
+                &mut named
+            };
+            hosts.insert(call.service.clone());
+        }
+        hidden.retain(|host| named.insert(host.clone()));
 
         let is_own = |host: &String| services.iter().any(|own| own.name == *host);
         let (named_own, named) = named.into_iter().partition(is_own);
         Self {
+            hidden,
             named_own,
             named_pods: own.into_iter().filter(|call| call.pod.is_some()).collect(),
             calls,
@@ -102,6 +122,7 @@ impl Offering {
         self.named.extend(other.named.iter().cloned());
         self.named
             .retain(|host| self.services.iter().all(|own| own.name != *host));
+        self.hidden.extend(other.hidden.iter().cloned());
         self.named_own.extend(other.named_own.iter().cloned());
         self.named_pods.extend(other.named_pods.iter().cloned());
         self.calls.extend(other.calls.iter().cloned());

@@ -143,7 +143,10 @@ impl Directory {
                     problems.push(problem);
                     continue;
                 }
-                reached.push(offer.service.name.clone());
+                reached.push(match app.offered.hidden.contains(&offer.service.name) {
+                    true => "the Service in a Secret".to_owned(),
+                    false => offer.service.name.clone(),
+                });
                 let works =
                     |from: &str, to: Option<&str>| self.obstacle(app, offer, from, to).is_none();
                 let from =
@@ -333,8 +336,12 @@ impl Directory {
             let pods = named.filter(|call| call.service == *service);
             self.gap(offer, &Vec::from_iter(pods), from, there)?
         };
+        let call = match caller.offered.hidden.contains(service) {
+            true => "one of its Secrets names a Service of another application".to_owned(),
+            false => format!("its manifests name Service {service} of application {app}"),
+        };
         Some(format!(
-            "its manifests name Service {service} of application {app}, which cannot be reached from {from}: {why}"
+            "{call}, which cannot be reached from {from}: {why}"
         ))
     }
 

@@ -37,7 +37,7 @@ use krake_model::{AppKey, GroupId};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::{METRICS, PLACEMENT_DEFAULTS};
 use krake_node_catalog::level::Feature;
-use krake_node_catalog::{formats, frozen, volumes};
+use krake_node_catalog::{formats, frozen, records, volumes};
 use krake_node_federation::federation::Federation;
 use krake_spec::Defaults;
 use krake_workload::data::Claims;
@@ -271,7 +271,10 @@ impl Checks {
                 if let Some(caller) = Caller::current().filter(|_| self.federation.has_access()) {
                     rbac::sign(write.object, write.old, &caller.principal.name);
                 }
-                restricted::note_earlier(write.old.unwrap_or(&Value::Null), write.object);
+                let (namespace, name) = plain::names(write.object);
+                let key = records::history_key(&AppKey::new(namespace, name));
+                let history = || Some(self.catalog().read(&key)?.0);
+                restricted::note_earlier(write.old.unwrap_or(&Value::Null), write.object, history);
                 write.refuse(moves::check(&self.federation, write).err())?;
                 write.refuse(jobs::new_fault(
                     self.catalog(),

@@ -194,3 +194,20 @@ fn no_message_quotes_a_secret() {
         );
     }
 }
+
+#[test]
+fn no_message_names_a_neighbour_that_only_a_secret_calls() {
+    for (host, at) in [
+        ("db:80", "oslo"),
+        ("db:80", "rome"),
+        ("db.front:80", "rome"),
+    ] {
+        let (mut directory, mut web) = (with_real_names(), spec("web", ""));
+        web["source"]["manifests"][1] =
+            json!({"kind": "Secret", "metadata": {"name": "mq"}, "stringData": {"host": host}});
+        run(&mut directory, "front/store", &spec("db", ""), at);
+        run(&mut directory, "front/web", &web, "paris");
+        let text = format!("{:?}", of_caller(&directory));
+        assert!(text.contains("Secret") && !text.contains("db"), "{text}");
+    }
+}

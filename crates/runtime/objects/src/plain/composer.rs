@@ -314,7 +314,7 @@ impl Composer {
         if old.is_none_or(|old| old["spec"] != new["spec"]) {
             new["metadata"]["annotations"][CHANGED_BY] = USER.into();
         }
-        restricted::note_earlier(old.unwrap_or(&Value::Null), &mut new);
+        restricted::note_earlier(old.unwrap_or(&Value::Null), &mut new, || None);
         let replaces = old.map(|old| Revision::from_number(revision_of(old)));
         let (store, kind) = (&self.store, &self.applications);
         let written = match holding {

@@ -18,6 +18,7 @@ use krake_node_catalog::{records, volumes};
 use krake_plain::{DEFAULT_ACCOUNT, bundle};
 use krake_seal::keys::Keys;
 use krake_seal::whole::{self, Whole};
+use krake_workload::restricted;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -147,6 +148,8 @@ impl CatalogStore {
                 let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
                 object["metadata"]["generation"] = generation.saturating_add(1).into();
                 (object["metadata"]["uid"], object["status"]) = (uid, old["status"].clone());
+                let history = || Some(catalog.read(&records::history_key(app))?.0);
+                restricted::note_earlier(&old, &mut object, history);
             }
         }
         let change = |whole: &mut Whole, keys: &Keys| {

@@ -182,7 +182,7 @@ impl Adoptions {
         let admitted = self.rehearse(&kind, namespace, &settings).await?;
         Ok(admitted.map(|mut application| {
             application["spec"]["source"]["manifests"] = manifests.into();
-            krake_workload::restricted::note_earlier(&Value::Null, &mut application);
+            krake_workload::restricted::note_earlier(&Value::Null, &mut application, || None);
             application
         }))
     }

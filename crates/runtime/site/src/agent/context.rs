@@ -72,8 +72,11 @@ impl Context {
         if manifests.iter().all(|one| restricted::uses(one).is_empty()) {
             return Vec::new();
         }
-        let stored = (self.federation)
-            .application(app, |one| one.application().ok()?.map(restricted::earlier));
+        let stored = (self.federation).application(app, |one| {
+            Some(restricted::earlier(one.application().ok()??, || {
+                one.history().ok()?
+            }))
+        });
         stored.unwrap_or_default()
     }
 

@@ -18,6 +18,7 @@ mod gateway_metrics;
 mod gateways;
 mod guard;
 mod headers;
+pub(crate) mod health;
 mod json;
 mod limits;
 pub(crate) mod live_status;
@@ -97,6 +98,8 @@ use self::turns::Turns;
 /// The parts of a node that the API needs.
 #[derive(Clone)]
 pub struct ApiParts {
+    /// The views by which health is judged.
+    pub(crate) views: Arc<health::Views>,
     /// The catalog, the network and the members.
     pub federation: Federation,
     /// The API kinds.

@@ -46,7 +46,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use crate::api::ApiParts;
-use crate::api::live_status::LiveStatus;
+use crate::api::health::Views;
 use crate::api::server::Api;
 use crate::rpc_server::{NodeHandler, Services};
 use crate::{open_files, reload, systemd};
@@ -424,8 +424,8 @@ async fn compose(
     );
     let defaults = defaults(config);
     let owner = Owner::new(federation.clone(), defaults.clone(), agent.clone());
-    let overlay = Arc::new(LiveStatus(federation.clone()));
-    let store = CatalogStore::new(federation.catalog.clone(), overlay);
+    let views = Views::new(&federation, defaults.ready_timeout);
+    let store = CatalogStore::new(federation.catalog.clone(), Arc::<Views>::clone(&views));
     let reporter = Reporter::new(
         federation.clone(),
         agent.clone(),
@@ -437,6 +437,7 @@ async fn compose(
     let service = service(&checks);
     let adoptions = Adoptions::new(&federation, &agent, &service, &store);
     let parts = ApiParts {
+        views,
         host: host.clone(),
         admin_token_file: data.admin_token_file(),
         data_dir: data.path().to_owned(),

@@ -80,6 +80,23 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "A source of the site's metrics fails"}
+      - alert: KrakeApplicationDown
+        expr: max by (namespace, application) (krake_application_health{health="down"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "An application is down"}
+      - alert: KrakeApplicationAtRisk
+        expr: >
+          max by (namespace, application)
+            (krake_application_health{health!="down", urgency="critical"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "An application has lost its site or its data"}
+      - alert: KrakeApplicationDegraded
+        expr: max by (namespace, application) (krake_application_health{urgency!="critical"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "An application is degraded, or its state is unknown"}
       - alert: KrakeStandbyNotCurrent
         expr: krake_standby_current == 0
         for: 1m

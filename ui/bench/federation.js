@@ -36,6 +36,7 @@ export const applications = range(10_000, (index) => ({
   labels: { tier: index % 2 ? 'web' : 'batch' },
   createdAt: ago(index * 60_000),
   phase: index % 499 === 1 ? 'Degraded' : 'Running',
+  health: { state: index % 499 === 1 ? 'degraded' : 'healthy', phase: 'Running' },
   sites: [`site-${index % 100}`],
   ready: '2/2',
   copies: [

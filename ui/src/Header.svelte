@@ -2,6 +2,7 @@
 <script lang="ts">
   import { session } from './lib/api.svelte';
   import { sentence } from './lib/format';
+  import { calm } from './lib/health';
   import { live } from './lib/live.svelte';
   import { logOut } from './lib/login';
   import { links, route } from './lib/route.svelte';
@@ -18,7 +19,12 @@
   let theme = $state(localStorage.getItem(THEME) ?? '');
   const summary = $derived(session.secret ? live.summary : undefined);
   const health = $derived(
-    live.problem ? 'Offline' : sentence(live.troubles[0]?.severity ?? 'all is well'),
+    live.problem
+      ? 'Offline'
+      : sentence(
+          live.troubles[0]?.severity ??
+            (calm(live.apps) === calm([]) ? 'all is well' : 'progressing'),
+        ),
   );
   const current = $derived(links.overview + route.path.split('/')[0]);
 

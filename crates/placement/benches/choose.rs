@@ -106,6 +106,7 @@ fn problem(sites: u64) -> Problem {
         growth: Resources::ZERO,
         has_ended: false,
         jobs_done: false,
+        activity: Default::default(),
         policy: ResolvedPolicy {
             pin: None,
             require: require.into(),

@@ -19,7 +19,7 @@ pub(crate) use self::choice::Choice;
 use self::choice::choose;
 use self::filters::broken;
 pub(crate) use self::filters::filter;
-pub use self::problem::{Problem, Restrictions, SiteState};
+pub use self::problem::{Activity, Problem, Restrictions, SiteState};
 pub(crate) use self::record::record_of;
 pub use self::record::{BEST_STORED, remoteness, shorten, summarize};
 pub(crate) use self::scores::{

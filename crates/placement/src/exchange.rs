@@ -28,6 +28,7 @@ use krake_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::appraisal::{Appraisal, Entry};
+use crate::decide::Activity;
 use crate::decide::preference::{home, is_at_home, rank};
 use crate::decide::{Problem, SiteState, depends_on_load};
 use crate::swap::{Swaps, Vacancy};
@@ -85,7 +86,10 @@ pub fn may_be_displaced(problem: &Problem) -> bool {
 /// Whether an application may leave a site that can run it.
 fn may_move(problem: &Problem) -> bool {
     let needs = &problem.needs;
-    let is_fixed = needs.has_data || problem.has_pending_job() || problem.has_ended;
+    let is_fixed = needs.has_data
+        || problem.has_pending_job()
+        || problem.has_ended
+        || problem.activity == Activity::RunsJobs;
     !is_fixed && problem.policy.migration_enabled != Some(false)
 }
 

@@ -10,25 +10,11 @@ use krake_model::{NodeId, Timestamp};
 use krake_node_catalog::kinds::is_draining;
 use krake_node_catalog::records;
 use krake_node_federation::federation::{Federation, liveness};
-use krake_node_objects::store::Overlay;
 use krake_owner::world::Liveness;
 use serde_json::{Value, json};
 
 /// The state of a member that has not been heard yet.
 const UNKNOWN: &str = "Unknown";
-
-/// Adds the newest reports to sites and nodes.
-pub(crate) struct LiveStatus(pub(crate) Federation);
-
-impl Overlay for LiveStatus {
-    fn add(&self, plural: &str, object: &mut Value) {
-        match plural {
-            "sites" => add_site(&self.0, object),
-            "nodes" => add_node(&self.0, object),
-            _ => {}
-        }
-    }
-}
 
 /// The state in which a member is shown. `read_only`: its node is alive, but its catalog takes no
 /// part.
@@ -73,7 +59,7 @@ fn state_of(federation: &Federation, node: &NodeId) -> &'static str {
     shown_state(federation, node, liveness, read_only)
 }
 
-fn add_site(federation: &Federation, object: &mut Value) {
+pub(super) fn add_site(federation: &Federation, object: &mut Value) {
     let node = object.pointer("/spec/node").and_then(Value::as_str);
     let Some(node) = node.and_then(|text| text.parse::<NodeId>().ok()) else {
         return;
@@ -128,7 +114,7 @@ fn metrics(federation: &Federation, report: &SiteReport) -> BTreeMap<String, f64
     derived.into_iter().chain(report.metrics.clone()).collect()
 }
 
-fn add_node(federation: &Federation, object: &mut Value) {
+pub(super) fn add_node(federation: &Federation, object: &mut Value) {
     let node = object.pointer("/spec/node").and_then(Value::as_str);
     let Some(node) = node.and_then(|text| text.parse::<NodeId>().ok()) else {
         return;

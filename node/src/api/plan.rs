@@ -11,6 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use futures::future::join_all;
 use futures::{FutureExt as _, StreamExt as _, stream};
 use http::StatusCode;
+use krake_answers::health;
 use krake_kube_api::error::escaped;
 use krake_kube_api::service::query::freshness;
 use krake_kube_api::service::with_staleness;
@@ -29,6 +30,7 @@ use krake_node_objects::admission::traffic::traffic_warnings;
 use krake_node_objects::admission::warnings::of_effects;
 use krake_node_objects::admission::{full_names, moves, several, transfers};
 use krake_node_owner::slots;
+use krake_owner::ends;
 use krake_owner::restart::liveness_of;
 use krake_owner::slots::{Preview, Slots, preview};
 use krake_owner::status::has_completed;
@@ -39,7 +41,7 @@ use krake_placement::decide::{Problem, SiteState, decide, what_would_move};
 use krake_spec::expose::entrances_anywhere;
 use krake_spec::{ResolvedPolicy, cluster_kinds, validate};
 use krake_workload::needs::Needs;
-use krake_workload::variant::render;
+use krake_workload::variant::{render, without_ended};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -152,16 +154,13 @@ async fn refusal_of(
         needs,
         ..question.request.clone()
     };
+    let spec = spec_of(&question.object).0;
+    let ended = ends::left_out(&question.app, &Memory::default());
+    let mut manifests = without_ended(&spec.source.manifests, &ended);
     if let Some(variant) = variant {
-        let spec = spec_of(&question.object).0;
-        let manifests = render(
-            &spec.source.manifests,
-            &spec.overrides,
-            variant,
-            &target.site,
-        );
-        request.manifests = serde_json::to_vec(&manifests).unwrap_or_default();
+        manifests = render(&manifests, &spec.overrides, variant, &target.site);
     }
+    request.manifests = serde_json::to_vec(&manifests).unwrap_or_default();
     let reply = if target.node == federation.own {
         parts.agent.capacity.ask_room(request).await
     } else if federation.all_read(formats::ASK_ROOM) {
@@ -426,7 +425,7 @@ fn question(parts: &ApiParts, stored: Option<Value>, object: Value) -> Option<Qu
         needs: needs.resources,
         term: u64::MAX,
         generation: 0,
-        manifests: serde_json::to_vec(&spec.source.manifests).unwrap_or_default(),
+        manifests: Vec::new(),
     };
     let mut sites: Vec<SiteState> = moment
         .sites()
@@ -441,13 +440,16 @@ fn question(parts: &ApiParts, stored: Option<Value>, object: Value) -> Option<Qu
         .collect();
     wishes::judge(&planned, moment, &mut sites);
     let before = placement_of(catalog, &app).and_then(|placement| placement.decision);
-    let growth = before.map(|before| needs.resources.saturating_sub(&before.needs));
-    let problem = Problem {
+    let before = before
+        .filter(|_| trigger == Trigger::SpecChanged)
+        .map(|one| one.needs);
+    let mut problem = Problem {
         app,
         uid,
-        growth: growth.unwrap_or_default(),
+        growth: Resources::ZERO,
         has_ended: has_completed(&planned.status),
         jobs_done: false,
+        activity: Default::default(),
         generation: 0,
         needs,
         policy,
@@ -460,6 +462,12 @@ fn question(parts: &ApiParts, stored: Option<Value>, object: Value) -> Option<Qu
         better_since: None,
         restrictions: Default::default(),
     };
+    ends::account(
+        (&planned, &Memory::default()),
+        (&planned.needs, before),
+        None,
+        &mut problem,
+    );
     Some(Question {
         problem,
         request,
@@ -535,6 +543,7 @@ pub(super) async fn why(
             })
         });
         let now = appraise(&shared.parts, &object).await;
+        answer["health"] = json!(health::of(&object, &shared.parts.views.now()).health);
         answer["slots"] = json!(Vec::from_iter(decisions));
         answer["jobs"] = json!(krake_workload::list(&object["status"], "jobs"));
         answer["now"] = json!(now.as_ref().map(|now| &now.decision));

@@ -80,6 +80,7 @@ pub(super) async fn show(State(shared): State<ApiState>) -> Response {
     let mut registry = Registry::with_prefix("krake");
     super::gateway_metrics::register(&mut registry, &shared.parts.agent);
     super::transfers::register(&mut registry, &federation.catalog).await;
+    super::health::register(&mut registry, &shared.parts.views).await;
     last_backup(&mut registry, &shared.parts.data_dir, LOOK_TIME).await;
     match write(
         registry,
@@ -704,7 +705,7 @@ mod tests {
         ];
         values.take("file", answers.into());
         let standby = json!({"id": "1", "site": "lund", "capturedAt": at.plus_millis(-600_000), "maxLossSeconds": 900, "bytes": 1});
-        let db = json!({"status": {"standby": standby, "conditions": [{"type": "StandbyCurrent", "status": "True"}]}});
+        let db = json!({"metadata": {"creationTimestamp": at.plus_millis(-600_000)}, "status": {"standby": standby, "conditions": [{"type": "StandbyCurrent", "status": "True"}]}});
         let group = federation.catalog.group_of(&AppKey::new("a", "db"));
         let db = krake_node_catalog::catalog::put(
             "applications/a/db",

@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
+use krake_answers::status::FederationStatus;
 use krake_model::GroupId;
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::now;
@@ -58,7 +59,15 @@ pub(super) async fn readyz(State(shared): State<ApiState>) -> Response {
 }
 
 pub(super) async fn show(State(shared): State<ApiState>) -> Answer {
-    of(&shared.parts.federation)
+    of(
+        &shared.parts.federation,
+        shared.parts.defaults.ready_timeout,
+    )
+}
+
+/// That answer as clients read it.
+pub(super) fn typed(federation: &Federation, ready_timeout: Duration) -> Option<FederationStatus> {
+    serde_json::from_value(of(federation, ready_timeout).ok()?.0).ok()
 }
 
 /// The processes that run or wait for each core of this machine: the mean of the last minute, which
@@ -74,7 +83,7 @@ fn load_per_core() -> Option<f64> {
     (cores > 0).then(|| (f64::midpoint(minute, moment) / cores as f64 * 10.0).round() / 10.0)
 }
 
-pub(super) fn of(federation: &Federation) -> Answer {
+fn of(federation: &Federation, ready_timeout: Duration) -> Answer {
     let members = federation.catalog.members();
     let names: BTreeMap<u64, String> = members
         .iter()
@@ -133,6 +142,7 @@ pub(super) fn of(federation: &Federation) -> Answer {
         "catalogAgeSeconds": federation.catalog.age().map(|age| age.as_secs_f64()),
         "now": now(),
         "loadPerCore": load_per_core(),
+        "readyTimeoutSeconds": ready_timeout.as_secs(),
         "sites": sites,
         "groups": groups,
     })))

@@ -38,7 +38,7 @@ use tokio::sync::mpsc;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::api::live_status::LiveStatus;
+use crate::api::health::Views;
 use crate::commands::leave::{Ask, leave};
 use crate::run;
 
@@ -106,16 +106,15 @@ impl Node {
             mpsc::channel(1).0,
         );
         let defaults = run::defaults(&Config::default());
-        let store = CatalogStore::new(
-            federation.catalog.clone(),
-            Arc::new(LiveStatus(federation.clone())),
-        );
+        let views = Views::new(&federation, defaults.ready_timeout);
+        let store = CatalogStore::new(federation.catalog.clone(), Arc::<Views>::clone(&views));
         let id = federation.genesis.federation_id().unwrap().to_string();
         let access = Access::start(federation.catalog.clone(), &id, &federation.seals);
         let own = SitePods::new("oslo".into(), Vec::new(), BTreeSet::new(), access.clone());
         let checks = run::checks(&federation, &store, &agent, &defaults);
         let service = run::service(&checks);
         let parts = ApiParts {
+            views,
             host,
             admin_token_file: data.admin_token_file(),
             data_dir: data.path().to_owned(),

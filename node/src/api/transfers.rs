@@ -36,7 +36,7 @@ pub(crate) const HANDOVER: &str = "/v1/handover";
 pub(crate) type Handovers = BTreeMap<String, Result<String, String>>;
 
 /// The Applications in these groups whose JSON contains `text`. Parsing all would take too long.
-fn containing(
+pub(super) fn containing(
     catalog: &Catalog,
     groups: Vec<GroupId>,
     text: &str,

@@ -92,6 +92,7 @@ pub fn decide(entries: &[(&str, &[u8])]) -> Vec<u8> {
         growth: Resources::ZERO,
         has_ended: false,
         jobs_done: false,
+        activity: Default::default(),
         policy: ResolvedPolicy {
             pin: None,
             require: Vec::new(),

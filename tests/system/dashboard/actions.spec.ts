@@ -69,7 +69,7 @@ test("plain manifests are applied after a diff, and can be read", async ({ page 
     krakectl("wait app till --for condition=Ready");
   }
   await page.unrouteAll({ behavior: "ignoreErrors" });
-  const why = krakectl("why till").split("\n");
+  const why = krakectl("why till").replace(/\n {12}/g, " ").split("\n");
   expect(why[1]).toContain("scores best of 3 sites");
   expect(why[2]).toMatch(/it moves +to \w+ if .* g\/kWh/);
   await page.goto("/ui/apps/default/till");

@@ -15,6 +15,7 @@ mod embedded;
 mod exclusive;
 mod gateways;
 mod hanging_cluster;
+mod health;
 mod history;
 mod jobs;
 mod levels;

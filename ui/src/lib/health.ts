@@ -1,62 +1,15 @@
-// What is wrong with the federation, the worst first, and the headline that says it.
+// The headline and the counts of the overview. The node judges health.
 import { count, number } from './format.ts';
-import type { App, Finding, Severity } from './types';
+import type { App } from './types';
 
-const ORDER: Severity[] = ['critical', 'major', 'minor'];
 /** The most characters of a headline. */
 const HEADLINE_MAX = 110;
-/** The most applications that a finding names, as at the node. */
-const NAMED_MAX = 20;
 
-/** The phases that need a person: how urgent, what to say, and the command that helps. */
-const TROUBLE: Record<string, [Severity, string, string]> = {
-  Failed: ['critical', 'failed', '`krakectl describe app NAME -n NS` says why'],
-  Lost: ['critical', 'lost contact with the site', '`krakectl why NS/NAME` shows the ways on'],
-  StartedWithoutData: ['critical', 'started without data', 'see `krakectl get volumes -A`'],
-  Unplaceable: ['major', 'found no site', '`krakectl why NS/NAME` says what the sites lack'],
-  Degraded: ['major', 'become unhealthy', 'look at its pods, events and logs'],
-  RolledBack: [
-    'major',
-    'been rolled back',
-    'the earlier version runs; apply a corrected one, or keep it with `krakectl rollout undo NS/NAME`',
-  ],
-};
-
-export const isTroubled = (app: App) => Object.hasOwn(TROUBLE, app.phase);
-
-function ofPhase(phase: string, apps: App[]): Finding {
-  const [severity, what, help] = TROUBLE[phase];
-  const [{ namespace, name, message }] = apps;
-  const times = apps.flatMap((app) => app.unreadySince ?? []);
-  const isOne = apps.length === 1;
-  return {
-    problem: `${isOne ? `${namespace}/${name} has` : `${count(apps.length, 'application')} have`} ${what}`,
-    help: help.replace('NAME', name).replace('NS', namespace),
-    severity,
-    since: times.sort()[0] ?? null,
-    // Further sentences of the message are advice, which `help` has.
-    impact: isOne && message ? [message.split('. ')[0]] : [],
-    sites: [],
-    applications: apps.slice(0, NAMED_MAX).map((app) => `${app.namespace}/${app.name}`),
-  };
-}
-
-/** The node's findings, and one for each phase of the troubled applications that these leave out. */
-export function troubles(findings: Finding[], apps: App[]): Finding[] {
-  const named = new Set(findings.flatMap((finding) => finding.applications));
-  const sites = new Set(findings.flatMap((finding) => finding.sites));
-  const isExplained = (app: App) =>
-    named.has(`${app.namespace}/${app.name}`) ||
-    (app.phase === 'Lost' && app.sites.some((site) => sites.has(site)));
-  const others = apps.filter((app) => isTroubled(app) && !isExplained(app));
-  const own = [...new Set(others.map((app) => app.phase))].map((phase) =>
-    ofPhase(
-      phase,
-      others.filter((app) => app.phase === phase),
-    ),
-  );
-  const rank = (finding: Finding) => ORDER.indexOf(finding.severity);
-  return [...findings, ...own].sort((a, b) => rank(a) - rank(b));
+/** What to say while the node has no finding. */
+export function calm(apps: App[]): string {
+  const open = apps.filter(({ health }) => health.state !== 'healthy' && health.phase !== 'Moving');
+  if (!open.length) return 'All is well';
+  return `${count(open.length, 'application')} ${open.length === 1 ? 'is' : 'are'} not ready yet`;
 }
 
 /** A problem as a headline, and the rest that does not fit there. */
@@ -65,14 +18,17 @@ export function headed(problem: string): [string, string] {
   return end < 0 ? [problem, ''] : [problem.slice(0, end), problem.slice(end + 2)];
 }
 
-/** How many sites are up, and how many applications run. */
+/** How many sites are up, and how many applications have each state. */
 export function census(up: number, sites: number, apps: App[]): string {
-  const running = apps.filter((app) => ['Running', 'Moving', 'RolledBack'].includes(app.phase));
   const some = (part: number, all: number, noun: string) =>
     (part === all ? '' : `${number(part)} of `) +
     `${count(all, noun)} ${part === 1 ? 'is' : 'are'}`;
+  const having = (state: string) => apps.filter((app) => app.health.state === state).length;
+  const others = ['down', 'unknown', 'degraded', 'progressing']
+    .filter(having)
+    .map((state) => `${number(having(state))} ${state}`);
   const ofApps = apps.length
-    ? `${some(running.length, apps.length, 'application')} running`
+    ? `${some(having('healthy'), apps.length, 'application')} healthy`
     : 'ready for applications';
-  return `${some(up, sites, 'site')} up, and ${ofApps}.`;
+  return `${some(up, sites, 'site')} up, and ${ofApps}${others.length ? ` (${others.join(', ')})` : ''}.`;
 }

@@ -1,7 +1,6 @@
 // The state of the federation, kept current by one event stream.
 import { keyOf, messageOf, pieces, send } from './api.svelte';
 import { duration, moment, playedTime } from './format';
-import { troubles } from './health';
 import type { App, Site, Update } from './types';
 
 /** A node sends an event every second. After this long without one, the stream is broken. */
@@ -28,7 +27,7 @@ class Live {
   user = $derived(this.summary?.user);
   sites = $derived([...this.siteByName.values()].sort((a, b) => (a.name < b.name ? -1 : 1)));
   apps = $derived([...this.appByKey.keys()].sort().map((key) => this.appByKey.get(key)!));
-  troubles = $derived(troubles(this.summary?.findings ?? [], this.apps));
+  troubles = $derived(this.summary?.findings ?? []);
   /** The start and the end of the day that a testnet plays, or nothing. */
   playedDay = $derived(this.summary?.federation.playedDay.map(Date.parse) ?? []);
   appsAt = $derived.by(() => {

@@ -21,6 +21,7 @@ export interface App {
   dataFollows: boolean;
   /** The time of the standby from which it has started. */
   dataFrom: Timestamp | null;
+  health: Health;
   /** Its Jobs that may wait. */
   jobs: JobStatus[];
   labels: Record<string, string>;
@@ -401,6 +402,23 @@ export interface Group {
   /** What they would have used at the same sites if no Job had waited for a better hour. */
   withoutWaiting: Amounts;
 }
+
+/** The health of an application: `status.health`, which the answering node adds. */
+export interface Health {
+  /** Why it is not healthy. */
+  cause?: string;
+  /** The next step for its user. */
+  next?: string;
+  /**
+   * Its phase for people. Jobs have their own words, and a silent application is not `Running`.
+   */
+  phase: string;
+  /** How well it works. */
+  state: HealthState;
+}
+
+/** How well an application works. The worst state comes first. */
+export type HealthState = 'unknown' | 'down' | 'degraded' | 'progressing' | 'healthy';
 
 /** How far a Job is that may wait. */
 export type JobState = 'Waiting' | 'Started' | 'Ended';
@@ -891,6 +909,8 @@ export interface Why {
   copies: CopyStatus[];
   /** The decision that placed the application where it is; absent if there is none yet. */
   decision: DecisionRecord | null;
+  /** Its health now. Nodes up to version 0.6.0 do not say it. */
+  health: Health | null;
   /** Earlier decisions, newest first. */
   history: DecisionSummary[];
   /** Its Jobs that may wait. */

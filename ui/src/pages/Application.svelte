@@ -6,9 +6,9 @@
   import { ago, live, mayEdit } from '../lib/live.svelte';
   import { links } from '../lib/route.svelte';
   import AppSites from '../parts/AppSites.svelte';
+  import AppState from '../parts/AppState.svelte';
   import Jobs from '../parts/Jobs.svelte';
   import Prose from '../parts/Prose.svelte';
-  import State from '../parts/State.svelte';
   import Title from '../parts/Title.svelte';
   import Data from './application/Data.svelte';
   import Events from './application/Events.svelte';
@@ -22,9 +22,8 @@
   let { namespace, name }: { namespace: string; name: string } = $props();
   const key = $derived({ namespace, name });
   const app = $derived(live.appByKey.get(keyOf(key)));
-  const isInFinding = $derived(
-    live.troubles.some((one) => one.impact.some((text) => app?.message.startsWith(text))),
-  );
+  const cause = $derived(app?.health.cause);
+  const isOnTop = $derived(!!cause && live.troubles[0]?.problem.startsWith(cause.slice(0, -1)));
   let action = $state<'confirm' | 'move' | 'delete'>();
   const onclose = () => (action = undefined);
 </script>
@@ -32,9 +31,9 @@
 {#if app}
   <Title text={keyOf(key)}>
     {#snippet below()}
-      <State state={app.phase} />
+      <AppState {app} />
       {#if app.sites.length}<span>at <AppSites {app} /></span>{/if}
-      {#if app.several}<span class="chip">{app.ready} ready</span>{/if}
+      {#if app.several && app.ready}<span class="chip">{app.ready} ready</span>{/if}
       {#if app.pin}<span class="chip">pinned to {app.pin}</span>{/if}
       <span>created {ago(app.createdAt)}</span>
     {/snippet}
@@ -49,7 +48,12 @@
   {#if app.loss !== null}
     <p class="note bad"><b>It has started without its data:</b> <Prose text={app.loss} /></p>
   {/if}
-  {#if app.message && !isInFinding}<p class="note"><Prose text={app.message} /></p>{/if}
+  {#if cause && !isOnTop && app.loss === null}<div
+      class={['note', { bad: app.health.state === 'down' }]}
+    >
+      <p><Prose text={cause} /></p>
+      {#if app.health.next}<p class="small"><Prose text={app.health.next} /></p>{/if}
+    </div>{/if}
   {#if app.wishes}<p class="note">Wishes not met: <Prose text={app.wishes} /></p>{/if}
   <Data {app} />
   <div class="sides">

@@ -26,7 +26,7 @@
       (app) =>
         (!namespace || app.namespace === namespace) &&
         (!site || app.sites.includes(site)) &&
-        (!phase || app.phase === phase) &&
+        (!phase || [app.phase, app.health.state].includes(phase)) &&
         words.every((word) => textOf(app).includes(word)),
     );
   });
@@ -52,7 +52,12 @@
     />
     <Choice label="Namespace" name="namespace" none="all" options={valuesOf('namespace')} />
     <Choice label="Site" name="site" none="all" options={live.sites.map((site) => site.name)} />
-    <Choice label="State" name="state" none="all" options={valuesOf('phase')} />
+    <Choice
+      label="State"
+      name="state"
+      none="all"
+      options={[...new Set(live.apps.map((app) => app.health.state)), ...valuesOf('phase')]}
+    />
   </div>
   {#if found.length}
     <AppTable apps={found} />

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { census, headed } from '../lib/health';
+  import { calm, census, headed } from '../lib/health';
   import { live } from '../lib/live.svelte';
   import { isCutOff } from '../lib/sites';
   import { plain } from '../lib/words';
@@ -14,7 +14,7 @@
   const [worst, ...others] = $derived(live.troubles);
   const up = $derived(live.sites.filter((site) => !isCutOff(site)).length);
   const facts = $derived(census(up, live.sites.length, live.apps));
-  const [problem, rest] = $derived(headed(worst?.problem ?? `All is well: ${facts}`));
+  const [problem, rest] = $derived(headed(worst?.problem ?? `${calm(live.apps)}: ${facts}`));
   const headline = $derived(plain(problem).replaceAll('`', ''));
   let above = $state(0);
 </script>

@@ -7,10 +7,10 @@
   import type { App } from '../lib/types';
   import AppLink from './AppLink.svelte';
   import AppSites from './AppSites.svelte';
+  import AppState from './AppState.svelte';
   import Column from './Column.svelte';
   import Paged from './Paged.svelte';
   import Prose from './Prose.svelte';
-  import State from './State.svelte';
   import Table from './Table.svelte';
 
   let { apps, size }: { apps: App[]; size?: number } = $props();
@@ -26,9 +26,12 @@
           {#if row.loss !== null}<p class="small">It has started without its data.</p>{/if}
           {#if row.standbyTrouble}<p class="small">Its standby is not current.</p>{/if}
           {#if row.transfer}<p class="small muted"><Prose text={row.transfer.activity} /></p>{/if}
-          {#if row.message}<p class="small muted"><Prose text={row.message} /></p>{/if}
+          {const cause = $derived(row.health.cause)}
+          {#if cause && row.loss === null && !row.transfer}<p class="small muted">
+              <Prose text={cause} />
+            </p>{/if}
         </Column>
-        <Column heading="State" {row}><State state={row.phase} /></Column>
+        <Column heading="State" {row}><AppState app={row} /></Column>
         <Column heading="Site" {row}>
           {const site = $derived(siteOf(row))}
           <AppSites app={row} most={3} />

@@ -12,12 +12,13 @@
       'ContainerCreating',
     ],
     bad: [
+      'Down',
       'Lost',
       'Failed',
-      'Unplaceable',
+
       'Offline',
       'Unhealthy',
-      'StartedWithoutData',
+
       'Critical',
       'CrashLoopBackOff',
       'ImagePullBackOff',
@@ -26,7 +27,6 @@
   };
   const WORDS: Record<string, string> = {
     ReadOnly: 'Read-only',
-    RolledBack: 'Rolled back',
   };
 </script>
 

@@ -155,7 +155,9 @@ pub fn demand(application: &Value) -> Demand {
     };
     let (status, completed) = (
         &application["status"],
-        list(&application["status"], "completedJobs"),
+        ["completedJobs", "failedJobs"]
+            .map(|key| list(&application["status"], key))
+            .concat(),
     );
     for manifest in manifests {
         if custom::group_of(manifest).is_some() {

@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Why {
+    /// Its health now. Nodes up to version 0.6.0 do not say it.
+    #[serde(default)]
+    pub health: Option<crate::health::Health>,
     /// The decision that placed the application where it is; absent if there is none yet.
     pub decision: Option<DecisionRecord>,
     /// What the answering node would decide now. Nodes of version 0.1.0 do not say it.

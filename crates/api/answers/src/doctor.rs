@@ -5,14 +5,13 @@ mod causes;
 mod links;
 mod metrics;
 
+use itertools::Itertools as _;
 use krake_model::Timestamp;
-use krake_model::cause::Cause;
-use krake_model::command::Action;
-use krake_model::legacy;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use self::applications::{of_data, of_drained, of_mover, of_transfers};
+pub use self::applications::{is_at_rest, of_drained, of_mover};
+pub(crate) use self::applications::{name_of, of_data, of_staying, of_transfers};
 pub use self::causes::{Resident, diagnose, of_overload};
 pub use self::links::{Relayed, note_on_relays, of_only_relays};
 pub use self::metrics::{Reported, of_lacking_metrics};
@@ -68,6 +67,9 @@ pub struct Finding {
     /// Whether it affects all applications at its sites.
     #[serde(skip)]
     is_of_whole_site: bool,
+    /// Whether a finding about one of its sites says the same.
+    #[serde(skip)]
+    pub(crate) is_symptom: bool,
 }
 
 impl Finding {
@@ -207,19 +209,11 @@ pub fn of_backends(site: &Value) -> Option<Finding> {
     ).at_all_of(name).since(latest))
 }
 
-/// The finding for an Application or a Placement whose containers fail or cannot start.
-pub fn of_containers(placement: &Value) -> Option<Finding> {
-    let app = applications::name_of(placement)?;
-    placement["status"]["copies"].as_array()?.iter().find_map(|copy| {
-        let message = copy["message"].as_str()?;
-        let cause: Option<Cause> = serde_json::from_value(copy["cause"].clone()).ok();
-        cause.or_else(|| legacy::read(message)).filter(|cause| cause.is_of_container())?;
-        let site = copy["site"].as_str()?;
-        let [logs, undo] = [Action::Logs, Action::Undo].map(|action| app.command(action));
-        let finding = Finding::new(
-            format!("{app} is not ready at {site}: {message}"),
-            format!("{logs} shows its output; check its image and its command, or go back with {undo}, unless this revision has converted its data"),
-        );
-        Some(finding.of(&app.to_string()).at(site).since(&copy["since"]))
-    })
+/// The most urgent of the findings about applications.
+pub fn worst<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<Finding> {
+    let order = |one: &&'a Finding| (one.severity, &one.problem);
+    let (symptoms, others): (Vec<_>, Vec<_>) = findings.partition(|one| one.is_symptom);
+    let first =
+        [others, symptoms].map(|all| all.into_iter().k_smallest_by_key(APPLICATIONS_MAX, order));
+    first.into_iter().flatten().cloned().collect()
 }

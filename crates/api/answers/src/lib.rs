@@ -6,6 +6,7 @@
 pub mod dashboard;
 pub mod decisions;
 pub mod doctor;
+pub mod health;
 pub mod revisions;
 pub mod status;
 pub mod traffic;

@@ -1,5 +1,7 @@
 //! `/v1/revisions`: the revisions of an application, and the patches that undo a rollout.
 
+use krake_workload::data::Claims;
+use krake_workload::variant::is_job;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -88,7 +90,7 @@ impl Undo {
         let cause = Some(&revision.change_cause).filter(|cause| !cause.is_empty());
         let [overrides, expose] =
             [&revision.overrides, &revision.expose].map(|all| (!all.is_empty()).then_some(all));
-        Ok(Self {
+        let mut undo = Self {
             change: json!({
                 "metadata": {"annotations": {"kubernetes.io/change-cause": cause}},
                 "spec": {
@@ -98,6 +100,17 @@ impl Undo {
                 },
             }),
             managers: json!({"metadata": {"managedFields": app["metadata"]["managedFields"]}}),
-        })
+        };
+        // These keys are refused if the revision has nothing that they apply to.
+        let claims = Claims::of(&revision.manifests);
+        for (key, applies) in [
+            ("jobs", revision.manifests.iter().any(is_job)),
+            ("volumes", claims.has_data() || !claims.custom.is_empty()),
+        ] {
+            if !applies && !app["spec"]["placement"][key].is_null() {
+                undo.change["spec"]["placement"][key] = Value::Null;
+            }
+        }
+        Ok(undo)
     }
 }

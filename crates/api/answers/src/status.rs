@@ -24,10 +24,33 @@ pub struct FederationStatus {
     /// The processes that run or wait on its machine, for each core.
     #[serde(default)]
     pub load_per_core: Option<f64>,
+    /// That node's default of `migration.readyTimeout`. Nodes up to version 0.6.0 do not tell it.
+    #[serde(default)]
+    pub ready_timeout_seconds: Option<u64>,
     /// The sites of all members.
     pub sites: Vec<SiteStatus>,
     /// The groups of the catalog.
     pub groups: Vec<GroupStatus>,
+}
+
+impl FederationStatus {
+    /// The groups that have too few live voters for a quorum.
+    pub fn without_quorum(&self) -> impl Iterator<Item = &GroupStatus> + Clone {
+        self.groups.iter().filter(|group| {
+            let live = group.voters.iter().filter(|voter| self.is_alive(voter));
+            !group.voters.is_empty() && live.count() * 2 <= group.voters.len()
+        })
+    }
+
+    pub(crate) fn is_alive(&self, name: &str) -> bool {
+        (self.sites.iter()).any(|site| site.name == name && site.state == "Alive")
+    }
+}
+
+impl SiteStatus {
+    pub(crate) fn is_silent(&self) -> bool {
+        !matches!(&*self.state, "Alive" | "ReadOnly")
+    }
 }
 
 /// The age that counts where a node does not tell it.

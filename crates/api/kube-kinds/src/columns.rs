@@ -329,16 +329,17 @@ pub(crate) fn daemon_set() -> Vec<Column> {
 
 pub(crate) fn job() -> Vec<Column> {
     let status = |job: &Value| {
-        for (condition, word) in [
-            ("Complete", "Complete"),
-            ("Failed", "Failed"),
-            ("Suspended", "Suspended"),
-        ] {
-            if is_true(job, condition) {
-                return word.into();
-            }
-        }
-        "Running".into()
+        let has = |pointer| number(job, pointer).is_some_and(|pods| pods > 0);
+        let word = match ["Complete", "Failed"]
+            .into_iter()
+            .find(|end| is_true(job, end))
+        {
+            Some(end) => end,
+            None if job["spec"]["suspend"] == true => "Suspended",
+            None if has("/status/ready") || has("/status/succeeded") => "Running",
+            None => "Waiting",
+        };
+        word.into()
     };
     let completions = |job: &Value| {
         let wanted = number(job, "/spec/completions").unwrap_or(1);

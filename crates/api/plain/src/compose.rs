@@ -52,8 +52,11 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
     if !is_composed(old) || is_deleted(old) {
         return Step::Nothing;
     }
-    // The API notes each client that writes an object. The settings of a user outlast the objects.
-    let is_written = old["metadata"].get("managedFields").is_some();
+    // A user's policy outlasts the objects. The API notes the client that has created an object.
+    let mut settings = old["spec"].as_object().into_iter().flatten();
+    let is_written = settings
+        .any(|(key, value)| key == "standby" || key != "source" && is_set(value))
+        || old["metadata"].get("managedFields").is_some();
     let mut new = old.clone();
     // The standby goes with the Application.
     if own.next().is_none() && (contents.is_deleted || !is_written) && !looks_lost(old) {
@@ -70,6 +73,15 @@ pub fn next(namespace: &str, contents: &Contents, now: &str) -> Step {
     match new == *old {
         true => Step::Nothing,
         false => Step::Update(new),
+    }
+}
+
+/// Whether a part of a spec has any value. A patch that removes the last one leaves an empty map.
+fn is_set(part: &Value) -> bool {
+    match part {
+        Value::Object(fields) => fields.values().any(is_set),
+        Value::Array(items) => !items.is_empty(),
+        other => !other.is_null(),
     }
 }
 

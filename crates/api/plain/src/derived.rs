@@ -1,6 +1,7 @@
 //! The manifests of ordinary Applications, shown as plain objects that clients can only read.
 
 use krake_model::plain::{PlainKind, kind_named};
+use krake_workload::jobs::Progress;
 use krake_workload::title;
 use serde_json::{Value, json};
 
@@ -72,6 +73,19 @@ pub fn ready_status(object: &Value) -> Option<Value> {
             "readyReplicas": count, "availableReplicas": count,
         })),
         _ => None,
+    }
+}
+
+/// The status of an Application's Job.
+pub fn job_status(job: &Value, progress: Progress) -> Value {
+    let holds = |kind: &str| json!([{"type": kind, "status": "True"}]);
+    let completions = job["spec"]["completions"].as_u64().unwrap_or(1);
+    match progress {
+        Progress::Waiting => json!({}),
+        Progress::Running => json!({"active": 1, "ready": 1}),
+        Progress::Suspended => json!({"conditions": holds("Suspended")}),
+        Progress::Failed => json!({"failed": 1, "conditions": holds("Failed")}),
+        Progress::Succeeded => json!({"succeeded": completions, "conditions": holds("Complete")}),
     }
 }
 

@@ -320,7 +320,7 @@ pub struct MigrationSpec {
     ///
     /// Default: `true`, with two exceptions. An application with a Job, which would start again
     /// from the beginning, moves only if it cannot stay. An application with volumeClaimTemplates
-    /// or a PersistentVolumeClaim stays with its data: see `data`. With `true`, it restarts
+    /// or a PersistentVolumeClaim stays, unless it has `data: copy`. With `true`, it restarts
     /// elsewhere with empty volumes, and the old site keeps the old ones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
@@ -414,13 +414,16 @@ pub struct ApplicationStatus {
     /// Its starts without its data that its user has not confirmed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<Loss>,
-    /// The objects that were not ready or had not ended at its site's last report, if it has data.
+    /// The objects that were not ready or had not ended at its site's last report.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unready: Vec<crate::continuity::Unready>,
     /// Digests of the Jobs that have completed. They take no share of a quota, and those that are
     /// marked `run-once` do not run at another site.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub completed_jobs: BTreeSet<String>,
+    /// Digests of the Jobs that have failed permanently. `completed_jobs` may have them, too.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub failed_jobs: BTreeSet<String>,
     /// The number of pods that each DaemonSet has at the application's site.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub daemon_pods: BTreeMap<String, u32>,
@@ -449,6 +452,12 @@ pub struct ApplicationStatus {
 }
 
 impl ApplicationStatus {
+    /// Whether the condition `Ready` holds.
+    pub fn is_ready(&self) -> bool {
+        self.condition(&ConditionType::Ready)
+            .is_some_and(|one| one.status == "True")
+    }
+
     /// The condition of this type.
     pub fn condition(&self, kind: &ConditionType) -> Option<&Condition> {
         self.conditions.iter().find(|one| one.kind == *kind)
@@ -571,6 +580,12 @@ pub struct CopyStatus {
 }
 
 impl CopyStatus {
+    /// The first number of `ready`.
+    pub fn ready_pods(&self) -> u32 {
+        let first = self.ready.split('/').next();
+        first.and_then(|text| text.parse().ok()).unwrap_or(0)
+    }
+
     /// The cause, also in the status of an older owner.
     pub fn known_cause(&self) -> Option<Cause> {
         self.cause.or_else(|| legacy::read(self.message.as_ref()?))

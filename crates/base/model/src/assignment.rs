@@ -323,7 +323,7 @@ pub struct CopyReport {
     /// Its Jobs that may wait.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub jobs: Vec<JobStatus>,
-    /// The objects that are not ready or have not ended, if it has data.
+    /// The objects that are not ready or have not ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unready: Vec<Unready>,
     /// If set, the report is only about this transfer, and says nothing about a copy.
@@ -351,6 +351,14 @@ pub struct ObjectReport {
     /// Why the site refuses the newest version. An earlier one may run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
+}
+
+impl ObjectReport {
+    /// Whether it has the condition of a Job that has failed permanently.
+    pub fn has_failed(&self) -> bool {
+        let mut conditions = self.status["conditions"].as_array().into_iter().flatten();
+        conditions.any(|one| one["type"] == "Failed" && one["status"] == "True")
+    }
 }
 
 impl CopyReport {

@@ -17,6 +17,7 @@ pub const KIND_WORDS: [&str; 5] = [
 #[expect(missing_docs, reason = "the command lines below define the actions")]
 pub enum Action<'a> {
     Why,
+    WhyInDetail,
     Describe,
     Logs,
     Start,
@@ -44,6 +45,7 @@ impl AppKey {
         };
         let arguments = match action {
             Action::Why => format!("why {app}"),
+            Action::WhyInDetail => format!("why {app} --details"),
             Action::Describe => format!("describe app {name} -n {namespace}"),
             Action::Logs => format!("logs {app}"),
             Action::Start => format!("start {app}"),

@@ -75,7 +75,7 @@ names! {
         Https(): "Its public names have certificates.",
         ServicesOffered(): "False if other sites cannot call one of its Services.",
         NeighboursReachable(): "It can reach the Services that it calls.",
-        Stalled(): "A site refuses this plain object. Flux counts the object as failed.",
+        Stalled(): "A site refuses this plain object, or one of this Application. Flux counts that as failed.",
     }
 }
 
@@ -145,7 +145,7 @@ names! {
         Reachable(&[(NeighboursReachable, true)]): "it reaches all Services in its manifests",
         Unreachable(&[(NeighboursReachable, false)]):
             "one is unreachable, or [lacks an offer](../networking.md#call-another-namespace)",
-        Refused(&[(Stalled, true)]): "its site refuses this version of the object",
+        Refused(&[(Stalled, true), (Ready, false), (Synced, false)]): "its site refuses this version of a plain object",
         NoLiveCopy(&[(Ready, false), (Available, false)]): "no live site runs this plain object",
     }
 }
@@ -191,6 +191,8 @@ names! {
         Degraded(WARNING, APP): "it was ready, and is not now",
         Failed(WARNING, APP): "its site cannot run it",
         SiteLost(WARNING, APP): "its site or cluster is silent",
+        ConstraintsBroken(WARNING, APP): "it stays at a site that violates its constraints",
+        DataLooksLost(WARNING, APP): "its disk looks emptied",
         MoveCalledOff(WARNING, APP): "the new copy failed, or was not ready in time",
         RolledBack(WARNING, APP): "an earlier revision runs instead",
         CopyFailed(WARNING, APP): "a move with data was given up",

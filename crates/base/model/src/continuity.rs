@@ -5,8 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
 
-/// An object that is not ready or has not ended: an entry of `status.unready`. Only applications
-/// with data have these.
+/// An object that is not ready or has not ended: an entry of `status.unready`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Unready {
@@ -19,6 +18,9 @@ pub struct Unready {
     pub digest: Option<String>,
     /// Its ready pods.
     pub ready: u32,
+    /// When it became unready, lost its last ready pod, or got its first. Only a status has this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub since: Option<Timestamp>,
     /// Whether pods of an earlier revision run in its place, or until it has ended.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_outdated: bool,

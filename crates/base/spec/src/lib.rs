@@ -33,4 +33,6 @@ pub use crate::check::{
     PLAIN_OBJECTS_MAX, REQUIRE_MAX, metrics_of,
 };
 pub use crate::cluster_scope::{cluster_kinds, is_cluster_scoped};
-pub use crate::policy::{Defaults, ResolvedPolicy, failover_mode, resolve, validate};
+pub use crate::policy::{
+    Defaults, ResolvedPolicy, failover_mode, ready_timeout, resolve, validate,
+};

@@ -10,6 +10,7 @@ use krake_model::application::{
 use krake_model::metric::DEFAULT_STICKINESS;
 use krake_workload::machines::is_machine;
 use krake_workload::needs::{self, Needs};
+use serde_json::Value;
 
 use crate::check::{Check, FieldError, check_weights, shortened};
 use crate::constraint::Constraint;
@@ -188,10 +189,7 @@ pub fn resolve(
         ready_timeout: check.duration(
             "spec.migration.readyTimeout",
             migration.ready_timeout,
-            match spec.source.manifests.iter().any(is_machine) {
-                true => defaults.ready_timeout.max(MACHINES_READY_TIME),
-                false => defaults.ready_timeout,
-            },
+            default_ready_timeout(&spec.source.manifests, defaults.ready_timeout),
             1,
         ),
         overlap: check.duration(
@@ -227,4 +225,20 @@ pub fn resolve(
     check.ttl(spec, policy.several.as_deref());
     check.errors.extend(expose::errors(spec));
     (policy, needs, shortened(check.errors))
+}
+
+fn default_ready_timeout(manifests: &[Value], default: Duration) -> Duration {
+    match manifests.iter().any(is_machine) {
+        true => default.max(MACHINES_READY_TIME),
+        false => default,
+    }
+}
+
+/// The `migration.readyTimeout` of a stored spec, at a node with this default.
+pub fn ready_timeout(spec: &Value, default: Duration) -> Duration {
+    let own = spec["migration"]["readyTimeout"].as_str();
+    own.and_then(|text| humantime::parse_duration(text).ok())
+        .unwrap_or_else(|| {
+            default_ready_timeout(krake_workload::list(&spec["source"], "manifests"), default)
+        })
 }

@@ -15,6 +15,7 @@ mod long_inputs;
 pub mod machines;
 pub mod needs;
 pub mod offers;
+pub mod outage;
 pub mod outline;
 pub mod patch;
 pub mod pods;

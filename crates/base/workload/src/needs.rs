@@ -6,7 +6,8 @@ use krake_model::Resources;
 use serde_json::Value;
 
 use crate::data::{Claims, follows};
-use crate::jobs::is_run_once;
+use crate::digest;
+use crate::jobs::{has_end, is_run_once};
 use crate::machines::{Machine, is_machine};
 use crate::pods::pods_of;
 use crate::requests::{CPU, MEMORY, PODS, Requests};
@@ -32,6 +33,9 @@ pub struct Needs {
     pub has_data: bool,
     /// Whether a Job is marked with [`RUN_ONCE`], so that it never starts over for a better site.
     pub once: bool,
+    /// What each Job and Pod needs, by its digest. The first entry stands for all other manifests.
+    /// Empty without Jobs and Pods.
+    pub runs: Vec<(String, Self)>,
 }
 
 /// The annotation of a Job that must not run again when its application could move to a better
@@ -51,6 +55,25 @@ impl Needs {
             memory_bytes: share(self.scaled.memory_bytes),
             pods: share(self.scaled.pods),
         })
+    }
+
+    /// What is needed without the Jobs and Pods that have these digests.
+    #[must_use]
+    pub fn without(&self, ended: &BTreeSet<String>) -> Self {
+        let mut rest = self.clone();
+        let runs = std::mem::take(&mut rest.runs);
+        if !runs.is_empty() {
+            (rest.largest, rest.others) = Default::default();
+        }
+        for (digest, run) in runs {
+            if ended.contains(&digest) {
+                rest.resources = rest.resources.saturating_sub(&run.resources);
+            } else {
+                rest.largest = rest.largest.max(&run.largest);
+                rest.others.extend(run.others);
+            }
+        }
+        rest
     }
 
     fn add_pods(&mut self, manifest: &Value, is_scaled: bool) -> Result<(), Unreadable> {
@@ -99,6 +122,9 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
     };
     let mut errors = Vec::new();
     let own = defined_kinds(manifests);
+    needs
+        .runs
+        .extend(manifests.iter().any(has_end).then(Default::default));
     let scalers: Vec<Scaler<'_>> = scalers(manifests).collect();
     for (index, manifest) in manifests.iter().enumerate() {
         let kind = kind_of(manifest);
@@ -108,7 +134,14 @@ pub fn needs_of(manifests: &[Value]) -> Result<Needs, Vec<(String, String)>> {
             needs.kinds.insert(kind);
         }
         let is_scaled = scalers.iter().any(|scaler| scaler.scales(manifest));
-        if let Err(Unreadable { path, message }) = needs.add_pods(manifest, is_scaled) {
+        let part = if has_end(manifest) {
+            needs.runs.push((digest(manifest), Needs::default()));
+            needs.runs.last_mut()
+        } else {
+            needs.runs.first_mut()
+        };
+        let added = part.map_or(Ok(()), |(_, part)| part.add_pods(manifest, is_scaled));
+        if let Err(Unreadable { path, message }) = added.and(needs.add_pods(manifest, is_scaled)) {
             errors.push((format!("spec.source.manifests[{index}]{path}"), message));
         }
     }

@@ -9,6 +9,8 @@ use crate::data::Claims;
 use crate::hooks::Chart;
 use crate::jobs::{JOB, JobOutline, Schedule, has_end, is_not_repeated};
 use crate::needs::kind_of;
+use crate::shipped::is_refused;
+use crate::{custom, outage};
 use crate::{digest, full_names, history, pods, title};
 
 /// The facts about one revision of an application's manifests.
@@ -28,6 +30,10 @@ pub struct Outline {
     pub runs: Vec<RunOutline>,
     /// Its Jobs.
     pub jobs: Vec<JobOutline>,
+    /// The plain objects that its sites refuse, as their reports name them.
+    pub refused: Vec<String>,
+    /// The one of these without which it is down.
+    pub refused_workload: Option<String>,
     /// Its CronJobs, if all of them may wait and nothing else of it runs.
     pub schedules: Vec<Schedule>,
     /// The namespaces in its [`full_names`].
@@ -67,8 +73,23 @@ impl Outline {
         let full_names = full_names::find(manifests, |_, _| false).into_iter();
         let jobs = manifests.iter().filter(|one| kind_of(one) == JOB);
         let claims = Claims::of(manifests);
+        let refused = manifests.iter().filter(|one| is_refused(one));
+        let mut with_pods = manifests.iter().filter(|one| pods::spec_in(one).is_some());
+        let only = with_pods
+            .clone()
+            .next()
+            .filter(|_| with_pods.all(is_refused));
+        let qualified = |one: &Value| {
+            format!(
+                "{}/{}",
+                custom::qualified_kind(one),
+                one["metadata"]["name"].as_str().unwrap_or_default()
+            )
+        };
         Self {
             runs: runs_of(if claims.has_data() { manifests } else { &[] }),
+            refused: refused.map(qualified).collect(),
+            refused_workload: outage::cause(manifests, is_refused).or(only).map(qualified),
             jobs: jobs.map(JobOutline::of).collect(),
             schedules: Schedule::of_all(manifests).unwrap_or_default(),
             named_namespaces: full_names.map(|name| name.namespace).collect(),

@@ -172,7 +172,7 @@ fn containers(manifest: &Value) -> Vec<&Value> {
 type Fixed = (Option<Needs>, Claims, Vec<Service>);
 
 fn fixed(manifests: &[Value]) -> Fixed {
-    let needs = needs_of(manifests).ok();
+    let needs = needs_of(manifests).ok().map(|all| all.without(&[].into()));
     (needs, Claims::of(manifests), services(manifests))
 }
 

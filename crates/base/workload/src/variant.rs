@@ -1,10 +1,13 @@
 //! The manifests of one site of an application: with its overrides, its share of the pods, and its
 //! name.
 
+use std::collections::BTreeSet;
+
 use krake_model::several::{Bundle, Override, Variant};
 use serde_json::{Value, json};
 
 use crate::history::digest_of;
+use crate::jobs::has_end;
 use crate::needs::kind_of;
 use crate::pods::pods_of;
 use crate::{digest, list, patch, title};
@@ -39,6 +42,13 @@ pub fn is_divisible(manifest: &Value) -> bool {
 pub fn source_digest(manifest: &Value) -> String {
     let noted = manifest["metadata"]["annotations"][SOURCE].as_str();
     noted.map_or_else(|| digest(manifest), str::to_owned)
+}
+
+/// The manifests without the Jobs and Pods that have these digests in their application.
+pub fn without_ended(manifests: &[Value], ended: &BTreeSet<String>) -> Vec<Value> {
+    let is_open =
+        |one: &&Value| ended.is_empty() || !has_end(one) || !ended.contains(&source_digest(one));
+    manifests.iter().filter(is_open).cloned().collect()
 }
 
 /// The manifests that `site` applies.

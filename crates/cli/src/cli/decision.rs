@@ -1,14 +1,13 @@
 //! `plan` and `why`: placement decisions as text.
 
+mod brief;
 mod slots;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use krake_model::application::CopyStatus;
-use krake_model::command::Action;
 use krake_model::decision::{Candidate, DecisionRecord, Outcome as Decided, Part, Term, Verdict};
-use krake_model::jobs::JobState;
 use krake_model::{AppKey, Timestamp};
 use serde_json::json;
 
@@ -334,22 +333,6 @@ fn copies(copies: &[CopyStatus], now: Timestamp) -> String {
         .to_string()
 }
 
-/// Where an application at one site runs, why, and what would make it move.
-fn brief(app: &AppKey, record: &DecisionRecord, why: &Why) -> String {
-    let place =
-        (record.chosen.as_ref()).map_or_else(|| "nowhere".to_owned(), |site| format!("at {site}"));
-    let outlook = match (&why.moves, &why.now) {
-        _ if record.chosen.is_none() => "it starts as soon as a site fits".to_owned(),
-        (Some(moves), _) => format!("it moves  {moves}"),
-        (None, Some(now)) => format!("now       {}", now.reason),
-        (None, None) => "the node does not tell what would make it move".to_owned(),
-    };
-    format!(
-        "{app} runs {place}\n  because   {}\n  {outlook}\n",
-        record.reason
-    )
-}
-
 /// The numbers of that decision, and what would be decided now.
 fn details(record: &DecisionRecord, why: &Why, now: Timestamp) -> String {
     let mut text = "\n".to_owned();
@@ -380,37 +363,14 @@ fn details(record: &DecisionRecord, why: &Why, now: Timestamp) -> String {
 
 /// The text that `why` prints. The tables are only part of it `with_details`.
 pub fn why_text(app: &AppKey, why: &Why, now: Timestamp, with_details: bool) -> String {
-    let mut text = match &why.decision {
-        _ if !why.slots.is_empty() && with_details => {
-            slots::brief(app, why) + &slots::details(why, now)
-        }
-        _ if !why.slots.is_empty() => slots::brief(app, why),
-        _ if why.copies.is_empty() && !why.jobs.is_empty() => {
-            format!("{app} waits for a better hour; no site has reserved room for it yet\n")
-        }
-        Some(record) if with_details => brief(app, record, why) + &details(record, why, now),
-        Some(record) => brief(app, record, why),
-        None if app.name == krake_model::plain::APP => {
-            return format!(
-                "{app} has no placement decision yet; a site is chosen when an object of the namespace has pods\n"
-            );
-        }
-        None => {
-            return format!(
-                "{app} has no placement decision yet; the owner of its shard makes one within moments\n"
-            );
-        }
-    };
-    let has_news = |copy: &CopyStatus| copy.message.as_ref().is_some_and(|text| !text.is_empty());
-    if why.copies.iter().any(|copy| with_details || has_news(copy)) {
+    let mut text = brief::text(app, why, now);
+    if with_details && !why.slots.is_empty() {
+        text += &slots::details(why, now);
+    } else if let Some(record) = why.decision.as_ref().filter(|_| with_details) {
+        text += &details(record, why, now);
+    }
+    if with_details && !why.copies.is_empty() {
         let _ = write!(text, "\n{}", copies(&why.copies, now));
-    }
-    if !why.jobs.is_empty() {
-        let jobs = why.jobs.iter().map(|job| format!("  {}\n", job.sentence()));
-        let _ = write!(text, "\n{}", String::from_iter(jobs));
-    }
-    if why.jobs.iter().any(|job| job.state == JobState::Waiting) {
-        let _ = writeln!(text, "  {} ends the waiting", app.command(Action::Start));
     }
     if with_details && !why.history.is_empty() {
         let table = Table::indented("  ", &why.history)

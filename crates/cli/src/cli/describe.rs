@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use krake_answers::doctor::{of_data, of_transfers};
+use krake_answers::health::{self, View};
 use krake_answers::traffic::Traffic;
 use krake_answers::transfers::facts;
 use serde_json::{Map, Value};
@@ -172,6 +172,36 @@ fn write_under(out: &mut String, label: &str, key: &str, value: &Value, depth: u
     }
 }
 
+/// Moves the health of an Application to the top of its description, and adds its other problems.
+fn write_health(out: &mut String, app: &mut Value) {
+    let now = super::decision::now();
+    let health = health::shown(app, now);
+    let state = format!("{} ({})", health.state.name(), health.phase);
+    for (key, text) in [
+        ("health", &Some(state)),
+        ("cause", &health.cause),
+        ("nextStep", &health.next),
+    ] {
+        if let Some(text) = text {
+            write_value(out, key, &text.as_str().into(), 0);
+        }
+    }
+    // The node knows better which workloads are late, so this view has no time.
+    for one in health::of(app, &View::default()).findings {
+        if health.state.is_trouble() && health.next.as_ref() != Some(&one.help) {
+            write_value(
+                out,
+                "warning",
+                &format!("{}; {}", one.problem, one.help).into(),
+                0,
+            );
+        }
+    }
+    if let Some(Value::Object(status)) = app.get_mut("status") {
+        status.remove("health");
+    }
+}
+
 /// The text for an object, its traffic and its events.
 pub fn text(object: &Value, traffic: Option<&Traffic>, events: &[Value]) -> String {
     let mut out = String::new();
@@ -190,12 +220,13 @@ pub fn text(object: &Value, traffic: Option<&Traffic>, events: &[Value]) -> Stri
             write_value(&mut out, key, &value, 0);
         }
     }
+    let mut object = object.clone();
+    if object["kind"] == "Application" && object["apiVersion"] == "krake.dev/v1" {
+        write_health(&mut out, &mut object);
+    }
+    let object = &object;
     for (key, fact) in facts(object, super::decision::now()) {
         write_value(&mut out, key, &fact.into(), 0);
-    }
-    for finding in of_data(object).into_iter().chain(of_transfers(object)) {
-        let text = format!("{}; {}", finding.problem, finding.help);
-        write_value(&mut out, "warning", &text.into(), 0);
     }
     for key in ["labels", "annotations"] {
         let Value::Object(map) = pick(&format!("/metadata/{key}")) else {

@@ -4,9 +4,10 @@ use std::fmt::Write as _;
 
 use krake_access::roles::SITE_OPERATOR;
 use krake_answers::doctor::{
-    APPLICATIONS_MAX, Finding, Resident, diagnose, of_backends, of_containers, of_data, of_drained,
-    of_mover, of_overload, of_peers, of_refusal, of_transfers,
+    APPLICATIONS_MAX, Finding, Resident, diagnose, of_backends, of_drained, of_mover, of_overload,
+    of_peers, of_refusal, worst,
 };
+use krake_answers::health::{self, View};
 use krake_answers::transfers::facts;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,9 +24,6 @@ use crate::client::{ClientError, FederationStatus, Request, Resource};
 /// The sites. Everything is read as the answering node knows it, because a federation that needs
 /// `doctor` may have no majority for a consistent read.
 const SITES: &str = "/apis/krake.dev/v1/sites";
-/// The placements, which have the state of the applications' copies without their manifests.
-const PLACEMENTS: &str = "/apis/krake.dev/v1/placements";
-
 /// Runs the command.
 ///
 /// # Errors
@@ -42,10 +40,14 @@ pub async fn run(session: &Session, arguments: &TableOutput) -> Outcome {
     let sites = local(session, SITES).await?;
     let apps = applications(session, &sites).await?;
     findings.extend(sites.iter().filter_map(|site| of_drained(site, &apps)));
-    findings.extend(apps.iter().filter_map(of_data).take(APPLICATIONS_MAX));
-    findings.extend(apps.iter().flat_map(of_transfers).take(APPLICATIONS_MAX));
+    let view = View::of(&status, now());
+    let of_apps = Vec::from_iter(apps.iter().flat_map(|app| health::of(app, &view).findings));
+    findings.extend(worst(of_apps.iter()));
+    if of_apps.len() > APPLICATIONS_MAX {
+        notes.push(format!("applications have {} problems, and only the worst are named: `krakectl get apps -A` shows the health of each", of_apps.len()));
+    }
     warnings.extend(apps.iter().filter_map(of_mover).take(APPLICATIONS_MAX));
-    findings.extend(containers(session).await?);
+
     notes.extend(apps.iter().flat_map(on_transfers).take(APPLICATIONS_MAX));
     let residents = Vec::from_iter(apps.iter().map(|app| (key_of(app), Resident::of(app))));
     let residents = Vec::from_iter(residents.iter().map(|(key, one)| (key, one)));
@@ -87,24 +89,21 @@ async fn checks(session: &Session) -> Outcome<Checks> {
     }
 }
 
-/// Applications whose containers fail or cannot start, if the user may list those of all
-/// namespaces.
-async fn containers(session: &Session) -> Outcome<Vec<Finding>> {
-    let placements = unless_refused(local(session, PLACEMENTS).await)?;
-    let findings = placements.iter().filter_map(of_containers);
-    Ok(findings.take(APPLICATIONS_MAX).collect())
-}
-
-/// The applications. A user who may not list all gets those at its sites and in the current
-/// namespace.
-async fn applications(session: &Session, sites: &[Value]) -> Outcome<Vec<Value>> {
+/// The applications. A user who may not list all gets those at its sites and in its namespaces.
+pub async fn applications(session: &Session, sites: &[Value]) -> Outcome<Vec<Value>> {
     let drained = sites.iter().filter(|site| site["spec"]["draining"] == true);
     let names = drained.filter_map(|site| site["metadata"]["name"].as_str());
     let apps = match around(session, &names.collect::<Vec<_>>()).await {
         Err(error) if error.is_forbidden() => {
-            let own = Resource::applications().collection(Some(&session.namespace));
-            let mut apps = unless_refused(local(session, &own).await)?;
-            let identity = Identity::of(&session.client).await?;
+            let (identity, mut apps) = (Identity::of(&session.client).await?, Vec::new());
+            for namespace in identity
+                .namespaces()
+                .into_iter()
+                .chain([&*session.namespace])
+            {
+                let own = Resource::applications().collection(Some(namespace));
+                apps.extend(unless_refused(local(session, &own).await)?);
+            }
             apps.extend(unless_refused(around(session, &identity.sites()).await)?);
             apps.sort_by_cached_key(key_of);
             apps.dedup_by_key(|app| key_of(app));

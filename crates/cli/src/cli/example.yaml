@@ -61,8 +61,8 @@ spec:
   # expose: [{service: NAME, port: 80}]
 
   # How the application moves to a better site: surge starts the new copy first. An application with
-  # volumes (volumeClaimTemplates or a PersistentVolumeClaim) stays with its data. `enabled: true`
-  # lets it move, too: it then restarts with empty volumes.
+  # volumes (volumeClaimTemplates or a PersistentVolumeClaim) stays with its data. With `data: copy`
+  # it moves with its volumes when it has to. With `enabled: true` it restarts with empty ones.
   migration: {strategy: surge}
 
   # After how long its site counts as lost. The application then restarts at another site. One with

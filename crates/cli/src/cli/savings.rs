@@ -55,6 +55,14 @@ pub struct ReportArgs {
     output: Output,
 }
 
+/// A time of a report. A replay of a trace without dates begins at the epoch.
+fn time(at: krake_model::Timestamp) -> String {
+    match at.as_millis() / 60_000 {
+        minute @ 0..=1440 => format!("{:02}:{:02}", minute / 60, minute % 60),
+        _ => at.to_seconds_string(),
+    }
+}
+
 /// A number with three significant digits, or more if its whole part has more.
 fn rounded(number: f64) -> String {
     let digits = (2.0 - number.abs().log10().floor()).clamp(0.0, 6.0) as usize;
@@ -132,7 +140,7 @@ fn saved<'a>(baselines: &[(&'a str, Amounts)], actual: &Amounts) -> Table<(&'a s
 fn moves(report: &Report) -> String {
     let newest = &report.moves[report.moves.len().saturating_sub(MOVES_MAX)..];
     let table = Table::of(newest)
-        .column("TIME", |one| one.time.to_seconds_string())
+        .column("TIME", |one| time(one.time))
         .column("APP", |one| format!("{}/{}", one.namespace, one.name))
         .column("FROM", |one| &one.from)
         .column("TO", |one| &one.to)
@@ -172,8 +180,8 @@ pub fn table(report: &Report) -> String {
     let total = &report.total;
     let mut title = format!(
         "Estimates from {} to {}",
-        report.since.to_seconds_string(),
-        report.until.to_seconds_string()
+        time(report.since),
+        time(report.until)
     );
     if report.hour_seconds < 3600.0 {
         title += &format!("; {} s count as an hour", number_text(report.hour_seconds));

@@ -11,6 +11,7 @@ use super::oidc::Login;
 use super::output::Ui;
 use super::report::{Outcome, Report};
 use crate::client::{Client, LogLevel, Tls};
+use crate::client::{FederationStatus, Request};
 use crate::context::{Context, ContextFile, Sealed};
 
 /// The API socket of a node that was installed from a package.
@@ -23,6 +24,11 @@ const DEFAULT_SERVER: &str = "http://127.0.0.1:7443";
 const TOKEN_BYTES_MAX: u64 = 4096;
 /// How often a long command checks whether its login has to be renewed.
 const RENEWAL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(20);
+
+/// How long a read may wait without a message.
+const EXPLAINED_AFTER: std::time::Duration = std::time::Duration::from_secs(3);
+/// How often the node is then asked for the cause. A watch must not ask forever.
+const EXPLANATION_TRIES: usize = 15;
 
 /// Whether the user has confirmed an irreversible change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -291,6 +297,30 @@ impl Session {
             {
                 self.client.set_token(login.id_token);
             }
+        }
+    }
+
+    /// Runs a consistent read, and says so if it waits for a quorum.
+    pub async fn explaining<T>(&self, read: impl Future<Output = T>) -> T {
+        let explain = async {
+            tokio::time::sleep(EXPLAINED_AFTER).await;
+            // A node may need a few seconds more to miss the others.
+            for _ in 0..EXPLANATION_TRIES {
+                let answer = self.client.send(&Request::get("/v1/status").quiet()).await;
+                if let Ok(status) = answer.and_then(|one| one.json::<FederationStatus>())
+                    && (status.without_quorum().next().is_some()
+                        || status.groups.iter().any(|one| one.leader.is_none()))
+                {
+                    self.ui.note(&format!("{} has no quorum for this read; still trying. `--consistency local` shows its last known state", status.served_by));
+                    break;
+                }
+                tokio::time::sleep(EXPLAINED_AFTER / 3).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+        done = read => done,
+        never = explain => never,
         }
     }
 

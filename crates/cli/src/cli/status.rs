@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use krake_answers::doctor::{Finding, diagnose, ranges};
+use krake_answers::health::{self, HealthState, View};
 use tokio::time::Instant;
 
 use super::args::StatusArgs;
@@ -18,6 +19,12 @@ use crate::client::{FederationStatus, GroupStatus, Request, SiteStatus};
 
 /// Time between two reads with `--wait`. A node's own view has no watch.
 pub(super) const LOOK_AGAIN: Duration = Duration::from_millis(500);
+
+/// How long the list of applications may hold up the overview.
+const LISTED_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long `--wait` lets the status of applications follow a site that has just come back.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(10);
 
 /// Leader, voters and learners of a group.
 type Makeup<'a> = (Option<&'a str>, &'a [String], &'a [String]);
@@ -49,7 +56,7 @@ fn natural(text: &str) -> (u32, String) {
 }
 
 /// The text that `status` prints.
-pub fn text(status: &FederationStatus, findings: &[Finding]) -> String {
+pub fn text(status: &FederationStatus, findings: &[Finding], apps: &[HealthState]) -> String {
     let mut text = format!(
         "federation {} ({} sites, {} shards)   as {} sees it\nid {}\n\n",
         status.federation.name,
@@ -75,8 +82,26 @@ pub fn text(status: &FederationStatus, findings: &[Finding]) -> String {
         })
         .column("ADDRESS", |site| or_dash(site.addresses.first()));
     let _ = write!(text, "{sites}\n{}\n", groups(&status.groups));
+    if apps.iter().any(|state| *state != HealthState::Healthy) {
+        let counts = HealthState::ALL
+            .into_iter()
+            .filter(|state| apps.contains(state))
+            .map(|state| {
+                format!(
+                    "{} {}",
+                    apps.iter().filter(|one| **one == state).count(),
+                    state.name()
+                )
+            });
+        let _ = writeln!(text, "applications: {}", Vec::from_iter(counts).join(", "));
+    }
     if findings.is_empty() {
-        text.push_str("nothing is wrong\n");
+        text.push_str(match apps.iter().any(|state| state.is_trouble()) {
+            true => {
+                "the federation works, but applications need attention: see `krakectl doctor`\n"
+            }
+            false => "nothing is wrong\n",
+        });
     }
     for finding in findings {
         let _ = writeln!(text, "! {}", finding.problem);
@@ -129,7 +154,16 @@ pub async fn run(session: &Session, arguments: &StatusArgs) -> Outcome {
     };
     if arguments.output.is_table() {
         let reminder = super::upgrade::reminder(&raw).unwrap_or_default();
-        session.ui.out(&(text(&status, &findings) + &reminder))?;
+        let until = deadline.min(Instant::now() + CAUGHT_UP_WITHIN);
+        let mut states = health_states(session, &status).await;
+        while arguments.wait && states.iter().any(|one| one.is_trouble()) && Instant::now() < until
+        {
+            tokio::time::sleep(LOOK_AGAIN).await;
+            states = health_states(session, &status).await;
+        }
+        session
+            .ui
+            .out(&(text(&status, &findings, &states) + &reminder))?;
     } else {
         session.ui.out(&arguments.output.print(&raw))?;
     }
@@ -138,6 +172,21 @@ pub async fn run(session: &Session, arguments: &StatusArgs) -> Outcome {
     } else {
         Err(Failure::silent(Exit::Failed))
     }
+}
+
+/// The health of the applications that the user may see. A failure must not change the exit code.
+async fn health_states(session: &Session, status: &FederationStatus) -> Vec<HealthState> {
+    let listed = tokio::time::timeout(LISTED_WITHIN, doctor::applications(session, &[])).await;
+    let apps = listed.ok().and_then(Result::ok).unwrap_or_else(|| {
+        session.ui.note(
+            "warning: the health of applications is left out, because they could not be listed",
+        );
+        Vec::new()
+    });
+    let view = View::of(status, super::decision::now());
+    apps.iter()
+        .map(|app| health::of(app, &view).health.state)
+        .collect()
 }
 
 /// Whether waiting can resolve a failure with this exit code.
@@ -177,6 +226,6 @@ mod tests {
     #[test]
     fn a_healthy_federation_has_no_problems() {
         assert_eq!(diagnose(&status(), Vec::new(), &[]), []);
-        insta::assert_snapshot!(text(&status(), &[]));
+        insta::assert_snapshot!(text(&status(), &[], &[]));
     }
 }

@@ -31,9 +31,10 @@ Metrics, in their own units (a site that does not report the metric does not fit
   load lesser than 0.8      load is less than or equal to 0.8
 
 When its site stops satisfying them, an application moves to one that does. It stays if no other
-site fits, or if it has volumes (volumeClaimTemplates or a PersistentVolumeClaim) and not
-spec.migration.enabled: true. Its condition PolicyMet is then False, and explains why. When a site
-exceeds a limit on load, its applications leave one at a time.
+site fits. One with volumes needs spec.migration.data: copy, and then moves with them; with
+spec.migration.enabled: true instead, it restarts with empty volumes. An application that stays is
+degraded, and its condition PolicyMet explains why. When a site exceeds a limit on load, its
+applications leave one at a time.
 
 Every site has the label site and, if its operator sets them, operator, country (also named
 location), place, grid-zone and others: see `krakectl describe site NAME`.

@@ -419,6 +419,10 @@ impl Client {
             self.change(&path, request, object, before.clone()).await?
         };
         let after: Value = answer.json()?;
+        let mut warnings = answer.warnings;
+        if let Some(before) = before.as_ref().filter(|_| resource.kind == "Application") {
+            warnings.extend(super::dropped::rules(&before["spec"], &after["spec"]));
+        }
         let outcome = match before {
             None => ApplyOutcome::Created,
             Some(before) if essence(&before) == essence(&after) => ApplyOutcome::Unchanged,
@@ -427,7 +431,7 @@ impl Client {
         Ok(Applied {
             object: after,
             outcome,
-            warnings: answer.warnings,
+            warnings,
         })
     }
 

@@ -88,10 +88,14 @@ impl Client {
         }
         let first = self.current();
         let (mut tried, mut busy, mut late) = (Vec::new(), None, false);
-        for step in 0..self.inner.servers.len() {
-            let index = (first + step) % self.inner.servers.len();
-            let server = self.server(index);
-            let last = step + 1 == self.inner.servers.len();
+        let (count, mut slow) = (self.inner.servers.len(), None);
+        for step in 0..=count {
+            // If all others are down, a node that has only been slow gets the rest of the time.
+            let again = slow.filter(|_| busy.is_none() && !late);
+            let Some(index) = (step < count).then_some((first + step) % count).or(again) else {
+                break;
+            };
+            let (server, last) = (self.server(index), step + 1 >= count);
             let until = if request.repeatable && !last {
                 deadline.min(Instant::now() + PATIENCE)
             } else {
@@ -129,6 +133,7 @@ impl Client {
                         request.doubt();
                     }
                     late |= failure.late && Instant::now() >= deadline;
+                    slow = slow.or(failure.late.then_some(index));
                     failure.reason
                 }
             };

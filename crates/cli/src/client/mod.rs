@@ -8,6 +8,7 @@
 //!   again until the request's time limit.
 
 mod api;
+mod dropped;
 mod error;
 mod failover;
 mod request;

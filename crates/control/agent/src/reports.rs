@@ -82,13 +82,7 @@ impl Reports<'_> {
     /// The objects that are not ready, with what the manifests say about their pods.
     fn unready(self, observed: &Observed) -> Vec<Unready> {
         let manifests = &self.assignment.manifests;
-        let mut all = Vec::from_iter(
-            observed
-                .unready
-                .iter()
-                .filter(|_| observed.has_data)
-                .cloned(),
-        );
+        let mut all = observed.unready.clone();
         for one in all
             .iter_mut()
             .filter(|one| one.state != UnreadyState::Running)

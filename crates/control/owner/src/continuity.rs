@@ -65,7 +65,7 @@ fn excuse<'a>(app: &'a StoredApp, now: &Unready) -> Option<&'a Unready> {
 }
 
 fn works(one: &Unready) -> bool {
-    one.state == UnreadyState::Running && one.ready > 0
+    one.state == UnreadyState::Running && one.ready > 0 && !one.withholds()
 }
 
 /// Whether the active copy has everything ready that was ready before a transfer stopped it.
@@ -80,6 +80,18 @@ pub(crate) fn is_back(app: &StoredApp, memory: &Memory) -> bool {
 /// The list for the status. An object that the move may have cured gets the time to show that.
 pub(crate) fn shown(app: &StoredApp, memory: &Memory, now: Timestamp) -> Vec<Unready> {
     let mut all = unready(app, memory);
+    // Each run would rewrite the status, and only a standby needs to know of them.
+    all.retain(|one| app.needs.has_data || !one.name.starts_with("CronJob/"));
+    let is_new = app.status.observed_generation != Some(app.generation);
+    for one in &mut all {
+        let mut known = app.status.unready.iter();
+        let known = known.find(|old| old.name == one.name && (old.ready == 0) == (one.ready == 0));
+        // A new spec gets its own time, unless the pods are down.
+        one.since = known
+            .filter(|_| !is_new || one.ready == 0)
+            .and_then(|old| old.since)
+            .or(Some(now));
+    }
     let Some(copy) = app
         .active()
         .filter(|_| app.is_newest() && seen(app, memory).is_some())
@@ -169,8 +181,8 @@ fn brings_runs(app: &StoredApp, memory: &Memory) -> bool {
     })
 }
 
-/// The digests of the Jobs that have ended on the data.
-fn ended(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
+/// The digests of the Jobs that have ended.
+pub(crate) fn ended(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
     let reported = seen(app, memory)
         .into_iter()
         .flat_map(|report| &report.completed);

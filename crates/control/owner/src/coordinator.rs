@@ -1,6 +1,6 @@
 //! The one entry to the owner's decisions, for an application with any number of slots.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::application::ApplicationStatus;
 use krake_model::assignment::{Assigned, Tombstone};
@@ -8,6 +8,7 @@ use krake_model::decision::Target;
 use krake_model::several::{SlotNumber, Variant};
 use krake_model::{DecisionRecord, Resources, Steady};
 
+use crate::ends::left_out;
 use crate::plan::{Step, plan};
 use crate::revisions::{assigned_earlier, next_revision};
 use crate::slots::{self, Change, Commit, Slots};
@@ -27,12 +28,14 @@ pub struct Room {
     pub bundle: Option<String>,
     /// How it differs from the manifests of that revision.
     pub variant: Option<Variant>,
+    /// The digests of the Jobs that it leaves out.
+    pub left_out: BTreeSet<String>,
 }
 
 impl Room {
     /// The room for an application at one site, which may run an earlier revision.
     pub fn of(
-        app: &StoredApp,
+        (app, memory): (&StoredApp, &Memory),
         earlier: Option<&RevisionSummary>,
         world: &dyn World,
         target: Target,
@@ -40,6 +43,7 @@ impl Room {
     ) -> Self {
         Self {
             bundle: earlier.map(|earlier| earlier.bundle.clone()),
+            left_out: left_out(app, memory),
             variant: variant_of(app, earlier, world, &target),
             target,
             needs,
@@ -123,7 +127,10 @@ fn only_slot(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Next {
         Step::FindClaims => Ask::FindClaims,
         Step::Reserve(target, record) => {
             let earlier = next_revision(app, memory, world);
-            Ask::Reserve(Room::of(app, earlier, world, target, record.needs), record)
+            Ask::Reserve(
+                Room::of((app, memory), earlier, world, target, record.needs),
+                record,
+            )
         }
         Step::Hold(target) => {
             let assign = Box::new(app.next_assignment());
@@ -132,7 +139,13 @@ fn only_slot(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> Next {
                 .as_ref()
                 .map_or(app.needs.resources, |one| one.needs);
             Ask::Hold(
-                Room::of(app, assigned_earlier(app, &assign), world, target, needs),
+                Room::of(
+                    (app, memory),
+                    assigned_earlier(app, &assign),
+                    world,
+                    target,
+                    needs,
+                ),
                 assign,
             )
         }

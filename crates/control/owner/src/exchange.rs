@@ -70,10 +70,7 @@ pub fn needs_now(app: &StoredApp, memory: &Memory) -> Resources {
     let running = app
         .active()
         .and_then(|copy| memory.copies.current(app, &copy.target));
-    let is_scaled = !app.needs.kinds.contains("apps/v1/DaemonSet");
-    let running = running.filter(|_| is_scaled);
-    app.needs
-        .with_pods(running.map_or(0, |report| u64::from(report.wanted)))
+    crate::ends::needs(app, memory, &app.needs, running).resources
 }
 
 /// Whether an application can take part in an exchange: its newest version is up, and it is not

@@ -209,8 +209,9 @@ pub(crate) fn show(
         .iter()
         .filter(|job| !job.is_hook)
         .peekable();
-    let have_succeeded =
-        jobs.peek().is_some() && jobs.all(|job| status.completed_jobs.contains(&job.digest));
+    let have_succeeded = jobs.peek().is_some()
+        && status.failed_jobs.is_empty()
+        && jobs.all(|job| status.completed_jobs.contains(&job.digest));
     // A hook may still run after the Jobs.
     let is_done = app.is_newest() && status.phase == Some(AppPhase::Running);
     let since = app.status.finished_at.or(is_done.then_some(now));

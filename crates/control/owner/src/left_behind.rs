@@ -10,11 +10,12 @@ use krake_model::legacy::ANCHORED;
 use krake_model::loss::Loss;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_placement::decide::Problem;
+use krake_placement::decide::SiteState;
 use krake_workload::digest;
 use serde_json::json;
 
 use crate::StoredApp;
-use crate::volumes::{namesakes, prefer};
+use crate::volumes::{namesakes, prefer, refuse};
 
 /// Whether a volume has the data of an uninstalled part, which a reinstallation expects to find.
 fn is_uninstalled(app: &StoredApp, kept: &VolumeSpec) -> bool {
@@ -46,9 +47,20 @@ pub(crate) fn restrict(app: &StoredApp, problem: &mut Problem) {
         }
         _ => format!("{ANCHORED} the kept claim {claim} of {source} at {target}"),
     };
-    let applies = prefer(problem, |site| {
-        (site.target != *target).then(|| why.clone())
-    });
+    let rule = |site: &SiteState| (site.target != *target).then(|| why.clone());
+    // An uninstalled namespace gains nothing by a move, even from a site that is lost or drained.
+    let stays = problem
+        .sites
+        .iter()
+        .any(|site| site.target == *target && !site.leaving);
+    let applies = match stays
+        && app.needs.kinds.is_empty()
+        && app.outline.refused.is_empty()
+        && app.is_composed
+    {
+        true => refuse(problem, rule),
+        false => prefer(problem, rule),
+    };
     problem.restrictions.anchor = applies.then_some(why);
 }
 
@@ -65,7 +77,9 @@ pub(crate) fn losses(app: &StoredApp) -> Vec<(Loss, BTreeSet<&str>)> {
     for kept in namesakes(app) {
         let keeping = &kept.volume.keeping;
         let is_taken = kept.target.is_same_place(at) && kept.volume.is_in_place();
-        if (keeping.was_removed || is_uninstalled(app, kept)) && !is_taken {
+        // Its site was away, or the catalog was restored, when this application was placed.
+        let was_unknown = keeping.is_left_to(app.uid) && keeping.since > app.created;
+        if (keeping.was_removed || was_unknown || is_uninstalled(app, kept)) && !is_taken {
             groups
                 .entry((keeping.epoch, &kept.target))
                 .or_default()

@@ -22,6 +22,7 @@ mod continuity;
 mod coordinator;
 mod deletion;
 mod departed;
+pub mod ends;
 pub mod exchange;
 pub mod full_names;
 mod jobs;

@@ -121,7 +121,10 @@ pub(crate) fn shown(
         .into_iter()
         .flat_map(|carry_over| &carry_over.losses);
     let mut all: Vec<Loss> = moved.cloned().chain(replaced).collect();
-    all.extend(left_behind::losses(app).into_iter().map(|(loss, _)| loss));
+    // A holder does not start a copy away from its data.
+    if report.is_some() || !app.status.claims.is_empty() {
+        all.extend(left_behind::losses(app).into_iter().map(|(loss, _)| loss));
+    }
     all.extend(alarm::open(app).map(|(loss, _)| loss));
     all.retain(|loss| !app.confirmed.contains(&loss.id));
     (all, seen)

@@ -9,12 +9,12 @@ use krake_model::decision::Target;
 use krake_model::phase::Phase;
 use krake_model::transfer::Motive;
 
-use crate::classify::{State, classify, has_died, takes_back};
+use crate::classify::{State, classify, has_died, is_emptied, is_up, takes_back};
 use crate::roles::{assign_role, set_role};
 use crate::running::never_became_ready;
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, StoredApp, continuity, departed, leases, losses, revisions, transfers, volumes,
+    Memory, StoredApp, continuity, departed, ends, leases, losses, revisions, transfers, volumes,
 };
 
 /// The shortest pause before a move is checked again.
@@ -398,6 +398,16 @@ impl Move<'_> {
         self.world.steady() - up_since >= overlap && !is_named && self.is_alive(&new.target)
     }
 
+    /// Whether a copy that is not ready may replace one at a drained site, because that has neither
+    /// pods nor data. Otherwise a broken application would block the drain.
+    fn is_no_worse(&self, old: &AssignedCopy, new: &AssignedCopy) -> bool {
+        let (app, before) = (self.app, self.memory.copies.newest(self.app, &old.target));
+        is_emptied(self.world, &old.target)
+            && !app.needs.has_data
+            && self.state(&new.target) == State::NotReady
+            && before.is_some_and(|one| !is_up(one) && ends::live_pods(app, one) == 0)
+    }
+
     /// Continues a move that starts the new copy first. The old copy goes when the new one has
     /// proven itself. It stays when the new one fails, or when its cluster answers again that had
     /// been silent.
@@ -413,6 +423,7 @@ impl Move<'_> {
             (_, Arrival::Up(since)) if from_silent || self.has_overlapped(old, new, since) => {
                 (new, old)
             }
+            (_, Arrival::Failed(_)) if self.is_no_worse(old, new) => (new, old),
             (_, Arrival::Failed(why)) => {
                 self.fail(&new.target, why);
                 if !self.next.carry_over.failures.is_empty() {

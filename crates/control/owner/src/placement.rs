@@ -21,7 +21,7 @@ use crate::restart::liveness_of;
 use crate::unplaceable::wait_for_site;
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, Step, StoredApp, full_names, jobs, leases, revisions, transfers, volumes, wishes,
+    Memory, Step, StoredApp, ends, full_names, jobs, leases, revisions, transfers, volumes, wishes,
 };
 
 /// An application that waits for a better site is decided again after a second for each of this
@@ -264,18 +264,14 @@ pub(crate) fn unrestricted(
     let has_ended = is_over && runs_once(needs);
     let is_ready = reported.is_some_and(|report| report.state == ReportedState::Ready);
     let jobs_done = is_newest && (was_ready || is_ready);
-    // The pods that run now count as its need, except:
-    // - when its site is lost, because a small start is better than none
-    // - for a DaemonSet, whose pods depend on the number of machines in the cluster
-    let is_counted = !needs.kinds.contains("apps/v1/DaemonSet") && !is_lost;
-    let running = reported.filter(|_| is_counted);
-    let running = running.map_or(0, |report| u64::from(report.wanted));
+    // After the loss of its site, a small start is better than none.
+    let running = reported.filter(|_| !is_lost);
     // The growth since the decision for the running spec. A decision for an older spec does not
     // tell what the application has now.
     let assigned = app.assigned().map(|assign| assign.generation);
     let before = app.decision.as_ref();
     let before = before.filter(|before| !is_newest && Some(before.generation) == assigned);
-    let growth = before.map(|before| needs.resources.saturating_sub(&before.needs));
+
     let better_since = memory
         .search
         .better_since
@@ -285,17 +281,14 @@ pub(crate) fn unrestricted(
             (better.clone(), world.now().plus_millis(-lasted))
         });
     let mut problem = Problem {
-        growth: growth.unwrap_or_default(),
+        growth: Default::default(),
+        activity: Default::default(),
         has_ended,
         jobs_done,
         app: app.app.clone(),
         uid: Some(app.uid),
         generation: app.generation,
-        needs: Needs {
-            resources: needs.with_pods(running),
-            has_data: app.needs.has_data,
-            ..needs.clone()
-        },
+        needs: Needs::default(),
         policy: app.policy.clone(),
         sites: sites_for(app, memory, world, current.as_ref()),
         current,
@@ -306,6 +299,12 @@ pub(crate) fn unrestricted(
         better_since,
         restrictions: Default::default(),
     };
+    ends::account(
+        (app, memory),
+        (needs, before.map(|one| one.needs)),
+        running,
+        &mut problem,
+    );
     jobs::hold(app, reported, &mut problem);
     jobs::anticipate(app, &mut problem);
     wishes::obey(app, &mut problem);

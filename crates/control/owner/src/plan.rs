@@ -18,7 +18,8 @@ use crate::restored::recall;
 use crate::running::{needs_decision, plan_running};
 use crate::world::{Liveness, World};
 use crate::{
-    Memory, StoredApp, continuity, exchange, jobs, leases, losses, revisions, transfers, variant,
+    Memory, StoredApp, continuity, ends, exchange, jobs, leases, losses, revisions, transfers,
+    variant,
 };
 
 /// How often an application with a copy at a suspect site is checked.
@@ -70,6 +71,7 @@ pub(crate) fn plan(app: &StoredApp, memory: &mut Memory, world: &dyn World) -> S
             leases::set_terms(app, &mut next);
             revisions::pass_on(app, memory, &mut next);
             continuity::pass_on(app, memory, world.now(), &mut next);
+            ends::pass_on(app, memory, &mut next);
             transfers::pass_on(app, memory, &mut next);
             jobs::pass_on(app, memory, world, &mut next);
             losses::note_start(app, memory, world, &mut next);

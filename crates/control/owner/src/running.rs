@@ -4,10 +4,12 @@ use krake_model::Steady;
 use krake_model::application::{FailoverMode, MigrationStrategy};
 use krake_model::assignment::{AssignedCopy, CopyReport, ReportedState};
 use krake_model::cause::Cause;
+use krake_model::continuity::UnreadyState;
 use krake_model::decision::{Target, Trigger};
 use krake_workload::jobs::JOB;
 
 use crate::classify::{State, classify, is_up};
+use crate::ends::{is_at_work, live_pods};
 use crate::exchange::take_up;
 use crate::migration::{Handover, handover};
 use crate::placement::plan_placement;
@@ -111,6 +113,11 @@ pub(crate) fn needs_decision(
     let surges = app.policy.migration_strategy == MigrationStrategy::Surge;
     let is_refused = state == State::Failed
         && is_free(app, &report)
+        && !(app.generation > 1
+            && report
+                .unready
+                .iter()
+                .any(|one| one.state == UnreadyState::Running))
         && (surges || !earlier_serves(app, memory, target, &report));
     (is_late || is_refused).then(|| give_up(app, target, memory, world))?
 }
@@ -149,7 +156,7 @@ fn is_free(app: &StoredApp, report: &CopyReport) -> bool {
     let is_unseen =
         report.namespace.is_none() && app.carry_over().is_none_or(|past| past.data_at.is_none());
     let had_disks = (app.keeps_machines() || is_unseen) && !app.status.claims.is_empty();
-    app.may_move() || (!had_disks && !report.has_data && report.ready == 0)
+    app.may_move() || (!had_disks && !report.has_data && live_pods(app, report) == 0)
 }
 
 /// Whether pods of an earlier revision may still serve at `target`.
@@ -160,7 +167,7 @@ fn earlier_serves(app: &StoredApp, memory: &Memory, target: &Target, report: &Co
         && app.policy.migration_strategy == MigrationStrategy::Recreate;
     let was_ready =
         revisions::was_ready_at(app, memory, target) && !revisions::has_been_ready(app, memory);
-    report.ready > 0 && (was_ready || is_unknown)
+    live_pods(app, report) > 0 && (was_ready || is_unknown)
 }
 
 /// Whether the copy at `target` has never been ready, and can be tried elsewhere without a loss.
@@ -172,8 +179,10 @@ pub(crate) fn never_became_ready(app: &StoredApp, memory: &Memory, target: &Targ
     let is_proven =
         revisions::was_ready_at(app, memory, target) && revisions::has_been_ready(app, memory);
     let may_be_tried = match report.cause {
+        // A later change must not cost the Jobs that run.
+        _ if app.generation > 1 && is_at_work(report) => false,
         // Without a single pod, the fault is always the site's.
-        _ if report.retry_elsewhere => report.ready > 0,
+        _ if report.retry_elsewhere => live_pods(app, report) > 0,
         Some(Cause::Image) => true,
         // A Job that has failed must not run again.
         _ => !app.needs.kinds.contains(JOB),
@@ -200,7 +209,8 @@ fn is_unschedulable_for_long(
 ) -> bool {
     let is_unschedulable = report.is_some_and(|report| {
         let states = [ReportedState::Progressing, ReportedState::Degraded];
-        let down = states.contains(&report.state) && report.ready == 0;
+        let down =
+            states.contains(&report.state) && live_pods(app, report) == 0 && !is_at_work(report);
         let may_move = app.policy.migration_enabled != Some(false) && is_free(app, report);
         down && report.retry_elsewhere && may_move
     });

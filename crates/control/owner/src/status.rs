@@ -3,6 +3,7 @@
 
 mod events;
 mod parts;
+mod refusals;
 pub(crate) mod runs;
 
 use std::collections::BTreeSet;
@@ -46,6 +47,8 @@ const SILENT: &str = "its cluster does not answer, so its state is unknown";
 
 /// The setting that lets an application leave a site that is alive.
 const MIGRATES: &str = "spec.migration.enabled: true";
+/// The advice that comes before that setting, because it loses no data.
+const COPIES: &str = "with `spec.migration.data: copy` it would move with its volumes; ";
 /// The setting that lets it leave a lost site or cluster.
 const FAILS_OVER: &str = "spec.failover.mode: prompt";
 
@@ -75,6 +78,13 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
     let copies = copies(inputs, world);
     let (phase, mut conditions) = conditions(inputs, &copies, world);
     let seen = seen(inputs);
+    for (kind, said) in refusals::said(app, seen, &conditions) {
+        let new = condition(app, world.now(), kind, said);
+        match conditions.iter_mut().find(|old| old.kind == new.kind) {
+            Some(old) => *old = new,
+            None => conditions.push(new),
+        }
+    }
     let (losses, data) = losses::shown(app, seen);
     let lost = losses::said(app, &losses);
     conditions.extend(lost.map(|said| condition(app, world.now(), StartedWithoutData, said)));
@@ -99,6 +109,7 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         unready: continuity::shown(app, memory, world.now()),
         completed_jobs: &completed
             | seen.map_or(&app.status.completed_jobs, |report| &report.completed),
+        failed_jobs: crate::ends::failed(app, memory),
         daemon_pods: seen
             .map_or(&app.status.daemon_pods, |report| &report.daemons)
             .clone(),
@@ -274,10 +285,12 @@ pub(crate) fn condition(
         status: status.to_owned(),
         reason,
         message,
-        last_transition_time: old.filter(|c| c.status == status).map_or_else(
-            || now.to_seconds_string(),
-            |c| c.last_transition_time.clone(),
-        ),
+        last_transition_time: old
+            .filter(|c| c.status == status && c.reason != Reason::NoWorkload)
+            .map_or_else(
+                || now.to_seconds_string(),
+                |c| c.last_transition_time.clone(),
+            ),
         observed_generation: Some(app.generation),
     }
 }
@@ -348,7 +361,10 @@ fn policy(
                 inputs.app.app.command(Action::Why)
             )
         } else {
-            format!("; it stays: {}", way_out(inputs.app, MIGRATES))
+            let app = inputs.app;
+            let can_copy = app.needs.has_data && !app.keeps_machines() && app.order.is_none();
+            let copy = if can_copy { COPIES } else { "" };
+            format!("; it stays: {copy}{}", way_out(app, MIGRATES))
         };
         (
             Reason::ConstraintsBroken,
@@ -658,7 +674,11 @@ fn what_is_left(copies: &[Shown<'_>]) -> String {
 /// not answer later.
 fn has_ended(app: &StoredApp, memory: &Memory, copy: &CopyStatus) -> bool {
     let ended = copy.state == CopyState::Ready || memory.copies.was_ready == Some(copy.epoch);
-    app.is_newest() && runs_once(&app.needs) && ended
+    app.is_newest() && runs_once(&app.needs) && ended && !is_suspended(app)
+}
+
+fn is_suspended(app: &StoredApp) -> bool {
+    runs_once(&app.needs) && app.outline.jobs.iter().any(|job| job.is_suspended)
 }
 
 /// Whether a status says that all jobs have ended.
@@ -682,6 +702,7 @@ fn phase_of_current(
             let is_restarting = copy.cause == Some(Cause::NodeRestarting);
             let text = match is_restarting || copy.warnings.iter().any(is_shown) {
                 true => detail("ready"),
+                false if is_suspended(inputs.app) => format!("suspended at {}", copy.site),
                 false => format!("ready at {}", copy.site),
             };
             (AppPhase::Running, text)

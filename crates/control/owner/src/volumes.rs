@@ -270,7 +270,7 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
     let is_asked = matches!(copying, Some((Motive::Pin(_), _)));
     if !bind(app, memory, problem, is_asked)
         && current.is_some()
-        && !revisions::has_been_ready(app, memory)
+        && (!revisions::has_been_ready(app, memory) || app.outline.refused_workload.is_some())
     {
         problem.restrictions.is_unproven =
             prefer(problem, |site| is_other(site).then(|| UNPROVEN.to_owned()));

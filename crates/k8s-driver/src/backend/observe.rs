@@ -457,6 +457,9 @@ impl Inner {
                 .release
                 .as_ref()
                 .is_some_and(|release| release.is_applied);
+            if let Some(entry) = unready.first_mut() {
+                entry.ready = hook.health.ready;
+            }
             works &= is_applied && hook.health.ready > 0;
             (all, message, cause) = (false, hook.health.message, hook.cause);
             broken |= hook.health.broken;

@@ -179,6 +179,29 @@ impl Directory {
             for host in app.wished().flat_map(|one| &one.hosts).chain(kept) {
                 need(of_host(host), &key.namespace);
             }
+            // An entry keeps its names and its port between an uninstall and the next install.
+            for entry in &app.awaited {
+                for claim in entry
+                    .hosts
+                    .iter()
+                    .map(|host| of_host(host))
+                    .filter(|one| self.claims.contains_key(one))
+                {
+                    need(claim, &key.namespace);
+                }
+                let service = entry
+                    .service
+                    .as_ref()
+                    .filter(|_| entry.protocol == Some(Protocol::Tcp));
+                if let Some(prefix) = service.map(|name| format!("{}/{name}:", key.namespace)) {
+                    for (holder, port) in held
+                        .iter()
+                        .filter(|(holder, _)| holder.starts_with(&prefix))
+                    {
+                        need(port.clone(), holder);
+                    }
+                }
+            }
             let all = app.wished().chain(running);
             for entrance in all.filter(|one| one.protocol == Protocol::Tcp) {
                 let holder =

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use krake_model::application::CopyState;
 use krake_model::real_names::RealNames;
 use krake_model::several::SlotNumber;
+use krake_model::traffic::Expose;
 use krake_model::{AppKey, AppUid, ApplicationSpec, Timestamp};
 use krake_spec::constraint::{self, Constraint};
 use krake_spec::definitions::Definitions;
@@ -93,6 +94,8 @@ pub struct App {
     pub(crate) offered: Arc<Offering>,
     /// The entrances that overrides give its spec.
     overridden: Vec<Entrance>,
+    /// The entries of `spec.expose` whose Service is not installed now.
+    pub(crate) awaited: Vec<Expose>,
     /// The hosts that the objects of its spec name at any site.
     ruled: BTreeSet<String>,
     /// Those of the earlier revisions that a failover or a rollback can start.
@@ -130,11 +133,18 @@ impl App {
         let placement = spec.placement.iter().filter(|_| !spec.expose.is_empty());
         let require = placement.flat_map(|placement| &placement.require);
         let require = require.filter_map(|text| constraint::parse(text, definitions).ok());
+        let is_awaited = |entry: &&Expose| {
+            entry
+                .service
+                .as_ref()
+                .is_some_and(|name| newest.service(name).is_none())
+        };
         Self {
             uid,
             generation,
             created,
             added,
+            awaited: spec.expose.iter().filter(is_awaited).cloned().collect(),
             offered: Arc::clone(&newest),
             newest,
             running: Vec::new(),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_model::Timestamp;
 use krake_model::condition::{ConditionType, Reason};
+use krake_model::traffic::Protocol;
 use krake_workload::hosts::wildcard_over;
 use serde::{Deserialize, Serialize};
 
@@ -107,6 +108,32 @@ impl Routes {
 }
 
 impl Directory {
+    /// The warning for a name that wants HTTPS, if no gateway has a certificate or can order one.
+    pub(crate) fn uncertified(&self, namespace: &str, app: &App) -> Option<String> {
+        let able = self
+            .gateways
+            .values()
+            .filter(|one| app.allows(one))
+            .map(|one| &one.announcement);
+        let is_on = able.clone().any(Announcement::ends_tls);
+        let all = &app.offered.entrances;
+        let passes_tls = |name: &String| {
+            all.iter()
+                .any(|one| one.protocol == Protocol::Tls && one.name == *name)
+        };
+        let mut wanting = all.iter().filter(|one| {
+            one.protocol == Protocol::Http && one.https != Some(false) && !passes_tls(&one.name)
+        });
+        wanting.find_map(|entrance| {
+let is_asked = entrance.redirect || entrance.https == Some(true);
+let zones = self.zones().into_iter().filter(|_| is_asked);
+let given = zones.map(|zone| format!("{}.{namespace}.{zone}", entrance.name));
+let mut hosts = entrance.hosts.iter().filter(|_| is_asked || is_on).cloned().chain(given);
+let host = hosts.find(|host| !able.clone().any(|one| one.acme || one.certifies(host)))?;
+Some(format!("no gateway has a certificate for {host} yet, so HTTPS fails: an operator has to set `gateway.acme` or `gateway.certificates`"))
+})
+    }
+
     /// Adds the addresses with `https://` to the reach of an application, and the condition about
     /// them. There is none while neither an operator nor its user has asked for HTTPS.
     pub(crate) fn certify(&self, app: &App, hosts: &[Published<'_>], reach: &mut Reach) {

@@ -394,10 +394,11 @@ impl Directory {
     /// What would not work if an application were stored like this. `backends` are those at which
     /// it may run.
     pub fn warnings(&self, key: &AppKey, mut app: App, backends: &[String]) -> Vec<String> {
+        let uncertified = Vec::from_iter(self.uncertified(&key.namespace, &app));
         if app.offered.named.is_empty()
             && (app.offered.services.is_empty() || self.gateways.is_empty())
         {
-            return Vec::new();
+            return uncertified;
         }
         app.succeed(self.get(key).map(|stored| &**stored));
         let mut next = self.clone();
@@ -416,7 +417,7 @@ impl Directory {
             });
             of_sites(obstacles.collect())
         });
-        let mut warnings: Vec<String> = unreached.collect();
+        let mut warnings: Vec<String> = unreached.chain(uncertified).collect();
         warnings.extend(next.withheld(&key.name, &apps[&key.name], &offers));
         warnings.extend(next.portless(key));
         warnings

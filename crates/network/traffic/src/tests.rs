@@ -296,6 +296,24 @@ fn a_host_name_belongs_to_one_namespace_until_that_lets_go() {
 }
 
 #[test]
+fn an_entry_keeps_its_port_and_its_host_while_its_service_is_uninstalled() {
+    for entry in [
+        json!({"protocol": "tcp"}),
+        json!({"hosts": ["www.example.org"]}),
+    ] {
+        let (mut directory, mut spec) = (federation(), exposed("db", entry));
+        run(&mut directory, "objects", &spec, "paris");
+        grant(&mut directory);
+        spec["source"] = json!({"namespace": {}});
+        run(&mut directory, "objects", &spec, "paris");
+        assert!(directory.differences(0).unused.is_empty());
+        spec["expose"] = json!([]);
+        run(&mut directory, "objects", &spec, "paris");
+        assert_eq!(directory.differences(0).unused.len(), 1);
+    }
+}
+
+#[test]
 fn each_tcp_service_keeps_a_port_of_its_own_while_its_namespace_has_a_share() {
     let mut directory = federation();
     for name in ["c", "b", "a"] {

@@ -9,6 +9,7 @@ use krake_spec::constraint::Constraint;
 
 use super::filters::filter_of;
 use super::preference::{by_wishes, continues, explain, explain_move, is_drawn, mended};
+use super::problem::Activity;
 use super::scores::{limits_load, weighs_load};
 use super::wording::{best_of, first_rejection, stickiness_text, still_best, unplaceable};
 use super::{Judged, Problem, SiteState, gains};
@@ -91,7 +92,12 @@ pub(super) fn choose(problem: &Problem, judged: &[Judged<'_>]) -> Choice {
         return moved(explain_move(problem, judged, &why));
     }
     if is_done {
-        return stay(format!("{current} stays: it has completed"), None);
+        let end = if problem.activity == Activity::Failed {
+            "failed"
+        } else {
+            "completed"
+        };
+        return stay(format!("{current} stays: it has {end}"), None);
     }
     // The user's setting keeps an application from moving to a better site, not from leaving one
     // that cannot run it.
@@ -130,7 +136,7 @@ fn held_by_data(problem: &Problem, current: &Target, own: Option<&Judged<'_>>) -
     let advice = match problem.policy.data.guards() {
         true => "and a better score never moves data".to_owned(),
         false => format!(
-            "which {} takes along; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`",
+            "which `spec.migration.data: copy` or {} takes along; to restart it elsewhere with empty volumes, set `spec.migration.enabled: true`",
             problem.app.command(Action::CopyData("SITE"))
         ),
     };
@@ -211,8 +217,8 @@ fn timed(
             stickiness_text(problem, own)
         ),
     };
-    if problem.has_pending_job() && broken.is_empty() && problem.policy.migration_enabled.is_none()
-    {
+    let is_optional = broken.is_empty() && problem.policy.migration_enabled.is_none();
+    if problem.has_pending_job() && is_optional {
         return stay(
             format!(
                 "{current} stays: it has a Job, which would start over elsewhere; to allow that, set `spec.migration.enabled: true`"
@@ -228,6 +234,11 @@ fn timed(
     let lasted = problem.now.millis_since(since);
     let hold = hold(problem, own);
     if hard || problem.trigger == Trigger::SpecChanged || lasted >= hold {
+        // The lead keeps its time, or a frequent CronJob would prevent every move.
+        if problem.activity == Activity::RunsJobs && is_optional {
+            let reason = format!("{why}; it moves when its running Jobs have ended");
+            return stay(reason, Some((best.site.target.clone(), since)));
+        }
         return moved(explain_move(problem, judged, &why));
     }
     let (lasted, hold) = (lasted / 1000, hold / 1000);

@@ -9,6 +9,7 @@ use krake_spec::expose::Gateway;
 use krake_workload::machines::IMAGE_PREFIX;
 use krake_workload::needs::Needs;
 
+use super::problem::Activity;
 use super::{Problem, SiteState};
 
 /// The most images of a site that a message names.
@@ -107,7 +108,7 @@ pub(crate) fn filter(
         reject(Filter::Capacity, &|| {
             format!("{subject}{}", capacity_message(needs, &site.free))
         });
-    } else if !is_current {
+    } else if !is_current || problem.activity == Activity::Idle {
         check_machines(&problem.needs, site, reject);
     }
     for reason in &site.refusals {

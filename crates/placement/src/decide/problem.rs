@@ -162,6 +162,8 @@ pub struct Problem {
     pub has_ended: bool,
     /// All Jobs of the application have completed where it is.
     pub jobs_done: bool,
+    /// What its present copy does.
+    pub activity: Activity,
     /// The application's policy.
     pub policy: ResolvedPolicy,
     /// All sites, one entry for each backend.
@@ -180,6 +182,20 @@ pub struct Problem {
     pub better_since: Option<(Target, Timestamp)>,
     /// The owner's rules among the refusals of the sites. The decision does not read them.
     pub restrictions: Restrictions,
+}
+
+/// What the present copy of an application does, as far as that matters to a move.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Activity {
+    /// Its pods can be replaced, or it has no copy.
+    #[default]
+    Serves,
+    /// A Job or a run of a CronJob may be under way.
+    RunsJobs,
+    /// No pod runs, and its new spec has some. Its site has to fit like a new one.
+    Idle,
+    /// It has only Jobs. All have ended, and one has failed.
+    Failed,
 }
 
 /// The rules by which the owner keeps an application from some sites.

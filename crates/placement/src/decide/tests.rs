@@ -89,6 +89,7 @@ fn problem(sites: Vec<SiteState>) -> Problem {
         growth: Resources::ZERO,
         has_ended: false,
         jobs_done: false,
+        activity: Default::default(),
         policy: ResolvedPolicy {
             pin: None,
             require: Vec::new(),

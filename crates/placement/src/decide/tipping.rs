@@ -134,7 +134,10 @@ fn without_threshold(mut duel: Problem, metrics: &[&str], rival: &Target) -> Str
         // A constraint that only these values break is not the reason.
         _ => {
             duel.policy.require.clear();
-            format!("not for a better value; {}", choice(&duel).reason)
+            format!(
+                "only if it has to, whatever the metrics. {}",
+                choice(&duel).reason
+            )
         }
     }
 }

@@ -77,6 +77,7 @@ pub(crate) fn problem(sites: &[(f64, u64)]) -> Problem {
         growth: Resources::ZERO,
         has_ended: false,
         jobs_done: false,
+        activity: Default::default(),
         policy: ResolvedPolicy {
             pin: None,
             require: Vec::new(),

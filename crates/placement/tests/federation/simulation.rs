@@ -283,6 +283,7 @@ impl Simulation {
             growth: Resources::ZERO,
             has_ended: false,
             jobs_done: false,
+            activity: Default::default(),
             policy: policy([1.0; 3]),
             sites: (0..count).map(unseen).collect(),
             current: None,

@@ -189,7 +189,7 @@ impl Seals {
     pub fn findings(&self, site: &str) -> Vec<(String, String)> {
         let of = |holding: Arc<Holding>| {
             let help = format!(
-                "after a restore, or a deletion by an administrator, an admin of the namespace runs {}. Without such a cause, a member may run a changed binary: see docs/trust.md",
+                "after a restore, or a deletion by an administrator, an admin of the namespace runs {}, which also ends this finding. Without such a cause, a member may run a changed binary: see docs/trust.md",
                 accept_command(&holding.namespace)
             );
             let (namespace, what) = (&holding.namespace, holding.reports()?);

@@ -15,6 +15,7 @@ pub mod moves;
 pub mod namespaces;
 mod plain;
 mod plain_limits;
+mod policy;
 pub mod rbac;
 pub mod releases;
 pub mod schema;

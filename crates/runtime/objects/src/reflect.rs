@@ -102,13 +102,19 @@ impl Reflector {
         self.catalog.leads(self.group(namespace))
     }
 
-    /// Takes the objects out of a report. The owner does not need them.
+    /// Takes the objects out of a report. The owner needs only those that are refused or have failed.
     fn take_report(&self, report: &mut CopyReport) {
         let namespace = report.app.namespace.clone();
         if report.app.name != plain::APP || report.transfer.is_some() || !self.leads(&namespace) {
             return;
         }
         let objects = std::mem::take(&mut report.objects);
+        let troubled = objects
+            .iter()
+            .filter(|(_, one)| one.refusal.is_some() || one.has_failed());
+        report
+            .objects
+            .extend(troubled.map(|(name, one)| (name.clone(), one.clone())));
         let mut all = self.reports.lock();
         let own = all.entry(namespace.clone()).or_default();
         let place = (report.node, report.backend.clone());

@@ -550,6 +550,11 @@ impl CatalogStore {
         if let ("sites" | QUOTAS, Some(map)) = (&*resource(kind), object.as_object_mut()) {
             map.remove("status");
         }
+        if let ("applications", Some(Value::Object(status))) =
+            (&*resource(kind), object.get_mut("status"))
+        {
+            status.remove("health");
+        }
         if resource(kind) == "namespaces" && krake_plain::is_deleted(&object) {
             object["status"]["phase"] = "Terminating".into();
         }

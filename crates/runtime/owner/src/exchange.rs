@@ -185,18 +185,17 @@ impl Owner {
     /// Asks a site for room. `None`: it has not answered.
     async fn ask_site(&self, app: &AppKey, site: &Target, terms: Terms) -> Option<Answer> {
         let loaded = self.stored(app)?;
-        let needs = {
-            let memory = self.known(app)?;
+        let room = {
+            let (memory, world) = (self.known(app)?, self.inner.federation.moment());
             let memory = memory.lock();
-            needs_now(&loaded.app, &memory)
+            Room::of(
+                (&loaded.app, &memory),
+                None,
+                &world,
+                site.clone(),
+                needs_now(&loaded.app, &memory),
+            )
         };
-        let room = Room::of(
-            &loaded.app,
-            None,
-            &self.inner.federation.moment(),
-            site.clone(),
-            needs,
-        );
         let mut question = Question::new(self, &loaded, &room);
         match question.ask(Some(terms)).await {
             Ok(Reply::Reserved) => Some(Answer::Reserved),

@@ -10,7 +10,7 @@ use krake_node_federation::rpc::{Reply, Request, Reserve};
 use krake_owner::exchange::is_voluntary;
 use krake_owner::{Ask, Memory, Room};
 use krake_placement::trade::Terms;
-use krake_workload::variant::render;
+use krake_workload::variant::{render, without_ended};
 use tracing::{debug, info};
 
 use super::controller::Owner;
@@ -68,6 +68,7 @@ impl Question {
         if let Some(variant) = &room.variant {
             manifests = render(&manifests, &overrides, variant, &target.site);
         }
+        let manifests = without_ended(&manifests, &room.left_out);
         let status = catalog.status();
         let term = status
             .borrow()

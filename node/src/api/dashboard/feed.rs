@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use krake_answers::dashboard::{Cursor, Examined, Model, Scope, SeenGateway, SeenSite, StoredApp};
+use krake_answers::health::{self, View};
 use krake_consensus::Entry;
 use krake_gossip::Seen;
 use krake_model::{AppKey, GroupId, NodeId, Revision, Timestamp};
@@ -13,11 +14,10 @@ use krake_node_catalog::kinds::{is_cordoned, is_draining};
 use krake_node_catalog::records;
 use krake_node_federation::federation::Federation;
 use krake_node_objects::access::Caller;
-use krake_node_objects::store::Overlay as _;
 use krake_owner::world::World as _;
 
 use super::findings::Examinations;
-use crate::api::live_status::LiveStatus;
+use crate::api::live_status::add_site;
 use crate::api::{ApiState, savings, status};
 
 /// How long the model is used for further streams before it is updated.
@@ -27,6 +27,8 @@ const ROUND_TRIPS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The revisions of an Application and of its Placement.
 type Revisions = (Revision, Option<Revision>);
+/// The revisions that were read of each application, and when its health expires.
+type Known = HashMap<String, (Revisions, Option<Timestamp>)>;
 
 /// The model, and what was read into it.
 #[derive(Default)]
@@ -35,7 +37,9 @@ pub(super) struct Feed {
     updated_at: Option<Instant>,
     round_trips_at: Option<Instant>,
     /// What was read of each shard: its revision, and those of its applications by their keys.
-    read: BTreeMap<GroupId, (Option<Revision>, HashMap<String, Revisions>)>,
+    read: BTreeMap<GroupId, (Option<Revision>, Known)>,
+    /// The view by which their health was judged.
+    view: View,
     /// When the newest report of each node arrived, by both clocks. Converting it once keeps the
     /// row of a silent site the same.
     arrivals: BTreeMap<NodeId, (Instant, Timestamp)>,
@@ -47,12 +51,15 @@ fn stored_app(
     key: &str,
     app: &Entry,
     placement: Option<&Entry>,
+    view: &View,
 ) -> Option<StoredApp> {
     let (namespace, name) = records::object_names(key);
+    let object = parse(key, app)?;
     Some(StoredApp {
+        assessment: health::of(&object, view),
         key: AppKey::new(namespace, name),
         group,
-        object: parse(key, app)?,
+        object,
         placement: placement
             .and_then(|one| parse(key, one))
             .unwrap_or_default(),
@@ -112,9 +119,12 @@ impl Feed {
         let federation = &shared.parts.federation;
         self.model.next_version();
         self.read_sites(federation);
-        self.read_applications(&federation.catalog);
-        let status = status::of(federation).ok();
-        let status = status.and_then(|one| serde_json::from_value(one.0).ok());
+        let status = status::typed(federation, shared.parts.defaults.ready_timeout);
+        let view = status
+            .as_ref()
+            .map_or_else(|| View::at(now()), |one| View::of(one, now()));
+        self.read_applications(&federation.catalog, &view);
+        self.view = view;
         let name = &federation.genesis.name;
         (self.model).set_federation(name, &federation.site, status, savings::played_day(shared));
         self.model.set_metrics(&federation.definitions());
@@ -122,12 +132,17 @@ impl Feed {
     }
 
     /// Reads the applications that have changed. A shard that cannot be read keeps its rows.
-    fn read_applications(&mut self, catalog: &Catalog) {
+    fn read_applications(&mut self, catalog: &Catalog, view: &View) {
         let mut has_lost_some = false;
+        let is_same_view = view.is_like(&self.view);
+        let holds =
+            |expires: Option<Timestamp>| is_same_view && expires.is_none_or(|at| at > view.now);
         for group in catalog.shard_groups() {
             let (read_at, known) = self.read.remove(&group).unwrap_or_default();
             let revision = Some(catalog.revision(group));
-            if revision == read_at || catalog.check_here(&[group]).is_err() {
+            if revision == read_at && known.values().all(|one| holds(one.1))
+                || catalog.check_here(&[group]).is_err()
+            {
                 self.read.insert(group, (read_at, known));
                 continue;
             }
@@ -136,12 +151,17 @@ impl Feed {
                 let placement = key.replacen("applications/", "placements/", 1);
                 let placement = catalog.get(group, &placement);
                 let revisions = (entry.modified, placement.as_ref().map(|one| one.modified));
-                if known.get(&key) != Some(&revisions)
-                    && let Some(app) = stored_app(group, &key, &entry, placement.as_ref())
+                let same = known
+                    .get(&key)
+                    .filter(|one| one.0 == revisions && holds(one.1));
+                let mut expires = same.and_then(|one| one.1);
+                if same.is_none()
+                    && let Some(app) = stored_app(group, &key, &entry, placement.as_ref(), view)
                 {
+                    expires = app.assessment.expires;
                     self.model.put_application(app);
                 }
-                found.insert(key, revisions);
+                found.insert(key, (revisions, expires));
             }
             has_lost_some |= known.keys().any(|key| !found.contains_key(key));
             self.read.insert(group, (revision, found));
@@ -179,7 +199,7 @@ impl Feed {
             let (Some(node), Some(name)) = (node, name) else {
                 continue;
             };
-            LiveStatus(federation.clone()).add("sites", &mut object);
+            add_site(federation, &mut object);
             let seen = view.get(&node);
             let heard_at = seen.map(|seen| match federation.is_unheard(&node) {
                 // Another node may have passed on the report long after it was made.

@@ -136,3 +136,17 @@ async fn an_undo_stays_within_the_quota() {
     assert!(refused.text.contains("quota"), "{}", refused.text);
     assert_eq!(replicas(&node.get(APP).await), 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undo_of_the_first_job_at_several_sites_removes_its_key() {
+    let node = Node::with_revisions(&[deployment("web", 1)]).await;
+    let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "sum"},
+        "spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "sum"}]}}}});
+    let patch = json!({"spec": {"placement": {"sites": 2, "jobs": "each"}, "source": {"manifests": [job]}}});
+    let request = Request::patch(APP).header(header::CONTENT_TYPE, "application/merge-patch+json");
+    let patched = node.send(Way::Socket, request, &patch).await;
+    assert_eq!(patched.status, 200, "{}", patched.text);
+    let undone = node.undoes('e', 1).await;
+    assert_eq!(replicas(&undone), 1);
+    assert_eq!(undone.json()["spec"]["placement"], json!({"sites": 2}));
+}

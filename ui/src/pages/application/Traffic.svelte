@@ -1,7 +1,7 @@
 <!-- @component What the gateways have counted for an application. -->
 <script lang="ts">
   import { keyOf } from '../../lib/api.svelte';
-  import { count, number } from '../../lib/format';
+  import { count } from '../../lib/format';
   import { ago } from '../../lib/live.svelte';
   import { remote } from '../../lib/remote.svelte';
   import type { App, Traffic } from '../../lib/types';
@@ -34,7 +34,7 @@
           </p>
         {/if}
         {#if traffic.errors}
-          <p>Gateways could not serve <b>{number(traffic.errors)}</b> of them.</p>
+          <p>Gateways had <b>{count(traffic.errors, 'error')}</b>, failed handshakes included.</p>
         {/if}
         {#if traffic.serverErrors}
           <p>

@@ -12,16 +12,15 @@ use krake_workload::data::deletion::data_of;
 use krake_workload::data::follows;
 use krake_workload::needs::stays_at_drained_site;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::event::{self, AppCopy, AppTransfer, Encoded, RecentMove};
 use super::field;
 use super::scope::Scope;
 use super::table::Table;
 use crate::decisions::DecisionSummary;
-use crate::doctor::{
-    APPLICATIONS_MAX, Finding, Resident, of_containers, of_data, of_drained, of_transfers,
-};
+use crate::doctor::{Finding, Resident, of_staying, worst};
+use crate::health::{Assessment, Health, HealthState};
 use crate::transfers;
 
 /// The most moves that a stream has.
@@ -41,6 +40,8 @@ pub struct StoredApp {
     pub placement: Placement,
     /// The last change of either.
     pub modified: Revision,
+    /// Its health.
+    pub assessment: Assessment,
 }
 
 #[derive(PartialEq)]
@@ -51,8 +52,7 @@ pub(super) struct App {
     /// Also the sites where it was before. Their operators must learn that it has left.
     sites_ever: BTreeSet<String>,
     moves: Vec<RecentMove>,
-    /// What [`of_drained`] reads of it, as JSON. A text takes less memory than a value.
-    presence: String,
+
     findings: Vec<Finding>,
 }
 
@@ -131,20 +131,21 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
+fn row(app: &AppKey, object: &Value, version: Revision, health: Health) -> event::App {
     let (metadata, status) = (&object["metadata"], &object["status"]);
     let active = || items(&status["copies"]).filter(|copy| copy["role"] == "active");
     let count = match status["sites"].as_str() {
         Some(sites) => Some(format!("{sites} sites")),
         None => active().next().and_then(|copy| field(&copy["ready"])),
     };
+    let count = count.filter(|_| !matches!(&*health.phase, "Unknown" | "Refused"));
     let wishes = WishesMet.of(object).filter(|one| one["status"] == "False");
     let ready = Ready.of(object);
     let unready = ready.filter(|ready| ready["status"] != "True");
     let loss = StartedWithoutData.of(object);
     let failing = JobsFailing.of(object);
     let phase = match status["phase"].as_str() {
-        // Pages count these phases as healthy.
+        Some("Running" | "Moving") if health.state < HealthState::Degraded => &health.phase,
         Some("Running" | "Moving") if loss.is_some() => "StartedWithoutData",
         Some("Running") if failing.is_some() => "Degraded",
         Some("Running") if unready.is_some_and(|one| one["reason"] == Reason::RolledBack) => {
@@ -165,6 +166,10 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
         labels: field(&metadata["labels"]),
         created_at: field(&metadata["creationTimestamp"]),
         phase: phase.to_owned(),
+        health: Health {
+            cause: health.cause.as_deref().map(shortened),
+            ..health
+        },
         loss: loss.map(message),
         sites: active().map(|copy| field(&copy["site"])).collect(),
         several: status["sites"].is_string(),
@@ -197,19 +202,6 @@ fn row(app: &AppKey, object: &Value, version: Revision) -> event::App {
     }
 }
 
-/// Where an application runs, and whether it has completed.
-fn presence(app: &AppKey, object: &Value) -> Value {
-    let part = |list: &str, [one, other]: [&str; 2]| -> Vec<Value> {
-        let all = items(&object["status"][list]);
-        all.map(|item| json!({one: item[one], other: item[other]}))
-            .collect()
-    };
-    json!({
-        "metadata": {"namespace": app.namespace, "name": app.name},
-        "status": {"copies": part("copies", ["site", "role"]), "conditions": part("conditions", ["type", "reason"])},
-    })
-}
-
 impl App {
     pub(super) fn is_in(&self, scope: &Scope, key: &AppKey) -> bool {
         scope.namespaces.has(&key.namespace)
@@ -226,20 +218,22 @@ impl Applications {
     pub(super) fn put(&mut self, stored: StoredApp, version: u64) {
         let (app, object) = (stored.key, stored.object);
         let resident = Resident::of(&object);
-        let findings = of_data(&object).into_iter().chain(of_transfers(&object));
+        let Assessment {
+            health, findings, ..
+        } = stored.assessment;
         let before = self
             .table
             .last(&app)
             .into_iter()
             .flat_map(|last| &last.sites_ever);
         let new = App {
-            row: Encoded::new(&row(&app, &object, stored.modified)),
+            row: Encoded::new(&row(&app, &object, stored.modified, health)),
             group: stored.group,
             sites_ever: before.chain(resident.sites()).cloned().collect(),
             resident,
             moves: moves(&app, stored.placement.status),
-            presence: presence(&app, &object).to_string(),
-            findings: findings.chain(of_containers(&object)).collect(),
+
+            findings,
         };
         self.table.put(app, new, version);
     }
@@ -263,9 +257,7 @@ impl Applications {
     }
 
     pub(super) fn findings(&self, scope: &Scope) -> Vec<Finding> {
-        let all = self.visible(scope).flat_map(|(_, app)| &app.findings);
-        let worst = all.k_smallest_by_key(APPLICATIONS_MAX, |one| (one.severity, &one.problem));
-        worst.cloned().collect()
+        worst(self.visible(scope).flat_map(|(_, app)| &app.findings))
     }
 
     pub(super) fn residents(&self, scope: &Scope) -> Vec<(&AppKey, &Resident)> {
@@ -278,8 +270,7 @@ impl Applications {
         let name = site["metadata"]["name"].as_str()?;
         let there = self
             .visible(scope)
-            .filter(|(_, app)| app.resident.sites().any(|site| site == name));
-        let there = there.filter_map(|(_, app)| serde_json::from_str(&app.presence).ok());
-        of_drained(site, &there.collect::<Vec<Value>>())
+            .filter(|(_, app)| app.resident.runs_at(|site| site == name));
+        of_staying(name, &Vec::from_iter(there.map(|(key, _)| key.clone())))
     }
 }

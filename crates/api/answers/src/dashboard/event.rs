@@ -181,6 +181,7 @@ pub(crate) struct App {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) created_at: String,
     pub(super) phase: String,
+    pub(super) health: crate::health::Health,
     /// Why it lacks its data, until its user has confirmed that.
     pub(super) loss: Option<String>,
     /// The sites of its active copies.

@@ -5,6 +5,9 @@ use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
 use krake_model::loss::looks_lost;
 use krake_model::transfer::Stage;
+use krake_workload::jobs::Progress;
+use krake_workload::list;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::{APPLICATIONS_MAX, Finding, Severity};
@@ -17,14 +20,14 @@ fn items<'a>(app: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
     app["status"][field].as_array().into_iter().flatten()
 }
 
-pub(super) fn name_of(app: &Value) -> Option<AppKey> {
+pub(crate) fn name_of(app: &Value) -> Option<AppKey> {
     let metadata = &app["metadata"];
     let (namespace, name) = (metadata["namespace"].as_str()?, metadata["name"].as_str()?);
     Some(AppKey::new(namespace, name))
 }
 
 /// The finding for an Application that has started without its data, or waits for it.
-pub fn of_data(app: &Value) -> Option<Finding> {
+pub(crate) fn of_data(app: &Value) -> Option<Finding> {
     let name = name_of(app)?;
     let use_standby = name.command(Action::UseStandby);
     if let Some(started) = ConditionType::StartedWithoutData.of(app) {
@@ -59,7 +62,7 @@ pub fn of_data(app: &Value) -> Option<Finding> {
 }
 
 /// The findings for an Application whose standby is not current, or whose data does not move.
-pub fn of_transfers(app: &Value) -> Vec<Finding> {
+pub(crate) fn of_transfers(app: &Value) -> Vec<Finding> {
     let name = name_of(app).unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME"));
     let [cancel, use_standby] = [Action::Cancel, Action::UseStandby].map(|it| name.command(it));
     let captured = standby_of(app).and_then(|one| one.captured_at);
@@ -129,8 +132,21 @@ pub fn of_mover(app: &Value) -> Option<Finding> {
     })
 }
 
-/// The finding for a drained Site that still runs some of these Applications. An application that
-/// has completed does not count, because it starts nowhere again.
+/// Whether an Application runs nothing and will start nothing: its Jobs have ended or are
+/// suspended, or it only keeps the policy of an uninstalled namespace.
+pub fn is_at_rest(app: &Value) -> bool {
+    let source = &app["spec"]["source"];
+    let manifests = list(source, "manifests");
+    let status = Deserialize::deserialize(&app["status"]).unwrap_or_default();
+    source["namespace"].is_object() && manifests.is_empty()
+        || ConditionType::Ready
+            .of(app)
+            .is_some_and(|ready| ready["reason"] == Reason::Completed)
+        || Progress::of_all(manifests, &status, false)
+            .is_some_and(|one| one.has_ended() || one == Progress::Suspended)
+}
+
+/// The finding for a drained Site that still runs some of these Applications.
 pub fn of_drained<'a>(site: &Value, apps: impl IntoIterator<Item = &'a Value>) -> Option<Finding> {
     let name = site["metadata"]["name"].as_str()?;
     if site["spec"]["draining"] != true {
@@ -138,15 +154,14 @@ pub fn of_drained<'a>(site: &Value, apps: impl IntoIterator<Item = &'a Value>) -
     }
     let stays = |app: &&Value| {
         items(app, "copies").any(|copy| copy["site"] == name && copy["role"] == "active")
-            && ConditionType::Ready
-                .of(app)
-                .is_none_or(|ready| ready["reason"] != Reason::Completed)
+            && !is_at_rest(app)
     };
     let names = apps.into_iter().filter(stays).filter_map(name_of);
     of_staying(name, &names.collect::<Vec<_>>())
 }
 
-fn of_staying(site: &str, apps: &[AppKey]) -> Option<Finding> {
+/// The same for the applications that stay there.
+pub(crate) fn of_staying(site: &str, apps: &[AppKey]) -> Option<Finding> {
     let why = apps.first()?.command(Action::Why);
     let apps = Vec::from_iter(apps.iter().map(AppKey::to_string));
     let named = apps[..apps.len().min(APPLICATIONS_MAX)].join(", ");

@@ -7,8 +7,9 @@ use krake_workload::data::deletion::data_of;
 use krake_workload::list;
 use serde_json::Value;
 
+use super::applications::is_at_rest;
 use super::{APPLICATIONS_MAX, Finding, Severity};
-use crate::status::{FederationStatus, GroupStatus, SiteStatus};
+use crate::status::{FederationStatus, SiteStatus};
 
 /// How long a site must be silent before its removal is proposed. A removal cannot be taken back,
 /// and most outages are shorter.
@@ -29,9 +30,13 @@ pub struct Resident {
 impl Resident {
     /// Reads an Application.
     pub fn of(app: &Value) -> Self {
-        let copies = list(&app["status"], "copies").iter();
-        let copies = copies
-            .filter_map(|copy| Some((copy["site"].as_str()?.to_owned(), copy["role"] == "active")));
+        let (copies, runs) = (list(&app["status"], "copies").iter(), !is_at_rest(app));
+        let copies = copies.filter_map(|copy| {
+            Some((
+                copy["site"].as_str()?.to_owned(),
+                runs && copy["role"] == "active",
+            ))
+        });
         Self {
             copies: copies.collect(),
             has_data: !data_of(app).is_empty(),
@@ -43,7 +48,7 @@ impl Resident {
         self.copies.iter().map(|(site, _)| site)
     }
 
-    fn runs_at(&self, is_meant: impl Fn(&String) -> bool) -> bool {
+    pub(crate) fn runs_at(&self, is_meant: impl Fn(&String) -> bool) -> bool {
         (self.copies.iter()).any(|(site, is_active)| *is_active && is_meant(site))
     }
 }
@@ -77,10 +82,6 @@ fn affecting<'a>(finding: Finding, apps: impl IntoIterator<Item = &'a AppKey>) -
     named.fold(finding, |finding, app| finding.of(&app.to_string()))
 }
 
-fn is_silent(site: &SiteStatus) -> bool {
-    !matches!(&*site.state, "Alive" | "ReadOnly")
-}
-
 /// The warning for an answering node whose machine is overloaded.
 pub fn of_overload(status: &FederationStatus) -> Option<Finding> {
     let (load, site) = (status.load_per_core?, &status.served_by);
@@ -98,11 +99,18 @@ pub fn of_overload(status: &FederationStatus) -> Option<Finding> {
 fn of_minority(status: &FederationStatus, stuck: usize, residents: &Residents<'_>) -> Finding {
     let asked = &status.served_by;
     let away = status.sites.iter().filter(|site| site.state != "Alive");
-    let silent = Vec::from_iter(away.clone().filter(|site| is_silent(site)));
-    let names = named(
-        &Vec::from_iter(away.map(|site| &site.name).sorted()),
-        NAMED_MAX,
-    );
+    let silent = Vec::from_iter(away.clone().filter(|site| site.is_silent()));
+    // A site that has just left or joined may vote without being listed.
+    let voters = status.without_quorum().flat_map(|group| &group.voters);
+    let missing = away
+        .map(|site| &site.name)
+        .chain(voters.filter(|one| !status.is_alive(one)));
+    let names = named(&Vec::from_iter(missing.sorted().dedup()), NAMED_MAX);
+    let addresses = Vec::from_iter(silent.iter().filter_map(|site| site.addresses.first()));
+    let addresses = match named(&addresses, NAMED_MAX) {
+        none if none.is_empty() => none,
+        some => format!(" to {some}"),
+    };
     let which = if stuck < status.groups.len() {
         "some "
     } else {
@@ -136,7 +144,7 @@ fn of_minority(status: &FederationStatus, stuck: usize, residents: &Residents<'_
         ..Finding::new(
             format!("{cause}: {which}applications cannot be changed now"),
             format!(
-                "ask one of those sites with `krakectl doctor`. If it answers, fix the network of {asked} (TCP or UDP port 7444); if not, start their nodes. Only if they will never come back, see docs/operate/recovery.md"
+                "ask one of those sites with `krakectl doctor`. If it answers, fix the network of {asked} (TCP or UDP{addresses}); if not, start their nodes. Only if they will never come back, see docs/operate/recovery.md"
             ),
         )
     };
@@ -260,23 +268,17 @@ pub fn diagnose(
     others: Vec<Finding>,
     residents: &Residents<'_>,
 ) -> Vec<Finding> {
-    let is_alive = |voter: &&String| {
-        (status.sites.iter()).any(|site| site.name == **voter && site.state == "Alive")
-    };
-    let is_stuck = |group: &&GroupStatus| {
-        let voters = &group.voters;
-        !voters.is_empty() && voters.iter().filter(is_alive).count() * 2 <= voters.len()
-    };
-    let stuck = status.groups.iter().filter(is_stuck).count();
+    let stuck = status.without_quorum().count();
     let leaderless = status.groups.iter().filter(|group| group.leader.is_none());
     let (mut causes, leaderless) = match stuck {
         0 => {
-            let silent = status.sites.iter().filter(|site| is_silent(site));
+            let silent = status.sites.iter().filter(|site| site.is_silent());
             let causes = silent.map(|site| of_silent(status, site, residents));
             (Vec::from_iter(causes), leaderless.count())
         }
         _ => (vec![of_minority(status, stuck, residents)], 0),
     };
+    let (symptoms, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|one| one.is_symptom);
     let mut rest = Vec::new();
     for mut finding in of_catalog(status, leaderless).into_iter().chain(others) {
         let is_about = |site: &String| finding.sites.contains(site);
@@ -299,6 +301,15 @@ pub fn diagnose(
             finding = affecting(finding, there);
         }
         rest.push(finding);
+    }
+    for symptom in symptoms.into_iter().filter(|_| stuck == 0) {
+        let mut of_sites = causes
+            .iter_mut()
+            .chain(rest.iter_mut().filter(|one| one.is_of_whole_site));
+        match of_sites.find(|cause| cause.sites.iter().any(|site| symptom.sites.contains(site))) {
+            Some(cause) => cause.severity = cause.severity.min(symptom.severity),
+            None => rest.push(symptom),
+        }
     }
     causes.append(&mut rest);
     causes.sort_by_key(|finding| (finding.severity, finding.applications.is_empty()));

@@ -151,6 +151,8 @@ pub struct JobOutline {
     pub digest: String,
     /// Whether it is one of Helm's hooks.
     pub is_hook: bool,
+    /// Whether its user has suspended it.
+    pub is_suspended: bool,
     /// Set if it may wait.
     pub timing: Option<Timing>,
 }
@@ -162,6 +164,7 @@ impl JobOutline {
             name: metadata["name"].as_str().unwrap_or_default().to_owned(),
             digest: digest(job),
             is_hook: !metadata["annotations"][HOOK].is_null(),
+            is_suspended: is_suspended_by_user(job),
             timing: Timing::of(job).filter(|_| !is_suspended_by_user(job)),
         }
     }

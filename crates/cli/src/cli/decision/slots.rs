@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use krake_model::{AppKey, DecisionRecord, Timestamp};
+use krake_model::{DecisionRecord, Timestamp};
 
 use super::{candidates, clock, footer, weights};
 use crate::cli::output::Table;
@@ -11,12 +11,12 @@ use crate::client::Why;
 /// The most slots whose candidates are shown.
 const TABLES_MAX: usize = 3;
 
-fn site(record: &DecisionRecord) -> String {
+pub(super) fn site(record: &DecisionRecord) -> String {
     (record.chosen.as_ref()).map_or_else(|| "no site".to_owned(), ToString::to_string)
 }
 
 /// The chosen sites, such as `oslo, paris`.
-fn sites(slots: &[DecisionRecord]) -> Option<String> {
+pub(super) fn sites(slots: &[DecisionRecord]) -> Option<String> {
     let placed = slots.iter().filter(|slot| slot.chosen.is_some());
     let names: Vec<String> = placed.map(site).collect();
     (!names.is_empty()).then(|| names.join(", "))
@@ -70,24 +70,6 @@ pub(super) fn plan_text(first: &DecisionRecord, slots: &[DecisionRecord]) -> Str
         overview(slots, None),
         tables(slots, false)
     )
-}
-
-/// The beginning of `why`: a line for each slot.
-pub(super) fn brief(app: &AppKey, why: &Why) -> String {
-    let mut text = match sites(&why.slots) {
-        Some(sites) => format!("{app} runs at {sites}\n"),
-        None => format!("{app} runs nowhere\n"),
-    };
-    let width = why
-        .slots
-        .iter()
-        .map(|one| site(one).len())
-        .max()
-        .unwrap_or(0);
-    for record in &why.slots {
-        let _ = writeln!(text, "  {:width$}   {}", site(record), record.reason);
-    }
-    text
 }
 
 /// The decisions with their numbers.

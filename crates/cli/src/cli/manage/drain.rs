@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use krake_answers::doctor::is_at_rest;
 use krake_answers::transfers::{self, failure, too_slow, transfer_of};
 use krake_model::command::Action;
-use krake_model::condition::{ConditionType, Reason};
+use krake_model::condition::ConditionType;
 use krake_model::decision::Outcome as Decided;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{AppKey, Timestamp};
@@ -41,9 +42,7 @@ type Rest = BTreeMap<AppKey, Value>;
 /// Whether `app` has a copy at `site`. A completed application does not count: it stays, and does
 /// not start again elsewhere.
 fn is_at(app: &Value, site: &str) -> bool {
-    let has_ended = ConditionType::Ready
-        .of(app)
-        .is_some_and(|ready| ready["reason"] == Reason::Completed);
+    let has_ended = is_at_rest(app);
     let copies = app["status"]["copies"].as_array();
     let mut copies = copies.into_iter().flatten();
     copies.any(|copy| copy["site"] == site && !(has_ended && copy["role"] == "active"))

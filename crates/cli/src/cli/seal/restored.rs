@@ -47,7 +47,7 @@ pub(super) async fn accept(session: &Session, arguments: &SealArgs) -> Outcome {
         false => table.to_string(),
     })?;
     if all.iter().any(|one| one.found == Restored::Missing) {
-        ui.note("warning: sites delete dropped objects, and keep only their volumes. The site may have the only copy of a dropped Secret: let its operator save that first");
+        ui.note("warning: sites delete dropped objects with the next change at the latest, and keep only their volumes. The site may have the only copy of a dropped Secret: let its operator save that first");
     }
     if arguments.dry_run {
         return Ok(());

@@ -137,6 +137,10 @@ impl Round<'_> {
                     .status
                     .completed_jobs
                     .extend(self.app.status.completed_jobs.iter().cloned());
+                slot.view
+                    .status
+                    .failed_jobs
+                    .extend(self.app.status.failed_jobs.iter().cloned());
             }
         }
         if !has_division || self.sharing().iter().all(|slot| self.has_its_pods(slot)) {

@@ -198,6 +198,7 @@ impl SlotState {
             needs,
             bundle: variant.bundle.clone(),
             variant: Some(variant),
+            left_out: crate::ends::left_out(&self.view, &self.memory.planner),
         }
     }
 

@@ -1,5 +1,6 @@
 //! The status of an application at several sites, from those of its slots.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use krake_model::application::{AppPhase, ApplicationStatus, Condition, CopyStatus, LastReady};
@@ -9,6 +10,7 @@ use krake_model::condition::ConditionType::{
     Available, JobsFailing, Placed, PolicyMet, Ready, StartedWithoutData, Synced, VolumesKept,
 };
 use krake_model::condition::{ConditionType, Reason};
+use krake_model::continuity::{Unready, UnreadyState};
 use krake_model::decision::Target;
 use krake_model::several::{RolloutState, RolloutStatus, SlotNumber};
 
@@ -21,7 +23,33 @@ use crate::{Memory, StoredApp, departed, losses};
 const QUOTED_MAX: usize = 3;
 
 fn serves(status: &ApplicationStatus) -> bool {
-    matches!(status.phase, Some(AppPhase::Running | AppPhase::Moving))
+    matches!(status.phase, Some(AppPhase::Running | AppPhase::Moving)) && !is_refused(status)
+}
+
+fn is_refused(status: &ApplicationStatus) -> bool {
+    status
+        .condition(&Ready)
+        .is_some_and(|one| one.reason == Reason::Refused)
+}
+
+/// The objects that are not ready in some slot, each with the most ready pods of any live slot.
+fn unready(slots: &[&ApplicationStatus]) -> Vec<Unready> {
+    let live = slots.iter().filter(|one| one.phase != Some(AppPhase::Lost));
+    let mut all = Vec::from_iter(live.clone().flat_map(|one| one.unready.iter().cloned()));
+    all.sort_by_key(|one| (one.name.clone(), Reverse(one.ready), Reverse(one.since)));
+    all.dedup_by(|one, first| one.name == first.name);
+    for one in all
+        .iter_mut()
+        .filter(|one| one.state != UnreadyState::Running)
+    {
+        let has_it = |slot: &&ApplicationStatus| {
+            serves(slot)
+                || slot.unready.iter().all(|own| own.name != one.name)
+                    && slot.copies.iter().any(|copy| copy.ready_pods() > 0)
+        };
+        one.ready = one.ready.max(live.clone().any(has_it).into());
+    }
+    all
 }
 
 /// The messages of the slots in which a condition does not hold, and the first reason.
@@ -103,6 +131,7 @@ impl Round<'_> {
             decision: app.decision.as_ref().map(|decision| decision.id.clone()),
             last_ready: self.last_ready(&all),
             sites: (!app.deleting).then(|| format!("{ready}/{}", self.wanted)),
+            unready: unready(&placed),
             rollout: rollout.map(Box::new),
             ..ApplicationStatus::default()
         };
@@ -114,6 +143,9 @@ impl Round<'_> {
             }));
             merged.losses.extend(status.losses.iter().cloned());
             merged.jobs.extend(status.jobs.iter().cloned());
+            merged
+                .failed_jobs
+                .extend(status.failed_jobs.iter().cloned());
             merged.claims.extend(status.claims.iter().cloned());
             merged
                 .completed_jobs
@@ -121,6 +153,28 @@ impl Round<'_> {
             for (title, pods) in &status.daemon_pods {
                 let most = merged.daemon_pods.entry(title.clone()).or_default();
                 *most = (*most).max(*pods);
+            }
+        }
+        // A Job that runs at each site has ended only when it has ended at all of them.
+        for job in app
+            .outline
+            .jobs
+            .iter()
+            .filter(|_| self.stored.newest.without_jobs.is_none())
+        {
+            let name = format!("Job/{}", job.name);
+            let lacks = |slot: &&ApplicationStatus| {
+                !serves(slot) && !slot.completed_jobs.contains(&job.digest)
+            };
+            if merged.completed_jobs.contains(&job.digest)
+                && placed.iter().any(lacks)
+                && merged.unready.iter().all(|one| one.name != name)
+            {
+                merged.unready.push(Unready {
+                    name,
+                    state: UnreadyState::Running,
+                    ..Unready::default()
+                });
             }
         }
         merged.jobs.sort_by_key(|job| (job.state, job.start));
@@ -131,6 +185,10 @@ impl Round<'_> {
         let failing = runs::said(&merged.copies);
         let failing = failing.map(|said| condition(app, now, JobsFailing, said));
         merged.conditions.extend(failing);
+        let stalled = all
+            .values()
+            .find_map(|status| status.condition(&ConditionType::Stalled));
+        merged.conditions.extend(stalled.cloned());
         for status in all.values_mut() {
             (status.addresses, status.decision) = (Vec::new(), None);
         }
@@ -223,7 +281,11 @@ impl Round<'_> {
         };
         // The pods of a copy also serve while it gets another revision or share.
         let has_pods = |slot: &SlotState| {
-            !slot.is_lost() && slot.report().is_some_and(|report| report.ready > 0)
+            !slot.is_lost()
+                && slot
+                    .report()
+                    .is_some_and(|report| crate::ends::live_pods(&slot.view, report) > 0)
+                && !all.get(&slot.number).is_some_and(is_refused)
         };
         let serving = sites(&|slot| has_pods(slot) || all.get(&slot.number).is_some_and(serves));
         // A slot that has found no site is a broken wish, also while it asks again.
@@ -245,6 +307,9 @@ impl Round<'_> {
                 };
                 let troubles = troubles.map(|more| format!("; {more}")).unwrap_or_default();
                 (false, reason, format!("{}{troubles}", rollout.message))
+            }
+            (None, Some(troubles)) if slots.iter().all(|one| is_refused(one)) => {
+                (false, Reason::Refused, troubles)
             }
             (None, Some(troubles)) => (false, phase.into(), troubles),
             _ if is_searching || slots.is_empty() => {

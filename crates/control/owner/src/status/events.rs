@@ -64,6 +64,11 @@ fn phase_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option<
         AppPhase::Pending | AppPhase::Progressing | AppPhase::Moving => return None,
     };
     let ready = after.condition(&ConditionType::Ready)?;
+    let reason = if ready.reason == Reason::Refused {
+        EventReason::Refused
+    } else {
+        reason
+    };
     Some(EventDraft {
         reason,
         message: ready.message.clone(),
@@ -133,6 +138,23 @@ fn rights_event(before: &ApplicationStatus, after: &ApplicationStatus) -> Option
     })
 }
 
+/// The events for reasons that no condition had before.
+fn reason_events(before: &ApplicationStatus, after: &ApplicationStatus) -> Vec<EventDraft> {
+    let all = [
+        (Reason::ConstraintsBroken, EventReason::ConstraintsBroken),
+        (Reason::DataLooksLost, EventReason::DataLooksLost),
+    ];
+    let new = all.into_iter().filter_map(|(wanted, reason)| {
+        let [old, new] =
+            [before, after].map(|status| status.conditions.iter().find(|one| one.reason == wanted));
+        Some(EventDraft {
+            reason,
+            message: new.filter(|_| old.is_none())?.message.clone(),
+        })
+    });
+    new.collect()
+}
+
 /// The events for a change of status.
 pub fn status_events(before: &ApplicationStatus, after: &ApplicationStatus) -> Vec<EventDraft> {
     let events = [
@@ -144,6 +166,10 @@ pub fn status_events(before: &ApplicationStatus, after: &ApplicationStatus) -> V
     ]
     .map(|event| event(before, after));
     let of_data = crate::transfers::shown::events(before, after);
-    let events = events.into_iter().flatten().chain(of_data);
+    let events = events
+        .into_iter()
+        .flatten()
+        .chain(of_data)
+        .chain(reason_events(before, after));
     events.chain(crate::jobs::events(before, after)).collect()
 }

@@ -295,7 +295,7 @@ fn an_app_stays_with_its_data_against_its_constraints_and_says_what_would_move_i
         play.settle();
     }
     assert_eq!(play.copies(), "site1:active");
-    let why = "does not hold at site1: carbon <= 400; it stays: with `spec.migration.enabled: true` it would restart elsewhere with empty volumes";
+    let why = "does not hold at site1: carbon <= 400; it stays: with `spec.migration.data: copy` it would move with its volumes; with `spec.migration.enabled: true` it would restart elsewhere with empty volumes";
     let expected = ["False", "ConstraintsBroken", why];
     let status = shown(&play, &ApplicationStatus::default());
     assert_eq!(condition(&status, "PolicyMet"), Some(expected));

@@ -134,7 +134,10 @@ fn a_worse_site_is_behind_and_the_way_to_it_has_units() {
         "to paris if carbon at stockholm rises above 170 g/kWh (now 20 g/kWh)"
     );
     problem.policy.migration_enabled = Some(false);
-    assert!(moves(&problem).starts_with("not for a better value; stockholm stays: migration is"));
+    assert!(
+        moves(&problem)
+            .starts_with("only if it has to, whatever the metrics. stockholm stays: migration is")
+    );
     problem.sites[1].cordoned = true;
     assert_eq!(
         moves(&problem),

@@ -61,7 +61,10 @@ fn running(application: &Value, field: &str) -> Value {
 /// The phase of an application, and the conditions that keep it from being well in any phase.
 fn phase(application: &Value) -> Value {
     let status = &application["status"];
-    let Some(phase) = status["phase"].as_str() else {
+    let Some(phase) = status["health"]["phase"]
+        .as_str()
+        .or(status["phase"].as_str())
+    else {
         return Value::Null;
     };
     let conditions = krake_workload::list(status, "conditions");
@@ -73,8 +76,9 @@ fn phase(application: &Value) -> Value {
         .iter()
         .map(ConditionType::as_str)
         .filter(|kind| conditions.iter().any(|one| one["type"] == *kind));
-    let standby =
-        krake_answers::transfers::standby_trouble(application).map(|_| "StandbyNotCurrent");
+    let standby = krake_answers::transfers::standby_trouble(application)
+        .filter(|_| phase != "Empty")
+        .map(|_| "StandbyNotCurrent");
     Vec::from_iter([phase].into_iter().chain(troubles).chain(standby))
         .join(",")
         .into()
@@ -103,7 +107,11 @@ pub(super) fn application() -> Vec<Column> {
     vec![
         Column::computed("Phase", "The state of the application.", phase),
         Column::computed("Ready", "Ready pods and wanted pods.", |application| {
-            running(application, "ready")
+            match application["status"]["health"]["phase"].as_str() {
+                // The last count says nothing about pods then.
+                Some("Unknown" | "Refused") => Value::Null,
+                _ => running(application, "ready"),
+            }
         }),
         Column::computed(
             "Site",
@@ -126,6 +134,11 @@ pub(super) fn application() -> Vec<Column> {
             "Starts",
             "When and where the next Job starts that waits, and what that saves.",
             next_job,
+        ),
+        Column::new(
+            "Health",
+            ".status.health.state",
+            "Healthy, progressing, degraded, down or unknown.",
         ),
         Column::computed(
             "State",

@@ -140,12 +140,7 @@ pub fn warnings(
 ) -> Vec<String> {
     let (catalog, spec) = (&federation.catalog, &object["spec"]);
     let (placement, mut warnings) = (&spec["placement"], Vec::new());
-    if let Some(wanted) = placement["sites"].as_u64() {
-        let count = catalog.list(GroupId::META, "sites/").len();
-        if wanted > count as u64 {
-            warnings.push(format!("`sites` is {wanted}, but the federation has {count}: lower it, or add sites. The condition WishesMet says where it runs meanwhile"));
-        }
-    }
+    warnings.extend(super::policy::unmet(federation, app, old, object));
     for name in texts(placement, "with").chain(texts(placement, "apart")) {
         if application(catalog, &app.namespace, name).is_none() {
             warnings.push(format!("there is no application {name} in namespace {}: check the name in `with` or `apart`, or create it", app.namespace));

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use krake_consensus::{Change, Entry, Listed};
 use krake_kube_api::{Kind, Scope, schema};
+use krake_model::application::{AppPhase, ApplicationStatus};
 use krake_model::plain::{self, PlainKind};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::kinds::plain::SERVED;
 use krake_node_catalog::records;
 use krake_plain::derived;
+use krake_workload::jobs::Progress;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -25,7 +27,7 @@ pub fn has(kind: &Kind) -> bool {
 #[serde(default)]
 struct DerivedFrom {
     metadata: Metadata,
-    status: Status,
+    status: ApplicationStatus,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -34,26 +36,25 @@ struct Metadata {
     generation: i64,
 }
 
-#[derive(Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Status {
-    phase: String,
-    observed_generation: i64,
-}
-
 impl DerivedFrom {
     fn of(entry: &Entry) -> Self {
         serde_json::from_slice(&entry.value).unwrap_or_default()
     }
 
+    fn is_current(&self) -> bool {
+        self.status.observed_generation == Some(self.metadata.generation)
+    }
+
     fn is_ready(&self) -> bool {
-        matches!(self.status.phase.as_str(), "Running" | "Moving")
-            && self.status.observed_generation == self.metadata.generation
+        matches!(
+            self.status.phase,
+            Some(AppPhase::Running | AppPhase::Moving)
+        ) && self.is_current()
     }
 }
 
 /// A manifest as an object. `None` if it is invalid: typed clients could not read a list with it.
-fn object(kind: &Kind, manifest: &Value, application: &Value, is_ready: bool) -> Option<Value> {
+fn object(kind: &Kind, manifest: &Value, application: &Value, from: &DerivedFrom) -> Option<Value> {
     let (mut object, schema) = (manifest.clone(), kind.schema.as_ref()?);
     object.as_object_mut()?.remove("status");
     drop_nulls(&mut object);
@@ -63,8 +64,11 @@ fn object(kind: &Kind, manifest: &Value, application: &Value, is_ready: bool) ->
     }
     derived::adopt(&mut object, application);
     krake_kube_kinds::admit(kind, None, &mut object).ok()?;
-    if let Some(status) = derived::ready_status(&object).filter(|_| is_ready) {
+    if let Some(status) = derived::ready_status(&object).filter(|_| from.is_ready()) {
         object["status"] = status;
+    } else if kind.kind == "Job" {
+        let progress = Progress::of(manifest, &from.status, from.is_current());
+        object["status"] = derived::job_status(&object, progress);
     }
     Some(object)
 }
@@ -76,8 +80,8 @@ pub(super) fn of(application: &Value, plural: &str, name: &str) -> Option<Value>
         .find(|kind| kind.plural == plural && has(kind))?;
     let mut all = derived::manifests(application);
     let (.., manifest) = all.find(|one| (one.0.plural, one.1) == (plural, name))?;
-    let is_ready = DerivedFrom::deserialize(application).is_ok_and(|own| own.is_ready());
-    let mut object = object(kind, manifest, application, is_ready)?;
+    let from = DerivedFrom::deserialize(application).unwrap_or_default();
+    let mut object = object(kind, manifest, application, &from)?;
     object["metadata"]["resourceVersion"] = application["metadata"]["resourceVersion"].clone();
     Some(object)
 }
@@ -97,13 +101,13 @@ fn drop_nulls(value: &mut Value) {
 fn entries(entry: &Entry, is_chosen: impl Fn(&PlainKind, &str) -> bool) -> BTreeMap<String, Entry> {
     let application: Value = serde_json::from_slice(&entry.value).unwrap_or_default();
     let namespace = application["metadata"]["namespace"].as_str();
-    let is_ready = DerivedFrom::of(entry).is_ready();
+    let from = DerivedFrom::of(entry);
     let chosen = derived::manifests(&application);
     let chosen =
         chosen.filter(|(kind, name, _)| derived::is_derived(kind) && is_chosen(kind, name));
     let shown = chosen.filter_map(|(plain, name, manifest)| {
         let kind = SERVED.iter().find(|kind| kind.plural == plain.plural)?;
-        let value = records::write(&object(kind, manifest, &application, is_ready)?);
+        let value = records::write(&object(kind, manifest, &application, &from)?);
         let key = records::object_key(plain.plural, namespace?, name);
         Some((
             key,
@@ -189,7 +193,12 @@ pub fn changes(change: &Change) -> Vec<Change> {
     let versions = [&change.previous, &change.entry].map(Option::as_ref);
     let matters = |entry: &Entry| {
         let outline = DerivedFrom::of(entry);
-        (outline.metadata.generation, outline.is_ready())
+        let has_job = str::from_utf8(&entry.value).is_ok_and(|text| text.contains(r#":"Job""#));
+        (
+            outline.metadata.generation,
+            outline.is_ready(),
+            has_job.then_some(outline.status),
+        )
     };
     if !change.key.starts_with(APPLICATIONS) || versions[0].map(matters) == versions[1].map(matters)
     {

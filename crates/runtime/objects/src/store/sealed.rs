@@ -363,7 +363,12 @@ impl Store for SealedStore {
         let group = inner.catalog.group_of(&place.0);
         inner.freshen(&[group], freshness).await?;
         let found = match inner.find_signed(&self.holding, &place).await? {
-            Found::Signed(object) => self.reader().opened(object),
+            Found::Signed(mut object) => {
+                if plural == APPLICATIONS {
+                    inner.overlay.add(plural, &mut object);
+                }
+                self.reader().opened(object)
+            }
             // Its copies would keep running without it.
             Found::Unsigned(Some(_))
                 if self.verb == Verb::Delete

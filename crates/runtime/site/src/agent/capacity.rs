@@ -21,6 +21,7 @@ use krake_node_federation::rpc::{Reply, Reserve};
 use krake_placement::trade::Terms;
 use krake_workload::jobs::JOB;
 use krake_workload::needs::{kind_of, needs_of};
+use krake_workload::variant::without_ended;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -124,28 +125,46 @@ impl Capacity {
             .collect()
     }
 
-    /// The manifests of an application without its Jobs, if these have ended.
+    /// The manifests of an application without the Jobs and Pods that have ended here.
+    pub(super) fn open_manifests(&self, assignment: &Assignment) -> Vec<Value> {
+        let key = (assignment.uid, assignment.backend.clone());
+        let ended = self.outbox.last(&key, |report| {
+            let failed = report.unready.iter().filter_map(|one| one.digest.clone());
+            BTreeSet::from_iter(failed.chain(report.completed.iter().cloned()))
+        });
+        without_ended(&assignment.manifests, &ended.unwrap_or_default())
+    }
+
+    /// The same without the Jobs of a ready copy, such as its hooks.
     pub(super) fn running_manifests(&self, assignment: &Assignment) -> Vec<Value> {
         let key = (assignment.uid, assignment.backend.clone());
-        let state = self.outbox.last(&key, |one| one.state);
-        let has_ended = state == Some(ReportedState::Ready);
+        let has_ended = self.outbox.last(&key, |one| one.state) == Some(ReportedState::Ready);
         // A copy is ready while a Job waits or runs that may wait.
         let mut open = self.outbox.reported_jobs(&key);
         open.retain(|job| job.state != JobState::Ended);
-        let runs = |manifest: &&Value| {
+        let mut manifests = self.open_manifests(assignment);
+        manifests.retain(|manifest| {
             let is_open = |job: &JobStatus| manifest["metadata"]["name"] == job.name;
             !has_ended || kind_of(manifest) != JOB || open.iter().any(is_open)
-        };
-        assignment.manifests.iter().filter(runs).cloned().collect()
+        });
+        manifests
     }
 
     /// What an application needs, by its manifests and reports. Jobs that have ended need nothing.
     pub(super) fn share(&self, assignment: &Assignment) -> Resources {
         let key = (assignment.uid, assignment.backend.clone());
-        let pods = self.outbox.last(&key, |one| one.wanted);
+        let pods = self.outbox.last(&key, |one| {
+            u64::from(one.wanted).saturating_sub(one.completed.len() as u64)
+        });
         let needs = needs_of(&self.running_manifests(assignment));
-        needs.map_or(Resources::ZERO, |needs| {
-            needs.with_pods(pods.map_or(0, u64::from))
+        needs.map_or(Resources::ZERO, |needs| needs.with_pods(pods.unwrap_or(0)))
+    }
+
+    /// The part of an assignment that needs capacity.
+    pub(super) fn open_workload(&self, assignment: &Assignment) -> Arc<Workload> {
+        Arc::new(Workload {
+            components: self.open_manifests(assignment),
+            ..workload_of(assignment)
         })
     }
 
@@ -360,8 +379,10 @@ impl Capacity {
             return Ok(());
         };
         let needs = |assignment: &Assignment| {
-            let needs = needs_of(&assignment.manifests).unwrap_or_default();
-            needs.with_pods(u64::from(observed.wanted))
+            let needs = needs_of(&self.open_manifests(assignment)).unwrap_or_default();
+            needs.with_pods(
+                u64::from(observed.wanted).saturating_sub(observed.completed.len() as u64),
+            )
         };
         let (before, after) = (needs(&before), needs(next));
         let growth = after.saturating_sub(&before);
@@ -378,7 +399,7 @@ impl Capacity {
                 shown(&left)
             ));
         }
-        table.assigned(Arc::new(workload_of(next)), after);
+        table.assigned(self.open_workload(next), after);
         table.applied(&next.uid, now().plus_millis(COUNTED_WITHIN_MS));
         Ok(())
     }

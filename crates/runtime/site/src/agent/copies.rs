@@ -444,13 +444,9 @@ impl Copies {
             Action::Apply { manifests, reserve } => {
                 run.assignment.manifests = manifests;
                 if reserve {
-                    let needs = needs_of(&run.assignment.manifests)
-                        .unwrap_or_default()
-                        .resources;
-                    backend
-                        .reservations
-                        .lock()
-                        .assigned(Arc::new(workload_of(&run.assignment)), needs);
+                    let open = self.capacity.open_workload(&run.assignment);
+                    let needs = needs_of(&open.components).unwrap_or_default().resources;
+                    backend.reservations.lock().assigned(open, needs);
                 }
                 self.apply(backend, &run, observed).await
             }

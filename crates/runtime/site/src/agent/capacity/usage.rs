@@ -6,7 +6,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use krake_model::{AppKey, AppUid};
 use krake_node_catalog::records::ReportedState;
 use krake_savings::Size;
-use krake_workload::jobs::Timing;
+use krake_workload::jobs::{Timing, has_end, runs_once};
+use krake_workload::needs::needs_of;
 
 use super::Capacity;
 
@@ -17,9 +18,9 @@ impl Capacity {
         let assigned = self.context.ledger.generations_at(backend);
         let stamps = assigned.into_iter().filter_map(|(uid, generation, epoch)| {
             let key = (uid, backend.to_owned());
-            let report = self
-                .outbox
-                .last(&key, |one| (one.state, one.ready, one.wanted));
+            let report = self.outbox.last(&key, |one| {
+                (one.state, one.ready, (one.wanted, one.completed.len()))
+            });
             if let Some((ReportedState::Failed, 0, _)) = report {
                 return None;
             }
@@ -32,10 +33,14 @@ impl Capacity {
     }
 
     /// The name of an application of this site, and what it requests now without its
-    /// Jobs that may wait.
+    /// Jobs that may wait. `None` if it runs nothing else, because their hours would count twice.
     pub fn size_of(&self, uid: &AppUid) -> Option<(AppKey, Size)> {
         let mut assignment = self.context.ledger.get(uid)?;
+        let is_batch = needs_of(&assignment.manifests).is_ok_and(|needs| runs_once(&needs));
         assignment.manifests.retain(|one| Timing::of(one).is_none());
+        if is_batch && !assignment.manifests.iter().any(has_end) {
+            return None;
+        }
         let running = self.running_manifests(&assignment);
         let size = Size::of(&self.share(&assignment), &running);
         Some((assignment.app, size))

@@ -125,10 +125,11 @@ impl Holder {
             Action::AbandonData(site),
         ]
         .map(|action| app.command(action));
-        let why = format!(
+        // The report outlasts the cause, so only the status has the commands.
+        let why = refused(holding, app, "a start", &why).message;
+        Err(busy(format_args!(
             "{why}. {kept} starts it with the volumes that are kept there, and {empty} with empty ones"
-        );
-        Err(refused(holding, app, "a start", &why))
+        )))
     }
 
     /// Checks that the volumes of a committed transfer are the newest, and takes them over.

@@ -1,0 +1,224 @@
+//! The one definition of an application's health. Every table, command, page and metric uses it.
+
+mod conditions;
+mod pods;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::time::Duration;
+
+use krake_model::application::{AppPhase, ApplicationStatus};
+use krake_model::command::Action;
+use krake_model::condition::{ConditionType, Reason};
+use krake_model::{AppKey, Timestamp};
+use krake_workload::jobs::Progress;
+use krake_workload::list;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::view::View;
+use crate::doctor::{Finding, Severity, name_of};
+
+/// How well an application works. The worst state comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub enum HealthState {
+    /// Its sites are silent, or its shard has no quorum.
+    Unknown,
+    /// It should serve, and does not.
+    Down,
+    /// It lacks something that its user has asked for.
+    Degraded,
+    /// It starts, changes or moves, and is not late.
+    Progressing,
+    /// It does what its user has asked for.
+    Healthy,
+}
+
+impl HealthState {
+    /// All states.
+    pub const ALL: [Self; 5] = [
+        Self::Unknown,
+        Self::Down,
+        Self::Degraded,
+        Self::Progressing,
+        Self::Healthy,
+    ];
+
+    /// The word for it.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unknown => "unknown",
+            Self::Down => "down",
+            Self::Degraded => "degraded",
+            Self::Progressing => "progressing",
+            Self::Healthy => "healthy",
+        }
+    }
+
+    /// Whether a person should look at it.
+    pub fn is_trouble(self) -> bool {
+        self <= Self::Degraded
+    }
+}
+
+/// The health of an application: `status.health`, which the answering node adds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Health {
+    /// How well it works.
+    pub state: HealthState,
+    /// Its phase for people. Jobs have their own words, and a silent application is not `Running`.
+    pub phase: String,
+    /// Why it is not healthy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
+    /// The next step for its user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+/// The result of [`of`].
+#[derive(Clone, Debug)]
+pub struct Assessment {
+    /// The summary, with the worst problem.
+    pub health: Health,
+    /// All problems, the worst first.
+    pub findings: Vec<Finding>,
+    /// When the result may change without a change of the application or the view.
+    pub expires: Option<Timestamp>,
+}
+
+/// The inputs of the rules, and their results so far.
+struct Rules<'a> {
+    key: AppKey,
+    app: &'a Value,
+    manifests: &'a [Value],
+    status: &'a ApplicationStatus,
+    view: &'a View,
+    timeout: Duration,
+    /// Set if it runs only Jobs.
+    batch: Option<Progress>,
+    found: Vec<(HealthState, Finding)>,
+    expires: Option<Timestamp>,
+}
+
+impl Rules<'_> {
+    /// Whether `readyTimeout` has passed since a time.
+    fn is_late(&mut self, since: Option<Timestamp>) -> bool {
+        let Some(due) = since.map(|at| at.plus_millis(self.timeout.as_millis() as i64)) else {
+            return false;
+        };
+        if due > self.view.now {
+            self.expires = Some(self.expires.map_or(due, |other| other.min(due)));
+        }
+        due <= self.view.now
+    }
+
+    /// Notes a problem. `what` follows the application's name.
+    fn report(
+        &mut self,
+        state: HealthState,
+        what: &str,
+        help: String,
+        since: Option<Timestamp>,
+    ) -> &mut Finding {
+        let mut finding =
+            Finding::new(format!("{} {what}", self.key), help).of(&self.key.to_string());
+        finding.since = since;
+        if state == HealthState::Down {
+            finding.severity = Severity::Critical;
+        }
+        let at = self.found.len();
+        self.found.push((state, finding));
+        &mut self.found[at].1
+    }
+
+    fn progresses(&mut self, message: &str) {
+        self.found
+            .push((HealthState::Progressing, Finding::new(message, "")));
+    }
+
+    fn is_composed(&self) -> bool {
+        self.app["spec"]["source"]["namespace"].is_object()
+    }
+
+    /// The command that goes back to an earlier revision. Plain objects have their own history.
+    fn undo(&self) -> String {
+        match self.is_composed() {
+            true => format!(
+                "`helm rollback RELEASE -n {0}` or `kubectl rollout undo KIND/NAME -n {0}`",
+                self.key.namespace
+            ),
+            false => self.key.command(Action::Undo),
+        }
+    }
+
+    fn phase(&self, state: HealthState) -> String {
+        let ready = self.status.condition(&ConditionType::Ready);
+        match (self.status.phase.unwrap_or(AppPhase::Pending), self.batch) {
+            (AppPhase::Lost, _) if state == HealthState::Unknown => "Lost".to_owned(),
+            _ if state == HealthState::Unknown => "Unknown".to_owned(),
+            _ if ready.is_some_and(|one| one.reason == Reason::Refused) => "Refused".to_owned(),
+            (phase @ (AppPhase::Deleting | AppPhase::Failed), _) => phase.to_string(),
+            (_, Some(progress)) => format!("{progress:?}"),
+            _ if self.manifests.is_empty()
+                && !self.status.copies.is_empty()
+                && self.is_composed() =>
+            {
+                "Empty".to_owned()
+            }
+            // Only a Job beside the service is not done.
+            (AppPhase::Progressing, None) if state == HealthState::Healthy => "Running".to_owned(),
+            (phase, None) => phase.to_string(),
+        }
+    }
+}
+
+/// Judges an Application by its status, and by a node's view of the federation.
+pub fn of(app: &Value, view: &View) -> Assessment {
+    let status = &ApplicationStatus::deserialize(&app["status"]).unwrap_or_default();
+    let manifests = list(&app["spec"]["source"], "manifests");
+    let is_current = status.observed_generation >= app["metadata"]["generation"].as_i64();
+    let mut rules = Rules {
+        key: name_of(app).unwrap_or_else(|| AppKey::new("NAMESPACE", "NAME")),
+        timeout: krake_spec::ready_timeout(&app["spec"], view.ready_timeout),
+        batch: Progress::of_all(manifests, status, is_current),
+        found: Vec::new(),
+        expires: None,
+        app,
+        manifests,
+        status,
+        view,
+    };
+    rules.run(is_current);
+    rules
+        .found
+        .sort_by_key(|(state, one)| (*state, one.severity));
+    let worst = rules.found.first();
+    let state = worst.map_or(HealthState::Healthy, |(state, _)| *state);
+    let health = Health {
+        state,
+        phase: rules.phase(state),
+        cause: worst.map(|(_, one)| one.problem.clone()),
+        next: worst
+            .filter(|_| state.is_trouble())
+            .map(|(_, one)| one.help.clone()),
+    };
+    let troubles = rules
+        .found
+        .into_iter()
+        .filter(|(state, _)| state.is_trouble());
+    Assessment {
+        health,
+        findings: troubles.map(|(_, one)| one).collect(),
+        expires: rules.expires,
+    }
+}
+
+/// The health that a node has added to an Application. An older node adds none.
+pub fn shown(app: &Value, now: Timestamp) -> Health {
+    Health::deserialize(&app["status"]["health"]).unwrap_or_else(|_| of(app, &View::at(now)).health)
+}

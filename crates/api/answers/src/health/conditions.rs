@@ -1,0 +1,228 @@
+//! What each condition means for health. The matches have no wildcard, so that a new type or reason
+//! does not compile without a rule.
+
+use krake_model::Timestamp;
+use krake_model::application::{Condition, CopyRole};
+use krake_model::cause::WarningKind;
+use krake_model::command::Action;
+use krake_model::condition::{ConditionType, Reason};
+use krake_workload::jobs::Progress;
+use krake_workload::pods::pods_of;
+use krake_workload::{data, digest, list, needs, title};
+use serde::Deserialize as _;
+
+use super::HealthState::{Degraded, Down};
+use super::Rules;
+use crate::doctor::{Severity, of_data, of_transfers};
+
+pub(super) fn changed(condition: &Condition) -> Option<Timestamp> {
+    Timestamp::deserialize(serde_json::Value::from(&*condition.last_transition_time)).ok()
+}
+
+impl Rules<'_> {
+    /// Applies all rules.
+    pub(super) fn run(&mut self, is_current: bool) {
+        let (app, status) = (self.app, self.status);
+        let has_started = ConditionType::StartedWithoutData.of(app).is_some();
+        self.found
+            .extend(of_data(app).map(|one| (if has_started { Degraded } else { Down }, one)));
+        let ready = status.condition(&ConditionType::Ready);
+        if !app["metadata"]["deletionTimestamp"].is_null() {
+            return self.deletion(ready.map_or("", |one| &one.message));
+        }
+        self.failed_jobs();
+        let is_empty = self.is_composed() && self.manifests.is_empty() && ready.is_some();
+        if is_empty || self.batch.is_some_and(Progress::has_ended) && !self.has_open_hook() {
+            return;
+        }
+        for one in of_transfers(app) {
+            self.found.push((
+                if one.severity == Severity::Critical {
+                    Down
+                } else {
+                    Degraded
+                },
+                one,
+            ));
+        }
+        if self.silence() {
+            return;
+        }
+        status.conditions.iter().for_each(|one| self.condition(one));
+        self.warnings();
+        if ready.is_none() {
+            let created = Timestamp::deserialize(&app["metadata"]["creationTimestamp"]);
+            self.pods("waiting for a decision", created.ok());
+        } else if !is_current {
+            self.progresses("no site has the newest spec yet");
+        }
+    }
+
+    fn has_open_hook(&self) -> bool {
+        self.status.unready.iter().any(|one| one.digest.is_none())
+    }
+
+    fn condition(&mut self, one: &Condition) {
+        use ConditionType::*;
+        let (holds, since) = (one.status == "True", changed(one));
+        let [why, describe] =
+            [Action::WhyInDetail, Action::Describe].map(|it| self.key.command(it));
+        let (what, help) = match (&one.kind, holds) {
+            (Ready, _) => return self.readiness(one),
+            (PolicyMet, false) if needs::has_data(self.app) && !data::follows(self.app) && self.status.sites.is_none() => (
+                "violates a constraint",
+                "set `spec.migration.data: copy` to move it with its volumes, or change the constraint".to_owned(),
+            ),
+            (PolicyMet, false) => ("violates a constraint", format!("let it move, or change the constraint; {why} has the reason of each site")),
+            (WishesMet, false) if self.lacks_sites() && (self.status.is_ready() || self.is_late(since)) => (
+                "runs at fewer sites than requested",
+                format!("lower `spec.placement.sites`, or relax its constraints; {why} has the reason of each site"),
+            ),
+            (JobsFailing, true) => ("has a CronJob that fails", format!("{} shows its output", self.key.command(Action::Logs))),
+            (Stalled, true) if self.found.iter().all(|(_, known)| !known.problem.contains(&one.message)) => (
+                "runs without an object",
+                "correct or delete the object, or ask the site's operator to admit it".to_owned(),
+            ),
+            (Exposed, false) => ("is not published", format!("check `spec.expose`; {describe} shows its addresses")),
+            // A new name waits for its first certificate, and answers HTTP meanwhile.
+            (Https, false) if !self.needs_https() && !self.is_late(since) => return self.progresses(&one.message),
+            (Https, false) => (
+                "lacks a certificate",
+                "see docs/operate/https.md, or set `https: false` without `redirect` in `spec.expose`".to_owned(),
+            ),
+            // Any text that looks like a host counts, also that of a Service which only a site has.
+            (NeighboursReachable, false) if !self.status.is_ready() && self.found.iter().any(|(state, _)| state.is_trouble()) => ("cannot reach a Service that it names", "see docs/networking.md".to_owned()),
+            (PolicyMet | Exposed | Https, true) | (JobsFailing, false) | (WishesMet | Stalled | NeighboursReachable, _)
+            // `Ready` repeats these.
+            | (Placed | Synced | Available, _)
+            // `of_data` and `of_transfers` judge these.
+            | (StartedWithoutData | DataMoved | StandbyCurrent, _)
+            // These record what its user has allowed.
+            | (VolumesKept | StartedFromStandby | StartedFromKeptVolumes, _)
+            // A caller that is affected has `NeighboursReachable`.
+            | (ServicesOffered, _)
+            // Only a later version knows which status is the good one.
+            | (Unknown(_), _) => return,
+        };
+        self.report(Degraded, &format!("{what}: {}", one.message), help, since);
+    }
+
+    fn readiness(&mut self, ready: &Condition) {
+        use Reason::*;
+        let (message, since) = (&ready.message, changed(ready));
+        match ready.reason {
+            Running | Completed if ready.status == "True" => {}
+            Moving | Deleting | NoWorkload => self.progresses(message),
+            Unplaceable if self.batch.is_some() => self.progresses(message),
+            // It waits for its data.
+            Unplaceable if self.found.iter().any(|(state, _)| *state == Down) => {}
+            Unplaceable if self.is_service() => {
+                let help = format!("lower its requests, or relax its constraints; {} has the reason of each site", self.key.command(Action::WhyInDetail));
+                self.report(Down, &format!("is down, because it has no site: {message}"), help, since);
+            }
+            Unplaceable if self.manifests.iter().any(|one| pods_of(one).is_ok_and(|pods| pods.is_some_and(|pods| pods.count > 0))) || self.is_late(since) => {
+let help = format!("lower its requests, or relax its constraints; {} has the reason of each site", self.key.command(Action::WhyInDetail));
+self.report(super::HealthState::Degraded, &format!("has no site: {message}"), help, since);
+}
+Unplaceable => self.progresses(message),
+            Refused => {
+                let help = "correct the workload, or ask the site's operator to admit it".to_owned();
+                self.report(Down, &format!("is down: {message}"), help, since);
+            }
+            RolledBack => {
+                let help = format!("the earlier revision runs; apply a corrected one, or keep it with {}", self.undo());
+                self.report(super::HealthState::Degraded, &format!("has been rolled back: {message}"), help, since);
+                self.pods(message, since);
+            }
+            Running | Completed | Pending | Progressing | Reason::Degraded | Failed | Lost | NotApplied | RollingOut | Paused | Unknown(_)
+            // Only other conditions have these.
+            | Placed | NoSuitableSite | WaitsForData | SiteLost | Applied | ConstraintsHold | ConstraintsBroken
+            | WishesMet | WishesBroken | Available | NoCopyReady | NewVolumes | DataLooksLost | Copied | Copying
+            | DowntimeTooLong | CopyFailed | Refreshed | NoStandby | FirstCopy | RefreshFailed | Aging | TooOld
+            | StandbyUsed | OlderData | RunFailed | Published | NotPublished | Certified | NoCertificate | Withheld
+            | Reachable | Unreachable | NoLiveCopy => self.pods(message, since),
+        }
+    }
+
+    fn lacks_sites(&self) -> bool {
+        let wanted = self
+            .status
+            .sites
+            .as_ref()
+            .and_then(|text| text.split_once('/')?.1.parse().ok());
+        let active = self
+            .status
+            .copies
+            .iter()
+            .filter(|one| one.role == CopyRole::Active);
+        (1..wanted.unwrap_or(0)).contains(&active.count())
+    }
+
+    fn needs_https(&self) -> bool {
+        let mut entries = list(&self.app["spec"], "expose").iter();
+        entries.any(|one| one["redirect"] == true || one["https"] == true)
+    }
+
+    fn warnings(&mut self) {
+        let mut all = self
+            .status
+            .copies
+            .iter()
+            .flat_map(|copy| copy.known_warnings());
+        let lack = all.find(|one| match one.kind {
+            WarningKind::RoleRefused => true,
+            WarningKind::JobsFailing | WarningKind::NotChecked | WarningKind::Other => false,
+        });
+        if let Some(one) = lack {
+            let help = "remove the Role, or ask the site's operator to allow it: see docs/kubectl.md#roles";
+            self.report(
+                Degraded,
+                &format!("lacks permissions: {}", one.message),
+                help.to_owned(),
+                None,
+            );
+        }
+    }
+
+    /// A plain Job beside a service has its own status, and says nothing about the service.
+    fn failed_jobs(&mut self) {
+        let failed = &self.status.failed_jobs;
+        if failed.is_empty() || self.is_composed() && self.batch.is_none() {
+            return;
+        }
+        if let Some(job) = self
+            .manifests
+            .iter()
+            .find(|one| failed.contains(&digest(one)))
+        {
+            let help = format!(
+                "{} shows its output; change the Job to run it again, or delete it",
+                self.key.command(Action::Logs)
+            );
+            self.report(
+                Degraded,
+                &format!("has a failed Job: {}", title(job)),
+                help,
+                None,
+            );
+        }
+    }
+
+    fn deletion(&mut self, message: &str) {
+        let since = Timestamp::deserialize(&self.app["metadata"]["deletionTimestamp"]).ok();
+        if self.is_late(since) {
+            let help = format!(
+                "{} shows its copies and events",
+                self.key.command(Action::Describe)
+            );
+            self.report(
+                Degraded,
+                &format!("is not deleted yet: {message}"),
+                help,
+                since,
+            )
+            .severity = Severity::Minor;
+        }
+        self.progresses(message);
+    }
+}

@@ -1,0 +1,142 @@
+use krake_workload::digest;
+use serde_json::json;
+
+use super::HealthState::{Degraded, Down, Healthy, Progressing, Unknown};
+use super::*;
+
+const START: &str = "1970-01-01T00:00:00Z";
+
+fn workload(kind: &str, name: &str, label: &str) -> Value {
+    json!({"apiVersion": if kind == "Job" { "batch/v1" } else { "apps/v1" }, "kind": kind, "metadata": {"name": name},
+        "spec": {"template": {"metadata": {"labels": {"app": label}}, "spec": {"containers": [{}]}}}})
+}
+
+fn condition(kind: &str, holds: bool, reason: &str) -> Value {
+    json!({"type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": kind, "lastTransitionTime": START})
+}
+
+/// An application with a Service for the label `web`, and a copy with so many ready pods.
+fn app(workloads: &[Value], phase: &str, pods: Option<u32>) -> Value {
+    let service =
+        json!({"apiVersion": "v1", "kind": "Service", "spec": {"selector": {"app": "web"}}});
+    let copy = pods.map(|pods| json!({"site": "oslo", "backend": "default", "role": "active", "ready": format!("{pods}/2"),
+        "state": phase.replace("Running", "Ready"), "since": START, "epoch": krake_model::Epoch::default()}));
+    let manifests = [workloads, &[service]].concat();
+    json!({"metadata": {"namespace": "shop", "name": "a"}, "spec": {"source": {"manifests": manifests}},
+        "status": {"phase": phase, "copies": copy.as_slice(), "conditions": [condition("Ready", phase == "Running", phase)]}})
+}
+
+fn web() -> Value {
+    workload("Deployment", "web", "web")
+}
+
+fn view(seconds: i64) -> View {
+    View::at(Timestamp::from_millis(seconds * 1000))
+}
+
+/// The states just before and after `readyTimeout`.
+fn states(app: &Value) -> [HealthState; 2] {
+    [299, 300].map(|seconds| of(app, &view(seconds)).health.state)
+}
+
+#[test]
+fn a_service_without_pods_is_down_after_its_timeout_whatever_else_is_ready() {
+    let mut alone = app(&[web()], "Progressing", Some(0));
+    assert_eq!(states(&alone), [Progressing, Down]);
+    assert_eq!(of(&alone, &view(1)).expires, Some(view(300).now));
+    assert_eq!(
+        of(&alone, &view(300)).findings[0].severity,
+        Severity::Critical
+    );
+    alone["spec"]["migration"]["readyTimeout"] = "10s".into();
+    assert_eq!(states(&alone), [Down, Down]);
+    for (other, broken, late) in [
+        (workload("Job", "hook", ""), "web", Down),
+        (workload("StatefulSet", "db", "db"), "web", Down),
+        (workload("Deployment", "canary", "web"), "canary", Degraded),
+        (
+            workload("Deployment", "worker", "worker"),
+            "worker",
+            Degraded,
+        ),
+    ] {
+        let mut app = app(&[web(), other], "Progressing", Some(1));
+        app["status"]["unready"] =
+            json!([{"name": format!("Deployment/{broken}"), "since": START}]);
+        assert_eq!(states(&app), [Progressing, late], "{app}");
+    }
+    assert_eq!(states(&app(&[web()], "Unplaceable", None)), [Down, Down]);
+}
+
+#[test]
+fn a_ready_application_can_be_degraded_down_or_unknown() {
+    let mut ready = app(&[web()], "Running", Some(2));
+    ready["status"]["sites"] = "1/2".into();
+    assert_eq!(states(&ready), [Healthy, Healthy]);
+    for (kind, holds, reason, expected) in [
+        ("PolicyMet", false, "ConstraintsBroken", [Degraded; 2]),
+        ("WishesMet", false, "WishesBroken", [Degraded; 2]),
+        ("Https", false, "NoCertificate", [Progressing, Degraded]),
+        ("StartedWithoutData", true, "NewVolumes", [Degraded; 2]),
+        ("StandbyCurrent", false, "TooOld", [Degraded; 2]),
+        ("JobsFailing", true, "RunFailed", [Degraded; 2]),
+        ("Stalled", true, "Refused", [Degraded; 2]),
+        ("Ready", false, "Refused", [Down; 2]),
+        ("VolumesKept", false, "NewVolumes", [Healthy; 2]),
+    ] {
+        let mut app = ready.clone();
+        app["status"]["conditions"]
+            .as_array_mut()
+            .unwrap()
+            .push(condition(kind, holds, reason));
+        assert_eq!(states(&app), expected, "{kind}");
+    }
+    let (mut silent, mut minority) = (view(0), view(0));
+    silent.silent.insert("oslo".to_owned());
+    minority
+        .without_quorum
+        .insert(krake_model::GroupId::of_shard(0).to_string());
+    for view in [silent, minority] {
+        let health = of(&ready, &view).health;
+        assert_eq!((health.state, &*health.phase), (Unknown, "Unknown"));
+    }
+}
+
+#[test]
+fn a_job_has_its_own_words_and_is_never_late() {
+    let job = workload("Job", "sum", "");
+    let waits = json!([{"name": "sum", "site": "oslo", "state": "Waiting", "submitted": START, "start": START, "deadline": START}]);
+    let runs = json!([{"name": "Job/sum", "state": "Running", "ready": 1}]);
+    for (phase, pods, (field, value), expected) in [
+        (
+            "Unplaceable",
+            None,
+            ("jobs", json!([])),
+            (Progressing, "Waiting"),
+        ),
+        ("Pending", None, ("jobs", waits), (Healthy, "Waiting")),
+        (
+            "Progressing",
+            Some(1),
+            ("unready", runs),
+            (Healthy, "Running"),
+        ),
+        (
+            "Running",
+            Some(1),
+            ("completedJobs", json!([digest(&job)])),
+            (Healthy, "Succeeded"),
+        ),
+        (
+            "Degraded",
+            Some(0),
+            ("failedJobs", json!([digest(&job)])),
+            (Degraded, "Failed"),
+        ),
+    ] {
+        let mut app = app(std::slice::from_ref(&job), phase, pods);
+        app["status"][field] = value;
+        let health = of(&app, &view(9000)).health;
+        assert_eq!((health.state, &*health.phase), expected);
+    }
+}

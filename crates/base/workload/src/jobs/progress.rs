@@ -1,0 +1,92 @@
+//! How far the Jobs of an application are, by its status.
+
+use krake_model::application::{AppPhase, ApplicationStatus, CopyRole, CopyState};
+use krake_model::jobs::JobState;
+use serde_json::Value;
+
+use super::{JOB, JobOutline, is_passive};
+use crate::hooks::HOOK;
+use crate::needs::kind_of;
+use crate::shipped::is_shipped;
+use crate::title;
+
+/// The state of a Job. Of several Jobs, the first state in this order counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Progress {
+    /// A pod of it runs.
+    Running,
+    /// It waits for a site, for capacity or for its hour.
+    Waiting,
+    /// It has failed permanently.
+    Failed,
+    /// Its user has suspended it.
+    Suspended,
+    /// It has completed.
+    Succeeded,
+}
+
+impl Progress {
+    /// The state of one Job. `is_current`: the status is about the spec that has this manifest.
+    pub fn of(manifest: &Value, status: &ApplicationStatus, is_current: bool) -> Self {
+        let (job, name) = (JobOutline::of(manifest), title(manifest));
+        let open = status.unready.iter().find(|one| one.name == name);
+        let timed = status.jobs.iter().find(|one| one.name == job.name);
+        let mut active = status
+            .copies
+            .iter()
+            .filter(|one| one.role == CopyRole::Active);
+        match (open, timed.map(|one| one.state), status.phase) {
+            _ if status.failed_jobs.contains(&job.digest) => Self::Failed,
+            (None, ..) if status.completed_jobs.contains(&job.digest) => Self::Succeeded,
+            _ if job.is_suspended => Self::Suspended,
+            (_, Some(JobState::Waiting), _) | (.., Some(AppPhase::Lost)) => Self::Waiting,
+            (_, Some(JobState::Started), _) => Self::Running,
+            (Some(open), ..) if open.ready > 0 => Self::Running,
+            _ if !is_current || open.is_some() => Self::Waiting,
+            // A site does not say which hook has failed, except in its message.
+            (.., Some(AppPhase::Degraded))
+                if job.is_hook
+                    && active.clone().any(|one| {
+                        one.message
+                            .as_ref()
+                            .is_some_and(|text| text.contains(&format!("{name} ")))
+                    }) =>
+            {
+                Self::Failed
+            }
+            _ if job.is_hook => Self::Waiting,
+            // Older sites do not list their Jobs.
+            (.., Some(AppPhase::Running)) if status.is_ready() => Self::Succeeded,
+            _ if status.unready.is_empty()
+                && active
+                    .any(|one| one.state == CopyState::Progressing && one.ready_pods() > 0) =>
+            {
+                Self::Running
+            }
+            _ => Self::Waiting,
+        }
+    }
+
+    /// The state of an application that runs only Jobs.
+    pub fn of_all(
+        manifests: &[Value],
+        status: &ApplicationStatus,
+        is_current: bool,
+    ) -> Option<Self> {
+        manifests
+            .iter()
+            .all(|one| is_passive(&kind_of(one)))
+            .then_some(())?;
+        let is_own_hook =
+            |one: &Value| !one["metadata"]["annotations"][HOOK].is_null() && !is_shipped(one);
+        let jobs = manifests
+            .iter()
+            .filter(|one| kind_of(one) == JOB && !is_own_hook(one));
+        jobs.map(|job| Self::of(job, status, is_current)).min()
+    }
+
+    /// Whether no pod will run any more.
+    pub const fn has_ended(self) -> bool {
+        matches!(self, Self::Failed | Self::Succeeded)
+    }
+}

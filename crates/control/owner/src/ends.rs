@@ -1,0 +1,195 @@
+//! What the ends of Jobs mean for placement. A Job that has ended needs no capacity, unless it will
+//! run again. One that runs keeps its application from moving for growth.
+
+use std::collections::BTreeSet;
+
+use krake_model::Resources;
+use krake_model::application::{CopyRole, CopyState};
+use krake_model::assignment::{Assigned, CopyReport, ObjectReport, ReportedState};
+use krake_model::condition::{ConditionType, Reason};
+use krake_model::continuity::UnreadyState;
+use krake_model::jobs::JobState;
+use krake_placement::decide::{Activity, Problem};
+use krake_workload::jobs::{JobOutline, runs_once};
+use krake_workload::needs::Needs;
+
+use crate::{Memory, StoredApp, continuity, revisions, transfers, volumes};
+
+/// The digests of the Jobs that have failed permanently.
+pub(crate) fn failed(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
+    let report = continuity::seen(app, memory);
+    // A site counts a plain Job as ended and ready, whatever its result.
+    let has_failed = |job: &&JobOutline| {
+        let object = report
+            .filter(|one| one.completed.contains(&job.digest))
+            .and_then(|one| one.objects.get(&format!("Job/{}", job.name)));
+        app.status.failed_jobs.contains(&job.digest) || object.is_some_and(ObjectReport::has_failed)
+    };
+    let plain = app
+        .outline
+        .jobs
+        .iter()
+        .filter(|_| app.is_composed)
+        .filter(has_failed);
+    let others = continuity::unready(app, memory)
+        .into_iter()
+        .filter_map(|one| one.digest);
+    others.chain(plain.map(|job| job.digest.clone())).collect()
+}
+
+/// The digests of the Jobs and Pods that a new copy leaves out.
+pub fn left_out(app: &StoredApp, memory: &Memory) -> BTreeSet<String> {
+    let continues = app.order.is_none() && transfers::is_guarded(app) && !volumes::has_word(app);
+    let mut ended = continuity::ended(app, memory);
+    ended.retain(|digest| {
+        app.outline.run_once.contains(digest)
+            || continues
+                && app
+                    .outline
+                    .runs
+                    .iter()
+                    .any(|run| run.digest == *digest && !run.is_hook)
+    });
+    &ended | &revisions::completed(app, memory)
+}
+
+/// What a new copy of a revision needs. It starts with as many pods as `running` reports.
+pub(crate) fn needs(
+    app: &StoredApp,
+    memory: &Memory,
+    all: &Needs,
+    running: Option<&CopyReport>,
+) -> Needs {
+    let ended = left_out(app, memory);
+    // The pods of a DaemonSet depend on the size of the cluster.
+    let running = running.filter(|_| !all.kinds.contains("apps/v1/DaemonSet"));
+    let pods = running.map_or(0, |one| {
+        u64::from(one.wanted).saturating_sub(one.completed.intersection(&ended).count() as u64)
+    });
+    let needs = all.without(&ended);
+    Needs {
+        resources: needs.with_pods(pods),
+        has_data: app.needs.has_data,
+        ..needs
+    }
+}
+
+/// The ready pods of a copy. Its report also counts each Job that has ended, except own hooks.
+pub(crate) fn live_pods(app: &StoredApp, report: &CopyReport) -> u32 {
+    let is_hook = |job: &&JobOutline| {
+        job.is_hook && !app.is_composed && report.completed.contains(&job.digest)
+    };
+    let hooks = app.outline.jobs.iter().filter(is_hook).count();
+    report
+        .ready
+        .saturating_sub(report.completed.len().saturating_sub(hooks) as u32)
+}
+
+/// Whether a pod of a Job runs in a copy. A CronJob counts as ready whatever its pods do.
+pub(crate) fn is_at_work(report: &CopyReport) -> bool {
+    let mut jobs = report
+        .unready
+        .iter()
+        .filter(|one| !one.name.starts_with("CronJob/"));
+    jobs.any(|one| one.state == UnreadyState::Running && one.ready > 0)
+}
+
+/// The [`live_pods`] of the active copy, if that is ready.
+fn settled_pods(app: &StoredApp, memory: &Memory) -> Option<u32> {
+    if let Some(report) = continuity::seen(app, memory) {
+        return (report.state == ReportedState::Ready).then(|| live_pods(app, report));
+    }
+    let shown = app
+        .status
+        .copies
+        .iter()
+        .find(|one| one.role == CopyRole::Active)?;
+    let is_ready = shown.state == CopyState::Ready && Some(shown.epoch) == app.epoch();
+    let ready = app.status.condition(&ConditionType::Ready)?;
+    is_ready.then(|| {
+        if ready.reason == Reason::Completed {
+            0
+        } else {
+            shown.ready_pods()
+        }
+    })
+}
+
+/// Sets the needs, the growth and the activity in a problem. `all` is what the manifests need, and
+/// `before` what the running spec needed, if another one replaces it.
+pub fn account(
+    (app, memory): (&StoredApp, &Memory),
+    (all, before): (&Needs, Option<Resources>),
+    running: Option<&CopyReport>,
+    problem: &mut Problem,
+) {
+    problem.needs = needs(app, memory, all, running);
+    if problem.current.is_none() {
+        return;
+    }
+    let (ended, unready) = (
+        continuity::ended(app, memory),
+        continuity::unready(app, memory),
+    );
+    let (report, pods) = (continuity::seen(app, memory), settled_pods(app, memory));
+    let mut open = app
+        .outline
+        .jobs
+        .iter()
+        .filter(|job| !job.is_suspended && !ended.contains(&job.digest));
+    let may_have_open = open.clone().next().is_some();
+    // An Application also has the hooks of events that have not occurred.
+    let has_open = open.any(|job| app.is_composed || !job.is_hook);
+    let is_listed = pods.is_some() || report.is_some_and(|one| !one.unready.is_empty());
+    let open = all.without(&ended).resources;
+    if unready.iter().any(|one| one.state == UnreadyState::Running)
+        || app
+            .status
+            .jobs
+            .iter()
+            .any(|job| job.state == JobState::Started)
+        || may_have_open && !is_listed
+    {
+        problem.activity = Activity::RunsJobs;
+    } else if runs_once(all) && !has_open && !failed(app, memory).is_empty() {
+        (problem.activity, problem.has_ended) = (Activity::Failed, true);
+    } else if before
+        .zip(pods)
+        .is_some_and(|(before, pods)| open.pods > 0 && (pods == 0 || before.pods == 0))
+    {
+        (problem.activity, problem.growth) = (Activity::Idle, open);
+        // Claims that come with the new spec have no data yet.
+        problem.needs.has_data &= report.is_some_and(|one| one.has_data)
+            || !(app.status.claims.is_empty() && app.kept.is_empty() && all.has_data);
+    } else if let Some(before) = before {
+        // `before` includes the Jobs that have ended since the last assignment.
+        let known = app.carry_over().map(|past| past.completed.clone());
+        let more = all
+            .without(&known.unwrap_or_default())
+            .resources
+            .saturating_sub(&before);
+        problem.growth = more.saturating_sub(&more.saturating_sub(&open));
+    }
+}
+
+/// Lets a copy at another site leave out the failed Jobs that run once.
+pub(crate) fn pass_on(app: &StoredApp, memory: &Memory, next: &mut Assigned) {
+    let [old, new] =
+        [app.active(), next.copy(CopyRole::Active)].map(|one| one.map(|one| &one.target));
+    let (moves, past) = (old != new, &mut next.carry_over);
+    for job in continuity::unready(app, memory)
+        .into_iter()
+        .filter(|_| moves)
+    {
+        if let Some(digest) = job
+            .digest
+            .clone()
+            .filter(|one| app.outline.run_once.contains(one))
+            && past.completed.insert(digest)
+        {
+            past.unready.push(job);
+        }
+    }
+    past.unready
+        .retain(|one| one.digest.iter().all(|job| past.completed.contains(job)));
+}

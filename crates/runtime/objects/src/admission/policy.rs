@@ -1,0 +1,78 @@
+//! Warns about a policy that the application will not meet.
+
+use std::collections::BTreeSet;
+
+use krake_model::{AppKey, GroupId};
+use krake_node_federation::federation::Federation;
+use krake_owner::world::World as _;
+use krake_spec::constraint::{self, Constraint};
+use krake_workload::data::follows;
+use krake_workload::list;
+use krake_workload::needs::has_data;
+use serde_json::Value;
+
+/// The warnings about too few sites, and about constraints that its present sites violate.
+pub(super) fn unmet(
+    federation: &Federation,
+    app: &AppKey,
+    old: Option<&Value>,
+    object: &Value,
+) -> Vec<String> {
+    let (moment, catalog, spec) = (federation.moment(), &federation.catalog, &object["spec"]);
+    let texts = list(&spec["placement"], "require")
+        .iter()
+        .filter_map(Value::as_str);
+    let require =
+        Vec::from_iter(texts.filter_map(|text| constraint::parse(text, moment.definitions()).ok()));
+    let holders = federation.seals.sites(catalog, &app.namespace);
+    let old = old.unwrap_or(&Value::Null);
+    let (mut allowed, mut violated, mut sends) = (BTreeSet::new(), None, true);
+    for site in moment.sites() {
+        let is_known = |one: &&Constraint| !matches!(one, Constraint::Metric { name, .. } if !site.metrics.contains_key(name));
+        let broken = require
+            .iter()
+            .filter(is_known)
+            .find(|one| one.check(&site.labels, &site.metrics).is_err());
+        let at = &site.target;
+        let is_here = |copy: &Value| {
+            copy["role"] == "active" && copy["site"] == at.site && copy["backend"] == at.backend
+        };
+        match broken {
+            Some(rule) if list(&old["status"], "copies").iter().any(is_here) => {
+                (violated, sends) = (Some((rule, at)), site.no_transfers.is_none());
+            }
+            None if !site.runs_nothing && (holders.is_empty() || holders.contains(&at.site)) => {
+                allowed.extend([&at.site])
+            }
+            _ => {}
+        }
+    }
+    let mut warnings = Vec::new();
+    if let Some(wanted) = spec["placement"]["sites"]
+        .as_u64()
+        .filter(|wanted| *wanted > allowed.len().max(1) as u64)
+    {
+        let few = match catalog.list(GroupId::META, "sites/").len() {
+            count if wanted > count as u64 => format!("the federation has {count}"),
+            _ => format!("only {} may run it", allowed.len()),
+        };
+        warnings.push(format!("`sites` is {wanted}, but {few}: lower it, or add sites. The condition WishesMet says where it runs meanwhile"));
+    }
+    if let Some((rule, at)) = violated {
+        let pin = spec["placement"]["pin"]["site"].as_str();
+        let why = match (pin, spec["migration"]["enabled"].as_bool()) {
+            _ if allowed.is_empty() => "no site meets its constraints",
+            (Some(pin), _) if allowed.iter().all(|site| *site != pin) => "it is pinned",
+            (None, Some(false)) => "`spec.migration.enabled` is false",
+            (None, None) if has_data(old) && !follows(object) => {
+                "it has volumes. With `spec.migration.data: copy` it would move with them"
+            }
+            (None, None) if has_data(old) && !sends => "that site cannot send its volumes",
+            _ => return warnings,
+        };
+        warnings.push(format!(
+            "the application stays at {at}, which violates the constraint `{rule}`: {why}"
+        ));
+    }
+    warnings
+}

@@ -398,7 +398,9 @@ impl Inner {
         let mut plain = (0_u32, 0_u32);
         let (mut works, mut has_data) = (true, !ledger.with_data.is_empty());
         let (mut replicas, mut claims) = (BTreeMap::new(), BTreeSet::new());
-        let mut unready = Vec::from_iter(super::unready::hook(ledger));
+        let hook = self.hook_of(known);
+        let pods = hook.as_ref().map_or(0, |hook| hook.health.ready);
+        let mut unready = Vec::from_iter(super::unready::hook(ledger, pods));
         for object in &ledger.objects {
             let mut namespace = ledger.namespace.as_str();
             let mut found = self.cache.get(ledger.uid, object, namespace);
@@ -450,16 +452,13 @@ impl Inner {
         if !have_pods {
             (ready, wanted) = plain;
         }
-        let hook = self.hook_of(known);
         let continues = hook.as_ref().is_some_and(|hook| hook.continues);
         if let Some(hook) = hook {
             let is_applied = ledger
                 .release
                 .as_ref()
                 .is_some_and(|release| release.is_applied);
-            if let Some(entry) = unready.first_mut() {
-                entry.ready = hook.health.ready;
-            }
+
             works &= is_applied && hook.health.ready > 0;
             (all, message, cause) = (false, hook.health.message, hook.cause);
             broken |= hook.health.broken;

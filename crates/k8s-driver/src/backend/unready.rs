@@ -16,8 +16,8 @@ fn title(object: &ObjectRef) -> String {
     format!("{}/{}", object.kind, object.name)
 }
 
-/// The hook that keeps a release from being done.
-pub(super) fn hook(ledger: &Ledger) -> Option<Unready> {
+/// The hook that keeps a release from being done. It has so many ready pods.
+pub(super) fn hook(ledger: &Ledger, ready: u32) -> Option<Unready> {
     let release = ledger.release.as_ref()?;
     let (name, state) = match &release.progress {
         Progress::Done => return None,
@@ -28,6 +28,7 @@ pub(super) fn hook(ledger: &Ledger) -> Option<Unready> {
     Some(Unready {
         name,
         state,
+        ready,
         is_outdated: !release.is_applied && release.event == Event::Upgrade,
         ..Unready::default()
     })

@@ -78,6 +78,11 @@ impl Rules<'_> {
                 "runs at fewer sites than requested",
                 format!("lower `spec.placement.sites`, or relax its constraints; {why} has the reason of each site"),
             ),
+            // `Ready` has another reason while a Job of the earlier revision runs.
+            (Synced, false) if one.reason == Reason::RolledBack => (
+                "has been rolled back",
+                format!("the earlier revision runs; apply a corrected one, or keep it with {}", self.undo()),
+            ),
             (JobsFailing, true) => ("has a CronJob that fails", format!("{} shows its output", self.key.command(Action::Logs))),
             (Stalled, true) if self.found.iter().all(|(_, known)| !known.problem.contains(&one.message)) => (
                 "runs without an object",
@@ -129,12 +134,7 @@ Unplaceable => self.progresses(message),
                 let help = "correct the workload, or ask the site's operator to admit it".to_owned();
                 self.report(Down, &format!("is down: {message}"), help, since);
             }
-            RolledBack => {
-                let help = format!("the earlier revision runs; apply a corrected one, or keep it with {}", self.undo());
-                self.report(super::HealthState::Degraded, &format!("has been rolled back: {message}"), help, since);
-                self.pods(message, since);
-            }
-            Running | Completed | Pending | Progressing | Reason::Degraded | Failed | Lost | NotApplied | RollingOut | Paused | Unknown(_)
+            Running | Completed | Pending | Progressing | Reason::Degraded | Failed | Lost | NotApplied | RollingOut | RolledBack | Paused | Unknown(_)
             // Only other conditions have these.
             | Placed | NoSuitableSite | WaitsForData | SiteLost | Applied | ConstraintsHold | ConstraintsBroken
             | WishesMet | WishesBroken | Available | NoCopyReady | NewVolumes | DataLooksLost | Copied | Copying

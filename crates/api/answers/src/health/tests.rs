@@ -80,6 +80,7 @@ fn a_ready_application_can_be_degraded_down_or_unknown() {
         ("StartedWithoutData", true, "NewVolumes", [Degraded; 2]),
         ("StandbyCurrent", false, "TooOld", [Degraded; 2]),
         ("JobsFailing", true, "RunFailed", [Degraded; 2]),
+        ("Synced", false, "RolledBack", [Degraded; 2]),
         ("Stalled", true, "Refused", [Degraded; 2]),
         ("Ready", false, "Refused", [Down; 2]),
         ("VolumesKept", false, "NewVolumes", [Healthy; 2]),

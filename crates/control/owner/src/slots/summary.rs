@@ -155,8 +155,43 @@ impl Round<'_> {
                 *most = (*most).max(*pods);
             }
         }
-        // A Job that runs at each site has ended only when it has ended at all of them.
-        for job in app
+        self.keep_ends(&mut merged);
+        self.reopen_jobs(&placed, &mut merged);
+        merged.jobs.sort_by_key(|job| (job.state, job.start));
+        merged.jobs.truncate(krake_model::jobs::LISTED_MAX);
+        let lost = losses::said(app, &merged.losses);
+        let lost = lost.map(|said| condition(app, now, StartedWithoutData, said));
+        merged.conditions.extend(lost);
+        let failing = runs::said(&merged.copies);
+        let failing = failing.map(|said| condition(app, now, JobsFailing, said));
+        merged.conditions.extend(failing);
+        let stalled = all
+            .values()
+            .find_map(|status| status.condition(&ConditionType::Stalled));
+        merged.conditions.extend(stalled.cloned());
+        for status in all.values_mut() {
+            (status.addresses, status.decision) = (Vec::new(), None);
+        }
+        all.retain(|number, status| {
+            !says_the_same(&self.stored.slots[number].record.status, status)
+        });
+        (merged, all)
+    }
+
+    /// Remembers the run-once Jobs that have completed in a revision which was rolled back.
+    fn keep_ends(&self, merged: &mut ApplicationStatus) {
+        if self.stored.newest.without_jobs.is_some() {
+            let (known, once) = (&self.app.status, &self.app.outline.run_once);
+            merged
+                .completed_jobs
+                .extend(&(&known.completed_jobs & once) - &known.failed_jobs);
+        }
+    }
+
+    /// A Job that runs at each site has ended only when it has ended at all of them.
+    fn reopen_jobs(&self, placed: &[&ApplicationStatus], merged: &mut ApplicationStatus) {
+        for job in self
+            .app
             .outline
             .jobs
             .iter()
@@ -177,25 +212,6 @@ impl Round<'_> {
                 });
             }
         }
-        merged.jobs.sort_by_key(|job| (job.state, job.start));
-        merged.jobs.truncate(krake_model::jobs::LISTED_MAX);
-        let lost = losses::said(app, &merged.losses);
-        let lost = lost.map(|said| condition(app, now, StartedWithoutData, said));
-        merged.conditions.extend(lost);
-        let failing = runs::said(&merged.copies);
-        let failing = failing.map(|said| condition(app, now, JobsFailing, said));
-        merged.conditions.extend(failing);
-        let stalled = all
-            .values()
-            .find_map(|status| status.condition(&ConditionType::Stalled));
-        merged.conditions.extend(stalled.cloned());
-        for status in all.values_mut() {
-            (status.addresses, status.decision) = (Vec::new(), None);
-        }
-        all.retain(|number, status| {
-            !says_the_same(&self.stored.slots[number].record.status, status)
-        });
-        (merged, all)
     }
 
     /// The good revision, which the history has to keep.

@@ -103,7 +103,7 @@ pub(super) fn text(app: &AppKey, why: &Why, now: Timestamp) -> String {
             _ if record.chosen.is_none() => add("it starts", "as soon as a site fits"),
             (Some(moves), _) => add("it moves", moves),
             (None, Some(now)) => add("now", &now.reason),
-            (None, None) => {}
+            (None, None) => add("outlook", "the node does not tell what would make it move"),
         }
     }
     why.jobs.iter().for_each(|job| add("job", &job.sentence()));

@@ -716,6 +716,8 @@ mod tests {
         catalog.catch_up(&[group]).await.unwrap();
         let mut registry = crate::api::gateway_metrics::tests::example();
         crate::api::transfers::register(&mut registry, &federation.catalog).await;
+        let views = crate::api::health::Views::new(&federation, Duration::ZERO);
+        crate::api::health::register(&mut registry, &views).await;
         last_backup(&mut registry, directory.path(), PATIENCE).await;
         let text = write(
             registry,

@@ -194,6 +194,9 @@ fn claims_without_a_manifest_prevent_a_move_for_a_score_but_not_a_drain() {
         assert_eq!(play.app.status.losses, []);
         play.app.outline.claims.declared.insert("data".to_owned());
         play.show();
+        assert_eq!(play.app.status.losses, [], "its site has not started it");
+        play.app.status.claims.insert("data".to_owned());
+        play.show();
         assert_eq!(
             play.app.status.losses.len(),
             usize::from(reason == "Removed")

@@ -381,6 +381,7 @@ fn planned(
     let uid = uid.unwrap_or_else(|| AppUid::new(uuid::Uuid::new_v4()));
     let mut planned = StoredApp::new(app.clone(), uid, spec, resolved);
     planned.assign = assign.map(|(assign, entry)| (assign, entry.epoch()));
+    planned.unlisted = krake_node_catalog::volumes::unlisted(catalog, app, &planned.outline.claims);
     planned.kept = krake_node_catalog::volumes::usable(catalog, app);
     planned.unowned = krake_node_catalog::volumes::unowned(catalog, &app.namespace);
     planned.may_wait = Feature::WaitingJobs.is_allowed(catalog);

@@ -255,6 +255,9 @@ pub struct Tombstone {
     /// Whether its user has deleted its volumes with it. Otherwise the sites keep them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub deletes_volumes: bool,
+    /// The backend that keeps its newest data, and the claims that have it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<(Target, BTreeSet<String>)>,
 }
 
 /// A site's report about its copy, for the application's owner.

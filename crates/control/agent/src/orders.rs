@@ -477,6 +477,7 @@ mod tests {
                 targets,
                 deleted_at,
                 deletes_volumes,
+                data: None,
             }];
             assert_eq!(removal(&records).disposal, disposal);
         }

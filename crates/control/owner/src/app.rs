@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use krake_model::application::{ApplicationSpec, ApplicationStatus, CopyRole, FailoverMode};
 use krake_model::assignment::{Assigned, AssignedCopy, CarryOver};
+use krake_model::decision::Target;
 use krake_model::volume::VolumeSpec;
 use krake_model::{AppKey, AppUid, DecisionRecord, Epoch, Timestamp};
 use krake_placement::wishes::Neighbours;
@@ -70,6 +71,9 @@ pub struct StoredApp {
     pub earlier: Option<Arc<RevisionSummary>>,
     /// The kept volumes of applications that have, or had, its name.
     pub kept: Vec<VolumeSpec>,
+    /// The backend that has not listed yet the volumes which it keeps of a deleted application of
+    /// this name, because it has been away since the deletion.
+    pub unlisted: Option<Target>,
     /// The bound claims in its namespace that belong to no application.
     pub unowned: Vec<VolumeSpec>,
     /// Whether the level of the federation lets the volumes that a move leaves be its standby.
@@ -137,6 +141,7 @@ impl StoredApp {
             status: ApplicationStatus::default(),
             earlier: None,
             kept: Vec::new(),
+            unlisted: None,
             unowned: Vec::new(),
             may_use_kept: true,
             written: Vec::new(),

@@ -43,12 +43,20 @@ pub(crate) fn plan_deletion(app: &StoredApp, memory: &Memory, world: &dyn World)
     if left.is_empty() {
         return Step::Finish(None);
     }
+    // Copies that were being removed before the deletion have older data.
+    let newest = assign.copies.iter().max_by_key(|copy| copy.since);
+    let data_at = assign.last_place().or(newest.map(|copy| &copy.target));
+    let claims = &app.status.claims;
+    let is_kept = app.keeps_volumes && app.order.is_none() && !claims.is_empty();
     Step::Finish(Some(Tombstone {
         uid: app.uid,
         app: app.app.clone(),
         targets: left.into_iter().map(|c| c.target.clone()).collect(),
         deleted_at: now,
         deletes_volumes: !app.keeps_volumes,
+        data: data_at
+            .filter(|_| is_kept)
+            .map(|at| (at.clone(), claims.clone())),
     }))
 }
 

@@ -45,9 +45,12 @@ fn data_at(app: &StoredApp) -> Option<&Target> {
 pub(crate) fn inherited(app: &StoredApp) -> Option<&Target> {
     let has_own = app.active().is_some() || data_at(app).is_some();
     let deleted = namesakes(app).filter(|kept| !has_own && kept.volume.keeping.is_left_to(app.uid));
-    deleted
-        .max_by_key(|kept| kept.volume.keeping.epoch)
-        .map(|kept| &kept.target)
+    let listed = deleted.max_by_key(|kept| kept.volume.keeping.epoch);
+    let unlisted = app
+        .unlisted
+        .as_ref()
+        .filter(|_| !has_own && app.order.is_none());
+    unlisted.or(listed.map(|kept| &kept.target))
 }
 
 /// The user's word that leaves the newest data behind, unless a move has used that already.
@@ -239,6 +242,10 @@ pub fn restrict(app: &StoredApp, memory: &Memory, problem: &mut Problem) {
             in_the_way(app, &site.target).filter(|_| has_older(site))
         });
     }
+    refuse(problem, |site| {
+        (app.unlisted.as_ref() == Some(&site.target))
+            .then(|| format!("it has not removed the deleted application {name} yet"))
+    });
     let machines = machines_at(app, memory);
     let guarded = newest_data(app, memory).filter(|_| transfers::is_guarded(app));
     let leaving = departed::leaving_with_data(app, memory, problem);

@@ -664,6 +664,7 @@ mod tests {
             targets: vec![target()],
             deleted_at: NOON,
             deletes_volumes: false,
+            data: None,
         };
         is(
             &tombstone,

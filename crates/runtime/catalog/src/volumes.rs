@@ -8,9 +8,11 @@ use krake_consensus::{Entry, Expect, Operation, ProposeError};
 use krake_model::assignment::Assigned;
 use krake_model::command::Action;
 use krake_model::condition::EventReason;
+use krake_model::decision::Target;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{AppKey, plain};
 use krake_owner::status::EventDraft;
+use krake_workload::claims::Claims;
 use serde_json::{Value, json};
 
 use crate::catalog::{Catalog, as_read, put};
@@ -59,6 +61,20 @@ pub fn usable(catalog: &Catalog, app: &AppKey) -> Vec<VolumeSpec> {
         .filter(|one| !one.is_deleted && !is_unowned(&one.spec))
         .map(|one| one.spec)
         .collect()
+}
+
+/// The backend at which a deleted application has left one of these claims, until its site has
+/// confirmed the deletion. Call it before [`usable`]: the site lists its volumes first.
+pub fn unlisted(catalog: &Catalog, app: &AppKey, wanted: &Claims) -> Option<Target> {
+    if *wanted == Claims::default() || catalog.entry(&records::assign_key(app)).is_some() {
+        return None;
+    }
+    let all = catalog.read_all(&records::tombstones().within(catalog.group_of(app)));
+    all.into_iter().find_map(|(_, tombstone, _)| {
+        let (at, claims) = tombstone.data.filter(|_| tombstone.app == *app)?;
+        let is_wanted = claims.iter().any(|claim| wanted.creates(claim, ""));
+        (is_wanted && tombstone.targets.contains(&at)).then_some(at)
+    })
 }
 
 /// Whether an object stands for a claim that belongs to no application.

@@ -67,6 +67,7 @@ impl Loaded {
         self.app.reach = federation.traffic.reach(app);
         let named = &self.app.outline.named_namespaces;
         self.app.callees = federation.traffic.offering(&app.namespace, named);
+        self.app.unlisted = volumes::unlisted(catalog, app, &self.app.outline.claims);
         self.app.kept = volumes::usable(catalog, app);
         self.app.unowned = volumes::unowned(catalog, &app.namespace);
         self.app.may_use_kept = Feature::KeptStandby.is_allowed(catalog);

@@ -334,10 +334,19 @@ impl Testnet {
 
     /// Freezes the cluster of a site, so that calls to it hang. `chaos kill` ends that.
     pub fn freeze_cluster(&self, site: &str) {
+        self.signal_cluster(site, Signal::SIGSTOP);
+    }
+
+    /// Lets a frozen cluster continue.
+    pub fn thaw_cluster(&self, site: &str) {
+        self.signal_cluster(site, Signal::SIGCONT);
+    }
+
+    fn signal_cluster(&self, site: &str, signal: Signal) {
         let directory = Directory::new(&self.up.dir).expect("the directory");
         let state = directory.require().expect("the testnet's state");
         for process in state.site(site).expect("the site").cluster_alive() {
-            process.signal(Signal::SIGSTOP);
+            process.signal(signal);
         }
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use itertools::{EitherOrBoth, Itertools as _};
 use krake_model::ids::GroupId;
 use krake_model::revision::Revision;
+use krake_model::time::Timestamp;
 use parking_lot::RwLock;
 use thiserror::Error;
 use tokio::sync::broadcast::{Receiver, error::RecvError};
@@ -22,6 +23,8 @@ const KEPT_BYTES_MIN: usize = 1024 * 1024;
 /// Bytes of further changes that all groups may have together. A list of keys that are written fast
 /// needs the changes since the list began. With distant members that is half a second ago.
 const KEPT_BYTES_TOGETHER: usize = 64 * 1024 * 1024;
+/// How long these further changes are kept, in milliseconds.
+const KEPT_TOGETHER_MS: u64 = 180_000;
 /// Commands that a reader takes at once from the kept changes.
 const TAKEN_MAX: usize = 256;
 /// Bytes that a reader takes at once, or a single command. A slow reader may hold them after the
@@ -195,6 +198,16 @@ impl History {
         groups.trim();
     }
 
+    /// Drops the changes that are old and beyond the room of their group.
+    pub(crate) fn expire(&self, now: Timestamp) {
+        let mut groups = self.0.write();
+        while let Some(&(oldest, group)) = groups.oldest.first()
+            && now.millis_since(oldest.timestamp()) > KEPT_TOGETHER_MS
+        {
+            groups.change(group, Kept::forget_oldest);
+        }
+    }
+
     /// Adds to `past` the changes that it does not have yet.
     pub(crate) fn look_back(&self, group: GroupId, past: &mut Past<'_>) -> Result<(), Compacted> {
         let (later, newest) = {
@@ -213,6 +226,14 @@ impl History {
         }
         past.known = past.known.max(newest);
         Ok(())
+    }
+
+    /// The entry that the first change of a key after a revision has replaced.
+    pub(crate) fn replaced(&self, group: GroupId, key: &str, after: Revision) -> Option<Entry> {
+        let groups = self.0.read();
+        let later = groups.kept.get(&group)?.after(after).ok()?;
+        let mut changes = later.flat_map(|command| command.changes.iter());
+        changes.find(|change| change.key == key)?.previous.clone()
     }
 
     /// All kept changes of a group.
@@ -407,7 +428,6 @@ impl Following {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use krake_model::time::Timestamp;
     use proptest::prelude::*;
 
     use super::*;
@@ -645,6 +665,20 @@ mod tests {
         });
         let error = following.next().await.unwrap_err();
         assert_eq!(error.oldest, revision(3_000));
+    }
+
+    #[test]
+    fn only_changes_beyond_the_room_of_their_group_expire() {
+        let world = World::new(4);
+        world.tell((1..=40).map(|number| batch(number, KEPT_BYTES_MIN / 4)));
+        let kept_at = |number: i64| {
+            world
+                .history
+                .expire(revision(number + KEPT_TOGETHER_MS as i64).timestamp());
+            world.history.kept(GROUP).changes.len()
+        };
+        assert_eq!([-1_000_000, 1, 11, 1_000_000].map(kept_at), [40, 40, 30, 3]);
+        assert_eq!(world.follow(36).unwrap_err().oldest, revision(37));
     }
 
     #[test]

@@ -146,7 +146,8 @@ impl LogEntry {
         check_version(bytes, REPEATED_VERSION)
     }
 
-    /// Decodes an entry. A value that is most of the record shares its memory.
+    /// Decodes an entry. A value that is nearly all of the record shares its memory. Others are
+    /// copied, because they would keep the whole record in memory after a compaction.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, CodecError> {
         let (read, since): (LogEntryIn, _) = if bytes.first() == Some(&REPEATED_VERSION) {
             let (read, since) = codec::decode_borrowed(REPEATED_VERSION, bytes)?;
@@ -155,7 +156,7 @@ impl LogEntry {
             (codec::decode_borrowed(ENTRY_VERSION, bytes)?, None)
         };
         let value = |value: &[u8]| {
-            if value.len() * 2 > bytes.len() {
+            if value.len() * 8 > bytes.len() * 7 {
                 bytes.slice_ref(value)
             } else {
                 Bytes::copy_from_slice(value)

@@ -214,6 +214,8 @@ struct Inner {
     newest: AtomicU64,
     cache: Arc<Cache>,
     known: Mutex<BTreeMap<AppUid, Known>>,
+    /// An index of `known`. It is locked after that.
+    names: Mutex<names::Names>,
     withheld: Mutex<roles::Withheld>,
     /// The finding about each application that has an earlier use of a restricted field.
     tolerated: Mutex<BTreeMap<AppUid, String>>,
@@ -409,13 +411,25 @@ impl Inner {
                         self.watch(object).await;
                     }
                     self.used.lock().insert(ledger.namespace.clone());
-                    self.known.lock().entry(ledger.uid).or_insert(Known::at_cluster(ledger));
+                    self.know(ledger);
                 }
                 self.tell_unknown_kinds();
                 Ok(identity)
             })
             .await
             .map(Option::as_deref)
+    }
+
+    /// Notes a ledger that the cluster has, unless its application is known.
+    fn know(&self, ledger: Ledger) {
+        let mut known = self.known.lock();
+        let entry = known.entry(ledger.uid).or_insert(Known::at_cluster(ledger));
+        self.names.lock().note(&entry.ledger);
+    }
+
+    fn forget(&self, uid: AppUid) {
+        self.known.lock().remove(&uid);
+        self.names.lock().forget(uid);
     }
 
     async fn ledger_of(&self, uid: AppUid) -> Result<Option<Ledger>, BackendError> {
@@ -578,6 +592,13 @@ impl Backend for KubernetesBackend {
 
     async fn ping(&self) -> bool {
         self.inner().goes_on().await.is_ok()
+    }
+
+    async fn usage_changed(&self) {
+        match self.inner().capacity.get() {
+            Some(capacity) => capacity.usage_changed().await,
+            None => std::future::pending().await,
+        }
     }
 
     async fn connection_lost(&self) {

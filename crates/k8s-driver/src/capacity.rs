@@ -111,6 +111,8 @@ struct State {
     addressed: Part<BTreeMap<String, Addressed>>,
     /// Tells that `addressed` may have changed.
     rewired: Arc<Notify>,
+    /// Tells that a pod of an application has taken or freed capacity.
+    usage: Arc<Notify>,
     shared: Shared,
     /// The volumes of claims that are bound to one.
     volumes: Part<BTreeMap<String, String>>,
@@ -126,13 +128,23 @@ impl State {
     }
 
     fn take_pod(&mut self, news: &News) {
-        self.changes += u64::from(match news {
+        let pod = match news {
             Ok(Event::Apply(pod) | Event::Delete(pod)) => {
-                let namespace = pod.metadata.namespace.as_ref();
-                namespace.is_some_and(|name| self.used.lock().contains(name))
+                Some((pod.namespace().unwrap_or_default(), pod.name_any()))
             }
-            _ => true,
-        });
+            _ => None,
+        };
+        let is_ours = pod
+            .as_ref()
+            .is_none_or(|(namespace, _)| self.used.lock().contains(namespace));
+        self.changes += u64::from(is_ours);
+        let is_scheduled = |pods: &Pods| {
+            let known = pod
+                .as_ref()
+                .and_then(|(namespace, name)| pods.get(namespace, name));
+            known.is_some_and(|pod| pod.machine().is_some())
+        };
+        let was_scheduled = is_scheduled(&self.pods.known);
         if let (Ok(Event::Apply(pod)), Some(troubled)) = (news, &self.troubled) {
             let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
             let before = self
@@ -170,6 +182,9 @@ impl State {
             shared.share(&mut pod);
             Some(pod)
         });
+        if is_ours && was_scheduled != is_scheduled(&self.pods.known) {
+            self.usage.notify_one();
+        }
     }
 
     fn take_claim(&mut self, news: &News) {
@@ -234,6 +249,12 @@ impl Capacity {
     /// Returns when a watch has broken since the last call.
     pub(crate) async fn watch_broke(&self) {
         self.broken.notified().await;
+    }
+
+    /// Returns when a pod of an application has taken or freed capacity since the last call.
+    pub(crate) async fn usage_changed(&self) {
+        let usage = Arc::clone(&self.state.borrow().usage);
+        usage.notified().await;
     }
 
     /// Asks a question about the cluster as it is now.

@@ -505,7 +505,12 @@ async fn appraise(parts: &ApiParts, object: &Value) -> Option<Planned> {
 /// The stored copies and decisions of an application.
 fn placement_of(catalog: &Catalog, app: &AppKey) -> Option<PlacementStatus> {
     let key = records::placement_key(app).view::<views::Placement>();
-    Some(catalog.read(&key)?.0.status)
+    let newer = catalog.read(&records::copies_key(app));
+    let (views::Placement { mut status, .. }, stored) = catalog.read(&key)?;
+    if let Some((copies, _)) = newer.filter(|(_, entry)| entry.modified > stored.modified) {
+        status.copies = copies;
+    }
+    Some(status)
 }
 
 pub(super) async fn why(

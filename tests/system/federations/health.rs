@@ -157,3 +157,16 @@ fn a_job_that_has_ended_needs_nothing_and_does_not_run_again() {
         json!([])
     );
 }
+
+#[test]
+fn a_job_that_no_site_admits_is_reported() {
+    let net = &Testnet::small(&["--sites=2", "--no-gateways"]);
+    let mut sum = job("sum", "default", &json!({}));
+    sum["spec"]["template"]["spec"]["priorityClassName"] = "system-node-critical".into();
+    succeeded(&ctl_with(net, "apply --name sum", &sum));
+    prints(
+        net,
+        "doctor",
+        &["default/sum has no site", "correct its Jobs"],
+    );
+}

@@ -218,3 +218,32 @@ fn a_failover_starts_the_last_ready_revision_with_its_own_overrides() {
     ));
     assert_eq!(annotations_at("paris").unwrap()["version"], "3");
 }
+
+#[test]
+fn an_application_that_is_created_again_waits_for_the_volumes_at_a_dead_site() {
+    let net = up();
+    let names = ["kept", "dropped", "abandoned"];
+    for name in names {
+        succeeded(&ctl_with(&net, "apply --wait", &database(name)));
+    }
+    let before = claim_at(&net, "stockholm", "kept").unwrap();
+    net.run(&["chaos", "kill", "stockholm"]);
+    succeeded(&ctl(&net, "delete app kept abandoned --keep-volumes"));
+    succeeded(&ctl(&net, "delete app dropped --yes"));
+    for name in names {
+        succeeded(&ctl_with(&net, "apply", &database(name)));
+    }
+    runs_only_at(&net, "dropped", "paris");
+    for name in ["kept", "abandoned"] {
+        says(
+            &net,
+            name,
+            "stockholm keeps the volumes of a deleted application",
+        );
+    }
+    succeeded(&ctl(&net, "move abandoned --to paris --abandon-data"));
+    runs_only_at(&net, "abandoned", "paris");
+    net.run(&["chaos", "restart", "stockholm"]);
+    assert!(!has_lost(&runs_only_at(&net, "kept", "stockholm")));
+    assert_eq!(claim_at(&net, "stockholm", "kept"), Some(before));
+}

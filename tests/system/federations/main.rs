@@ -3,6 +3,7 @@
 
 mod adoption;
 mod assigned;
+mod bursts;
 mod calls;
 mod catalog;
 mod charts;

@@ -28,7 +28,8 @@ export function measure(value: number | null | undefined, metric?: Metric): stri
 export const plain = (text: string) =>
   text
     .replace(/(?<![\w/.-])(erf|pue|energy_cost)(?![\w/-])/g, metricName)
-    .replace(/(-?[\d.]+) EUR\/kWh/g, (_, euros) => `${number(euros * 100)} ct/kWh`);
+    .replace(/-?[\d.]+(?=( instead of -?[\d.]+)? EUR\/kWh)/g, (euros) => number(+euros * 100))
+    .replace(/(\d) EUR\/kWh/g, '$1 ct/kWh');
 
 /** The part of a move's reason that fits into a line: what was gained, or else what happened. */
 export function gist(reason: string): string {

@@ -11,8 +11,8 @@
 
   let isApplying = $state(false);
   const mayApply = $derived(!!live.user?.edit.length);
-  const valuesOf = (key: 'namespace' | 'phase') =>
-    [...new Set(live.apps.map((app) => app[key]))].sort();
+  const valuesOf = (read: (app: (typeof live.apps)[number]) => string) =>
+    [...new Set(live.apps.map(read))].sort();
 
   function textOf(app: App) {
     const labels = Object.entries(app.labels).map((label) => label.join('='));
@@ -26,7 +26,7 @@
       (app) =>
         (!namespace || app.namespace === namespace) &&
         (!site || app.sites.includes(site)) &&
-        (!phase || [app.phase, app.health.state].includes(phase)) &&
+        (!phase || [app.health.phase, app.health.state].includes(phase)) &&
         words.every((word) => textOf(app).includes(word)),
     );
   });
@@ -50,13 +50,21 @@
       value={route.get('q')}
       oninput={(event) => route.set({ q: event.currentTarget.value, page: '' })}
     />
-    <Choice label="Namespace" name="namespace" none="all" options={valuesOf('namespace')} />
+    <Choice
+      label="Namespace"
+      name="namespace"
+      none="all"
+      options={valuesOf((app) => app.namespace)}
+    />
     <Choice label="Site" name="site" none="all" options={live.sites.map((site) => site.name)} />
     <Choice
       label="State"
       name="state"
       none="all"
-      options={[...new Set(live.apps.map((app) => app.health.state)), ...valuesOf('phase')]}
+      options={[
+        ...new Set(live.apps.map((app) => app.health.state)),
+        ...valuesOf((app) => app.health.phase),
+      ]}
     />
   </div>
   {#if found.length}

@@ -424,6 +424,9 @@ pub struct ApplicationStatus {
     /// Digests of the Jobs that have failed permanently. `completed_jobs` may have them, too.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_jobs: BTreeSet<String>,
+    /// Its Jobs wait in vain: each site breaks a constraint, lacks a kind, or does not admit them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_site_admits: bool,
     /// The number of pods that each DaemonSet has at the application's site.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub daemon_pods: BTreeMap<String, u32>,

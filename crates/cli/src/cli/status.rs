@@ -57,11 +57,13 @@ fn natural(text: &str) -> (u32, String) {
 
 /// The text that `status` prints.
 pub fn text(status: &FederationStatus, findings: &[Finding], apps: &[HealthState]) -> String {
+    let counted =
+        |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     let mut text = format!(
-        "federation {} ({} sites, {} shards)   as {} sees it\nid {}\n\n",
+        "federation {} ({}, {})   as {} sees it\nid {}\n\n",
         status.federation.name,
-        status.sites.len(),
-        status.federation.shards,
+        counted(status.sites.len(), "site"),
+        counted(status.federation.shards as usize, "shard"),
         status.served_by,
         status.federation.id,
     );

@@ -18,7 +18,7 @@ fn find(path: &str, before: &Value, after: &Value, found: &mut Vec<String>) {
         }
         (Value::Array(old), Value::Array(new)) => old
             .iter()
-            .filter(|one| one.is_string() && !new.contains(one))
+            .filter(|one| (one.is_string() || new.len() < old.len()) && !new.contains(one))
             .for_each(add),
         (Value::Array(old), _) => old.iter().for_each(add),
         (old, Value::Null) if !old.is_null() => add(old),

@@ -276,6 +276,18 @@ impl Host {
         self.shared.history.kept(group)
     }
 
+    /// The entry of a key as of a revision that this replica has applied. `None` also if the changes
+    /// since then are not known.
+    pub fn get_at(&self, group: GroupId, key: &str, at: Revision) -> Option<Entry> {
+        let current = self.get(group, key).filter(|entry| entry.modified <= at);
+        current.or_else(|| self.shared.history.replaced(group, key, at))
+    }
+
+    /// Drops old changes from the memory that all groups share. Call it regularly.
+    pub fn expire_changes(&self, now: krake_model::Timestamp) {
+        self.shared.history.expire(now);
+    }
+
     /// Follows a group: every change after a revision, once and in order. The revision may come
     /// from any node.
     ///

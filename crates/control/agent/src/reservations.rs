@@ -22,6 +22,9 @@ pub const UNLIMITED: Resources = Resources {
 /// How many applications may be about to start at once. Each question whether another one fits
 /// looks at all of them.
 const PROMISES_MAX: usize = 1000;
+/// From this number on, applications that can wait are told to ask later. So the time of a capacity
+/// check does not grow with a burst, and reservations do not expire in a backlog.
+const BACKLOG_MAX: usize = 200;
 /// How much memory their manifests may take together, roughly.
 const BYTES_MAX: usize = 64 << 20;
 
@@ -41,6 +44,8 @@ struct Promise {
     leavers: Vec<Leaver>,
     /// The owners have agreed.
     is_agreed: bool,
+    /// The application has been assigned to this site since.
+    is_assigned: bool,
 }
 
 /// A promise of room that others have to leave first.
@@ -230,6 +235,19 @@ impl Reservations {
         self.promises.get(uid)?.workload.clone()
     }
 
+    /// Whether so many applications are about to start that a further one should wait.
+    pub fn has_backlog(&self) -> bool {
+        self.promises.len() >= BACKLOG_MAX
+    }
+
+    /// The assigned applications that have pods, which may be scheduled by now.
+    pub fn starting(&self) -> impl Iterator<Item = AppUid> {
+        let all = self.promises.iter();
+        let starting =
+            all.filter(|(_, one)| one.is_assigned && one.needs.pods > 0 && one.workload.is_some());
+        starting.map(|(uid, _)| *uid)
+    }
+
     /// The copies that an application waits for.
     pub fn leavers(&self, uid: &AppUid) -> Vec<Leaver> {
         let promise = self.promises.get(uid);
@@ -271,6 +289,7 @@ impl Reservations {
             bytes: if is_kept { bytes } else { 0 },
             leavers: Vec::new(),
             is_agreed: false,
+            is_assigned: false,
         }
     }
 
@@ -283,7 +302,8 @@ impl Reservations {
         let reserved = before.and_then(|promise| promise.workload.clone());
         // The driver has read the reserved one already.
         let reserved = reserved.filter(|reserved| reserved.components == workload.components);
-        let promise = self.promise(reserved.unwrap_or(workload), term, needs, None);
+        let mut promise = self.promise(reserved.unwrap_or(workload), term, needs, None);
+        promise.is_assigned = true;
         self.promises.insert(uid, promise);
     }
 
@@ -340,6 +360,9 @@ impl Reservations {
     /// What the operator's limit leaves beside all applications but these. A promise and the pods
     /// that have come of it count once.
     pub fn left_of_limit(&self, room: &Room, except: &[AppUid]) -> Resources {
+        if room.limit == UNLIMITED {
+            return UNLIMITED;
+        }
         let mut taken = room.taken.clone();
         for (uid, promise) in &self.promises {
             let known = taken.entry(*uid).or_insert(Resources::ZERO);

@@ -94,6 +94,7 @@ pub fn coordinate(
     memory: &mut Memory,
     world: &dyn World,
 ) -> (Vec<(SlotNumber, Ask)>, Next) {
+    memory.expire_reservations(app, world.steady());
     match stored {
         Some(stored) => slots::round(app, stored, memory, world),
         None => (Vec::new(), only_slot(app, memory, world)),

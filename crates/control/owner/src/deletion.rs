@@ -47,7 +47,7 @@ pub(crate) fn plan_deletion(app: &StoredApp, memory: &Memory, world: &dyn World)
     let newest = assign.copies.iter().max_by_key(|copy| copy.since);
     let data_at = assign.last_place().or(newest.map(|copy| &copy.target));
     let claims = &app.status.claims;
-    let is_kept = app.keeps_volumes && app.order.is_none() && !claims.is_empty();
+    let has_data = app.order.is_none() && !claims.is_empty();
     Step::Finish(Some(Tombstone {
         uid: app.uid,
         app: app.app.clone(),
@@ -55,7 +55,7 @@ pub(crate) fn plan_deletion(app: &StoredApp, memory: &Memory, world: &dyn World)
         deleted_at: now,
         deletes_volumes: !app.keeps_volumes,
         data: data_at
-            .filter(|_| is_kept)
+            .filter(|_| has_data)
             .map(|at| (at.clone(), claims.clone())),
     }))
 }

@@ -117,7 +117,11 @@ fn planned<'a>(app: &StoredApp, memory: &'a Memory) -> Option<&'a JobStatus> {
 
 /// Why an application has no site yet.
 pub(crate) fn pending(app: &StoredApp, memory: &Memory) -> String {
-    planned(app, memory).map_or_else(|| "waiting for a decision".to_owned(), JobStatus::sentence)
+    match (&memory.search.busy, planned(app, memory)) {
+        (Some(site), _) => format!("waiting for {site}, which is the best site but busy"),
+        (None, Some(job)) => job.sentence(),
+        (None, None) => "waiting for a decision".to_owned(),
+    }
 }
 
 /// Writes the windows of the Jobs into an assignment.

@@ -17,6 +17,7 @@
 //! `tests/simulation` runs this crate together with that of the agent, under faults.
 
 mod app;
+pub mod bursts;
 mod classify;
 mod continuity;
 mod coordinator;

@@ -188,6 +188,12 @@ pub(crate) struct Search {
     pub(crate) unchanged: u8,
     /// A granted reservation, with its decision.
     pub(crate) reserved: Option<Box<(Target, DecisionRecord)>>,
+    /// When the first round saw that reservation.
+    reserved_at: Option<Steady>,
+    /// The sites that have reserved capacity since the last call of [`Memory::take_granted`].
+    granted: Vec<Target>,
+    /// The chosen site, while it is too busy to answer.
+    pub(crate) busy: Option<Box<Target>>,
     /// When the next request is due to keep the capacity that a move needs.
     pub(crate) next_hold: Steady,
     /// The site that is better than the current one, and since when.
@@ -200,6 +206,8 @@ pub(crate) struct Search {
     pub(crate) waiting: Option<(i64, Steady)>,
     /// Whether the committed record of each site excludes it, so that no report can help.
     pub(crate) excluded: bool,
+    /// Whether its Jobs would find no site even if all were empty.
+    pub(crate) is_barred: bool,
     /// Where the claims are that the manifests only name.
     pub(crate) claims: Option<Box<FoundClaims>>,
     /// The planned start of an application that has only Jobs. It has no site if none was chosen.
@@ -324,7 +332,69 @@ impl Memory {
 
     /// Notes that `target` has reserved capacity for a decision.
     pub fn reserved(&mut self, target: Target, decision: DecisionRecord) {
+        self.granted(target.clone());
+        self.search.reserved_at = None;
         self.search.reserved = Some(Box::new((target, decision)));
+    }
+
+    /// Forgets reservations that the site may have dropped, or that are for another spec.
+    pub(crate) fn expire_reservations(&mut self, app: &StoredApp, now: Steady) {
+        self.search.reserved.take_if(|one| {
+            one.1.generation != app.generation || one.1.uid.is_some_and(|uid| uid != app.uid)
+        });
+        let slots = self.slots.values_mut().map(|slot| &mut slot.planner.search);
+        for search in slots.chain([&mut self.search]) {
+            let since = search.reserved_at.unwrap_or(now);
+            search
+                .reserved
+                .take_if(|_| now >= since.plus_millis(2 * HOLD_MS));
+            search.reserved_at = search.reserved.as_ref().map(|_| since);
+        }
+    }
+
+    /// Notes a reservation for which the owner has stopped waiting. Only an application that has no
+    /// other site takes it.
+    pub fn reserved_late(&mut self, target: Target, decision: DecisionRecord) {
+        if self.slots.is_empty() && (self.search.waiting.is_some() || self.copies.nodes.is_empty())
+        {
+            self.ask_again(&|at| *at == target);
+            self.reserved(target, decision);
+        } else {
+            self.granted(target);
+        }
+    }
+
+    fn granted(&mut self, target: Target) {
+        if !self.search.granted.contains(&target) {
+            self.search.granted.push(target);
+        }
+    }
+
+    /// Returns the sites that have reserved capacity, once the search has ended. Those that got no
+    /// assignment can release it.
+    pub fn take_granted(&mut self) -> Vec<Target> {
+        let searches =
+            |slot: &SlotMemory| slot.asking.is_some() || slot.planner.search.reserved.is_some();
+        if self.search.reserved.is_some() || self.slots.values().any(searches) {
+            return Vec::new();
+        }
+        let slots = self.slots.values_mut().map(|slot| &mut slot.planner.search);
+        slots
+            .chain([&mut self.search])
+            .flat_map(|search| std::mem::take(&mut search.granted))
+            .collect()
+    }
+
+    /// Notes that `target` is busy. That is no refusal: the next step decides again, and may ask it
+    /// again.
+    pub fn postponed(&mut self, target: Target) {
+        self.search.busy = Some(Box::new(target));
+        self.decide_now();
+    }
+
+    /// Whether the last request was postponed.
+    pub const fn is_postponed(&self) -> bool {
+        self.search.busy.is_some()
     }
 
     /// Notes that an assignment is committed. It ends the exchange in which the application takes
@@ -579,6 +649,26 @@ mod tests {
         play.pass(10_000);
         play.settle();
         assert_eq!(play.asked.len(), 8);
+    }
+
+    #[test]
+    fn a_busy_site_is_asked_again_and_a_reservation_is_given_up_only_after_the_search() {
+        let mut play = Play::new(&[30.0, 40.0]);
+        let ask = |play: &mut Play| match crate::plan(&play.app, &mut play.memory, &play.world) {
+            crate::Step::Reserve(target, record) => (target, *record),
+            other => panic!("{other:?}"),
+        };
+        let (best, _) = ask(&mut play);
+        play.memory.postponed(best.clone());
+        let (again, record) = ask(&mut play);
+        assert_eq!(again, best);
+        play.memory.reserved(again, record);
+        assert_eq!(play.memory.take_granted(), []);
+        play.world.sites[0].cordoned = true;
+        play.settle();
+        assert_eq!(play.copies(), "site2:active");
+        assert!(play.memory.take_granted().contains(&best));
+        assert_eq!(play.memory.take_granted(), []);
     }
 
     #[test]

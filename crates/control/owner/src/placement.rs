@@ -43,6 +43,7 @@ pub(crate) fn plan_placement(
     trigger: Trigger,
 ) -> Step {
     let now = world.steady();
+    memory.search.busy = None;
     if volumes::needs_claims(app, memory, now) {
         return Step::FindClaims;
     }

@@ -109,6 +109,7 @@ pub fn status(app: &StoredApp, memory: &Memory, world: &dyn World) -> Applicatio
         unready: continuity::shown(app, memory, world.now()),
         completed_jobs: &completed
             | seen.map_or(&app.status.completed_jobs, |report| &report.completed),
+        no_site_admits: memory.search.unplaceable.is_some() && memory.search.is_barred,
         failed_jobs: crate::ends::failed(app, memory),
         daemon_pods: seen
             .map_or(&app.status.daemon_pods, |report| &report.daemons)

@@ -3,6 +3,7 @@
 use krake_model::decision::{Candidate, Filter, Outcome, Rejection};
 use krake_model::{DecisionRecord, Steady};
 use krake_placement::decide::{BEST_STORED, Decision, remoteness, summarize};
+use krake_workload::jobs::runs_once;
 
 use crate::{Memory, Step, StoredApp};
 
@@ -35,6 +36,12 @@ pub(crate) fn wait_for_site(
     let mut shown = shown.unwrap_or_else(|| Box::new(decision.record.clone()));
     summarize(&mut shown, BEST_STORED, app.pinned());
     memory.search.excluded = is_excluded(&shown, &decision.record);
+    let bars = |site: &Candidate| {
+        let refusal = memory.backoff.refusals.get(&site.target);
+        let is_lasting = |one: &Rejection| matches!(one.filter, Filter::Label | Filter::Kind);
+        refusal.is_some_and(|one| one.failed) || site.rejections.iter().any(is_lasting)
+    };
+    memory.search.is_barred = runs_once(&app.needs) && decision.record.candidates.iter().all(bars);
     // These fields are not read again, and very many applications may wait.
     shown.weights.clear();
     shown.required_kinds = Vec::new();

@@ -244,8 +244,8 @@ pub trait Copies: Send + Sync {
         Ok(None)
     }
 
-    /// Whether inventories and [`Copies::check_capacity`] already count all the room of a workload
-    /// that is ready. A driver may learn of the room later than of the readiness.
+    /// Whether inventories and [`Copies::check_capacity`] already count all pods of a workload.
+    /// That may be before or after it is ready.
     async fn is_accounted(&self, workload: &Workload) -> bool;
 
     /// Makes the backend run exactly this workload: applies every component, and removes objects

@@ -183,6 +183,12 @@ pub trait Backend: Copies + Volumes + Instances + Traffic + 'static {
         std::future::pending::<()>().await;
     }
 
+    /// Returns when a pod of an application has taken or freed capacity since the last call. The
+    /// agent then reads the inventory.
+    async fn usage_changed(&self) {
+        std::future::pending::<()>().await;
+    }
+
     /// The rights that the driver lacks for checks that it can do without, such as `list
     /// storageclasses`.
     async fn missing_rights(&self) -> Vec<String> {

@@ -85,6 +85,7 @@ impl Inner {
             let (applied, mut manifests) = (applied.into_inner(), digests(&chart.plain));
             match &result {
                 Ok(true) => {
+                    self.names.lock().note(&ledger);
                     entry.ledger = ledger;
                     entry.manifests = manifests;
                     entry.applied = applied;
@@ -142,14 +143,13 @@ impl Inner {
         manifests: &BTreeMap<ObjectRef, String>,
     ) -> Result<(), BackendError> {
         let mut known = self.known.lock();
-        let others = known
-            .values()
-            .map(|known| &known.ledger)
-            .filter(|ledger| ledger.uid != noted.uid && ledger.namespace == noted.namespace);
-        for ledger in others {
-            let has = |fresh: &ObjectRef| ledger.objects.iter().any(|object| object.is(fresh));
-            if let Some(object) = fresh.iter().find(|object| has(object)) {
-                return Err(taken(object, &ledger.app.to_string()));
+        for object in fresh {
+            let others = self
+                .names
+                .lock()
+                .holders(&known, noted.uid, (&noted.namespace, object));
+            if let Some(other) = others.first() {
+                return Err(taken(object, &other.ledger.app.to_string()));
             }
         }
         let entry = known.entry(noted.uid).or_insert_with(|| Known {
@@ -163,6 +163,7 @@ impl Inner {
             entry.podless.clear();
         }
         entry.noted &= entry.ledger == *noted;
+        self.names.lock().note(noted);
         entry.ledger = noted.clone();
         // Digests of another version say nothing about this one.
         let is_same =

@@ -94,6 +94,7 @@ impl Inner {
             newest: AtomicU64::new(0),
             cache: Arc::new(Cache::new(noticed)),
             known: parking_lot::Mutex::default(),
+            names: parking_lot::Mutex::default(),
             withheld: parking_lot::Mutex::default(),
             tolerated: parking_lot::Mutex::default(),
             namespaces: parking_lot::Mutex::default(),

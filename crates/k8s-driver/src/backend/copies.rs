@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::objects::{brought, reference};
 use super::plain_kinds::Usable;
-use super::{GOING_KEPT, Inner, Known, KubernetesBackend, STATUS_TIME, hooks, outdated, plain};
+use super::{GOING_KEPT, Inner, KubernetesBackend, STATUS_TIME, hooks, outdated, plain};
 use crate::fit::{self, ClusterState, Snapshot, Volumes};
 use crate::leases;
 use crate::ledger::{Ledger, ObjectRef};
@@ -219,11 +219,7 @@ impl Copies for KubernetesBackend {
             return Ok(());
         }
         inner.write_ledger(&ledger, true).await?;
-        inner
-            .known
-            .lock()
-            .entry(ledger.uid)
-            .or_insert(Known::at_cluster(ledger));
+        inner.know(ledger);
         Ok(())
     }
 
@@ -273,7 +269,7 @@ impl Copies for KubernetesBackend {
         if !inner.remove_one(uid, &own, &ledger.namespace).await? {
             return Ok(Deletion::InProgress(vec![own.to_string()]));
         }
-        inner.known.lock().remove(&uid);
+        inner.forget(uid);
         inner.withheld.lock().remove(&uid);
         inner.rewired.notify_one();
         inner

@@ -1,15 +1,73 @@
 //! Finds objects that two applications want under one name.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use krake_driver::{BackendError, Workload};
+use krake_model::AppUid;
 use krake_workload::shipped::is_refused;
 use serde_json::Value;
 
-use super::Inner;
 use super::ownership::taken;
 use super::plain::is_plain;
-use crate::ledger::ObjectRef;
+use super::{Inner, Known};
+use crate::ledger::{Ledger, ObjectRef};
+
+/// The applications whose ledgers may have an object of a name, so that no check reads all ledgers.
+#[derive(Debug, Default)]
+pub(super) struct Names {
+    by_name: BTreeSet<(u64, AppUid)>,
+    by_app: BTreeMap<AppUid, Vec<u64>>,
+}
+
+fn hash(namespace: &str, object: &ObjectRef) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one((namespace, &object.name))
+}
+
+impl Names {
+    /// Notes the objects of a ledger. Call it whenever a known ledger may have got more.
+    pub(super) fn note(&mut self, ledger: &Ledger) {
+        self.forget(ledger.uid);
+        let names = Vec::from_iter(
+            ledger
+                .objects
+                .iter()
+                .map(|one| hash(&ledger.namespace, one)),
+        );
+        self.by_name
+            .extend(names.iter().map(|name| (*name, ledger.uid)));
+        self.by_app.insert(ledger.uid, names);
+    }
+
+    pub(super) fn forget(&mut self, uid: AppUid) {
+        for name in self.by_app.remove(&uid).unwrap_or_default() {
+            self.by_name.remove(&(name, uid));
+        }
+    }
+
+    /// The applications other than `own` that have this object.
+    pub(super) fn holders<'a>(
+        &self,
+        known: &'a BTreeMap<AppUid, Known>,
+        own: AppUid,
+        (namespace, object): (&str, &ObjectRef),
+    ) -> Vec<&'a Known> {
+        let name = hash(namespace, object);
+        let from = self
+            .by_name
+            .range((name, AppUid::new(Default::default()))..);
+        let all = from
+            .take_while(|one| one.0 == name)
+            .filter_map(|(_, uid)| known.get(uid));
+        all.filter(|Known { ledger, .. }| {
+            ledger.uid != own
+                && ledger.namespace == namespace
+                && ledger.objects.iter().any(|one| one.is(object))
+        })
+        .collect()
+    }
+}
 
 impl Inner {
     /// Refuses a workload that brings an object which another application has here, or will have
@@ -42,17 +100,15 @@ impl Inner {
             })
             .collect();
         let known = self.known.lock();
-        // What is being deleted makes room for its successor.
-        let there = known.values().filter(|known| {
-            let ledger = &known.ledger;
-            let stays = known.deleting_since.is_none();
-            stays && ledger.uid != workload.uid && ledger.namespace == place
-        });
-        let there: Vec<_> = there.map(|known| &known.ledger).collect();
         for object in &own {
             let has = |one: &ObjectRef| one.is(object);
-            if let Some(other) = there.iter().find(|ledger| ledger.objects.iter().any(has)) {
-                return Err(taken(object, &other.app.to_string()));
+            let there = self
+                .names
+                .lock()
+                .holders(&known, workload.uid, (&place, object));
+            // What is being deleted makes room for its successor.
+            if let Some(other) = there.iter().find(|one| one.deleting_since.is_none()) {
+                return Err(taken(object, &other.ledger.app.to_string()));
             }
             if let Some((_, other)) = coming.iter().find(|(one, _)| has(one)) {
                 return Err(taken(object, other));

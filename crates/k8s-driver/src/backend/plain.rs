@@ -182,6 +182,7 @@ impl Inner {
         entry.applying = false;
         let (ledger, going) = result?;
         entry.ledger.objects = ledger.objects;
+        self.names.lock().note(&entry.ledger);
         let rewired = before.map_or(0, |before| before.rewirings);
         entry.rewirings = entry.rewirings.saturating_sub(rewired);
         self.take_outcomes(entry, workload, outcomes, going);
@@ -234,9 +235,11 @@ impl Inner {
         if known.get(&workload.uid).is_some_and(|own| has(&own.ledger)) {
             return None;
         }
-        let mut ledgers = known.values().map(|known| &known.ledger);
-        let other = ledgers.find(|ledger| ledger.namespace == place && has(ledger))?;
-        Some(taken(object, &other.app.to_string()))
+        let others = self
+            .names
+            .lock()
+            .holders(&known, workload.uid, (&place, object));
+        Some(taken(object, &others.first()?.ledger.app.to_string()))
     }
 
     /// Deletes the dropped objects. Returns the ledger, and those that it still lists.

@@ -175,7 +175,7 @@ impl Inner {
             .collect();
         let calls = stream::iter(calls).buffer_unordered(AT_ONCE);
         calls.try_collect::<()>().await?;
-        self.known.lock().remove(&uid);
+        self.forget(uid);
         self.withheld.lock().remove(&uid);
         self.rewired.notify_one();
         let params = DeleteParams::background();

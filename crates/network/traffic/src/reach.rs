@@ -104,7 +104,7 @@ pub(crate) fn of_sites(problems: Vec<String>) -> Option<String> {
 }
 
 impl Directory {
-    /// The reach of each application of a namespace, by its name.
+    /// The reach of the applications of a namespace, by name. Those with an empty one are left out.
     pub fn reaches(&self, namespace: &str) -> BTreeMap<String, Reach> {
         let Some(apps) = self.namespaces.get(namespace) else {
             return BTreeMap::new();
@@ -170,7 +170,9 @@ impl Directory {
             reach
                 .findings
                 .extend(failed.or_else(|| (!reached.is_empty()).then(good)));
-            all.insert(name.clone(), reach);
+            if reach != Reach::default() {
+                all.insert(name.clone(), reach);
+            }
         }
         self.tie_to_callers(namespace, &mut all);
         all

@@ -89,7 +89,7 @@ fn run(directory: &mut Directory, name: &str, spec: &Value, at: &str) {
 }
 
 fn reach(directory: &Directory, name: &str) -> Reach {
-    directory.reaches("shop").remove(name).unwrap()
+    directory.reaches("shop").remove(name).unwrap_or_default()
 }
 
 fn problems(directory: &Directory, name: &str) -> String {

@@ -50,9 +50,11 @@ macro_rules! of_host {
 impl Catalog {
     of_host! {
         fn get(group: GroupId, key: &str) -> Option<Entry>;
+        fn get_at(group: GroupId, key: &str, at: Revision) -> Option<Entry>;
         fn list_part(group: GroupId, part: Part<'_>) -> (Listed, Revision);
         fn next_key(group: GroupId, prefix: &str, after: Option<&str>) -> Option<String>;
         fn kept_changes(group: GroupId) -> KeptChanges;
+        fn expire_changes(now: krake_model::Timestamp) -> ();
         fn revision(group: GroupId) -> Revision;
         fn incarnation(group: GroupId) -> u32;
         fn size(group: GroupId) -> (usize, u64);

@@ -50,6 +50,8 @@ macro_rules! features {
 features! {
     /// Namespaces that a site's operator adopts or releases.
     Adoption = 3,
+    /// Sites that answer "later" to new applications. Older owners would ask again without end.
+    BusySites = 4,
     /// Defaults for applications that look ahead, and have a minimum gain for each metric.
     Forecasts = 3,
     /// Gateways between sites.
@@ -80,6 +82,8 @@ features! {
     CustomResources = 3,
     /// Sealed namespaces.
     Seals = 3,
+    /// The copies of a Placement in a record of their own.
+    SeparateCopies = 4,
     /// Stored decisions that have only the best sites.
     ShortDecisions = 3,
     /// Moves with data, and standbys.

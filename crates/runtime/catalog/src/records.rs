@@ -102,6 +102,10 @@ pub const ASSIGN: &str = "assign/";
 pub const OBJECTS: &str = "objects/";
 /// Prefix of Volume objects.
 pub const VOLUMES: &str = "volumes/";
+/// Prefix of Placement objects.
+pub const PLACEMENTS: &str = "placements/";
+/// Prefix of their newest `status.copies`.
+pub const COPIES: &str = "copies/";
 /// Prefix of tombstones.
 pub const TOMBS: &str = "tombs/";
 /// Prefix of what keeps members from leaving.
@@ -294,7 +298,13 @@ pub fn bundle_key(app: &AppKey, digest: &str) -> Key<Bundle> {
 
 /// Key of a Placement object.
 pub fn placement_key(app: &AppKey) -> Key<Value> {
-    of_app("placements/", app, "")
+    of_app(PLACEMENTS, app, "")
+}
+
+/// Key of the copies of an application, if they have changed since its Placement was written. Each
+/// write of the Placement deletes this record.
+pub fn copies_key(app: &AppKey) -> Key<Vec<krake_model::application::CopyStatus>> {
+    of_app(COPIES, app, "")
 }
 
 fn of_app<T>(prefix: &str, app: &AppKey, suffix: &str) -> Key<T> {
@@ -354,7 +364,7 @@ pub struct Gap {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PlacementStatus {
-    /// The copies, as in the application's status.
+    /// The copies, as in the application's status. The record at [`copies_key`] may have newer ones.
     pub copies: Vec<krake_model::application::CopyStatus>,
     /// The decision that chose its current place.
     pub decision: Option<DecisionRecord>,

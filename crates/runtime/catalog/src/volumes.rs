@@ -12,7 +12,7 @@ use krake_model::decision::Target;
 use krake_model::volume::{KeptReason, VolumeSpec};
 use krake_model::{AppKey, plain};
 use krake_owner::status::EventDraft;
-use krake_workload::claims::Claims;
+use krake_workload::data::Claims;
 use serde_json::{Value, json};
 
 use crate::catalog::{Catalog, as_read, put};
@@ -70,11 +70,21 @@ pub fn unlisted(catalog: &Catalog, app: &AppKey, wanted: &Claims) -> Option<Targ
         return None;
     }
     let all = catalog.read_all(&records::tombstones().within(catalog.group_of(app)));
-    all.into_iter().find_map(|(_, tombstone, _)| {
+    let left = all.into_iter().filter_map(|(_, tombstone, _)| {
         let (at, claims) = tombstone.data.filter(|_| tombstone.app == *app)?;
-        let is_wanted = claims.iter().any(|claim| wanted.creates(claim, ""));
-        (is_wanted && tombstone.targets.contains(&at)).then_some(at)
-    })
+        // The manifests do not tell the names of disks, or of the claims of operators.
+        let has_unnamed = !(wanted.machines.is_empty() && wanted.custom.is_empty());
+        let is_wanted = claims
+            .iter()
+            .any(|claim| has_unnamed || wanted.creates(claim, ""));
+        (is_wanted && tombstone.targets.contains(&at)).then_some((tombstone.deleted_at, at))
+    });
+    let (deleted_at, at) = left.max()?;
+    let is_newer = |one: &VolumeSpec| {
+        let keeping = &one.volume.keeping;
+        one.target != at && keeping.reason == KeptReason::Deleted && keeping.since > deleted_at
+    };
+    (!usable(catalog, app).iter().any(is_newer)).then_some(at)
 }
 
 /// Whether an object stands for a claim that belongs to no application.

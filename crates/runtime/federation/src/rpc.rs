@@ -129,7 +129,7 @@ pub enum Reply {
     },
     /// The site holds the capacity until its deadline, but these copies are still in it.
     IfTheseLeave(Vec<Leaver>),
-    /// Too many applications have come to the site lately.
+    /// The site is busy, or too many applications have moved to it lately.
     Later,
     /// What it costs if a copy leaves. `None` if it cannot leave.
     Cost(Option<f64>),

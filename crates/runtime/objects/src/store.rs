@@ -2,6 +2,7 @@
 
 pub(crate) mod account;
 mod ahead;
+mod copies;
 pub mod derived;
 mod follow;
 pub mod history;
@@ -159,6 +160,7 @@ impl CatalogStore {
             .iter()
             .map(String::as_str)
             .chain(META_RECORDS)
+            .chain([records::COPIES])
             .collect();
         let batches = catalog.watch(&followed);
         let groups = Catalog::all_groups(catalog.shards);
@@ -265,8 +267,20 @@ impl CatalogStore {
         {
             return Ok((found, closed));
         }
-        let found = groups.iter().map(|group| catalog.list_part(*group, part).0);
-        Ok((found.collect(), closed))
+        let mut found = Vec::new();
+        for group in groups {
+            found.push(self.list_now(*group, part).await.0);
+        }
+        Ok((found, closed))
+    }
+
+    /// Lists this node's newest state of a group.
+    async fn list_now(&self, group: GroupId, part: Part<'_>) -> (Listed, Revision) {
+        let (listed, at) = self.catalog.list_part(group, part);
+        (
+            copies::complete(&self.catalog, (group, part), (listed, at)).await,
+            at,
+        )
     }
 
     /// Lists each of these groups as of a revision up to which they are closed.
@@ -278,7 +292,8 @@ impl CatalogStore {
     ) -> Result<Vec<Listed>, Compacted> {
         let mut found = Vec::new();
         for group in groups {
-            found.push(self.catalog.list_at(*group, part, at).await?);
+            let listed = self.catalog.list_at(*group, part, at).await?;
+            found.push(copies::complete(&self.catalog, (*group, part), (listed, at)).await);
         }
         Ok(found)
     }
@@ -464,7 +479,7 @@ impl CatalogStore {
         let (found, revision) = match groups[..] {
             [group] => {
                 self.freshen(&groups, freshness).await?;
-                let (listed, revision) = self.catalog.list_part(group, range.part());
+                let (listed, revision) = self.list_now(group, range.part()).await;
                 (vec![listed], revision)
             }
             // `kubectl rollout status` asks for any state of one object, right after it has changed
@@ -775,7 +790,7 @@ impl Store for CatalogStore {
             Freshness::Latest | Freshness::AtLeast(_) => None,
         };
         let mut object = written
-            .or_else(|| object(&key, &catalog.get(group, &key)?))
+            .or_else(|| object(&key, &copies::get(catalog, group, &key)?))
             .or_else(|| {
                 let scope = Scope {
                     namespace,

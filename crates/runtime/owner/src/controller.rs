@@ -12,6 +12,7 @@ use krake_node_catalog::controller::{self, Queue, Reconciler, Requeue};
 use krake_node_catalog::records::{self, APPLICATIONS, CopyReport, ReportedState, app_of_key};
 use krake_node_catalog::volumes;
 use krake_node_federation::federation::Federation;
+use krake_owner::bursts::Load;
 use krake_spec::Defaults;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -23,6 +24,7 @@ use tracing::{debug, info};
 use super::apps::OwnedApps;
 use super::exchange::Trades;
 use super::kept::Kept;
+use super::lines::Lines;
 use super::news::{News, Silence};
 use super::writes::write_tombstone;
 
@@ -50,6 +52,8 @@ pub(super) struct Inner {
     pub(super) apps: Mutex<OwnedApps>,
     pub(super) trades: Mutex<Trades>,
     pub(super) kept: Mutex<Kept>,
+    pub(super) lines: Lines,
+    pub(super) load: Mutex<Load>,
     queue: Arc<Queue<AppKey>>,
 }
 
@@ -76,6 +80,8 @@ impl Owner {
                 apps: Mutex::new(apps),
                 trades: Mutex::default(),
                 kept: Mutex::default(),
+                lines: Lines::default(),
+                load: Mutex::default(),
             }),
         }
     }
@@ -214,6 +220,8 @@ impl Owner {
         if let Err(error) = write_tombstone(catalog, &tomb, &entry).await {
             info!(app = %report.app, %error, "a tombstone stays for now");
         }
+        // A successor may wait for the volumes there.
+        self.change(|owned| owned.decide(&report.app));
     }
 
     pub(super) fn spawn_release(&self, groups: Vec<GroupId>) {

@@ -2,25 +2,36 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use krake_consensus::Entry;
+use krake_model::application::ApplicationStatus;
 use krake_model::decision::Outcome;
+use krake_model::decision::Target;
 use krake_model::several::SlotNumber;
 use krake_model::{AppKey, Steady};
 use krake_node_catalog::catalog::Catalog;
 use krake_node_catalog::clock::{now, steady_now};
+use krake_owner::bursts::Load;
+use krake_owner::status::{says_the_same, status};
 use krake_owner::{Ask, Memory, Next, coordinate};
 use parking_lot::Mutex;
 use tracing::{debug, info};
 
 use super::apps::Looked;
 use super::controller::Owner;
+use super::lines::{Line, Turn};
 use super::loaded::{Loaded, load};
+use super::questions::given_up;
 use super::writes::STATUSES_MAX;
 
 /// Rounds for one application in a row. More would mean an endless loop.
 const ROUNDS_MAX: usize = 32;
 /// The pause after a failed write.
 const RETRY_MS: i64 = 300;
+/// How often an application that waits for its turn at a site is decided again. A new one
+/// says after this time that it waits.
+const IN_LINE: Duration = Duration::from_secs(5);
 
 impl Owner {
     pub(super) fn catalog(&self) -> &Catalog {
@@ -39,6 +50,7 @@ impl Owner {
     pub(super) async fn work_on(&self, app: &AppKey, memory: &Arc<Mutex<Memory>>) -> Looked {
         let inner = &self.inner;
         let mut before = inner.kept.lock().take(app);
+        let mut turn = inner.lines.come.lock().remove(app);
         for _ in 0..ROUNDS_MAX {
             if !self.owns(app) {
                 return Looked::NotOurs;
@@ -51,7 +63,7 @@ impl Owner {
                 return Looked::Gone;
             }
             inner.apps.lock().follow(app, loaded.app.neighbours.keys());
-            match self.round(&loaded, memory).await {
+            match self.round(&loaded, memory, &mut turn).await {
                 Some(looked @ Looked::Again(_)) => {
                     inner.kept.lock().put(loaded);
                     return looked;
@@ -64,7 +76,12 @@ impl Owner {
     }
 
     /// Runs one round. `None`: the next one follows at once.
-    async fn round(&self, loaded: &Loaded, memory: &Arc<Mutex<Memory>>) -> Option<Looked> {
+    async fn round(
+        &self,
+        loaded: &Loaded,
+        memory: &Arc<Mutex<Memory>>,
+        turn: &mut Option<Turn>,
+    ) -> Option<Looked> {
         let (app, slots) = (
             &loaded.app.app,
             loaded.several.as_ref().map(|read| &read.slots),
@@ -84,19 +101,34 @@ impl Owner {
         for (slot, ask) in asks {
             self.ask_for_slot(loaded, Arc::clone(memory), slot, ask);
         }
+        turn.take_if(|_| !matches!(next, Next::Ask(_)));
+        if matches!(next, Next::Wait(..) | Next::Finish(_)) {
+            let granted = memory.lock().take_granted();
+            self.release_unused(loaded, granted);
+        }
         let mut is_unplaceable = false;
         let written = match next {
             Next::Wait(until, status, slots) => {
-                let has_more = slots.len() > STATUSES_MAX;
-                let Err(error) = self.write_status(loaded, *status, None, slots).await else {
-                    return (!has_more).then_some(Looked::Again(until));
-                };
-                debug!(%app, error, "the status is written later");
-                return Some(Looked::Again(until.min(self.retry_at(loaded))));
+                return self.show(loaded, until, *status, slots).await;
             }
             Next::Ask(ask) => {
+                if let Ask::Reserve(room, record) = &*ask {
+                    let line = self.line_for(loaded, room, record);
+                    *turn = line.try_turn(turn.take());
+                    if turn.is_none() {
+                        return self
+                            .line_up(loaded, memory, line, room.target.clone())
+                            .await;
+                    }
+                }
                 let note = self.ask(loaded, *ask).await;
                 note(&mut memory.lock());
+                if let Some(turn) = turn.take().filter(|_| memory.lock().is_postponed()) {
+                    // It keeps its place in the line, but lets others have its worker.
+                    self.inner.lines.come.lock().insert(app.clone(), turn);
+                    self.enqueue([app.clone()]);
+                    return self.show_waiting(loaded, memory).await;
+                }
                 Ok(())
             }
             Next::Explain(status, decision) => {
@@ -109,6 +141,7 @@ impl Owner {
                     .await
             }
             Next::Commit(mut commit) => {
+                self.inner.load.lock().note(steady_now());
                 let written = self.commit(loaded, &mut commit).await;
                 written.map(|()| commit.note(&mut memory.lock(), now()))
             }
@@ -125,6 +158,78 @@ impl Owner {
         Some(Looked::Again(self.retry_at(loaded)))
     }
 
+    /// Writes the statuses, unless the next ones will probably replace them soon.
+    async fn show(
+        &self,
+        loaded: &Loaded,
+        until: Steady,
+        status: ApplicationStatus,
+        slots: BTreeMap<SlotNumber, ApplicationStatus>,
+    ) -> Option<Looked> {
+        let before = &loaded.app.status;
+        if slots.is_empty() && says_the_same(before, &status) {
+            return Some(Looked::Again(until));
+        }
+        let assigned = loaded
+            .several
+            .as_ref()
+            .map_or(&loaded.assign, |read| &read.entry);
+        let ages = (
+            assigned.as_ref().map_or(Duration::MAX, age),
+            age(&loaded.entry),
+        );
+        let change = (before, &status);
+        let delay = match loaded.several {
+            // A rollout continues from the stored statuses of the slots.
+            Some(_) => Load::default().delay(change, ages, steady_now()),
+            None => self.inner.load.lock().delay(change, ages, steady_now()),
+        };
+        if !delay.is_zero() {
+            return Some(Looked::Again(until.min(steady_now() + delay)));
+        }
+        let has_more = slots.len() > STATUSES_MAX;
+        let Err(error) = self.write_status(loaded, status, None, slots).await else {
+            return (!has_more).then_some(Looked::Again(until));
+        };
+        debug!(app = %loaded.app.app, error, "the status is written later");
+        Some(Looked::Again(until.min(self.retry_at(loaded))))
+    }
+
+    /// Lets an application wait for its turn at a site, without a worker.
+    async fn line_up(
+        &self,
+        loaded: &Loaded,
+        memory: &Arc<Mutex<Memory>>,
+        line: Arc<Line>,
+        target: Target,
+    ) -> Option<Looked> {
+        memory.lock().postponed(target.clone());
+        let (owner, app) = (self.clone(), loaded.app.app.clone());
+        if line.waiting.lock().insert(app.clone()) {
+            let (memory, given_up) = (Arc::clone(memory), given_up(target, loaded.app.generation));
+            self.catalog().tasks.spawn_once("owner::turn", async move {
+                match line.turn().await {
+                    Some(turn) => drop(owner.inner.lines.come.lock().insert(app.clone(), turn)),
+                    None if memory.lock().is_postponed() => given_up(&mut memory.lock()),
+                    None => {}
+                }
+                line.waiting.lock().remove(&app);
+                owner.enqueue([app]);
+            });
+        }
+        self.show_waiting(loaded, memory).await
+    }
+
+    /// Writes the status of an application that waits for a busy site.
+    async fn show_waiting(&self, loaded: &Loaded, memory: &Mutex<Memory>) -> Option<Looked> {
+        let until = steady_now() + IN_LINE;
+        if loaded.assign.is_none() && age(&loaded.entry) < IN_LINE {
+            return Some(Looked::Again(until));
+        }
+        let status = status(&loaded.app, &memory.lock(), &self.inner.federation.moment());
+        self.show(loaded, until, status, BTreeMap::new()).await
+    }
+
     /// Asks in a task of its own, so that a site that hangs delays no other slot.
     fn ask_for_slot(
         &self,
@@ -137,11 +242,35 @@ impl Owner {
             Ask::FindClaims | Ask::Reserve(..) => Memory::answered,
             Ask::Hold(..) => Memory::of_slot,
         };
+        let line = match &ask {
+            Ask::Reserve(room, record) => Some((
+                self.line_for(loaded, room, record),
+                given_up(room.target.clone(), record.generation),
+            )),
+            Ask::FindClaims | Ask::Hold(..) => None,
+        };
         let (owner, app, asked) = (self.clone(), loaded.app.app.clone(), self.ask(loaded, ask));
         self.catalog().tasks.spawn_once("owner::ask", async move {
-            let note = asked.await;
+            let note = match line {
+                Some((line, given_up)) => match line.turn().await {
+                    Some(_turn) => asked.await,
+                    None => given_up,
+                },
+                None => asked.await,
+            };
             memory_of(&mut memory.lock(), slot).map(note);
             owner.enqueue([app]);
         });
+    }
+}
+
+/// The time since an entry was written. One from the future counts as old, so that nothing waits for
+/// a clock that is behind.
+fn age(entry: &Entry) -> Duration {
+    let (at, now) = (entry.modified.timestamp(), now());
+    if now < at {
+        Duration::MAX
+    } else {
+        Duration::from_millis(now.millis_since(at))
     }
 }

@@ -22,7 +22,7 @@ use tracing::debug;
 
 use super::controller::Owner;
 use super::loaded::{Loaded, load};
-use super::questions::Question;
+use super::questions::{self, Question};
 
 /// How often exchanges continue, and sites learn of their copies.
 const TICK: Duration = Duration::from_secs(1);
@@ -177,7 +177,12 @@ impl Owner {
                 let request = Request::Stay(leaver.app.clone(), app);
                 let _ = self.ask_owner(&leaver.app, request).await;
             }
-            Action::Release { site, stuck } => self.release(&app, site, stuck).await,
+            Action::Release { site, stuck } => {
+                // The promise of an application that is gone ends by itself.
+                if let Some(loaded) = self.stored(&app) {
+                    self.release(loaded.app.uid, site, stuck).await;
+                }
+            }
             Action::Offer(_) => {}
         }
     }
@@ -197,7 +202,7 @@ impl Owner {
             )
         };
         let mut question = Question::new(self, &loaded, &room);
-        match question.ask(Some(terms)).await {
+        match question.ask(Some(terms), questions::ANSWER_TIME).await {
             Ok(Reply::Reserved) => Some(Answer::Reserved),
             Ok(Reply::IfTheseLeave(leavers)) => Some(Answer::IfTheseLeave(leavers)),
             Ok(Reply::Later) => Some(Answer::Later),
@@ -213,13 +218,10 @@ impl Owner {
         }
     }
 
-    async fn release(&self, app: &AppKey, site: Target, stuck: Vec<AppUid>) {
-        // The promise of an application that is gone ends by itself.
-        let Some(loaded) = self.stored(app) else {
-            return;
-        };
+    /// Gives up a reservation.
+    pub(super) async fn release(&self, uid: AppUid, site: Target, stuck: Vec<AppUid>) {
         let release = Release {
-            uid: loaded.app.uid,
+            uid,
             backend: site.backend,
             stuck,
         };

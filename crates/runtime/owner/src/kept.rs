@@ -13,7 +13,7 @@ const BYTES_MAX: usize = 8 * 1024 * 1024;
 /// What the owner has read of its applications.
 #[derive(Default)]
 pub(super) struct Kept {
-    apps: BTreeMap<AppKey, (Loaded, usize)>,
+    apps: BTreeMap<AppKey, (Box<Loaded>, usize)>,
     bytes: usize,
 }
 
@@ -22,7 +22,7 @@ impl Kept {
     pub(super) fn take(&mut self, app: &AppKey) -> Option<Loaded> {
         let (loaded, bytes) = self.apps.remove(app)?;
         self.bytes -= bytes;
-        Some(loaded)
+        Some(*loaded)
     }
 
     /// Keeps what was read of an application, if there is room.
@@ -32,7 +32,7 @@ impl Kept {
         let bytes = loaded.bytes();
         if self.bytes + bytes <= BYTES_MAX {
             self.bytes += bytes;
-            self.apps.insert(app, (loaded, bytes));
+            self.apps.insert(app, (Box::new(loaded), bytes));
         }
     }
 

@@ -11,6 +11,7 @@ pub mod controller;
 mod effects;
 mod exchange;
 mod kept;
+mod lines;
 mod loaded;
 mod news;
 mod questions;

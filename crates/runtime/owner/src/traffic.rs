@@ -159,12 +159,11 @@ fn appraise(federation: &Federation, directory: &Directory, namespace: &str) -> 
     let now = directory.reaches(namespace);
     let mut reaches = federation.traffic.reaches.lock();
     let before = reaches.remove(namespace).unwrap_or_default();
-    let changed = now
-        .iter()
-        .filter(|(name, reach)| before.get(*name) != Some(reach));
-    let changed = changed
-        .map(|(name, _)| AppKey::new(namespace, name))
-        .collect();
+    let names = BTreeSet::from_iter(now.keys().chain(before.keys()));
+    let changed = names
+        .into_iter()
+        .filter(|name| before.get(*name) != now.get(*name));
+    let changed = changed.map(|name| AppKey::new(namespace, name)).collect();
     if !now.is_empty() {
         reaches.insert(namespace.to_owned(), now);
     }
@@ -217,12 +216,21 @@ impl Reconciler for Router {
         changed.all |= known.is_none();
         let mut directory = known.unwrap_or_default();
         if let Some(namespaces) = update(federation, &mut directory, changed) {
-            let shared = &federation.traffic.directory;
-            shared.send_replace(Some(directory.clone()));
-            let apps = namespaces
+            let appraised = namespaces
                 .iter()
                 .flat_map(|namespace| appraise(federation, &directory, namespace));
-            self.owner.enqueue(apps.filter(|app| self.owner.owns(app)));
+            let mut apps = Vec::from_iter(appraised);
+            if federation
+                .traffic
+                .directory
+                .send_replace(Some(directory.clone()))
+                .is_none()
+            {
+                // Their statuses have kept the conditions of the last owner.
+                apps.extend(directory.apps().map(|(key, _)| key));
+            }
+            self.owner
+                .enqueue(apps.into_iter().filter(|app| self.owner.owns(app)));
         }
         *self.directory.lock() = Some(directory);
         Ok(Requeue {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use krake_consensus::command::OPERATIONS_MAX;
 use krake_consensus::{Entry, Expect, Operation, Part, ProposeError};
-use krake_model::application::{AppPhase, ApplicationStatus};
+use krake_model::application::ApplicationStatus;
 use krake_model::decision::Outcome;
 use krake_model::several::{Coordination, SlotNumber, SlotRecord};
 use krake_model::volume::KEEP_VOLUMES;
@@ -24,6 +24,7 @@ use krake_owner::leases;
 use krake_owner::slots::{Change, Commit};
 use krake_owner::status::{EventDraft, says_the_same, status_events};
 use krake_placement::decide::{BEST_STORED, shorten, summarize};
+use krake_workload::data::deletion::data_of;
 use serde_json::{Value, json};
 use tracing::info;
 
@@ -34,9 +35,6 @@ use super::slots::{self, Read};
 /// Events that are kept for each application. Every node has them in memory, so the oldest are
 /// deleted.
 const EVENTS_MAX: usize = 20;
-/// How long after an assignment the status is not written, because most copies become ready within
-/// this time.
-const SETTLING_MS: u64 = 250;
 /// The most slots whose status one command writes.
 pub(super) const STATUSES_MAX: usize = 40;
 /// The most events, and entries in the history of decisions, that one round adds.
@@ -106,7 +104,7 @@ impl Owner {
             for decision in shown.into_iter().take(NEWS_MAX) {
                 push_decision(&mut placement.status, self.to_store(loaded, decision));
             }
-            operations.push(put_placement(loaded, placement));
+            operations.extend(put_placement(loaded, placement, &loaded.app.status));
         }
         let events = &commit.events[..commit.events.len().min(NEWS_MAX)];
         operations.extend(self.event_operations(loaded, events));
@@ -147,30 +145,24 @@ impl Owner {
         if !is_news && slots.is_empty() && says_the_same(before, &after) {
             return Ok(());
         }
-        let written = loaded
-            .several
-            .as_ref()
-            .map_or(&loaded.assign, |read| &read.entry);
-        let written = written.as_ref().map(|entry| entry.modified.timestamp());
-        if decision.is_none()
-            && matches!(after.phase, Some(AppPhase::Progressing | AppPhase::Moving))
-            && written.is_some_and(|at| now() >= at && now().millis_since(at) < SETTLING_MS)
-        {
-            // Most copies are ready a moment later, and each write has the whole Application.
-            return Err("more reports are expected".to_owned());
-        }
-        let mut placement = loaded.placement();
-        placement.status.copies.clone_from(&after.copies);
         if let Some(decision) = decision {
             // Otherwise the id would need another write.
             after.decision = Some(decision.id.clone());
-            push_decision(&mut placement.status, self.to_store(loaded, decision));
         }
         let mut object = loaded.object();
         object["status"] = json!(after);
         let mut operations = vec![records::app_key(app).put(&object, as_read(Some(&loaded.entry)))];
-        if loaded.placement.is_some() || decision.is_some() {
-            operations.push(put_placement(loaded, placement));
+        let has_new_copies = loaded.placement.is_some() && before.copies != after.copies;
+        if decision.is_some()
+            || has_new_copies && !Feature::SeparateCopies.is_allowed(self.catalog())
+        {
+            let mut placement = loaded.placement();
+            if let Some(decision) = decision {
+                push_decision(&mut placement.status, self.to_store(loaded, decision));
+            }
+            operations.extend(put_placement(loaded, placement, &after));
+        } else if has_new_copies {
+            operations.push(records::copies_key(app).put(&after.copies, Expect::Any));
         }
         operations.extend(self.event_operations(loaded, &status_events(before, &after)));
         if let Some(read) = &loaded.several {
@@ -203,7 +195,7 @@ impl Owner {
         if let Some(decision) = decision {
             let mut placement = loaded.placement();
             placement.status.decision = Some(self.to_store(loaded, decision));
-            operations.push(put_placement(loaded, placement));
+            operations.extend(put_placement(loaded, placement, &loaded.app.status));
         }
         self.propose(&loaded.app.app, operations).await.map(drop)
     }
@@ -272,7 +264,7 @@ impl Owner {
     pub(super) async fn finish(
         &self,
         loaded: &Loaded,
-        tombstone: Option<Tombstone>,
+        mut tombstone: Option<Tombstone>,
     ) -> Result<(), Later> {
         let app = &loaded.app.app;
         let group = self.catalog().group_of(app);
@@ -298,6 +290,7 @@ impl Owner {
         operations.extend([
             delete(records::assign_key(app)),
             delete(records::placement_key(app)),
+            delete(records::copies_key(app)),
             delete(records::history_key(app)),
         ]);
         operations.extend(self.removal(loaded)?);
@@ -308,7 +301,15 @@ impl Owner {
         };
         let (events, _) = self.catalog().list_part(group, events);
         operations.extend(events.entries.into_iter().map(|(key, _)| delete(key)));
-        if let Some(tombstone) = &tombstone {
+        if let Some(tombstone) = &mut tombstone {
+            if let Some((_, claims)) = &mut tombstone.data {
+                let kept = data_of(&object).into_iter().filter(|one| one.outlasts);
+                // KubeVirt has the disk of a machine in a claim of this name.
+                *claims = &*claims
+                    & &kept
+                        .flat_map(|one| [format!("{}-disk", one.name), one.name])
+                        .collect();
+            }
             operations.push(records::tomb_key(app, &tombstone.uid).put(tombstone, Expect::Any));
         }
         self.propose(app, operations).await?;
@@ -383,7 +384,13 @@ fn push_decision(placement: &mut PlacementStatus, decision: DecisionRecord) {
     placement.decision = Some(decision);
 }
 
-fn put_placement(loaded: &Loaded, placement: Placement) -> Operation {
+/// Writes a Placement with the copies of this status.
+fn put_placement(
+    loaded: &Loaded,
+    mut placement: Placement,
+    status: &ApplicationStatus,
+) -> [Operation; 2] {
+    placement.status.copies.clone_from(&status.copies);
     let app = &loaded.app.app;
     let metadata = loaded.placement.as_ref().map_or_else(
         || {
@@ -398,7 +405,7 @@ fn put_placement(loaded: &Loaded, placement: Placement) -> Operation {
         },
         |_| placement.metadata,
     );
-    records::placement_key(app).put(
+    let write = records::placement_key(app).put(
         &json!({
             "apiVersion": "krake.dev/v1",
             "kind": "Placement",
@@ -406,7 +413,8 @@ fn put_placement(loaded: &Loaded, placement: Placement) -> Operation {
             "status": placement.status,
         }),
         as_read(loaded.placement.as_ref()),
-    )
+    );
+    [write, delete(records::copies_key(app))]
 }
 
 /// Writes a changed tombstone, or removes it when it names no site any more.

@@ -71,6 +71,8 @@ pub struct SiteBackend {
     /// Held from the question whether an application fits to the promise of its room. Otherwise two
     /// applications could get the same room.
     pub promising: tokio::sync::Mutex<()>,
+    /// Limits the checks of applications that can wait.
+    checking: tokio::sync::Semaphore,
     /// Its gateway.
     pub gateway: gateways::GatewayState,
     transfers: movers::TransferState,
@@ -79,7 +81,7 @@ pub struct SiteBackend {
     /// Ready copies with a reservation, and since when. It ends with the first inventory that counts
     /// their pods.
     settled: Mutex<BTreeMap<AppUid, Instant>>,
-    /// Tells that the next inventory will end a reservation.
+    /// Asks for the next inventory soon.
     has_settled: Notify,
     /// How long volumes are kept. `None`: without end.
     keep_volumes_for: Option<Duration>,
@@ -102,6 +104,7 @@ impl SiteBackend {
             reservations: Mutex::default(),
             market: Mutex::default(),
             promising: tokio::sync::Mutex::default(),
+            checking: tokio::sync::Semaphore::new(capacity::CHECKS_AT_ONCE),
             gateway: gateways::GatewayState::default(),
             transfers: movers::TransferState::default(),
             machines: Mutex::default(),

@@ -2,6 +2,7 @@
 //! rest, and how far from the best assignment.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -13,6 +14,7 @@ use kube::api::{Api, DynamicObject, ListParams};
 use serde_json::{Value, json};
 
 use super::bound::bound;
+use super::builds::{Build, Busy};
 use super::crowd::{AppShape, Crowd, METRICS, Random, SiteShape};
 use super::{active, apply, client, deployment};
 
@@ -32,6 +34,9 @@ pub struct CrowdOptions {
     /// crowd: minutes for each run
     #[arg(long, value_name = "N", default_value_t = 10)]
     minutes: usize,
+    /// crowd: busy processes for each core
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    busy: usize,
 }
 
 /// The sites of a testnet, each with another latency.
@@ -104,17 +109,22 @@ async fn look(node: &Client) -> Option<(BTreeMap<String, String>, usize)> {
     Some((at.collect(), waiting))
 }
 
-/// Runs a crowd for each load, and prints how it settles.
-pub async fn run(options: &CrowdOptions) {
+/// Runs a crowd for each load, and prints how it settles. Two builds run at the same time.
+pub async fn run(options: &CrowdOptions, before: Option<&Path>) {
+    let builds = Build::all(before);
     for load in &options.loads {
-        settle(*load, options).await;
+        let nets = Vec::from_iter(builds.iter().map(|build| (build.up("5"), build.name)));
+        let _busy = Busy::on_each_core(options.busy);
+        let all = nets
+            .iter()
+            .map(|(net, build)| settle(net, build, *load, options));
+        futures::future::join_all(all).await;
     }
 }
 
-async fn settle(load: f64, options: &CrowdOptions) {
-    let net = Testnet::up(&["--sites", "5"]);
+async fn settle(net: &Testnet, build: &str, load: f64, options: &CrowdOptions) {
     let mut random = Random(options.crowd_seed);
-    let crowd = Crowd::among(sites(&net, &mut random), load, &mut random);
+    let crowd = Crowd::among(sites(net, &mut random), load, &mut random);
     let mut nodes = Vec::new();
     for site in net.sites() {
         nodes.push(client(&site.api_kubeconfig).await);
@@ -154,14 +164,14 @@ async fn settle(load: f64, options: &CrowdOptions) {
         }
         late.get_or_insert(waiting);
         eprintln!(
-            "minute {}: {} moves, {waiting} not running, {:.2} % below the bound",
+            "{build}, minute {}: {} moves, {waiting} not running, {:.2} % below the bound",
             minute + 1,
             moves[minute],
             gap(&before)
         );
     }
     let what = format!(
-        "{} applications, {:.0} % of the CPU requested",
+        "{build}, {} applications, {:.0} % of the CPU requested",
         crowd.apps.len(),
         load * 100.0
     );
@@ -172,7 +182,7 @@ async fn settle(load: f64, options: &CrowdOptions) {
     println!("| {what}: moves in each minute (goal: 0 from the sixth on) | {moves:?} |");
     println!(
         "| {what}: below the best assignment (goal: {} %) | {:.2} % |",
-        if load > 0.8 { 2 } else { 1 },
+        if load > 0.8 { 1.5 } else { 1.0 },
         gap(&before)
     );
 }

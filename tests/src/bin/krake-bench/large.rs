@@ -76,7 +76,7 @@ async fn grow(net: &Testnet, from: usize, to: usize) {
     for first in (from..to).step_by(AT_ONCE) {
         let end = to.min(first + AT_ONCE);
         let apps = (first..end).map(without_pods).collect();
-        let (_, took) = submit(net, &format!("team-{first}"), apps);
+        let (_, took) = submit(net, &format!("team-{first}"), apps).await;
         eprintln!("{end} applications run, the last ones after {took:.1} s");
     }
     tokio::time::sleep(SETTLES).await;

@@ -11,6 +11,7 @@ mod assignment;
 mod blocked;
 #[path = "../../../../crates/placement/tests/federation/bound.rs"]
 mod bound;
+mod builds;
 mod catalog;
 #[path = "../../../../crates/placement/tests/federation/crowd.rs"]
 #[allow(dead_code, reason = "the simulation makes sites, too")]
@@ -25,6 +26,7 @@ mod mover;
 mod overload;
 mod plain;
 mod rest;
+mod rush;
 mod scale;
 mod sealed;
 mod sources;
@@ -120,9 +122,12 @@ async fn apply(client: &Client, resource: &ApiResource, object: &Value) {
 
 /// Records when each object first satisfies `when`, until the last user of `times` is dropped.
 fn follow(client: Client, resource: ApiResource, when: fn(&DynamicObject) -> bool, times: Times) {
+    follow_in(Api::all_with(client, &resource), when, times);
+}
+
+fn follow_in(api: Api<DynamicObject>, when: fn(&DynamicObject) -> bool, times: Times) {
     let times = Arc::downgrade(&times);
     tokio::spawn(async move {
-        let api: Api<DynamicObject> = Api::all_with(client, &resource);
         while times.strong_count() > 0 {
             let params = WatchParams::default().timeout(290);
             let Ok(events) = api.watch(&params, "0").await else {
@@ -548,12 +553,15 @@ struct Arguments {
     /// restart, large, rest: number of applications [default: 100000, 30000, 3000]
     #[arg(long, value_name = "N")]
     apps: Option<usize>,
+    /// rest, failover…: number of rounds [default: 3 for rest, 10 or 20 for a failover]
+    #[arg(long, value_name = "N")]
+    repeat: Option<std::num::NonZeroUsize>,
     #[command(flatten)]
     crowd: assignment::CrowdOptions,
     /// gateway: measure only this part [default: both]
     #[arg(long, value_name = "PART")]
     only: Option<gateway::Part>,
-    /// gateway, rest: compare with the krake-node of another build
+    /// crowd, gateway, rest, rush: compare with the krake-node of another build
     #[arg(long, value_name = "FILE")]
     before: Option<PathBuf>,
     #[command(flatten)]
@@ -623,6 +631,8 @@ enum Scenario {
     Machine,
     /// 300 and 3,000 applications at rest: CPU of the nodes, and the time to submit them
     Rest,
+    /// 1,000 applications at once, also on a busy machine: their first sites, and the bytes written.
+    Rush,
     /// Bytes, CPU and memory of a node with 200 sites and 30,000 applications.
     Large,
     /// Writes to a namespace with 500 plain objects, in turn with those to one with 10.
@@ -697,6 +707,8 @@ async fn main() {
         Some(Comparison::FullLink) => return overload::in_namespace().await,
         None => {}
     }
+    let before = arguments.before.as_deref();
+    let rounds = |usual| arguments.repeat.map_or(usual, usize::from);
     let mut shared = None;
     // The order of the enum matters: scenarios that need the machine for themselves run before
     // those that share a federation.
@@ -716,9 +728,10 @@ async fn main() {
             Scenario::Pages => scale::pages().await,
             Scenario::Wan => wan::run().await,
             Scenario::Asleep => scale::asleep().await,
-            Scenario::Crowd => assignment::run(&arguments.crowd).await,
+            Scenario::Crowd => assignment::run(&arguments.crowd, before).await,
             Scenario::Machine => machine::run().await,
-            Scenario::Rest => rest::run(arguments.apps, arguments.before.as_deref()).await,
+            Scenario::Rest => rest::run(arguments.apps, before, rounds(3)).await,
+            Scenario::Rush => rush::run(before).await,
             Scenario::Large => large::run(arguments.apps).await,
             Scenario::Plain => plain::run().await,
             Scenario::Overload => overload::run().await,
@@ -737,21 +750,25 @@ async fn main() {
             Scenario::FailoverFast => {
                 let (bench, fast) = (five(&mut shared).await, json!({"detectAfter": "5s"}));
                 bench
-                    .failover(20, fast, Death::Site, "detectAfter 5 s")
+                    .failover(rounds(20), fast, Death::Site, "detectAfter 5 s")
                     .await;
             }
             Scenario::Failover => {
                 let bench = five(&mut shared).await;
-                bench.failover(20, json!({}), Death::Site, "default").await;
+                bench
+                    .failover(rounds(20), json!({}), Death::Site, "default")
+                    .await;
             }
             Scenario::FailoverCluster => {
                 let (bench, label) = (five(&mut shared).await, "only its cluster");
-                bench.failover(10, json!({}), Death::Cluster, label).await;
+                bench
+                    .failover(rounds(10), json!({}), Death::Cluster, label)
+                    .await;
             }
             Scenario::FailoverHang => {
                 let (bench, label) = (five(&mut shared).await, "its cluster hangs");
                 bench
-                    .failover(10, json!({}), Death::ClusterHangs, label)
+                    .failover(rounds(10), json!({}), Death::ClusterHangs, label)
                     .await;
             }
         }

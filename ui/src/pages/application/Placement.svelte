@@ -83,7 +83,7 @@
                 {#if copy.message}<p class="small"><Prose text={copy.message} /></p>{/if}
               </li>
             {:else}
-              <li class="empty">No site has a copy. The decision says why.</li>
+              <li class="empty">No site has a copy.</li>
             {/each}
           </ul>
         {/snippet}

@@ -34,7 +34,7 @@
           </p>
         {/if}
         {#if traffic.errors}
-          <p>Gateways had <b>{count(traffic.errors, 'error')}</b>, failed handshakes included.</p>
+          <p>Gateways had <b>{count(traffic.errors, 'error')}</b> in requests and connections.</p>
         {/if}
         {#if traffic.serverErrors}
           <p>

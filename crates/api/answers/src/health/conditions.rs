@@ -118,18 +118,7 @@ impl Rules<'_> {
         match ready.reason {
             Running | Completed if ready.status == "True" => {}
             Moving | Deleting | NoWorkload => self.progresses(message),
-            Unplaceable if self.batch.is_some() => self.progresses(message),
-            // It waits for its data.
-            Unplaceable if self.found.iter().any(|(state, _)| *state == Down) => {}
-            Unplaceable if self.is_service() => {
-                let help = format!("lower its requests, or relax its constraints; {} has the reason of each site", self.key.command(Action::WhyInDetail));
-                self.report(Down, &format!("is down, because it has no site: {message}"), help, since);
-            }
-            Unplaceable if self.manifests.iter().any(|one| pods_of(one).is_ok_and(|pods| pods.is_some_and(|pods| pods.count > 0))) || self.is_late(since) => {
-let help = format!("lower its requests, or relax its constraints; {} has the reason of each site", self.key.command(Action::WhyInDetail));
-self.report(super::HealthState::Degraded, &format!("has no site: {message}"), help, since);
-}
-Unplaceable => self.progresses(message),
+            Unplaceable => self.without_site(message, since),
             Refused => {
                 let help = "correct the workload, or ask the site's operator to admit it".to_owned();
                 self.report(Down, &format!("is down: {message}"), help, since);
@@ -141,6 +130,37 @@ Unplaceable => self.progresses(message),
             | DowntimeTooLong | CopyFailed | Refreshed | NoStandby | FirstCopy | RefreshFailed | Aging | TooOld
             | StandbyUsed | OlderData | RunFailed | Published | NotPublished | Certified | NoCertificate | Withheld
             | Reachable | Unreachable | NoLiveCopy => self.pods(message, since),
+        }
+    }
+
+    fn without_site(&mut self, message: &str, since: Option<Timestamp>) {
+        let why = self.key.command(Action::WhyInDetail);
+        let help = |advice: &str| format!("{advice}; {why} has the reason of each site");
+        let smaller = help("lower its requests, or relax its constraints");
+        let has_pods = |one| pods_of(one).is_ok_and(|pods| pods.is_some_and(|pods| pods.count > 0));
+        let has_none = &format!("has no site: {message}");
+        if self.status.no_site_admits {
+            self.report(
+                Degraded,
+                has_none,
+                help("correct its Jobs, or relax its constraints"),
+                since,
+            );
+        } else if self.batch.is_some() {
+            self.progresses(message);
+        } else if self.found.iter().any(|(state, _)| *state == Down) {
+            // It waits for its data, which is reported already.
+        } else if self.is_service() {
+            self.report(
+                Down,
+                &format!("is down, because it {has_none}"),
+                smaller,
+                since,
+            );
+        } else if self.manifests.iter().any(has_pods) || self.is_late(since) {
+            self.report(Degraded, has_none, smaller, since);
+        } else {
+            self.progresses(message);
         }
     }
 

@@ -115,6 +115,12 @@ fn a_job_has_its_own_words_and_is_never_late() {
             ("jobs", json!([])),
             (Progressing, "Waiting"),
         ),
+        (
+            "Unplaceable",
+            None,
+            ("noSiteAdmits", json!(true)),
+            (Degraded, "Waiting"),
+        ),
         ("Pending", None, ("jobs", waits), (Healthy, "Waiting")),
         (
             "Progressing",

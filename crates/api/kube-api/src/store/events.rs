@@ -143,6 +143,7 @@ impl EventLog {
                     log.bytes -= dropped.size;
                     log.first += 1;
                     log.floor = log.floor.max(dropped.revision);
+                    log.events.shrink_to(self.room.events.saturating_add(1));
                 }
             }
             log.first + log.events.len() as u64

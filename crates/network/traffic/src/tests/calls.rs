@@ -37,7 +37,7 @@ fn calling() -> Directory {
 }
 
 fn of_caller(directory: &Directory) -> Reach {
-    directory.reaches("front").remove("web").unwrap()
+    directory.reaches("front").remove("web").unwrap_or_default()
 }
 
 fn said(directory: &Directory) -> String {

@@ -42,11 +42,11 @@ impl Traffic {
 
     /// The reach of an application, if it has been worked out.
     pub fn reach(&self, app: &AppKey) -> Option<Reach> {
-        self.reaches
-            .lock()
-            .get(&app.namespace)?
-            .get(&app.name)
-            .cloned()
+        // The directory gets an application after its reach is stored.
+        self.directory.borrow().as_ref()?.get(app)?;
+        let all = self.reaches.lock();
+        let own = all.get(&app.namespace).and_then(|all| all.get(&app.name));
+        Some(own.cloned().unwrap_or_default())
     }
 }
 

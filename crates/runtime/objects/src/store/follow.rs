@@ -19,7 +19,7 @@ use krake_node_catalog::records;
 use tokio::time::{Instant, MissedTickBehavior};
 use tracing::{info, warn};
 
-use super::{CatalogStore, WATCHED, derived, newest, object};
+use super::{CatalogStore, WATCHED, copies, derived, newest, object};
 
 /// How often the stamps of all shards are closed while clients wait for events.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
@@ -75,10 +75,10 @@ impl CatalogStore {
         revision: Revision,
         changes: &[Change],
     ) {
-        let mut events = self.events_of(revision.number(), changes);
+        let mut events = self.events_of(group, revision.number(), changes);
         if self.watches_derived.load(Ordering::Relaxed) {
             let derived: Vec<Change> = changes.iter().flat_map(derived::changes).collect();
-            events.extend(self.events_of(revision.number(), &derived));
+            events.extend(self.events_of(group, revision.number(), &derived));
         }
         if events.is_empty() {
             return;
@@ -110,9 +110,18 @@ impl CatalogStore {
         self.take_changes(GroupId::META, revision, &gone);
     }
 
-    fn events_of(self: &Arc<Self>, revision: u64, changes: &[Change]) -> Vec<Event> {
+    fn events_of(
+        self: &Arc<Self>,
+        group: GroupId,
+        revision: u64,
+        changes: &[Change],
+    ) -> Vec<Event> {
         let mut events = Vec::new();
         for (place, change) in changes.iter().enumerate() {
+            let placement = copies::of_placement(&self.catalog, group, change);
+            let change = placement.as_ref().unwrap_or(change);
+            let of_copies = copies::key_of(&change.key)
+                .and_then(|key| changes.iter().find(|one| one.key == key));
             let Some(prefix) = WATCHED.iter().find(|kind| change.key.starts_with(*kind)) else {
                 continue;
             };
@@ -125,24 +134,30 @@ impl CatalogStore {
             // but are not missed. Written objects have their own revision.
             let last = changes.iter().rposition(|one| one.key.starts_with(prefix));
             let shown = revision - u64::from(last > Some(place));
-            let later = |entry: Entry| {
+            let later = |entry: &Option<Entry>, copies: Option<Entry>| {
+                let entry = entry.clone()?;
                 let (overlay, key) = (Arc::clone(&self.overlay), change.key.clone());
                 let plural =
                     krake_node_catalog::custom::kind_of_key(&key).unwrap_or_else(|| plural.clone());
-                LazyObject::later(entry.value.len(), move || {
-                    let mut object = object(&key, &entry)?;
+                let copies = copies.map(Box::new);
+                Some(LazyObject::later(entry.value.len(), move || {
+                    let mut object = object(&key, &copies::joined(&entry, copies.as_deref()))?;
                     overlay.add(&plural, &mut object);
                     if gone {
                         set_revision(&mut object, shown);
                     }
                     Some(object)
-                })
+                }))
             };
             // Only the previous value counts, because the catalog has the current one in memory
             // anyway.
             let size = change.previous.as_ref().map_or(0, |old| old.value.len());
-            let previous = change.previous.clone().map(later);
-            let (kind, object) = match (change.entry.clone().map(later), &previous) {
+            let previous = later(
+                &change.previous,
+                of_copies.and_then(|one| one.previous.clone()),
+            );
+            let now = later(&change.entry, of_copies.and_then(|one| one.entry.clone()));
+            let (kind, object) = match (now, &previous) {
                 (Some(object), None) => (EventKind::Added, object),
                 (Some(object), Some(_)) => (EventKind::Modified, object),
                 (None, Some(previous)) => (EventKind::Deleted, previous.clone()),
@@ -331,6 +346,7 @@ pub(super) async fn follow(store: Weak<CatalogStore>, mut batches: Watch) {
             () = wanted.notified() => {}
             _ = judge.tick() => {
                 let Some(store) = store.upgrade() else { return };
+                catalog.expire_changes(krake_node_catalog::clock::now());
                 store.judge_groups(&mut unheard);
                 // A watch wakes this loop before it counts as one, so it may have been missed.
                 if next.is_some() {

@@ -405,6 +405,7 @@ impl Adoptions {
         let own = [
             records::app_key(app).into(),
             records::assign_key(app).into(),
+            records::copies_key(app).into(),
             records::placement_key(app).into(),
             records::history_key(app).into(),
             records::coordination_key(app).into(),

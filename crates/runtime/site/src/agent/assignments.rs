@@ -47,7 +47,7 @@ impl Assignments {
             .uids_of(app)
             .into_iter()
             .chain(orphans.keys().copied());
-        let epoch = |uid: AppUid| match ledger.get(&uid) {
+        let epoch = |uid: AppUid| match ledger.head(&uid) {
             Some(obeyed) if obeyed.delete => None,
             obeyed => obeyed
                 .map(|obeyed| obeyed.epoch)

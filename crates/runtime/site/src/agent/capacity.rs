@@ -16,6 +16,7 @@ use krake_model::application::Assignment;
 use krake_model::jobs::{JobState, JobStatus};
 use krake_model::{AppKey, AppUid, Resources};
 use krake_node_catalog::clock::now;
+use krake_node_catalog::level::Feature;
 use krake_node_catalog::records::ReportedState;
 use krake_node_federation::rpc::{Reply, Reserve};
 use krake_placement::trade::Terms;
@@ -24,8 +25,8 @@ use krake_workload::needs::{kind_of, needs_of};
 use krake_workload::variant::without_ended;
 use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::sync::{SemaphorePermit, watch};
+use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use self::exchange::Asking;
@@ -48,6 +49,12 @@ const TIDY_PAUSE: Duration = Duration::from_secs(4);
 /// How long a ready copy keeps its reservation while the driver is not sure that it counts all
 /// pods. An autoscaler may want fewer than the manifests describe.
 const UNSURE_MAX: Duration = Duration::from_secs(4);
+
+/// The requests that can wait and are checked at once. The driver checks more, so a failover does not
+/// queue behind them.
+pub(super) const CHECKS_AT_ONCE: usize = 12;
+/// How long such a request waits for its turn. Released owners wait 3 s for the whole answer.
+const TURN_TIME: Duration = Duration::from_millis(800);
 
 part! {
     /// The capacity that this site offers and reserves.
@@ -119,7 +126,7 @@ impl Capacity {
 
     /// What each of the federation's applications needs in a backend.
     fn own_shares(&self, backend: &str) -> BTreeMap<AppUid, Resources> {
-        let assigned = self.context.ledger.at(backend).into_iter();
+        let assigned = self.context.ledger.at(backend);
         assigned
             .map(|assignment| (assignment.uid, self.share(&assignment)))
             .collect()
@@ -178,7 +185,24 @@ impl Capacity {
 
     /// Answers an owner that asks for capacity on these terms.
     pub async fn bid(&self, request: Reserve, terms: Terms) -> Reply {
+        let backend = self.context.backend(&request.backend);
+        let _turn = match backend.filter(|backend| self.can_wait(backend, &request, terms)) {
+            Some(backend) => match timeout(TURN_TIME, turn_at(backend)).await {
+                Ok(turn) => turn,
+                Err(_) => return Reply::Later,
+            },
+            None => None,
+        };
         self.answer(request, terms, true).await
+    }
+
+    /// Whether a request is for the first site of an application, or for a better one.
+    fn can_wait(&self, backend: &SiteBackend, request: &Reserve, terms: Terms) -> bool {
+        let app = AppKey::new(&request.app.0, &request.app.1);
+        let catalog = &self.context.federation.catalog;
+        let is_first = || catalog.assignments(&app).is_ok_and(|all| all.is_empty());
+        let is_known = terms.is_agreed || backend.reservations.lock().has(&request.uid);
+        !is_known && (terms.is_voluntary || Feature::BusySites.is_allowed(catalog) && is_first())
     }
 
     /// Answers as [`Agent::bid`] does, and reserves nothing.
@@ -422,13 +446,18 @@ impl Capacity {
             && targets.all(|target| target.node != federation.own)
     }
 
-    /// The ready copies whose pods the next inventory will count.
+    /// The copies that need no reservation any more, because their pods count as used capacity.
     pub(super) async fn counted(&self, backend: &SiteBackend) -> BTreeSet<AppUid> {
         let settled = backend.settled.lock().clone();
+        let mut candidates = BTreeSet::from_iter(backend.reservations.lock().starting());
+        candidates.extend(settled.keys());
         let mut counted = BTreeSet::new();
-        for (uid, since) in settled {
+        for uid in candidates {
             let workload = backend.reservations.lock().workload(&uid);
-            let is_counted = match workload.filter(|_| since.elapsed() < UNSURE_MAX) {
+            let is_unsure = settled
+                .get(&uid)
+                .is_none_or(|since| since.elapsed() < UNSURE_MAX);
+            let is_counted = match workload.filter(|_| is_unsure) {
                 Some(workload) => backend.driver.is_accounted(&workload).await,
                 None => true,
             };
@@ -449,8 +478,13 @@ impl Capacity {
                 None => Instant::now(),
             };
             last = Some(Instant::now());
-            let counted = self.counted(&backend).await;
             let read = backend.driver.inventory().await;
+            // Asked after the inventory, so that no pod counts twice. A report with too little capacity
+            // sends applications to worse sites, while one with too much only causes a refusal.
+            let counted = match read {
+                Ok(_) => self.counted(&backend).await,
+                Err(_) => BTreeSet::new(),
+            };
             if self.limit != UNLIMITED {
                 *backend.own.lock() = self.own_shares(&backend.name);
             }
@@ -459,6 +493,17 @@ impl Capacity {
                 let mut since = backend.silent_since.lock();
                 let asked = asked + asked.elapsed().saturating_sub(UNNOTICED_MAX);
                 *since = (!healthy).then(|| since.unwrap_or(asked));
+            }
+            if healthy {
+                let mut table = backend.reservations.lock();
+                table.expire(now());
+                for uid in &counted {
+                    table.release(uid);
+                }
+                table.drop_overtaken(|workload, term| self.is_overtaken(workload, term));
+                drop(table);
+                let settled = &mut backend.settled.lock();
+                settled.retain(|key, _| !counted.contains(key));
             }
             let now_begun = read.as_ref().ok().map(|inventory| inventory.begun);
             let news = {
@@ -471,18 +516,11 @@ impl Capacity {
                 *known = read;
                 news
             };
-            if healthy {
-                let mut table = backend.reservations.lock();
-                table.expire(now());
-                for uid in &counted {
-                    table.release(uid);
-                }
-                table.drop_overtaken(|workload, term| self.is_overtaken(workload, term));
-                drop(table);
-                let settled = &mut backend.settled.lock();
-                settled.retain(|key, _| !counted.contains(key));
+            if !counted.is_empty() {
+                // This inventory may lack some of their pods.
+                backend.has_settled.notify_one();
             }
-            if news {
+            if news || !counted.is_empty() {
                 self.changed.send_modify(|number| *number += 1);
             }
             if healthy && begun != now_begun {
@@ -508,6 +546,15 @@ impl Capacity {
             }
         }
     }
+}
+
+/// Waits until a backend can check one more application.
+async fn turn_at(backend: &SiteBackend) -> Option<SemaphorePermit<'_>> {
+    let turn = backend.checking.acquire().await.ok();
+    while backend.reservations.lock().has_backlog() {
+        tokio::time::sleep(TURN_TIME / 16).await;
+    }
+    turn
 }
 
 fn minimum(a: &Resources, b: &Resources) -> Resources {

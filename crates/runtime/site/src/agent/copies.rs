@@ -282,7 +282,7 @@ impl Copies {
             Some(backend) => backend.driver.observe_one(assignment.uid).await,
             None => Ok(None),
         };
-        let known = self.context.ledger.get(&assignment.uid);
+        let known = self.context.ledger.head(&assignment.uid);
         let was_here = known.is_some_and(|known| !known.delete) || !matches!(observed, Ok(None));
         let before = observed.ok().flatten();
         // Another site may run a newer version of krake-node. But data that is here would stay
@@ -299,8 +299,13 @@ impl Copies {
         assignment: &Assignment,
     ) -> Result<bool, BackendError> {
         let ledger = Arc::clone(&self.context.ledger);
-        let offered = assignment.clone();
-        let offer = tokio::task::spawn_blocking(move || ledger.offer(&offered)).await;
+        let offer = match ledger.check(assignment) {
+            Some(offer) => Ok(Ok(offer)),
+            None => {
+                let offered = assignment.clone();
+                tokio::task::spawn_blocking(move || ledger.offer(&offered)).await
+            }
+        };
         match offer {
             Ok(Ok(Offer::Stale(newest))) => {
                 self.refuse(assignment, newest).await;
@@ -523,14 +528,7 @@ impl Copies {
         let mut changes = backend.driver.watch();
         loop {
             match changes.recv().await {
-                Ok(uid) => {
-                    let app = self
-                        .context
-                        .ledger
-                        .get(&uid)
-                        .map(|assignment| assignment.app);
-                    self.context.queue.extend(app);
-                }
+                Ok(uid) => self.context.queue.extend(self.context.ledger.app_of(&uid)),
                 Err(RecvError::Lagged(_)) => self.context.queue.extend(self.assignments.all_apps()),
                 Err(RecvError::Closed) => return,
             }

@@ -192,7 +192,7 @@ impl Movers {
         let obeyed = self
             .context
             .ledger
-            .get(&assignment.uid)
+            .head(&assignment.uid)
             .map(|one| one.epoch);
         if known.max(obeyed) > Some(assignment.epoch)
             || self.assignments.is_catching_up(&assignment.app)

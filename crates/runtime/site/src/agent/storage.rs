@@ -323,7 +323,7 @@ impl Storage {
             object.is_deleted = own.all(|volume| self.holder.may_delete(&target, volume));
         }
         let is_needed = |volume: &KeptVolume| {
-            let mut assigned = self.context.ledger.at(backend).into_iter();
+            let mut assigned = self.context.ledger.at(backend);
             assigned.any(|one| {
                 one.app.namespace == volume.keeping.app.namespace
                     && Claims::of(&one.manifests)

@@ -136,7 +136,7 @@ impl Capacity {
         let ledger = &self.context.ledger;
         let uid = terms.after.filter(|uid| ledger.runs(uid, &backend.name))?;
         Some(Leaver {
-            app: ledger.get(&uid)?.app,
+            app: ledger.app_of(&uid)?,
             uid,
             weight: terms.vacancy?.weight,
         })
@@ -170,7 +170,7 @@ impl Capacity {
     /// Notes what owners say of their copies here. Returns which of these copies the site has.
     pub fn note_stakes(&self, stakes: Vec<(AppUid, Stake)>) -> Vec<bool> {
         let note = |(uid, stake): (AppUid, Stake)| {
-            let assigned = self.context.ledger.get(&uid).filter(|one| !one.delete);
+            let assigned = self.context.ledger.head(&uid).filter(|one| !one.delete);
             let backend =
                 assigned.and_then(|one| Some((self.context.backend(&one.backend)?, one.app)));
             let Some((backend, app)) = backend else {
@@ -187,7 +187,7 @@ impl Capacity {
         let Some(backend) = self.context.backend(&release.backend) else {
             return;
         };
-        let assigned = self.context.ledger.get(&release.uid);
+        let assigned = self.context.ledger.head(&release.uid);
         if assigned.is_none_or(|assigned| assigned.delete) {
             let leavers = backend.reservations.lock().leavers(&release.uid);
             backend.reservations.lock().release(&release.uid);

@@ -9,8 +9,7 @@ use crate::agent::SiteBackend;
 
 /// The time from one inventory to the next.
 pub(crate) const INVENTORY_INTERVAL: Duration = Duration::from_secs(5);
-/// The same after a copy has become ready. Until the next inventory, the site's report counts both
-/// its pods and its reservation, and so shows too little room.
+/// The same after a copy has become ready, or a pod was scheduled or has ended.
 const BUSY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a backend is asked in between whether it answers.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(1700);
@@ -22,7 +21,10 @@ const PROBE_TIME: Duration = Duration::from_secs(1);
 pub(crate) async fn until_inventory_is_due(backend: &SiteBackend, last: Instant) -> Instant {
     let has_settled = async {
         sleep_until(last + BUSY_INTERVAL).await;
-        backend.has_settled.notified().await;
+        tokio::select! {
+            () = backend.has_settled.notified() => {}
+            () = backend.driver.usage_changed() => {}
+        }
     };
     tokio::pin!(has_settled);
     loop {

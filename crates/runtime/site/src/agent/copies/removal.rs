@@ -143,7 +143,7 @@ impl Copies {
     /// `LAST` would ignore every later report as outdated.
     fn with_known_epoch(&self, mut noted: Assignment) -> Assignment {
         if noted.epoch == LAST {
-            let obeyed = self.context.ledger.get(&noted.uid);
+            let obeyed = self.context.ledger.head(&noted.uid);
             noted.epoch = obeyed.map(|obeyed| obeyed.epoch).unwrap_or_default();
         }
         noted
@@ -156,7 +156,7 @@ impl Copies {
         }
         self.assignments.forget_orphan(&noted.app, &noted.uid);
         self.jobs.forget_jobs(&(noted.uid, noted.backend.clone()));
-        let is_unnoted = noted.epoch == LAST && self.context.ledger.get(&noted.uid).is_some();
+        let is_unnoted = noted.epoch == LAST && self.context.ledger.head(&noted.uid).is_some();
         let noted = self.with_known_epoch(noted);
         self.outbox.note(
             self.context

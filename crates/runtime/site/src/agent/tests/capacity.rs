@@ -143,7 +143,7 @@ async fn a_version_beyond_the_limit_is_refused_and_the_old_one_keeps_running() {
         if state == ReportedState::Failed {
             let why = report.message.unwrap();
             assert!(why.contains("leaves the new one only 4000m CPU"), "{why}");
-            assert_eq!(site.context.ledger.at("default")[0].epoch, old);
+            assert_eq!(site.context.ledger.at("default").next().unwrap().epoch, old);
         }
         federation.catalog.stop().await;
     }
@@ -191,4 +191,39 @@ async fn a_ready_copy_keeps_its_promise_until_the_driver_knows_its_pods() {
     assert_eq!(site.capacity.counted(backend).await, [keys[0]].into());
     ready_since(Instant::now().checked_sub(Duration::from_secs(5)).unwrap());
     assert_eq!(site.capacity.counted(backend).await, keys.into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_site_says_later_except_to_a_failover() {
+    let directory = tempfile::tempdir().unwrap();
+    let federation = assigned(directory.path(), None).await;
+    let (site, _reports) = agent(&federation, directory.path(), probe(&federation), UNLIMITED);
+    let backend = &site.backends()[0];
+    *backend.inventory.lock() = Ok(Inventory::default());
+    let ask = |request| site.capacity.bid(request, Terms::default());
+    let all = backend.checking.available_permits() as u32;
+    let checks = backend.checking.acquire_many(all).await;
+    assert_eq!(
+        ask(request(3, 0)).await,
+        Reply::Reserved,
+        "an older owner may ask"
+    );
+    let level = krake_node_catalog::level::key().put(&4, Expect::Any);
+    federation
+        .catalog
+        .propose(krake_model::GroupId::META, vec![level])
+        .await
+        .unwrap();
+    assert_eq!(ask(request(1, 0)).await, Reply::Later);
+    let app = ("default".to_owned(), "shop".to_owned());
+    assert_eq!(
+        ask(Reserve {
+            app,
+            ..request(2, 0)
+        })
+        .await,
+        Reply::Reserved
+    );
+    drop(checks);
+    assert_eq!(ask(request(1, 0)).await, Reply::Reserved);
 }

@@ -55,7 +55,7 @@ fn a_burst_waits_for_a_slow_site_and_delays_no_other_application() {
 #[test]
 fn gets_lists_and_watches_show_a_placement_with_the_copies_of_its_application() {
     let net = &Testnet::small(&["--sites=3", "--no-gateways"]);
-    let raw = |query: String| succeeded(&node(net).raw(&format!("{PLACEMENTS}?{query}")));
+    let raw = |query: String| { let answer = node(net).raw(&format!("{PLACEMENTS}?{query}")); succeeded(&answer); String::from_utf8(answer.stdout).unwrap() };
     let version = |object: &Value| {
         object["metadata"]["resourceVersion"]
             .as_str()
@@ -108,14 +108,14 @@ fn gets_lists_and_watches_show_a_placement_with_the_copies_of_its_application() 
 #[test]
 fn a_running_job_counts_once() {
     let net = &Testnet::small(&["--sites=3", "--no-gateways"]);
-    for (name, free) in [("first", "24.0"), ("second", "0.0")] {
-        let mut batch = app(name, "2", "carbon");
+    for (name, free) in [("first", "28.0"), ("second", "8.0")] {
+        let mut batch = app(name, "1", "carbon");
         let job = &mut batch["spec"]["source"]["manifests"][0];
         let mut template = job["spec"]["template"].take();
         template["metadata"]["annotations"] = json!({"testnet.krake.dev/run-for": "1h"});
         template["spec"]["restartPolicy"] = "Never".into();
         *job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": name},
-            "spec": {"parallelism": 12, "completions": 12, "template": template}});
+            "spec": {"parallelism": 20, "completions": 20, "template": template}});
         succeeded(&ctl_with(net, "apply", &batch));
         assert_eq!(
             wait_for("a site", SOON, || site_of(node(net), name)),

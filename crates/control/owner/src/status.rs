@@ -410,8 +410,8 @@ fn volumes(
     }
     let mut copies = before.copies.iter().filter(has_run);
     let is_kept = |copy: &&CopyStatus| inputs.parts.next.is_some_and(uses_kept) || is_same(copy);
-    // An application that waits for its data has no new volumes yet.
-    let waits = placed.is_none() && data_at.is_some();
+    // An application that waits for its data, or is being deleted, has no new volumes.
+    let waits = placed.is_none() && (data_at.is_some() || app.deleting);
     let Some(left) = copies.find(|copy| !waits && !is_kept(copy)) else {
         return before.condition(&VolumesKept).cloned();
     };

@@ -371,6 +371,15 @@ fn a_word_about_volumes_that_needed_no_move_allows_no_later_one() {
 }
 
 #[test]
+fn a_deleted_application_reports_no_new_volumes() {
+ let mut play = Play::with(&[20.0], json!({"source": volume()}));
+ play.settle(); play.report(1, ReportedState::Ready);
+ let running = shown(&play, &ApplicationStatus::default());
+ play.app.deleting = true; play.settle();
+ assert_eq!(condition(&shown(&play, &running), "VolumesKept"), None);
+}
+
+#[test]
 fn an_application_that_left_its_data_behind_says_where_that_was() {
     let extra = json!({"source": volume(), "failover": {"mode": "prompt"}});
     let mut play = Play::with(&[20.0, 300.0], extra);

@@ -156,7 +156,7 @@ impl LogEntry {
             (codec::decode_borrowed(ENTRY_VERSION, bytes)?, None)
         };
         let value = |value: &[u8]| {
-            if value.len() * 8 > bytes.len() * 7 {
+            if value.len() * 6 > bytes.len() * 5 {
                 bytes.slice_ref(value)
             } else {
                 Bytes::copy_from_slice(value)

@@ -55,7 +55,11 @@ fn a_burst_waits_for_a_slow_site_and_delays_no_other_application() {
 #[test]
 fn gets_lists_and_watches_show_a_placement_with_the_copies_of_its_application() {
     let net = &Testnet::small(&["--sites=3", "--no-gateways"]);
-    let raw = |query: String| { let answer = node(net).raw(&format!("{PLACEMENTS}?{query}")); succeeded(&answer); String::from_utf8(answer.stdout).unwrap() };
+    let raw = |query: String| {
+        let answer = node(net).raw(&format!("{PLACEMENTS}?{query}"));
+        succeeded(&answer);
+        String::from_utf8(answer.stdout).unwrap()
+    };
     let version = |object: &Value| {
         object["metadata"]["resourceVersion"]
             .as_str()

@@ -228,7 +228,10 @@ fn an_application_that_is_created_again_waits_for_the_volumes_at_a_dead_site() {
     }
     let before = claim_at(&net, "stockholm", "kept").unwrap();
     net.run(&["chaos", "kill", "stockholm"]);
-    succeeded(&ctl(&net, "delete app kept abandoned --keep-volumes --wait"));
+    succeeded(&ctl(
+        &net,
+        "delete app kept abandoned --keep-volumes --wait",
+    ));
     succeeded(&ctl(&net, "delete app dropped --yes --wait"));
     for name in names {
         succeeded(&ctl_with(&net, "apply", &database(name)));

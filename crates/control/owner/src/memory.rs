@@ -189,9 +189,9 @@ pub(crate) struct Search {
     /// A granted reservation, with its decision.
     pub(crate) reserved: Option<Box<(Target, DecisionRecord)>>,
     /// When the first round saw that reservation.
-    reserved_at: Option<Steady>,
+    reserved_at: Option<Box<Steady>>,
     /// The sites that have reserved capacity since the last call of [`Memory::take_granted`].
-    granted: Vec<Target>,
+    granted: Box<[Target]>,
     /// The chosen site, while it is too busy to answer.
     pub(crate) busy: Option<Box<Target>>,
     /// When the next request is due to keep the capacity that a move needs.
@@ -344,11 +344,11 @@ impl Memory {
         });
         let slots = self.slots.values_mut().map(|slot| &mut slot.planner.search);
         for search in slots.chain([&mut self.search]) {
-            let since = search.reserved_at.unwrap_or(now);
+            let since = search.reserved_at.as_deref().copied().unwrap_or(now);
             search
                 .reserved
                 .take_if(|_| now >= since.plus_millis(2 * HOLD_MS));
-            search.reserved_at = search.reserved.as_ref().map(|_| since);
+            search.reserved_at = search.reserved.as_ref().map(|_| Box::new(since));
         }
     }
 
@@ -366,7 +366,7 @@ impl Memory {
 
     fn granted(&mut self, target: Target) {
         if !self.search.granted.contains(&target) {
-            self.search.granted.push(target);
+            self.search.granted = [&self.search.granted[..], &[target]].concat().into();
         }
     }
 

@@ -102,7 +102,8 @@ impl Directory {
         services.any(|service| service.offer_to.contains(caller))
     }
 
-    fn apps_of(&self, namespace: &str) -> impl Iterator<Item = &App> {
+    /// The applications of a namespace.
+    pub fn apps_of(&self, namespace: &str) -> impl Iterator<Item = &App> {
         let apps = self.namespaces.get(namespace).into_iter();
         apps.flat_map(|apps| apps.values().map(|app| &**app))
     }

@@ -26,6 +26,10 @@ use crate::controller::Owner;
 const PAUSE: Duration = Duration::from_millis(20);
 /// The pause is at least this many times as long as the update took.
 const DUTY: u32 = 5;
+/// It is also this long for each application of the changed namespaces, up to [`GATHER_MAX`]. An
+/// update walks all of them, which a burst would otherwise cause for every few changes.
+const GATHER_EACH: Duration = Duration::from_micros(200);
+const GATHER_MAX: Duration = Duration::from_millis(250);
 
 struct Router {
     federation: Federation,
@@ -215,7 +219,12 @@ impl Reconciler for Router {
         let known = self.directory.lock().take();
         changed.all |= known.is_none();
         let mut directory = known.unwrap_or_default();
+        let mut walked = 0;
         if let Some(namespaces) = update(federation, &mut directory, changed) {
+            walked = namespaces
+                .iter()
+                .map(|one| directory.apps_of(one).count() as u32)
+                .sum();
             let appraised = namespaces
                 .iter()
                 .flat_map(|namespace| appraise(federation, &directory, namespace));
@@ -235,7 +244,9 @@ impl Reconciler for Router {
         *self.directory.lock() = Some(directory);
         Ok(Requeue {
             after: None,
-            rest: PAUSE.max(begun.elapsed() * DUTY),
+            rest: (GATHER_EACH * walked)
+                .clamp(PAUSE, GATHER_MAX)
+                .max(begun.elapsed() * DUTY),
         })
     }
 }

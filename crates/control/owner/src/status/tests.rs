@@ -372,11 +372,13 @@ fn a_word_about_volumes_that_needed_no_move_allows_no_later_one() {
 
 #[test]
 fn a_deleted_application_reports_no_new_volumes() {
- let mut play = Play::with(&[20.0], json!({"source": volume()}));
- play.settle(); play.report(1, ReportedState::Ready);
- let running = shown(&play, &ApplicationStatus::default());
- play.app.deleting = true; play.settle();
- assert_eq!(condition(&shown(&play, &running), "VolumesKept"), None);
+    let mut play = Play::with(&[20.0], json!({"source": volume()}));
+    play.settle();
+    play.report(1, ReportedState::Ready);
+    let running = shown(&play, &ApplicationStatus::default());
+    play.app.deleting = true;
+    play.settle();
+    assert_eq!(condition(&shown(&play, &running), "VolumesKept"), None);
 }
 
 #[test]

@@ -54,7 +54,8 @@ impl Urgency {
     pub const fn waits(self) -> [Duration; 2] {
         match self {
             Self::Normal => [Duration::MAX, Duration::from_secs(10)],
-            Self::Optional | Self::Failover => [Duration::from_secs(3); 2],
+            Self::Optional => [Duration::from_secs(3); 2],
+            Self::Failover => [Duration::from_secs(20), Duration::from_secs(3)],
         }
     }
 

@@ -29,9 +29,10 @@ use super::writes::STATUSES_MAX;
 const ROUNDS_MAX: usize = 32;
 /// The pause after a failed write.
 const RETRY_MS: i64 = 300;
-/// How often an application that waits for its turn at a site is decided again. A new one
-/// says after this time that it waits.
+/// How often an application that waits for its turn at a site is decided again.
 const IN_LINE: Duration = Duration::from_secs(5);
+/// The age from which a new application says that it waits.
+const UNTOLD: Duration = Duration::from_secs(2);
 
 impl Owner {
     pub(super) fn catalog(&self) -> &Catalog {
@@ -223,8 +224,9 @@ impl Owner {
     /// Writes the status of an application that waits for a busy site.
     async fn show_waiting(&self, loaded: &Loaded, memory: &Mutex<Memory>) -> Option<Looked> {
         let until = steady_now() + IN_LINE;
-        if loaded.assign.is_none() && age(&loaded.entry) < IN_LINE {
-            return Some(Looked::Again(until));
+        let untold = UNTOLD.saturating_sub(age(&loaded.entry));
+        if loaded.app.status.phase.is_none() && !untold.is_zero() {
+            return Some(Looked::Again(steady_now() + untold));
         }
         let status = status(&loaded.app, &memory.lock(), &self.inner.federation.moment());
         self.show(loaded, until, status, BTreeMap::new()).await

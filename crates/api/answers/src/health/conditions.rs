@@ -6,6 +6,7 @@ use krake_model::application::{Condition, CopyRole};
 use krake_model::cause::WarningKind;
 use krake_model::command::Action;
 use krake_model::condition::{ConditionType, Reason};
+use krake_workload::data::Claims;
 use krake_workload::jobs::Progress;
 use krake_workload::pods::pods_of;
 use krake_workload::{data, digest, list, needs, title};
@@ -136,7 +137,12 @@ impl Rules<'_> {
     fn without_site(&mut self, message: &str, since: Option<Timestamp>) {
         let why = self.key.command(Action::WhyInDetail);
         let help = |advice: &str| format!("{advice}; {why} has the reason of each site");
-        let smaller = help("lower its requests, or relax its constraints");
+        let smaller = help(match Claims::of(self.manifests) == Claims::default() {
+            true => "lower its requests, or relax its constraints",
+            false => {
+                "if the site of its volumes is down, wait for it; otherwise lower its requests, or relax its constraints"
+            }
+        });
         let has_pods = |one| pods_of(one).is_ok_and(|pods| pods.is_some_and(|pods| pods.count > 0));
         let has_none = &format!("has no site: {message}");
         if self.status.no_site_admits {

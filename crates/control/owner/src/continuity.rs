@@ -27,7 +27,18 @@ fn before_stop(app: &StoredApp) -> &[Unready] {
 
 /// The Jobs that had failed before a move, and that the new copy leaves out.
 pub(crate) fn failed_jobs(app: &StoredApp) -> impl Iterator<Item = &Unready> {
-    before_stop(app).iter().filter(|one| one.digest.is_some())
+    let outline = &app.outline;
+    let runs_earlier =
+        !app.is_newest() || app.carry_over().is_some_and(|past| past.fallback.is_some());
+    // A Job that its user has removed is still remembered, so that an undo does not run it again.
+    let is_wanted = move |job: &String| {
+        runs_earlier
+            || outline.run_once.contains(job)
+            || outline.runs.iter().any(|run| run.digest == *job)
+    };
+    before_stop(app)
+        .iter()
+        .filter(move |one| one.digest.as_ref().is_some_and(is_wanted))
 }
 
 /// The objects that were not ready at the last report. The status has them when the site is lost.

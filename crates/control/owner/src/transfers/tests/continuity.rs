@@ -84,6 +84,9 @@ fn a_job_that_has_ended_runs_again_only_on_empty_volumes() {
                 .contains("Job/seed failed before the move"),
             has_failed
         );
+        let mut removed = play.app.clone();
+        removed.outline = Default::default();
+        assert_eq!(crate::continuity::failed_jobs(&removed).count(), 0);
         play.ask("site3", "empty");
         assert!(play.left_out().is_empty());
     }

@@ -3,6 +3,7 @@
 //! The plain objects of a namespace run together, as the manifests of one Application.
 
 use crate::AppKey;
+use crate::ids::shard_of;
 
 /// The name of the Application that runs the plain objects of a namespace.
 pub const APP: &str = "objects";
@@ -10,6 +11,38 @@ pub const APP: &str = "objects";
 /// The Application that runs the plain objects of a namespace. All of them are in its shard.
 pub fn app_of(namespace: &str) -> AppKey {
     AppKey::new(namespace, APP)
+}
+
+/// Begins the name of an Application that runs one plain Job. Users' Applications have no `_`.
+pub const JOB_PREFIX: &str = "job_";
+
+/// The Application of a plain Job that is placed by itself. A dot in the Job's name becomes `_`,
+/// because a dot ends the application's name in the names of its events.
+pub fn app_of_job(namespace: &str, job: &str) -> AppKey {
+    AppKey::new(namespace, format!("{JOB_PREFIX}{}", job.replace('.', "_")))
+}
+
+impl AppKey {
+    /// Whether it runs a plain Job that is placed by itself.
+    pub fn is_job(&self) -> bool {
+        self.name.starts_with(JOB_PREFIX)
+    }
+
+    /// The name of that Job.
+    pub fn job(&self) -> Option<String> {
+        Some(self.name.strip_prefix(JOB_PREFIX)?.replace('_', "."))
+    }
+
+    /// Whether it runs plain objects: those of its namespace, or one Job.
+    pub fn is_plain(&self) -> bool {
+        self.name == APP || self.is_job()
+    }
+
+    /// Its shard. The Application of a Job is in that of the Job, so one command can change both.
+    pub fn shard(&self, shard_count: u16) -> u16 {
+        let name = if self.is_job() { APP } else { &self.name };
+        shard_of(&self.namespace, name, shard_count)
+    }
 }
 
 /// A kind of plain objects.

@@ -80,6 +80,8 @@ features! {
     ServiceAccounts = 2,
     /// CustomResourceDefinitions, and their objects as plain objects.
     CustomResources = 3,
+    /// Plain Jobs that are placed by themselves, and the queues of sites.
+    Batches = 4,
     /// Sealed namespaces.
     Seals = 3,
     /// The copies of a Placement in a record of their own.

@@ -34,7 +34,7 @@ mod key;
 
 use std::fmt::Display;
 
-use krake_model::ids::{AppUid, NodeId, shard_of};
+use krake_model::ids::{AppUid, NodeId};
 use krake_model::kinds::{Storage, descriptor};
 use krake_model::metric::PlacementDefaultsSpec;
 use krake_model::several::{Bundle, Coordination, SlotNumber, SlotRecord};
@@ -348,7 +348,7 @@ pub fn tomb_key(app: &AppKey, uid: &AppUid) -> Key<Tombstone> {
 
 /// The group that holds an app and everything that belongs to it.
 pub fn group_of(app: &AppKey, shard_count: u16) -> GroupId {
-    GroupId::of_shard(shard_of(&app.namespace, &app.name, shard_count))
+    GroupId::of_shard(app.shard(shard_count))
 }
 
 /// Revisions of a group that were lost when it was restored from a backup.

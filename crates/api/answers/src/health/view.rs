@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use krake_model::ids::shard_of;
 use krake_model::{AppKey, GroupId, Timestamp};
 
 use crate::status::FederationStatus;
@@ -60,10 +59,6 @@ impl View {
     }
 
     pub(super) fn is_current(&self, app: &AppKey) -> bool {
-        self.has_quorum(GroupId::of_shard(shard_of(
-            &app.namespace,
-            &app.name,
-            self.shards.max(1),
-        )))
+        self.has_quorum(GroupId::of_shard(app.shard(self.shards.max(1))))
     }
 }
